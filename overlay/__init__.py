@@ -6,7 +6,7 @@ The problem
 A task must have an address that every other task on its network can reach, whatever host each is
 on; a name that finds it; a share of its service's connections; and, if it publishes a port, clients
 from outside on every host of the cluster. Nothing in between may change who the client is, and
-nothing may be left wrong for long, whoever changes the kernel under us.
+nothing may stay wrong for long when another program changes the kernel's configuration.
 
 The library knows nothing of swarmlet. One host's share of the cluster comes in as a Topology
 (topology.py), a value; what it asks for is in the kernel when Reconciler.converge() returns.
@@ -41,7 +41,7 @@ The life of a packet
 
 Task a on host 1 connects to `http://web/`. The resolver says 10.1.0.100, a virtual IP. In a's own
 namespace the nft table (rulesets.py) makes it the next backend's address (balancing.py): 10.1.0.12
-on host 2. a asks by ARP who that is; on host 1's bridge of the network, vx0 answers from its
+on host 2. a asks for its MAC by ARP; on host 1's bridge of the network, vx0 answers from its
 neighbour table. The frame goes to vx0, whose forwarding table knows the VTEP of the MAC, and over
 the underlay to host 2, where the bridge's static table knows the port. The backend sees a's own
 address, and its answer comes back the same way; a's namespace turns the source into the virtual IP.
@@ -50,26 +50,28 @@ A client outside connects to port 8080 of host 3. The host's table picks a backe
 the ingress network and sends the packet there through `swl-ingress`, source unchanged. In the
 backend's namespace the frame's source MAC tells which host it came in by; that becomes the
 connection's mark, answers carry the mark, a rule routes marked packets through that host's ingress
-address, and there the translation is undone. Only who would otherwise talk to himself is masked:
-the host's loopback addresses, and tasks that use their own host's port.
+address, and there the translation is undone. Masqueraded are only clients that would else talk to
+themselves: the host's loopback addresses, and tasks that use their own host's port.
 
 Invariants
 ==========
 
 - plan(x, x) == []; from any kernel, after two looks, the wanted one, also when interrupted.
 - A second apply changes nothing; a daemon that restarts changes nothing.
-- In the host's namespace only interfaces with our alias, one nft table, two rules in Docker's chain
-  for others, and routes and rules with our protocol number are ever touched. In a sandbox the
-  same: its task may have its own.
+- In the host's namespace only interfaces with our alias, an nft table of ours for IPv4 and one for
+  IPv6, two rules in each of Docker's chains for others, and routes and rules with our protocol
+  number are ever touched. In a sandbox the same: its task may have its own.
 - The host's namespace holds two interfaces of ours, however many tasks there are; the bridges
-  have namespaces of their own (desired.py), where no firewall of anybody meets our frames.
-- No frame is learned from and none is flooded; no ARP request crosses the underlay.
+  have namespaces of their own (desired.py), where no firewall of the host meets our frames.
+- No frame is learned from, and none is flooded beyond its host but on networks for multicast; no
+  ARP request that has an answer crosses the underlay.
 - A sandbox's port accepts its own MAC only; the mesh accepts entry hosts' MACs only; VXLAN frames
   of our networks are accepted from the cluster's VTEPs only; nothing on the wire reaches 127/8.
 - A port or virtual IP without backends refuses at once; it never hangs.
 - A port that a program of the host listens on (sockets.py) is left to it, whatever is published.
+- What an encrypted network sends to other hosts leaves through WireGuard or not at all (tunnel.py).
 - No packet is fragmented: overlay MTU = underlay MTU - 50, and the mesh clamps segments at both
-  ends. Only an underlay that is too narrow for TCP carries fragments.
+  ends. Only an underlay that is too narrow for TCP, or for IPv6, carries fragments.
 
 Where we differ
 ===============
@@ -85,12 +87,11 @@ Where we differ
 What is left out
 ================
 
-IPv6 (addresses are `ipaddress` values and families are looked up, but tables are `ip` only);
-encryption of the underlay; multicast and broadcast beyond a host; fixed routes for hosts behind
-NAT; one bandwidth for all interfaces of a sandbox together (each has its own token bucket,
-shaping.py: the sum would take an ifb). ip_forward is switched on, as by Docker, and given back by
-remove_all(); what else a host then forwards between its own interfaces is for its own firewall to
-say. Where a Docker has shut the FORWARD chain, our interfaces pass by its chain for others
+Published ports by IPv6: a program answers them (Topology.redirects). One bandwidth for all
+interfaces of a sandbox together (each has its own token bucket, shaping.py: the sum would take an
+ifb). Forwarding is switched on, as by Docker, that of IPv6 where a sandbox has IPv6, and given back
+by remove_all(); what else a host then forwards between its own interfaces is for its own firewall
+to say. Where a Docker has shut the FORWARD chain, our interfaces pass by its chain for others
 (passage.py); any other firewall that drops by default must be told to let them pass.
 
 Use
@@ -104,7 +105,12 @@ Use
     resolver.update(views(topology))
     await resolver.wait_serving([sandbox_id])  # now the task may start
 
-A network with VNI 0 stays on this host: the same bridge, without a VXLAN device.
+Tasks with IPv6 have it beside IPv4, on the same interfaces: virtual IPs (in a second table), the
+way out under the host's address, and answers for neighbours are the same.
+
+A network with VNI 0 stays on this host: the same bridge, without a VXLAN device. Its members may
+have an address of IPv6, too, and they and the host reach each other: by the gateway's link, so that
+the host needs no further interface.
 
 When a host leaves: stop run(), then `await reconciler.remove_all()`.
 """

@@ -1,8 +1,8 @@
 """A thread with file descriptors of its own, for work that cannot live with the process's.
 
 libnftables waits by select(2), which ends the whole process when its socket has a number beyond
-1,023, and a host with some hundred containers has as many descriptors open. Here nobody else opens
-any: some low numbers are kept, and one is given up right before the library opens its socket.
+1,023, and a host with some hundred containers has as many descriptors open. Here no other thread
+opens any: some low numbers are kept, and one is freed right before the library opens its socket.
 
 The kernel takes 12 ms to close a socket over which rules were changed, but hardly longer for a
 hundred of them. So they are closed together, after the answer was given.
@@ -40,7 +40,7 @@ _own = threading.local()
 
 
 class Descriptors:
-    """Those of one thread. What is pushed on *later* is done after the answer was given."""
+    """The descriptors of one thread. What is pushed on *later* is done after the answer."""
 
     def __init__(self) -> None:
         if _libc.syscall(SYS_CLOSE_RANGE, FIRST, LAST, CLOSE_RANGE_UNSHARE) < 0:
@@ -76,7 +76,7 @@ def apart(function: Callable[P, T]) -> Callable[P, T]:
 
 
 def own_descriptors() -> Descriptors:
-    """Return those of the calling thread, which is apart."""
+    """Return the descriptors of the calling thread, which run_apart() has started."""
     found: Descriptors = _own.descriptors
     return found
 
@@ -88,7 +88,7 @@ def run_apart(work: Callable[[], T]) -> T:
     answered = threading.Event()
 
     def body() -> None:
-        # The collector would close somebody's file in here, and a signal would wake nobody.
+        # In here the collector would close the wrong files, and a signal would not wake the loop.
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         with _without_collector, ExitStack() as last:
             try:

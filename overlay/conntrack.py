@@ -10,7 +10,7 @@ import errno
 import socket
 import struct
 from collections.abc import Callable
-from ipaddress import IPv4Address
+from ipaddress import ip_address
 
 from overlay.retirement import Flow
 from overlay.rtnetlink import Message, NetlinkSocket, attribute, attributes, nested
@@ -20,14 +20,16 @@ _CTNETLINK = 1 << 8
 CT_GET, CT_DELETE = _CTNETLINK | 1, _CTNETLINK | 2
 CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_ID, CTA_STATUS_MASK = 1, 2, 3, 12, 26
 CTA_TUPLE_IP, CTA_TUPLE_PROTO = 1, 2
-CTA_IP_V4_SRC, CTA_IP_V4_DST = 1, 2
+CTA_IP_V4_SRC, CTA_IP_V4_DST, CTA_IP_V6_SRC, CTA_IP_V6_DST = 1, 2, 3, 4
 CTA_PROTO_NUM = 1
 IPS_SEEN_REPLY, IPS_DST_NAT = 1 << 1, 1 << 5
-_NFGENMSG = struct.pack("=BBH", socket.AF_INET, 0, 0)
+_NFGENMSG = struct.Struct("=BBH")  # family, version, resource id
 
 
-def end_flows(sock: NetlinkSocket, is_over: Callable[[Flow], bool]) -> int:
-    """Forget the translated flows that *is_over* says are; return how many.
+def end_flows(
+    sock: NetlinkSocket, is_over: Callable[[Flow], bool], family: int = socket.AF_INET
+) -> int:
+    """Forget the translated flows of *family* that *is_over* says are; return how many.
 
     The next packet of such a flow is a new connection: for UDP it goes to a backend that lives,
     and so does a TCP connection that was not answered yet; one that was is reset.
@@ -37,16 +39,17 @@ def end_flows(sock: NetlinkSocket, is_over: Callable[[Flow], bool]) -> int:
     """
     # The kernel filters by status since 5.15; before, it ignores that, and _flow() does.
     status = (IPS_DST_NAT).to_bytes(4, "big")
-    wanted = _NFGENMSG + attribute(CTA_STATUS, status) + attribute(CTA_STATUS_MASK, status)
+    head = _NFGENMSG.pack(family, 0, 0)
+    wanted = head + attribute(CTA_STATUS, status) + attribute(CTA_STATUS_MASK, status)
     requests = []
     for body in sock.dump(CT_GET, wanted):
-        found = attributes(body[len(_NFGENMSG) :])
+        found = attributes(body[_NFGENMSG.size :])
         flow = _flow(found)
         if flow and is_over(flow):
             parts = [nested(CTA_TUPLE_ORIG, found[CTA_TUPLE_ORIG])]
             if CTA_ID in found:  # not a later flow with the same ports
                 parts.append(attribute(CTA_ID, found[CTA_ID]))
-            requests.append(Message(CT_DELETE, 0, _NFGENMSG + b"".join(parts)))
+            requests.append(Message(CT_DELETE, 0, head + b"".join(parts)))
     errors = [error for error in sock.execute(requests) if error]
     for error in errors:
         if error.errno != errno.ENOENT:  # it ended by itself meanwhile
@@ -61,9 +64,10 @@ def _flow(found: dict[int, bytes]) -> Flow | None:
     asked = attributes(found[CTA_TUPLE_ORIG])
     answered = attributes(found[CTA_TUPLE_REPLY])
     protocol = attributes(answered[CTA_TUPLE_PROTO])[CTA_PROTO_NUM][0]
+    to, sender = attributes(asked[CTA_TUPLE_IP]), attributes(answered[CTA_TUPLE_IP])
     return Flow(
-        asked=IPv4Address(attributes(asked[CTA_TUPLE_IP])[CTA_IP_V4_DST]),
-        backend=IPv4Address(attributes(answered[CTA_TUPLE_IP])[CTA_IP_V4_SRC]),
+        asked=ip_address(to.get(CTA_IP_V4_DST) or to[CTA_IP_V6_DST]),
+        backend=ip_address(sender.get(CTA_IP_V4_SRC) or sender[CTA_IP_V6_SRC]),
         is_datagram=protocol == socket.IPPROTO_UDP,
         is_answered=bool(status & IPS_SEEN_REPLY),
     )

@@ -13,8 +13,8 @@ On one host, with one network 'shop' and one task on it:
 
 and, for published ports, `swl-ingress` in the host's namespace, on the bridge of the ingress
 network. The bridges have namespaces of their own, so that in the host's there are two interfaces
-of ours, however many tasks, and nobody's bridge-nf-call-iptables, firewall or udev rule
-concerns itself with our frames.
+of ours, however many tasks, and no bridge-nf-call-iptables, firewall or udev rule of the host
+applies to our frames.
 
 Nothing learns and nothing floods. A frame for a local MAC leaves through the port that the
 bridge's static table names. Any other unicast frame goes to vx0 only (no other port floods),
@@ -26,12 +26,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from ipaddress import IPv4Address, ip_network
 from typing import TypeAlias
 
 from overlay import naming
 from overlay.drafts import Drafts
 from overlay.naming import Naming
 from overlay.resources import (
+    EVERYBODY,
     HOST,
     Bridge,
     FdbEntry,
@@ -47,14 +49,25 @@ from overlay.resources import (
     Rule,
     Ruleset,
     Shaper,
+    Sublink,
     Sysctl,
     Veth,
     Vxlan,
 )
-from overlay.rulesets import common_chains, entry_chains, host_ruleset, virtual_chains
+from overlay.rulesets import (
+    common_chains,
+    entry_chains,
+    host_ruleset,
+    host_ruleset_6,
+    virtual_chains,
+)
 from overlay.tables import Chain
 from overlay.topology import (
+    IPV6_MTU_BYTES_MIN,
     VXLAN_OVERHEAD_BYTES,
+    WIREGUARD_OVERHEAD_BYTES,
+    Attachment,
+    GatewayPort,
     IPAddress,
     Network,
     NetworkId,
@@ -64,6 +77,15 @@ from overlay.topology import (
 
 #: The routing table that everyone uses (RT_TABLE_MAIN).
 MAIN_TABLE = 254
+MULTICAST = ip_network("224.0.0.0/4")
+#: Of 169.254.0.0/16 (RFC 3927).
+LINK_LOCAL_LENGTH = 16
+#: Modes of ipvlan in which the host's interface routes for those on it.
+ROUTED_MODES = "l3", "l3s"
+#: The host's switch for forwarding IPv6; kernel.py sees to what else it changes.
+FORWARDING_6 = "ipv6/conf/all/forwarding"
+#: What every wire takes, whatever the underlay does.
+ETHERNET_MTU_BYTES = 1500
 #: rp_filter that accepts an answer by another interface than the question came from: the client
 #: of a published port is reached through the gateway, and asks through the ingress network.
 LOOSE = "2"
@@ -112,7 +134,7 @@ def changes(old: Parts, new: Parts) -> tuple[frozenset[Resource], frozenset[Reso
 
 
 class Designer:
-    """Knows what it said last, and works out again only what is asked for in another way.
+    """Keeps its last result, and works out again only the parts whose input has changed.
 
     One topology is much like the one before: a task more, among hundreds.
     """
@@ -122,12 +144,21 @@ class Designer:
         self._drafts = Drafts()
         #: Whether the kernel takes rulesets.KEEPING_APART; to be set before the first design.
         self.keeps_apart = True
+        #: Whether its NAT undoes a wrong choice of tcp_early_demux (modules.undoes_early_demux).
+        self.undoes_early_demux = False
 
     def design(self, topology: Topology, underlay_mtu_bytes: int) -> Parts:
         """Return everything that must exist on this host."""
         drafts = self._drafts
         drafts.turn()
-        builder = _Builder(topology, self._names, underlay_mtu_bytes, drafts, self.keeps_apart)
+        builder = _Builder(
+            topology,
+            self._names,
+            underlay_mtu_bytes,
+            drafts,
+            self.keeps_apart,
+            self.undoes_early_demux,
+        )
         return {
             part: drafts.make(part, basis, partial(_resources, make))
             for part, basis, make in builder.parts()
@@ -142,6 +173,10 @@ def overlay_mtu_bytes(underlay_mtu_bytes: int, network: Network | None = None) -
     """Return the MTU of an overlay network: what fits into the underlay, or less if asked."""
     stays_here = network is not None and not network.vni
     fits = underlay_mtu_bytes - (0 if stays_here else VXLAN_OVERHEAD_BYTES)
+    if network is not None and network.encrypted:
+        fits -= WIREGUARD_OVERHEAD_BYTES
+    if network is not None and any(subnet.version == 6 for subnet in network.subnets):
+        fits = max(fits, IPV6_MTU_BYTES_MIN)  # fragments on the underlay are better than no IPv6
     if network is None or network.mtu_bytes is None:
         return fits
     return min(fits, network.mtu_bytes)
@@ -155,19 +190,21 @@ class _Builder:
         underlay_mtu_bytes: int,
         drafts: Drafts,
         keeps_apart: bool,
+        undoes_early_demux: bool,
     ) -> None:
         self._topology = topology
         self._keeps_apart = keeps_apart
+        self._undoes_early_demux = undoes_early_demux
         self._names = names
         self._underlay_mtu_bytes = underlay_mtu_bytes
         self._same = drafts.same
         self._networks = {n.id: drafts.same(("definition", n.id), n) for n in topology.networks}
         self._virtual = virtual_chains(topology)
-        self._common_chains: dict[tuple[NetworkId, ...], tuple[Chain, ...]] = {}
+        self._common_chains: dict[tuple[object, ...], tuple[Chain, ...]] = {}
         ingress = self._networks[topology.ingress.network] if topology.ingress else None
         self._ingress_mtu_bytes = overlay_mtu_bytes(underlay_mtu_bytes, ingress)
-        # One endpoint an address: where the store has two for a moment, the later one is right,
-        # and two entries of one key would never converge.
+        # One endpoint for each address: where the store has two for a moment, the later one is
+        # right, and two entries of one key would never converge.
         self._macs: dict[NetworkId, dict[IPAddress, str]] = {n.id: {} for n in topology.networks}
         for endpoint in topology.endpoints:
             self._macs[endpoint.network][endpoint.address] = endpoint.mac
@@ -180,16 +217,22 @@ class _Builder:
         """Return each part with what it depends on (None: on much) and how it is made."""
         topology = self._topology
         yield ("host", ""), None, self._host
+        if any(network.encrypted for network in topology.networks):
+            yield ("tunnel", ""), (), _tunnel
         for network in topology.networks:
             yield ("network", network.id), None, partial(self._network, network)
-        surroundings = topology.gateway, topology.ingress, self._underlay_mtu_bytes
+        gateways = topology.gateway, topology.gateway_ipv6
+        surroundings = gateways, topology.ingress, self._underlay_mtu_bytes
         surroundings = self._same("surroundings", surroundings)
         for sandbox in topology.sandboxes:
             networks = tuple(attachment.network for attachment in sandbox.attachments)
             basis = surroundings, sandbox, tuple(self._networks[network] for network in networks)
             yield (_LINKS, sandbox.id), basis, partial(self._sandbox, sandbox)
-            chains = self._chains_on(networks)
-            yield (_RULES, sandbox.id), (basis, chains), partial(self._rules, sandbox, chains)
+            chains, chains_6 = self._chains_on(networks), None
+            if any(attachment.has_ipv6 for attachment in sandbox.attachments):
+                chains_6 = self._chains_on(networks, version=6)
+            rules = partial(self._rules, sandbox, chains, chains_6)
+            yield (_RULES, sandbox.id), (basis, chains, chains_6), rules
 
     def _host(self) -> Iterator[Resource]:
         topology, names = self._topology, self._names
@@ -198,41 +241,94 @@ class _Builder:
         yield Sysctl(HOST, "ipv4/ip_forward", "1")
         yield Passage(HOST, names.links)
         yield Ruleset(HOST, names.table, host_ruleset(topology, names, mtu_bytes))
+        gateway_ipv6 = topology.gateway_ipv6
+        if gateway_ipv6:
+            yield Sysctl(HOST, FORWARDING_6, "1")
+        if topology.redirects or gateway_ipv6 or topology.underlay.address.version == 6:
+            yield Ruleset(HOST, names.table_6, host_ruleset_6(topology, names))
         yield from self._bridge(naming.GATEWAY_NAMESPACE, self._underlay_mtu_bytes)
         mac = naming.derived_mac(HOST, names.gateway_link)
+        link = names.gateway_link
         yield from self._own_link(
-            naming.GATEWAY_NAMESPACE, names.gateway_link, mac, self._underlay_mtu_bytes
+            naming.GATEWAY_NAMESPACE,
+            link,
+            mac,
+            self._underlay_mtu_bytes,
+            has_ipv6=gateway_ipv6 is not None,
         )
-        yield InterfaceAddress(
-            HOST, names.gateway_link, topology.gateway_address, topology.gateway.prefixlen
-        )
+        for subnet in filter(None, (topology.gateway, gateway_ipv6)):
+            yield InterfaceAddress(HOST, link, subnet[1], subnet.prefixlen)
+        yield from self._ways_to_local_networks()
+        vlans = {network.parent: network.vlan for network in topology.networks if network.vlan}
+        for parent, vlan in vlans.items():
+            yield Sublink(HOST, parent, parent.rpartition(".")[0], "vlan", str(vlan))
+            usual = min(self._underlay_mtu_bytes, ETHERNET_MTU_BYTES)
+            yield LinkSettings(namespace=HOST, name=parent, mac="", mtu_bytes=usual)
         own = topology.own_ingress
         if ingress and own:
             overlay = naming.overlay_namespace(ingress.id)
             yield from self._own_link(overlay, names.ingress_link, own.mac, mtu_bytes)
             yield InterfaceAddress(HOST, names.ingress_link, own.address, ingress.subnet.prefixlen)
 
+    def _ways_to_local_networks(self) -> Iterator[Resource]:
+        """The host reaches containers on its local networks, and they reach its address there.
+
+        Both by way of the gateway's link: one interface is enough for all networks.
+        """
+        link = self._names.gateway_link
+        for network in self._topology.networks:
+            for address in _host_addresses(network):
+                yield InterfaceAddress(HOST, link, address, address.max_prefixlen)
+        for sandbox in self._topology.sandboxes:
+            if (gateway := sandbox.gateway) is None:
+                continue
+            for attachment in sandbox.attachments:
+                if not any(_host_addresses(self._networks[attachment.network])):
+                    continue
+                by = {4: gateway.address, 6: gateway.address_ipv6}
+                for address in filter(None, (attachment.address, attachment.address_ipv6)):
+                    if router := by[address.version]:
+                        yield Route(HOST, MAIN_TABLE, ip_network(address), router, link)
+
     def _network(self, network: Network) -> Iterator[Resource]:
+        if network.parent:
+            return  # its wire is the parent's
         namespace = naming.overlay_namespace(network.id)
         mtu_bytes = overlay_mtu_bytes(self._underlay_mtu_bytes, network)
         underlay = self._topology.underlay
         yield from self._bridge(namespace, mtu_bytes)
         if not network.vni:
             return  # a network of this host alone: a bridge, and nothing that leaves it
-        yield Vxlan(namespace, naming.VXLAN, network.vni, underlay.address, underlay.port)
-        yield _settings(namespace, naming.VXLAN, mtu_bytes, naming.BRIDGE)
+        device, local = naming.VXLAN, underlay.card or underlay.address
+        if network.encrypted:
+            # The tunnel's route says from which of its addresses packets come.
+            device, local = naming.ENCRYPTED_VXLAN, IPv4Address(0)
+        yield Vxlan(namespace, device, network.vni, local, underlay.port)
+        yield _settings(namespace, device, mtu_bytes, naming.BRIDGE)
         yield PortSettings(
-            namespace=namespace, name=naming.VXLAN, learning=False, flood=True, locked=False
+            namespace=namespace, name=device, learning=False, flood=True, locked=False
         )
+        if any(subnet.version == 6 for subnet in network.subnets):
+            # Only so it answers for neighbours of IPv6. It needs no address of its own.
+            yield _sysctl_of(namespace, device, "ipv6", "addr_gen_mode", "1")
+            yield _sysctl_of(namespace, device, "ipv6", "disable_ipv6", "0")
         remote: dict[str, IPAddress] = {}
         for address, mac in self._macs[network.id].items():
             # vtep_of has the last word: an endpoint that moved here is not elsewhere as well.
             vtep = self._topology.vtep_of[network.id, address]
-            if vtep != underlay.address:
-                remote[mac] = vtep
-                yield Neighbour(namespace, naming.VXLAN, address, mac)
+            if vtep == underlay.address:
+                continue
+            if network.encrypted:
+                if vtep not in self._topology.tunnels:
+                    continue  # its key is not known: nothing can be sent there
+                vtep = self._topology.tunnels[vtep]
+            remote[mac] = vtep
+            yield Neighbour(namespace, device, address, mac)
         for mac, vtep in remote.items():
-            yield FdbEntry(namespace, naming.VXLAN, mac, vtep)
+            yield FdbEntry(namespace, device, mac, vtep)
+        if network.multicast:
+            for vtep in set(remote.values()):
+                yield FdbEntry(namespace, device, EVERYBODY, vtep)
 
     def _sandbox(self, sandbox: Sandbox) -> Iterator[Resource]:
         topology, namespace = self._topology, str(sandbox.id)
@@ -242,6 +338,9 @@ class _Builder:
         yield LinkSettings(namespace=namespace, name="lo", mac="00:00:00:00:00:00", mtu_bytes=65536)
         for attachment in sandbox.attachments:
             network, interface = self._networks[attachment.network], attachment.interface
+            if network.parent:
+                yield from self._on_wire(sandbox, network, attachment)
+                continue
             bridge = naming.overlay_namespace(network.id)
             yield from _shapers(sandbox, bridge, port, interface)
             yield from _pair(
@@ -251,11 +350,32 @@ class _Builder:
                 interface,
                 attachment.mac,
                 overlay_mtu_bytes(self._underlay_mtu_bytes, network),
+                isolated=network.apart,
+                has_ipv6=attachment.has_ipv6,
             )
-            length = network.subnet.prefixlen
-            yield InterfaceAddress(namespace, interface, attachment.address, length)
+            yield from _own_settings(namespace, attachment)
+            yield from _link_local(namespace, attachment)
+            holds = {other: attachment.address in other for other in network.more_subnets}
+            holds[network.subnet] = not any(holds.values())
+            for part, is_own in holds.items():
+                if is_own:
+                    length = part.prefixlen
+                    yield InterfaceAddress(namespace, interface, attachment.address, length)
+                else:
+                    yield Route(namespace, MAIN_TABLE, part, IPv4Address(0), interface)
+            if network.multicast and network == self._first_for_multicast(sandbox):
+                # By the way out, which programs would take else, nobody hears them.
+                yield Route(namespace, MAIN_TABLE, MULTICAST, IPv4Address(0), interface)
+            if attachment.address_ipv6 and network.subnet_ipv6:
+                length = network.subnet_ipv6.prefixlen
+                yield InterfaceAddress(namespace, interface, attachment.address_ipv6, length)
             if topology.ingress and network.id == topology.ingress.network:
                 yield from self._return_paths(namespace, interface, network)
+                if self._keeps_apart and not self._undoes_early_demux:
+                    # It finds a socket before a connection gets its other port. Linux 6.1 then
+                    # leaves the packet with the socket of the first connection. Without it each
+                    # packet costs a look at the routes.
+                    yield Sysctl(namespace, "ipv4/tcp_early_demux", "0")
         if gateway := sandbox.gateway:
             yield from _shapers(sandbox, naming.GATEWAY_NAMESPACE, port, gateway.interface)
             yield from _pair(
@@ -266,41 +386,95 @@ class _Builder:
                 gateway.mac,
                 self._underlay_mtu_bytes,
                 isolated=True,
+                has_ipv6=gateway.address_ipv6 is not None,
             )
+            yield from _own_settings(namespace, gateway)
             # A host route only: other tasks on the bridge are not on the link for it, since the
             # bridge isolates its ports; whatever it may reach there goes through the host.
-            length = gateway.address.max_prefixlen
-            yield InterfaceAddress(namespace, gateway.interface, gateway.address, length)
-            everything = topology.gateway.supernet(new_prefix=0)
-            by = topology.gateway_address
-            yield Route(namespace, MAIN_TABLE, everything, by, gateway.interface)
+            networks = [self._networks[a.network] for a in sandbox.attachments]
+            host = [address for network in networks for address in _host_addresses(network)]
+            # The first network may show its members' own addresses outside.
+            first = next(iter(sandbox.attachments), None) if networks and networks[0].open else None
+            shown = (first.address, first.address_ipv6) if first else ()
+            sources = {address.version: address for address in shown if address}
+            pairs = (
+                (gateway.address, topology.gateway),
+                (gateway.address_ipv6, topology.gateway_ipv6),
+            )
+            for address, subnet in pairs:
+                if address is None or subnet is None:
+                    continue
+                yield InterfaceAddress(namespace, gateway.interface, address, address.max_prefixlen)
+                by, everything = subnet[1], subnet.supernet(new_prefix=0)
+                source = sources.get(address.version)
+                yield Route(namespace, MAIN_TABLE, everything, by, gateway.interface, source)
+                for destination in (ip_network(a) for a in host if a.version == address.version):
+                    yield Route(namespace, MAIN_TABLE, destination, by, gateway.interface)
 
-    def _rules(self, sandbox: Sandbox, common: tuple[Chain, ...]) -> Iterator[Resource]:
+    def _first_for_multicast(self, sandbox: Sandbox) -> Network | None:
+        networks = (self._networks[attachment.network] for attachment in sandbox.attachments)
+        return next((network for network in networks if network.multicast), None)
+
+    def _on_wire(
+        self, sandbox: Sandbox, network: Network, attachment: Attachment
+    ) -> Iterator[Resource]:
+        """An interface on the network outside, beside the host's own."""
+        namespace, interface = str(sandbox.id), attachment.interface
+        mtu_bytes = network.mtu_bytes or min(self._underlay_mtu_bytes, ETHERNET_MTU_BYTES)
+        yield Sublink(namespace, interface, network.parent, network.wire, network.mode)
+        mac = attachment.mac if network.wire == "macvlan" else ""
+        yield LinkSettings(namespace=namespace, name=interface, mac=mac, mtu_bytes=mtu_bytes)
+        yield from _ipv6_of(namespace, interface, attachment.has_ipv6)
+        yield from _own_settings(namespace, attachment)
+        yield from _link_local(namespace, attachment)
+        if sandbox.bytes_out:
+            yield Shaper(namespace, interface, sandbox.bytes_out)
+        pairs = (attachment.address, network.subnet), (attachment.address_ipv6, network.subnet_ipv6)
+        for address, subnet in pairs:
+            if address and subnet:
+                yield InterfaceAddress(namespace, interface, address, subnet.prefixlen)
+        networks = [self._networks[a.network] for a in sandbox.attachments]
+        for version in (4, 6):
+            first = next((n for n in networks if _router(n, version)), None)
+            if network == first and not sandbox.gateway:
+                router = _router(network, version)
+                assert router is not None
+                everything = ip_network((bytes(len(router.packed)), 0))
+                yield Route(namespace, MAIN_TABLE, everything, router, interface)
+
+    def _rules(
+        self, sandbox: Sandbox, common: tuple[Chain, ...], common_6: tuple[Chain, ...] | None
+    ) -> Iterator[Resource]:
         own = entry_chains(
             self._topology, sandbox, self._ingress_mtu_bytes, keeps_apart=self._keeps_apart
         )
         yield Ruleset(str(sandbox.id), self._names.table, (*common, *own))
+        if common_6 is not None:
+            yield Ruleset(str(sandbox.id), self._names.table_6, common_6)
 
-    def _chains_on(self, networks: tuple[NetworkId, ...]) -> tuple[Chain, ...]:
+    def _chains_on(self, networks: tuple[NetworkId, ...], version: int = 4) -> tuple[Chain, ...]:
         """Return the chains that all sandboxes on *networks* have."""
-        if networks not in self._common_chains:
-            chains = common_chains(self._virtual, networks)
-            chains = tuple(self._same(("chain", networks, chain.name), chain) for chain in chains)
-            self._common_chains[networks] = self._same(("chains", networks), chains)
-        return self._common_chains[networks]
+        key = networks, version
+        if key not in self._common_chains:
+            chains = common_chains(self._virtual, networks, version)
+            chains = tuple(self._same(("chain", key, chain.name), chain) for chain in chains)
+            self._common_chains[key] = self._same(("chains", key), chains)
+        return self._common_chains[key]
 
     def _bridge(self, namespace: str, mtu_bytes: int) -> Iterator[Resource]:
         yield Namespace(namespace)
-        # Bridged frames are no business of anybody's IP rules, and a bridge needs no address.
+        # IP rules must not apply to bridged frames, and a bridge needs no address.
         yield Sysctl(namespace, "bridge/bridge-nf-call-iptables", "0")
         yield Sysctl(namespace, "ipv6/conf/all/disable_ipv6", "1")
         yield Sysctl(namespace, "ipv6/conf/default/disable_ipv6", "1")
         yield Bridge(namespace, naming.BRIDGE)
         yield _settings(namespace, naming.BRIDGE, mtu_bytes)
 
-    def _own_link(self, bridge: str, link: str, mac: str, mtu_bytes: int) -> Iterator[Resource]:
+    def _own_link(
+        self, bridge: str, link: str, mac: str, mtu_bytes: int, *, has_ipv6: bool = False
+    ) -> Iterator[Resource]:
         """The host's own interface on the bridge in the namespace *bridge*."""
-        yield from _pair(bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes)
+        yield from _pair(bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=has_ipv6)
         # Published ports answer 127.0.0.1 too, and the answers come back by this link.
         yield _sysctl_of(HOST, link, "ipv4", "route_localnet", "1")
 
@@ -314,6 +488,20 @@ class _Builder:
             yield Route(namespace, mark, everything, gateway.address, interface)
 
 
+def _host_addresses(network: Network) -> Iterator[IPAddress]:
+    """By which the members of *network* reach the host, and the host them."""
+    yield from filter(None, (network.host_address, network.host_address_ipv6))
+
+
+def _tunnel() -> Iterator[Resource]:
+    """Where encrypted networks send: a namespace with no way out but what tunnel.py makes there."""
+    yield Namespace(naming.TUNNEL_NAMESPACE)
+    yield Sysctl(naming.TUNNEL_NAMESPACE, "ipv4/ip_forward", "0")
+    # While a host changes its key, packets come by one device and answers go by the other.
+    for name in ("all", "default"):
+        yield Sysctl(naming.TUNNEL_NAMESPACE, f"ipv4/conf/{name}/rp_filter", "0")
+
+
 def _pair(
     bridge: str,
     port: str,
@@ -323,19 +511,46 @@ def _pair(
     mtu_bytes: int,
     *,
     isolated: bool = False,
+    has_ipv6: bool = False,
 ) -> Iterator[Resource]:
     """A veth from the bridge in the namespace *bridge* to *interface* in *namespace*."""
     yield Veth(bridge, port, namespace, interface)
     yield _settings(bridge, port, mtu_bytes, naming.BRIDGE)
     yield LinkSettings(namespace=namespace, name=interface, mac=mac, mtu_bytes=mtu_bytes)
     yield _sysctl_of(namespace, interface, "ipv4", "rp_filter", LOOSE)
-    yield _sysctl_of(namespace, interface, "ipv6", "disable_ipv6", "1")
+    yield from _ipv6_of(namespace, interface, has_ipv6)
     # Locked with its own MAC in the table: no task can speak as another one, or as an entry
     # host of the mesh, although it may open packet sockets.
     yield PortSettings(
         namespace=bridge, name=port, learning=False, flood=False, isolated=isolated, locked=True
     )
     yield PortEntry(bridge, port, mac)
+
+
+def _ipv6_of(namespace: str, interface: str, has_ipv6: bool) -> Iterator[Resource]:
+    yield _sysctl_of(namespace, interface, "ipv6", "disable_ipv6", "0" if has_ipv6 else "1")
+    if has_ipv6:
+        # The address is unique, so it can be used at once; and the way out is known.
+        yield _sysctl_of(namespace, interface, "ipv6", "accept_dad", "0")
+        yield _sysctl_of(namespace, interface, "ipv6", "accept_ra", "0")
+
+
+def _router(network: Network, version: int) -> IPAddress | None:
+    """By which those on a LAN go out; the unspecified address where all is on the link."""
+    router = network.router if version == 4 else network.router_ipv6
+    if router is None or network.mode not in ROUTED_MODES:
+        return router
+    return type(router)(0)
+
+
+def _link_local(namespace: str, attachment: Attachment) -> Iterator[Resource]:
+    for address in attachment.link_local:
+        yield InterfaceAddress(namespace, attachment.interface, address, LINK_LOCAL_LENGTH)
+
+
+def _own_settings(namespace: str, port: Attachment | GatewayPort) -> Iterator[Resource]:
+    for folder, name, value in port.settings:
+        yield Sysctl(namespace, f"{folder}/{port.interface}/{name}", value, port.interface)
 
 
 def _shapers(sandbox: Sandbox, bridge: str, port: str, interface: str) -> Iterator[Resource]:
@@ -347,7 +562,7 @@ def _shapers(sandbox: Sandbox, bridge: str, port: str, interface: str) -> Iterat
 
 
 def _settings(namespace: str, name: str, mtu_bytes: int, master: str = "") -> LinkSettings:
-    """The settings of an interface that nobody speaks to: its MAC only has to stay the same."""
+    """The settings of an interface that no frame is sent to: its MAC only has to stay the same."""
     mac = naming.derived_mac(namespace, name)
     return LinkSettings(namespace=namespace, name=name, mac=mac, mtu_bytes=mtu_bytes, master=master)
 

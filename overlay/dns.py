@@ -16,7 +16,7 @@ import ipaddress
 import random
 import struct
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from overlay.names import NameView
 from overlay.topology import IPAddress
@@ -40,6 +40,7 @@ _OPT = struct.Struct("!BHHIH")  # root, OPT, size, flags, length
 #: A pointer to the question's name, which always starts right after the header.
 _TO_QUESTION = 0xC000 | _HEADER.size
 _QR, _OPCODE, _TC, _RD, _RA = 0x8000, 0x7800, 0x0200, 0x0100, 0x0080
+_RCODE = 0xF
 _CLASS_IN = 1
 _NIBBLES = frozenset("0123456789abcdef")
 _OPT_KIND = 41
@@ -123,7 +124,7 @@ def answer(query: Query, view: NameView, rng: random.Random) -> bytes | None:
         if name := view.reverse(address):
             return _answer(query, [(Kind.PTR, _encode_name(name))])
         return refusal(query, Rcode.NXDOMAIN) if view.covers(address) else None
-    addresses = view.addresses(query.name)
+    addresses = view.addresses(view.outside(query.name) or query.name)
     if addresses is None:
         return None
     records = [
@@ -131,8 +132,58 @@ def answer(query: Query, view: NameView, rng: random.Random) -> bytes | None:
         for address in rng.sample(addresses, k=len(addresses))
     ]
     # A name that is ours has no addresses of the other family: that is an answer too, else
-    # the client would be told by a stranger that there is no such name.
+    # an upstream would tell the client that there is no such name.
     return _answer(query, [r for r in records if query.kind in (r[0], Kind.ANY)])
+
+
+def about(query: Query, name: str) -> tuple[Query, bytes]:
+    """Return the same question about another *name*, and its message."""
+    question = _encode_name(name) + query.question[-_QUESTION.size :]
+    asked = replace(query, name=name, question=question)
+    flags = _RD if query.recursion_desired else 0
+    header = _HEADER.pack(query.id, flags, 1, 0, 0, int(query.has_opt))
+    opt = _OPT.pack(0, _OPT_KIND, EDNS_BYTES_MAX, 0, 0) if query.has_opt else b""
+    return asked, b"".join((header, question, opt))
+
+
+def as_own_untrusted(query: Query, reply: bytes) -> bytes:
+    """Return the addresses in *reply*, which is about another name, as the answer to *query*.
+
+    Raises:
+        BadMessage: the reply cannot be read.
+    """
+    if len(reply) < _HEADER.size:
+        raise BadMessage(f"{len(reply)} bytes are not a header")
+    _, flags, questions, answers, _, _ = _HEADER.unpack_from(reply)
+    offset, records = _HEADER.size, []
+    for _ in range(questions):
+        offset = _beyond_name_untrusted(reply, offset) + _QUESTION.size
+    for _ in range(answers):
+        offset = _beyond_name_untrusted(reply, offset)
+        if len(reply) < offset + _RECORD.size - 2:
+            raise BadMessage("a record is cut off")
+        _, kind, class_, seconds, length = _RECORD.unpack_from(reply, offset - 2)
+        offset += _RECORD.size - 2
+        data = reply[offset : offset + length]
+        offset += length
+        if (kind, len(data)) in ((Kind.A, 4), (Kind.AAAA, 16)) and class_ == _CLASS_IN:
+            # As long as all others: what the name stands for may change.
+            seconds = min(seconds, TTL_SECONDS)
+            records.append(_RECORD.pack(_TO_QUESTION, kind, class_, seconds, length) + data)
+    return _message(query, flags & _RCODE, records, flags=flags & _TC)
+
+
+def _beyond_name_untrusted(data: bytes, offset: int) -> int:
+    """Return where the name at *offset* ends, which a pointer may do."""
+    while True:
+        if offset >= len(data):
+            raise BadMessage("the name has no end")
+        length = data[offset]
+        if length >= 0xC0:
+            return offset + 2
+        offset += 1 + length
+        if length == 0:
+            return offset
 
 
 def refusal(query: Query, rcode: Rcode) -> bytes:
@@ -144,6 +195,12 @@ def fit(query: Query, reply: bytes) -> bytes:
     if len(reply) <= query.udp_bytes_max:
         return reply
     return _message(query, Rcode.NOERROR, [], flags=_TC)
+
+
+def is_repeatable(reply: bytes) -> bool:
+    """Whether a reply of ours may be given again as it is: several addresses need a new order."""
+    _, flags, _, answers, _, _ = _HEADER.unpack_from(reply)
+    return bool(answers <= 1 and flags & _RCODE == Rcode.NOERROR and len(reply) <= UDP_BYTES_MAX)
 
 
 def with_id(message: bytes, number: int) -> bytes:
@@ -166,7 +223,7 @@ def check_reply_untrusted(query: Query, number: int, data: bytes) -> int:
     # Some servers leave the question out when they refuse.
     if questions and asked.lower() != query.question.lower():
         raise BadMessage("the reply is to another question")
-    code: int = flags & 0xF
+    code: int = flags & _RCODE
     return code
 
 
@@ -178,7 +235,7 @@ def _answer(query: Query, records: Sequence[tuple[Kind, bytes]]) -> bytes:
     return _message(query, Rcode.NOERROR, packed, flags=0)
 
 
-def _message(query: Query, rcode: Rcode, records: Sequence[bytes], *, flags: int) -> bytes:
+def _message(query: Query, rcode: int, records: Sequence[bytes], *, flags: int) -> bytes:
     flags |= _QR | _RA | rcode | (_RD if query.recursion_desired else 0)
     header = _HEADER.pack(query.id, flags, 1, len(records), 0, int(query.has_opt))
     opt = _OPT.pack(0, _OPT_KIND, EDNS_BYTES_MAX, 0, 0) if query.has_opt else b""

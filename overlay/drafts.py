@@ -1,8 +1,8 @@
 """What was made the last time, kept for as long as it is made of the same. Pure.
 
 A host's network is worked out whole at each change, and one change among hundreds is to cost that
-change: the rest is looked up here, and is the very object of the time before, so that whoever
-compares the two is done with it at once.
+change: the rest is looked up here, and is the very object of the time before, so that to compare
+the two costs nothing.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ class Drafts:
         self._now: dict[Hashable, tuple[object, object]] = {}
 
     def turn(self) -> None:
-        """Begin anew: everything that is still wanted will be asked for."""
+        """Begin again: everything that is still wanted will be asked for."""
         self._before, self._now = self._now, {}
 
     def make(self, key: Hashable, basis: object, work: Callable[[], T]) -> T:

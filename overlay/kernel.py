@@ -9,7 +9,8 @@ from __future__ import annotations
 import errno
 import os
 import secrets
-from collections.abc import Collection, Iterable, Iterator, Sequence
+import socket
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
@@ -17,9 +18,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import assert_never
 
-from overlay import conntrack, netlink, netns, nftables, passage, shaping
+from overlay import conntrack, netlink, netlinkwrites, netns, nftables, passage, shaping
 from overlay.faults import Faults
-from overlay.naming import Naming, holds_bridge
+from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming, holds_bridge
 from overlay.plan import Create, Delete, Operation
 from overlay.resources import (
     HOST,
@@ -39,6 +40,7 @@ from overlay.resources import (
     Rule,
     Ruleset,
     Shaper,
+    Sublink,
     Sysctl,
     Veth,
     Vxlan,
@@ -46,18 +48,17 @@ from overlay.resources import (
 from overlay.retirement import Survivors
 from overlay.rtnetlink import NETFILTER, Message, NetlinkError, NetlinkSocket
 from overlay.rulesets import KEEPING_APART
+from overlay.savedsettings import PROC_SYS_NET, SavedSettings
+from overlay.sublinks import alias_of, create_sublink, read_sublink
 from overlay.tables import Chain
 from overlay.topology import IPAddress, IPNetwork, Topology
 
-PROC_SYS_NET = Path("/proc/sys/net")
-#: Beside the namespaces: the host's sysctls before we changed them, name=value.
-SAVED_NAME = "sysctls"
 #: Interface indexes that the kernel itself does not get to: it counts up from 1.
 INDEX_MIN, INDEX_MAX = 1 << 24, 1 << 30
-LINKS = (Bridge, Vxlan, Veth)
+LINKS = (Bridge, Vxlan, Veth, Sublink)
 #: What cannot be batched: it concerns more than one namespace, or is not netlink.
 DONE_SINGLY = (Namespace, Sysctl, Passage, Ruleset, *LINKS)
-#: Links that go in one request. Meanwhile nobody on the host can change an interface.
+#: Links that go in one request. Meanwhile no process on the host can change an interface.
 LINKS_DELETED_MAX = 100
 #: What a request may answer because things already are as it wants them. It may hide another
 #: object of that name; the next read shows it as stale, so tolerance never lies.
@@ -80,12 +81,12 @@ class Failure:
 
 @dataclass(slots=True)
 class Memory:
-    """What a pass may take over from the one before: rulesets by namespace and its inode.
+    """What a pass may take over from the one before: rulesets by namespace, its inode and table.
 
-    *given* are descriptors of namespaces that somebody made, to be kept under these names.
+    *given* are descriptors of existing namespaces, to be kept under these names.
     """
 
-    rulesets: dict[tuple[str, int], nftables.Known] = field(default_factory=dict)
+    rulesets: dict[tuple[str, int, str], nftables.Known] = field(default_factory=dict)
     given: dict[str, int] = field(default_factory=dict)
     faults: Faults = field(default_factory=Faults)
 
@@ -101,7 +102,7 @@ class Pass:
 
     def __init__(self, directory: Path, host: Path, naming: Naming, memory: Memory) -> None:
         self._directory = directory
-        self._saved = directory.with_name(SAVED_NAME)
+        self._saved = SavedSettings(directory.parent)
         self._host = host
         self._naming = naming
         self._memory = memory
@@ -134,12 +135,12 @@ class Pass:
         """Return what is ours in the namespaces of *scope* (None: in all).
 
         *desired* says which sysctls matter, and helps to recognise rulesets. A sandbox that cannot
-        be read (who is root in it makes what he likes there) is in *unread*, and keeps no other
+        be read (its root can make anything there) is in *unread*, and keeps no other
         from being read.
         """
         self.unread = {}
         sysctls: dict[str, list[Sysctl]] = {}
-        rulesets: dict[str, tuple[Chain, ...]] = {}
+        rulesets: dict[tuple[str, str], tuple[Chain, ...]] = {}
         locks: dict[Key, bool | None] = {}
         there = netns.listing(self._directory, scope)
         tables: dict[str, netlink.Table] = {}
@@ -147,8 +148,8 @@ class Pass:
             match resource:
                 case Sysctl(namespace):
                     sysctls.setdefault(namespace, []).append(resource)
-                case Ruleset(namespace, _, chains):
-                    rulesets[namespace] = chains
+                case Ruleset(namespace, name, chains):
+                    rulesets[namespace, name] = chains
                 case PortSettings():
                     locks[resource.key] = resource.locked
                 case Namespace(namespace) if not there.get(namespace):
@@ -161,7 +162,7 @@ class Pass:
                 here: set[Resource] = set()
                 here.update(self._read_sysctls(namespace, sysctls.get(namespace, []), table))
                 if not holds_bridge(namespace):
-                    here.update(self._read_ruleset(namespace, rulesets.get(namespace)))
+                    here.update(self._read_rulesets(namespace, rulesets))
             except Exception as exc:
                 if namespace == HOST:
                     raise
@@ -178,13 +179,29 @@ class Pass:
                 found.update(self._read_passage(desired))
         if scope is None:
             alive = {(namespace, self._inode(namespace)) for namespace in self._descriptors}
-            for key in self._memory.rulesets.keys() - alive:
+            for key in [key for key in self._memory.rulesets if key[:2] not in alive]:
                 del self._memory.rulesets[key]
         for namespace, table in tables.items():
             for link in table.links.values():
                 if veth := netlink.pair(namespace, link, self._naming, tables):
                     found.add(veth)
-        return frozenset(found)
+                elif sublink := read_sublink(namespace, link, self._naming):
+                    found.add(sublink)
+        return frozenset(found | self._lost(desired))
+
+    def _lost(self, desired: Collection[Resource]) -> set[Resource]:
+        """Return what is wanted on interfaces of the host that it has not got now.
+
+        As if it were there: nothing can be done until such a card is back, and nothing else has to
+        wait for it. So it is with a VLAN that the host has by itself.
+        """
+        wanted = [resource for resource in desired if isinstance(resource, Sublink)]
+        here = netlink.read_links(self._socket(HOST), HOST) if wanted else {}
+        lost = {(link.namespace, link.name) for link in wanted if link.parent not in here}
+        for name in (link.name for link in wanted if link.namespace == HOST and link.name in here):
+            if not netlink.is_ours(here[name], HOST, self._naming):
+                lost.add((HOST, name))
+        return {r for r in desired if lost and (r.namespace, _link_of(r)) in lost}
 
     def mtu_bytes_of(self, address: IPAddress) -> int | None:
         """Return the MTU of the host's interface that has *address*, None if none has."""
@@ -212,16 +229,31 @@ class Pass:
                 continue
             yield Sysctl(namespace, sysctl.name, value, sysctl.link)
 
-    def _read_ruleset(self, namespace: str, wanted: tuple[Chain, ...] | None) -> Iterator[Ruleset]:
+    def _read_rulesets(
+        self, namespace: str, wanted: Mapping[tuple[str, str], tuple[Chain, ...]]
+    ) -> Iterator[Ruleset]:
         self._enter(namespace)
-        key = (namespace, self._inode(namespace))
-        table = self._naming.table
-        known = nftables.verify(nftables.open_nft(), table, wanted, self._memory.rulesets.get(key))
-        if known is None:
-            self._memory.rulesets.pop(key, None)
-            return
-        self._memory.rulesets[key] = known
-        yield Ruleset(namespace, table, known.chains)
+        memory, nft = self._memory.rulesets, nftables.open_nft()
+        is_unchanged = False
+        for table in (self._naming.table, self._naming.table_6):
+            key = (namespace, self._inode(namespace), table)
+            if is_unchanged and key not in memory and (namespace, table) not in wanted:
+                continue  # most sandboxes have none for IPv6
+            known = nftables.verify(nft, table, wanted.get((namespace, table)), memory.get(key))
+            is_unchanged = known is not None and known is memory.get(key)
+            if known is None:
+                memory.pop(key, None)
+                continue
+            memory[key] = known
+            yield Ruleset(namespace, table, known.chains)
+
+    def has_own_rules(self) -> bool:
+        """Whether the last who changed rules in the host's namespace were we, as far as known."""
+        known = [k.generation for (where, *_), k in self._memory.rulesets.items() if where == HOST]
+        with suppress(OSError):
+            self._enter(HOST)
+            return nftables.generation() in known
+        return False
 
     def _read_passage(self, desired: Collection[Resource]) -> Iterator[Passage]:
         self._enter(HOST)
@@ -237,7 +269,7 @@ class Pass:
         failures: list[Failure] = []
         for (operation_kind, resource_kind, namespace), group in groupby(operations, key=_group):
             batch = list(group)
-            if operation_kind is Delete and resource_kind in LINKS:
+            if operation_kind is Delete and resource_kind in LINKS and namespace != HOST:
                 failures += self._delete_links(namespace, batch)
             elif resource_kind in DONE_SINGLY:
                 failures += self._apply_singly(batch)
@@ -276,13 +308,13 @@ class Pass:
 
     def _delete_group(self, namespace: str, links: Sequence[Resource]) -> None:
         sock = self._socket(namespace)
-        group = _new_index()  # a number that nobody has, as for interfaces
+        group = _new_index()  # a number that no group has, as for interfaces
         names = [link.name for link in links if isinstance(link, LINKS)]
         for name in names:
             self._indexes.pop((namespace, name), None)
-        # One that is gone already is no matter.
-        sock.execute([netlink.set_group(name, group) for name in names])
-        sock.request(netlink.delete_group(group))
+        # One that is gone already does not matter.
+        sock.execute([netlinkwrites.set_group(name, group) for name in names])
+        sock.request(netlinkwrites.delete_group(group))
 
     def _apply_singly(self, batch: Sequence[Operation]) -> Iterator[Failure]:
         for operation in batch:
@@ -292,7 +324,7 @@ class Pass:
                 yield from self._failure(operation, exc)
 
     def _failure(self, operation: Operation, error: Exception) -> Iterator[Failure]:
-        # A link that could not be made is never "already so": the name is somebody else's.
+        # A link that could not be made is never "already so": another one has the name.
         made = isinstance(operation, Create) and isinstance(operation.resource, LINKS)
         if isinstance(error, OSError) and (type(operation), error.errno) in ALREADY_SO and not made:
             self.doubted.add(operation.resource.namespace)
@@ -312,12 +344,14 @@ class Pass:
                 (passage.open_to if create else passage.close_to)(nftables.open_nft(), links)
             case Ruleset(namespace, table, chains):
                 self._change_ruleset(namespace, table, chains if create else None)
-            case (Bridge() | Vxlan() | Veth()) as link:
+            case (Bridge() | Vxlan() | Veth() | Sublink()) as link:
                 if create:
                     self._create_link(link)
                 else:
+                    if link.namespace == HOST:
+                        self._index(HOST, link.name)  # the host may have one of that name itself
                     self._indexes.pop((link.namespace, link.name), None)
-                    self._socket(link.namespace).request(netlink.delete_link(link.name))
+                    self._socket(link.namespace).request(netlinkwrites.delete_link(link.name))
             case other:
                 raise AssertionError(other)
 
@@ -325,19 +359,29 @@ class Pass:
         index = _new_index()
         match link:
             case Bridge():
-                self._do(link.namespace, netlink.create_bridge(link, index, self._naming))
+                self._do(link.namespace, netlinkwrites.create_bridge(link, index, self._naming))
             case Vxlan():
                 # No alias: every link in such a namespace is ours.
                 descriptor = self._descriptor(link.namespace)
-                self._do(HOST, [netlink.create_vxlan(link, index, descriptor)])
+                within = TUNNEL_NAMESPACE if link.name == ENCRYPTED_VXLAN else HOST
+                self._do(within, [netlinkwrites.create_vxlan(link, index, descriptor)])
             case Veth():
                 peer, peer_index = link.peer_namespace, _new_index()
-                messages = netlink.create_veth(
+                messages = netlinkwrites.create_veth(
                     link, index, peer_index, self._descriptor(peer), self._naming
                 )
                 self._do(link.namespace, messages)
                 # A crash before this leaves a pair that reads as lost, and is made again.
-                self._do(peer, [netlink.set_alias(peer_index, f"{self._naming.alias}veth")])
+                self._do(peer, [netlinkwrites.set_alias(peer_index, f"{self._naming.alias}veth")])
+            case Sublink():
+                if link.namespace != HOST:
+                    with suppress(OSError):  # one that a crash left without its alias
+                        self._socket(link.namespace).request(netlinkwrites.delete_link(link.name))
+                parent = netlink.find_link(self._socket(HOST), HOST, link.parent).index
+                descriptor = self._descriptor(link.namespace)
+                self._do(HOST, [create_sublink(link, index, parent, descriptor)])
+                alias = alias_of(link, self._naming)
+                self._do(link.namespace, [netlinkwrites.set_alias(index, alias)])
             case _:
                 assert_never(link)
 
@@ -351,29 +395,13 @@ class Pass:
         self._enter(sysctl.namespace)
         path = PROC_SYS_NET / sysctl.name
         if sysctl.namespace == HOST and not sysctl.link:
-            saved = self._saved_sysctls()
-            if sysctl.name not in saved:
-                saved[sysctl.name] = path.read_text().strip()
-                lines = "".join(f"{name}={value}\n" for name, value in saved.items())
-                temporary = self._saved.with_suffix(".new")
-                temporary.write_text(lines)
-                temporary.rename(self._saved)
+            self._saved.keep(sysctl.name)
         path.write_text(sysctl.value)
-
-    def _saved_sysctls(self) -> dict[str, str]:
-        """Return the host's own values of what we have changed."""
-        try:
-            lines = self._saved.read_text().splitlines()
-        except FileNotFoundError:
-            return {}
-        return dict(line.split("=", 1) for line in lines if "=" in line)
 
     def restore(self) -> None:
         """Give the host its own settings back, and remove what remembers them."""
         self._enter(HOST)
-        for name, value in self._saved_sysctls().items():
-            (PROC_SYS_NET / name).write_text(value)
-        self._saved.unlink(missing_ok=True)
+        self._saved.restore()
         with suppress(OSError):  # not empty: the caller has said so already
             self._directory.rmdir()
 
@@ -390,7 +418,7 @@ class Pass:
 
     def _change_ruleset(self, namespace: str, table: str, chains: tuple[Chain, ...] | None) -> None:
         self._enter(namespace)
-        key = (namespace, self._inode(namespace))
+        key = (namespace, self._inode(namespace), table)
         known = self._memory.rulesets.pop(key, None)
         nft = nftables.open_nft()
         if chains is None:
@@ -398,7 +426,7 @@ class Pass:
         else:
             made = self._memory.rulesets[key] = nftables.replace(nft, table, chains, known)
             if made.generation == nftables.NEVER:
-                self.doubted.add(namespace)  # somebody else was at the rules as well
+                self.doubted.add(namespace)  # another program changed rules as well
 
     def _request(self, operation: Operation) -> Message:
         create = isinstance(operation, Create)
@@ -406,25 +434,25 @@ class Pass:
             case LinkSettings() as settings:
                 index = self._index(settings.namespace, settings.name)
                 master = self._index(settings.namespace, settings.master) if settings.master else 0
-                return netlink.apply_settings(settings, index, master)
+                return netlinkwrites.apply_settings(settings, index, master)
             case PortSettings() as port:
-                return netlink.apply_port(port, self._index(port.namespace, port.name))
+                return netlinkwrites.apply_port(port, self._index(port.namespace, port.name))
             case Shaper(namespace, link, rate):
                 return shaping.request(self._index(namespace, link), rate if create else 0)
             case InterfaceAddress() as address:
                 index = self._index(address.namespace, address.link)
-                return netlink.address_request(address, index, create=create)
+                return netlinkwrites.address_request(address, index, create=create)
             case Route() as route:
                 index = self._index(route.namespace, route.link) if route.link else 0
-                return netlink.route_request(route, index, create=create)
+                return netlinkwrites.route_request(route, index, create=create)
             case Rule() as rule:
-                return netlink.rule_request(rule, create=create)
+                return netlinkwrites.rule_request(rule, create=create)
             case (FdbEntry() | PortEntry()) as entry:
                 index = self._index(entry.namespace, entry.link)
-                return netlink.entry_request(entry, index, create=create)
+                return netlinkwrites.entry_request(entry, index, create=create)
             case Neighbour() as neighbour:
                 index = self._index(neighbour.namespace, neighbour.link)
-                return netlink.neighbour_request(neighbour, index, create=create)
+                return netlinkwrites.neighbour_request(neighbour, index, create=create)
             case other:
                 raise AssertionError(other)
 
@@ -437,8 +465,8 @@ class Pass:
             OSError: some of it could not be done.
         """
         for namespace, subnets in _reached(topology).items():
-            if survivors.concerned & subnets:
-                self._end_flows(namespace, survivors)
+            if versions := {subnet.version for subnet in survivors.concerned & subnets}:
+                self._end_flows(namespace, survivors, versions)
         links = [
             (str(sandbox.id), attachment.interface, attachment.network)
             for sandbox in topology.sandboxes
@@ -448,22 +476,28 @@ class Pass:
             links.append((HOST, self._naming.ingress_link, topology.ingress.network))
         for namespace, link, network in links:
             if addresses := survivors.moved.get(network):
-                # Few know any of them, and there may be hundreds of addresses and of sandboxes.
+                # Few sandboxes know any, and there may be hundreds of addresses and of sandboxes.
                 sock = self._socket(namespace)
                 known = [(index, a) for index, a, _, _ in netlink.read_neighbours(sock)]
                 if known := [(index, a) for index, a in known if a in addresses]:
                     own = self._index(namespace, link)
                     sock.execute(
-                        [netlink.forget_neighbour(a, index) for index, a in known if index == own]
+                        [
+                            netlinkwrites.forget_neighbour(a, index)
+                            for index, a in known
+                            if index == own
+                        ]
                     )
 
-    def _end_flows(self, namespace: str, survivors: Survivors) -> None:
+    def _end_flows(self, namespace: str, survivors: Survivors, versions: Iterable[int]) -> None:
         self._enter(namespace)
         # A look takes 10 ms, however few flows there are: the table is one for all namespaces.
         if (PROC_SYS_NET / "netfilter/nf_conntrack_count").read_text().strip() == "0":
             return
         with NetlinkSocket(NETFILTER) as sock:
-            conntrack.end_flows(sock, survivors.is_over)
+            for version in versions:
+                family = socket.AF_INET if version == 4 else socket.AF_INET6
+                conntrack.end_flows(sock, survivors.is_over, family)
 
     # Namespaces.
 
@@ -505,7 +539,7 @@ class Pass:
         """Return the index of our link *name*.
 
         Raises:
-            OSError: there is none, or it is somebody else's.
+            OSError: there is none, or it is another program's.
         """
         key = (namespace, name)
         if key not in self._indexes:
@@ -518,20 +552,27 @@ class Pass:
 
 def _reached(topology: Topology) -> dict[str, set[IPNetwork]]:
     """Return the subnets to whose addresses each namespace translates."""
-    subnet = {network.id: network.subnet for network in topology.networks}
+    subnets = {network.id: network.subnets for network in topology.networks}
     reached = {
-        str(sandbox.id): {subnet[attachment.network] for attachment in sandbox.attachments}
+        str(sandbox.id): {
+            s for attachment in sandbox.attachments for s in subnets[attachment.network]
+        }
         for sandbox in topology.sandboxes
     }
     reached[HOST] = {topology.gateway}
     if topology.ingress:
-        reached[HOST].add(subnet[topology.ingress.network])
+        reached[HOST].update(subnets[topology.ingress.network])
     return reached
 
 
 def _new_index() -> int:
-    """Return an interface index that nobody has, all but surely (else: an error like any)."""
+    """Return an interface index that is almost surely free (if not, making the link fails)."""
     return secrets.randbelow(INDEX_MAX - INDEX_MIN) + INDEX_MIN
+
+
+def _link_of(resource: Resource) -> str:
+    """The interface that *resource* is, or stands on; "" if it does on none."""
+    return getattr(resource, "link", "") or getattr(resource, "name", "")
 
 
 def _group(operation: Operation) -> tuple[type[Operation], type[Resource], str]:

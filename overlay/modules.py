@@ -1,11 +1,16 @@
-"""Why the kernel may lack what it is asked for, in words for whoever runs this host."""
+"""What the running kernel has, and why it may lack something, in words for the administrator."""
 
 from __future__ import annotations
 
 import os
+import re
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 FOLDER = Path("/lib/modules")
+#: Since then NAT lets TCP look for the socket again when it has changed a connection's port.
+UNDOES_EARLY_DEMUX = (6, 7)
 
 
 def reason(folder: Path = FOLDER, release: str = "") -> str:
@@ -18,3 +23,21 @@ def reason(folder: Path = FOLDER, release: str = "") -> str:
     if (folder / release).is_dir() or not folder.is_dir() or not any(folder.iterdir()):
         return ""
     return f"the modules of the running kernel {release} are gone, since it was upgraded: reboot"
+
+
+def undoes_early_demux(release: str) -> bool:
+    """Whether a kernel of *release* is as UNDOES_EARLY_DEMUX says."""
+    numbers = re.match(r"(\d+)\.(\d+)", release)
+    return numbers is not None and (int(numbers[1]), int(numbers[2])) >= UNDOES_EARLY_DEMUX
+
+
+@cache
+def has_module(name: str) -> bool:
+    """Whether the running kernel has the module *name* built in, loaded or at hand."""
+    if Path("/sys/module", name).exists():
+        return True
+    for listing in ("modules.builtin", "modules.dep"):
+        with suppress(OSError):
+            if f"/{name}.ko" in (FOLDER / os.uname().release / listing).read_text():
+                return True
+    return False

@@ -7,10 +7,13 @@ network's, as Docker answers. Addresses on hosts that are thought dead are left 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import TypeVar
 
-from overlay.topology import IPAddress, IPNetwork, NetworkId, SandboxId, Topology
+from overlay.topology import IPAddress, IPNetwork, NetworkId, Sandbox, SandboxId, Topology
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,9 +21,10 @@ class NetworkNames:
     """The names of one network; shared by all sandboxes on it."""
 
     network: str
-    subnet: IPNetwork
+    subnets: tuple[IPNetwork, ...]
     addresses: Mapping[str, tuple[IPAddress, ...]]  # names in lower case
     reverse: Mapping[IPAddress, str]
+    outside: Mapping[str, str]  # names in lower case that stand for others
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,17 +42,22 @@ class NameView:
 
         A name without addresses is one whose tasks are all away.
         """
-        found = [n.addresses[name] for n in self.networks if name in n.addresses]
-        if not found:
-            first, _, network = name.rpartition(".")
-            found = [
-                n.addresses[first]
-                for n in self.networks
-                if n.network.lower() == network and first in n.addresses
-            ]
+        found = self._find(name, lambda names: names.addresses)
         if not found:
             return None
         return tuple(dict.fromkeys(address for addresses in found for address in addresses))
+
+    def outside(self, name: str) -> str:
+        """Return the name that *name*, in lower case, stands for; "" if it stands for itself."""
+        return next(iter(self._find(name, lambda names: names.outside)), "")
+
+    def _find(self, name: str, table_of: Callable[[NetworkNames], Mapping[str, T]]) -> list[T]:
+        """What each network says of `web`, or the one that is named of `web.shop`."""
+        tables = [(names.network.lower(), table_of(names)) for names in self.networks]
+        first, _, network = name.rpartition(".")
+        return [table[name] for _, table in tables if name in table] or [
+            table[first] for known_as, table in tables if known_as == network and first in table
+        ]
 
     def reverse(self, address: IPAddress) -> str | None:
         """Return the name of *address*; None if it has none here."""
@@ -58,8 +67,8 @@ class NameView:
         return None
 
     def covers(self, address: IPAddress) -> bool:
-        """Whether nobody but us can know the name of *address*."""
-        return any(address in names.subnet for names in self.networks)
+        """Whether only we can know the name of *address*."""
+        return any(address in subnet for names in self.networks for subnet in names.subnets)
 
 
 def views(topology: Topology) -> dict[SandboxId, NameView]:
@@ -67,11 +76,23 @@ def views(topology: Topology) -> dict[SandboxId, NameView]:
     networks = _networks(topology)
     return {
         sandbox.id: NameView(
-            tuple(networks[attachment.network] for attachment in sandbox.attachments),
+            tuple(
+                _with_aliases(networks[a.network], a.network, sandbox) for a in sandbox.attachments
+            ),
             sandbox.name_servers,
         )
         for sandbox in topology.sandboxes
     }
+
+
+def _with_aliases(names: NetworkNames, network: NetworkId, sandbox: Sandbox) -> NetworkNames:
+    """Return *names* with those that *sandbox* alone has for others, while these are up."""
+    own = {
+        entry.alias.lower(): names.addresses[entry.name.lower()]
+        for entry in sandbox.aliases
+        if entry.network == network and entry.name.lower() in names.addresses
+    }
+    return replace(names, addresses={**names.addresses, **own}) if own else names
 
 
 def _networks(topology: Topology) -> dict[NetworkId, NetworkNames]:
@@ -79,7 +100,11 @@ def _networks(topology: Topology) -> dict[NetworkId, NetworkNames]:
     reverse: dict[NetworkId, dict[IPAddress, str]]
     forward = {network.id: {} for network in topology.networks}
     reverse = {network.id: {} for network in topology.networks}
+    outside: dict[NetworkId, dict[str, str]] = {network.id: {} for network in topology.networks}
     for entry in topology.names:
+        if entry.outside:
+            outside[entry.network][entry.name.lower()] = entry.outside.lower()
+            continue
         table = forward[entry.network]
         # Several entries of one name (an alias that two services share) are one name.
         addresses = dict.fromkeys(table.get(entry.name.lower(), ()) + entry.addresses)
@@ -88,7 +113,11 @@ def _networks(topology: Topology) -> dict[NetworkId, NetworkNames]:
             reverse[entry.network].update(dict.fromkeys(entry.addresses, entry.name))
     return {
         network.id: NetworkNames(
-            network.name, network.subnet, forward[network.id], reverse[network.id]
+            network.name,
+            network.subnets,
+            forward[network.id],
+            reverse[network.id],
+            outside[network.id],
         )
         for network in topology.networks
     }

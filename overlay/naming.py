@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network, ip_address
 
 from overlay.topology import IPAddress, IPNetwork, NetworkId, SandboxId
 
-#: Interfaces within the namespaces that hold our bridges: nobody else names anything there.
+#: Interfaces within the namespaces that hold our bridges: no other program makes any there.
 BRIDGE = "br0"
 VXLAN = "vx0"
+#: The same of an encrypted network. The name says in which namespace its UDP socket is.
+ENCRYPTED_VXLAN = "vx1"
 HOST_PORT = "host"
 
 #: Longest prefix: an interface name has 15 characters, of which 11 are ours.
@@ -22,6 +25,11 @@ PREFIX_LENGTH_MAX = 4
 _BRIDGE_MARK = "@"
 #: The namespace of the bridge between the sandboxes and the host.
 GATEWAY_NAMESPACE = f"gateway{_BRIDGE_MARK}"
+#: The namespace of the WireGuard device, and of the sockets whose packets it is to encrypt.
+TUNNEL_NAMESPACE = f"wireguard{_BRIDGE_MARK}"
+#: Addresses on the detour by which hosts are reached that can only dial out (agent/detours.py).
+#: No network has them: they were kept for later (RFC 1112).
+DETOURS = IPv4Network("240.0.0.0/4")
 #: 'S' in the top byte of connection marks, packet marks and routing tables that lead back to
 #: an entry host; below it, the entry host's place in the ingress subnet.
 MARK_BASE = 0x53000000
@@ -53,14 +61,29 @@ class Naming:
         return f"{self.prefix}-ingress"
 
     @property
+    def tunnel_link(self) -> str:
+        """The WireGuard device, which is in the host's own namespace for a moment only."""
+        return f"{self.prefix}-wg"
+
+    @property
+    def detour_link(self) -> str:
+        """The WireGuard device that stays in the host's own namespace."""
+        return f"{self.prefix}-detour"
+
+    @property
     def links(self) -> str:
         """What both are called, as nft matches it."""
         return f"{self.prefix}-*"
 
     @property
     def table(self) -> str:
-        """The one nft table that we have in a namespace."""
-        return self.prefix
+        """The one nft table that we have in a namespace, with its family."""
+        return f"ip {self.prefix}"
+
+    @property
+    def table_6(self) -> str:
+        """And the one for IPv6, where there is any."""
+        return f"ip6 {self.prefix}"
 
     @property
     def alias(self) -> str:
@@ -75,6 +98,20 @@ def sandbox_port(sandbox: SandboxId) -> str:
 
 def overlay_namespace(network: NetworkId) -> str:
     return f"overlay{_BRIDGE_MARK}{network}"
+
+
+def tunnel_address(vtep: IPAddress, number: int) -> IPAddress:
+    """Return the address in the tunnel of the host at *vtep*, for its key *number* 0 or 1.
+
+    The first is its own again. Nothing but the tunnel's namespace knows of either. They are of
+    IPv4 in any case: of a host with IPv6 alone they are made from its address.
+    """
+    if vtep.version == 6:
+        digest = hashlib.sha256(vtep.packed).digest()
+        vtep = IPv4Address(bytes([10 + digest[0] % 100]) + digest[1:4])
+    first = vtep.packed[0]
+    other = first ^ 1 if first != 1 else 2  # 0.0.0.0/8 is nobody's
+    return ip_address(bytes([other if number else first]) + vtep.packed[1:])
 
 
 def holds_bridge(namespace: str) -> bool:

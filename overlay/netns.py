@@ -83,7 +83,7 @@ def enter_descriptor(descriptor: int, name: str) -> None:
 
 
 def enter_new() -> None:
-    """Move the calling thread into a namespace that nobody else has; it dies with the thread."""
+    """Move the calling thread into a new namespace, which dies with the thread."""
     if _libc.unshare(CLONE_NEWNET) < 0:
         raise _failure("unshare", "network namespace")
 
@@ -91,8 +91,7 @@ def enter_new() -> None:
 def create(path: Path, descriptor: int | None = None) -> None:
     """Make a namespace and keep it at *path*. What is there of an earlier try is replaced.
 
-    With a *descriptor* it is that namespace, which somebody else made. Moves the calling thread
-    into it.
+    With a *descriptor* it is that existing namespace. Moves the calling thread into it.
     """
     path.parent.mkdir(parents=True, exist_ok=True)
     with suppress(FileExistsError):
@@ -110,7 +109,7 @@ def create(path: Path, descriptor: int | None = None) -> None:
 def remove(path: Path) -> None:
     """Let go of the namespace at *path*; no error if there is none.
 
-    It ends when nothing else keeps it. Lazily unmounted, because somebody may just be reading
+    It ends when nothing else keeps it. Lazily unmounted, because a process may just be reading
     it; unlinking frees it in mount namespaces that hold a copy of the mount (since 3.18).
     """
     while _libc.umount2(os.fsencode(path), MNT_DETACH) == 0:

@@ -4,7 +4,7 @@ Sync; works in the namespace of the calling thread. libnftables by ctypes (0.3 m
 transaction), or the nft command where the library is missing (17 ms).
 
 How a table is compared: as long as the namespace's ruleset is of the generation that our last
-transaction made, nobody has changed anything. If somebody has (perhaps rules of his own), or the
+transaction made, nothing has changed. If another program changed rules (perhaps its own), or the
 daemon is a new one, the table is listed. nft lists it in words of its own, which differ from
 version to version, so what it should list is found by loading the same chains in a namespace that
 is made for the purpose.
@@ -65,7 +65,7 @@ class Nft(Protocol):
 class Known:
     """What a table is, as of a generation. *listing* is the kernel's, once it was needed.
 
-    One that is not *ours* has been changed by somebody: *chains* only says that it is another.
+    One that is not *ours* was changed by another program: *chains* only says that it differs.
     """
 
     chains: tuple[Chain, ...]
@@ -91,14 +91,14 @@ def replace(nft: Nft, table: str, chains: tuple[Chain, ...], known: Known | None
     if len(commands) >= TRIM_BYTES_MIN:
         _trim()
     after = generation()
-    # Another number than the next one: somebody else was at the rules as well, perhaps at ours.
+    # Another number than the next one: another program changed rules as well, perhaps ours.
     alone = after == (before + 1) % GENERATIONS
     return Known(chains, after if alone else NEVER)
 
 
 def remove(nft: Nft, table: str) -> None:
     """Delete *table*; no error if there is none."""
-    nft(f"add table ip {table}\ndelete table ip {table}\n")
+    nft(f"add table {table}\ndelete table {table}\n")
 
 
 def read(nft: Nft, table: str) -> str | None:
@@ -107,7 +107,7 @@ def read(nft: Nft, table: str) -> str | None:
     The chains are put in order: the kernel lists them by age. What rules added to sets is left out.
     """
     try:
-        listing = _ADDED.sub(r"\1", nft(f"list table ip {table}\n"))
+        listing = _ADDED.sub(r"\1", nft(f"list table {table}\n"))
         body = listing.partition("{")[2].rpartition("}")[0]
         return "\n".join(sorted(block.strip() for block in f"\n{body}".split("\n\tchain ")))
     except NftError as exc:
@@ -145,11 +145,11 @@ def _lists_as(nft: Nft, table: str, chains: tuple[Chain, ...], listing: str) -> 
 
 def takes(nft: Nft, chains: tuple[Chain, ...]) -> bool:
     """Whether this machine's nft and kernel know all that *chains* need."""
-    return _try(nft, "example", chains) is not None
+    return _try(nft, "ip example", chains) is not None
 
 
 def _try(nft: Nft, table: str, chains: tuple[Chain, ...]) -> str | None:
-    """Load *chains* where it hurts nobody, and return the listing; None if they are refused."""
+    """Load *chains* in a new namespace, and return the listing; None if they are refused."""
 
     def load() -> str | None:
         netns.enter_new()

@@ -13,16 +13,18 @@ from overlay.resources import (
     Bridge,
     InterfaceAddress,
     Key,
+    Link,
     LinkSettings,
     Namespace,
     Resource,
+    Sublink,
     Sysctl,
     Veth,
     Vxlan,
 )
 
 _POSITION = {kind: position for position, kind in enumerate(BUILD_ORDER)}
-_LINKS = (Bridge, Vxlan, Veth)
+_LINKS = (Bridge, Vxlan, Veth, Sublink)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +67,7 @@ def doubtful(operations: Iterable[Operation]) -> frozenset[str]:
     """Return the namespaces that may not be as wanted though all *operations* were done.
 
     New ones are looked at once. In others something may be missing that went with a link that was
-    made anew, or that the kernel changes along with what was asked for.
+    made again, or that the kernel changes along with what was asked for.
     """
     found: set[str] = set()
     deleted: set[tuple[str, str]] = set()
@@ -75,9 +77,9 @@ def doubtful(operations: Iterable[Operation]) -> frozenset[str]:
         match operation:
             case Create(Namespace(namespace)):
                 found.add(namespace)
-            case Create(Bridge() | Vxlan() | Veth() as link):
+            case Create(Bridge() | Vxlan() | Veth() | Sublink() as link):
                 created.update(_ends(link))
-            case Delete(Bridge() | Vxlan() | Veth() as link):
+            case Delete(Bridge() | Vxlan() | Veth() | Sublink() as link):
                 deleted.update(_ends(link))
             case Create(LinkSettings() as changed):
                 settings.append(changed)
@@ -95,7 +97,7 @@ def touched(resource: Resource) -> frozenset[str]:
     return frozenset({resource.namespace})
 
 
-def _ends(link: Bridge | Vxlan | Veth) -> list[tuple[str, str]]:
+def _ends(link: Link) -> list[tuple[str, str]]:
     ends = [(link.namespace, link.name)]
     return [*ends, (link.peer_namespace, link.peer_name)] if isinstance(link, Veth) else ends
 
@@ -117,5 +119,5 @@ def _goes_with_another(resource: Resource, gone: set[Key]) -> bool:
 def _position(resource: Resource) -> tuple[int, bool, str, str]:
     # The sysctls of one interface can be set when it is there, and before it is up.
     late = isinstance(resource, Sysctl) and bool(resource.link)
-    kind = Veth if late else type(resource)
+    kind = Sublink if late else type(resource)
     return _POSITION[kind], late, resource.namespace, repr(resource.key)

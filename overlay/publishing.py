@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
+from ipaddress import ip_network
 
 from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT, Backend, translation
 from overlay.naming import short_digest
@@ -21,6 +22,10 @@ from overlay.topology import (
     PublishedPort,
     Topology,
 )
+
+#: Where the host's own programs find a port of the mesh that is published at an IPv6 address only:
+#: the one that answers it there needs a way to the backends, which have IPv4.
+RELAY = "127.0.0.6"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,11 +45,6 @@ class PortRange:
     @property
     def numbers(self) -> str:
         return str(self.first) if self.first == self.last else f"{self.first}-{self.last}"
-
-    @property
-    def key(self) -> str:
-        """The ports in the map of all ports; empty for those that need a rule of their own."""
-        return "" if self.match else f"{self.protocol} . {self.numbers}"
 
     @property
     def match(self) -> str:
@@ -96,12 +96,16 @@ class PortRange:
 
 
 def port_ranges(topology: Topology) -> list[PortRange]:
-    """Return the published ports of both modes; those of one port and place are one."""
+    """Return the published ports of both modes; those of one port and place are one.
+
+    The tables are IPv4's: a host's own port at an IPv6 address is left out, the mesh's is at RELAY.
+    """
     ports: dict[tuple[Protocol, int, IPNetwork | None, str | None], list[Backend]] = {}
     for published in topology.published_ports:
-        ports.setdefault(_where(published), []).extend(_mesh_backends(topology, published))
+        here = published if _is_ipv4(published) else replace(published, within=ip_network(RELAY))
+        ports.setdefault(_where(here), []).extend(_mesh_backends(topology, published))
     gateways = {sandbox.id: sandbox.gateway for sandbox in topology.sandboxes}
-    for host_port in topology.host_ports:
+    for host_port in filter(_is_ipv4, topology.host_ports):
         backends = ports.setdefault(_where(host_port), [])
         if gateway := gateways.get(host_port.sandbox):
             backends.append(Backend(gateway.address, host_port.target_port))
@@ -142,6 +146,10 @@ def _joined(ports: Iterable[PortRange]) -> Iterator[PortRange]:
         current = port
     if current is not None:
         yield current
+
+
+def _is_ipv4(port: PublishedPort | HostPort) -> bool:
+    return port.within is None or port.within.version == 4
 
 
 def _where(

@@ -1,17 +1,19 @@
 """The Trio shell: keeps this host's kernel as the topology wants it.
 
 One loop (run) owns the kernel. converge() hands it a topology and waits; the loop reads what is
-there, plans, applies, and reads again until nothing differs. Every 30 seconds, and when poked,
-it reads everything and heals what somebody else changed.
+there, plans, applies, and reads again until nothing differs. Every 30 seconds, when poked, and
+when the kernel tells of another program's changes (notices.py), it reads and mends everything.
 
 A change of topology costs that change. What the kernel has is known from the change before: what
 differs is done without a look, and only where that may have gone otherwise (plan.doubtful, or the
-kernel refused something) is looked at again. Whoever meddles is noticed by the healing.
+kernel refused something) is looked at again. What another program changes in a sandbox is found
+when everything is read.
 """
 
 from __future__ import annotations
 
 import logging
+import os
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -25,11 +27,20 @@ import trio
 from overlay.apart import run_apart
 from overlay.desired import Designer, Parts, changes, within
 from overlay.kernel import Failure, Memory, Pass
+from overlay.modules import undoes_early_demux
 from overlay.naming import Naming
+from overlay.netns import run_in_netns
+from overlay.notices import Notices
 from overlay.plan import Create, Operation, doubtful, plan, touched
-from overlay.resources import HOST, Namespace, Resource
+from overlay.resources import HOST, Namespace, Resource, Ruleset
 from overlay.retirement import survivors
-from overlay.topology import MTU_BYTES_MIN, VXLAN_OVERHEAD_BYTES, Topology
+from overlay.topology import (
+    IPV6_EXTRA_BYTES,
+    MTU_BYTES_MIN,
+    VXLAN_OVERHEAD_BYTES,
+    Topology,
+    Underlay,
+)
 
 T = TypeVar("T")
 
@@ -37,10 +48,13 @@ logger = logging.getLogger(__name__)
 
 #: Seconds from one look at the whole kernel to the next.
 HEAL_SECONDS = 30.0
+#: Seconds from one look for which the kernel has given notice to the next: a firewall is loaded in
+#: many steps, and some program may change it for ever.
+NOTICE_SECONDS = 0.5
 #: Looks at the kernel for one wish, and seconds before each of them if the kernel refused
 #: something at the one before: it may still be busy with what is gone (a namespace is taken apart
 #: in the background, and its VNI is free only then). Without refusals the first look finds work,
-#: the second perhaps what went with a link that was made anew, the third nothing.
+#: the second perhaps what went with a link that was made again, the third nothing.
 ATTEMPT_PAUSES = (0.0, 0.05, 0.2, 0.5, 1.0)
 #: Operations that an error or a log line names.
 NAMED_MAX = 3
@@ -72,6 +86,12 @@ class NotConverged(Exception):
         """Where something differs: ids of sandboxes, HOST, or an overlay's namespace."""
         return frozenset(operation.resource.namespace for operation in self.operations)
 
+    @property
+    def lacks_ports(self) -> bool:
+        """Whether the host's own rules differ, which are what leads published ports anywhere."""
+        resources = (operation.resource for operation in self.operations)
+        return any(isinstance(r, Ruleset) and r.namespace == HOST for r in resources)
+
 
 @dataclass(frozen=True, slots=True)
 class Statistics:
@@ -92,7 +112,7 @@ class Statistics:
 
 @dataclass(slots=True)
 class _Wish:
-    """What is asked of the loop, and everyone who waits for it.
+    """What is asked of the loop, and the callers that wait for it.
 
     *topology* is the one to reach, None for the one that is wanted already; *everything* asks for
     a look at the whole kernel.
@@ -100,6 +120,7 @@ class _Wish:
 
     topology: Topology | None = None
     everything: bool = False
+    again: bool = False  # a second look at the host, for what was changed during the first
     done: trio.Event = field(default_factory=trio.Event)
     operations: int = 0
     error: Exception | None = field(
@@ -137,14 +158,44 @@ class Reconciler:
         self._unsure: frozenset[str] | None = None
         self._wish: _Wish | None = None
         self._wake = trio.Event()
+        self._changing = trio.Lock()  # held while we change the kernel
+        self._notices: Notices | None = None
         self._measured_mtu_bytes = self._underlay_mtu_bytes = UNDERLAY_MTU_BYTES
+        self._measured_for: Underlay | None = None
         self._counts: Counter[str] = Counter()
         self._differing = 0
         self._last_pass_seconds = 0.0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the kernel as wanted until cancelled; the kernel is left as it is then."""
-        task_status.started()
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self._follow_notices)
+            task_status.started()
+            await self._keep()
+
+    async def _follow_notices(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Look at the whole kernel soon after another program has changed what is ours there."""
+        subscribe = partial(run_in_netns, self._host, partial(Notices, self._naming))
+        try:
+            with await self._in_thread(subscribe) as notices:
+                self._notices = notices
+                task_status.started()
+                while True:
+                    await notices.wait()
+                    async with self._changing:
+                        told = notices.read()
+                    if told.rules or told.others:
+                        self._next_wish().everything = True
+                        await trio.sleep(NOTICE_SECONDS)
+        except OSError as exc:
+            logger.warning("no notices of the network reason=%s", exc)
+            task_status.started()
+        finally:
+            self._notices = None
+
+    async def _keep(self) -> None:
         while True:
             with trio.move_on_after(self._heal_seconds):
                 await self._wake.wait()
@@ -154,7 +205,29 @@ class Reconciler:
                 wish.error = None  # nothing was ever wanted
                 wish.done.set()
             else:
-                await self._grant(wish)
+                async with self._changing:
+                    await self._grant(wish)
+                    await self._suspect(wish)
+
+    async def _suspect(self, wish: _Wish) -> None:
+        """See to what the kernel told of while *wish* was granted.
+
+        Most are our own changes. But a firewall may have been loaded meanwhile: if it is not sure
+        that all were, the host's namespace is looked at again.
+        """
+        if self._notices is None:
+            return
+        if not wish.error and (wish.again or not wish.operations):
+            return  # nothing was changed here, or all is well again: _follow_notices() sees to it
+        told = self._notices.read()
+        if wish.error:
+            return  # it is tried again in any case
+        if not (told.others or (told.rules and not await self._in_kernel(Pass.has_own_rules))):
+            return
+        if self._unsure is not None:
+            self._unsure |= {HOST}
+        if self._wish is None:
+            self._next_wish().again = True
 
     async def converge(self, topology: Topology) -> None:
         """Make *topology* the wanted one, and return when the kernel is so.
@@ -172,7 +245,7 @@ class Reconciler:
 
     @contextmanager
     def given(self, namespace: str, descriptor: int) -> Iterator[None]:
-        """Within the block, *namespace* is not made anew but is the one of *descriptor*.
+        """Within the block, *namespace* is not made again but is the one of *descriptor*.
 
         So it can be owned by another user namespace. Only if it is made meanwhile.
         """
@@ -219,7 +292,7 @@ class Reconciler:
         )
 
     def _next_wish(self) -> _Wish:
-        """Return the wish that the loop takes up next: one for all who come before it does."""
+        """Return the wish that the loop takes up next: the same for all calls before that."""
         if self._wish is None:
             self._wish = _Wish()
         self._wake.set()
@@ -238,7 +311,7 @@ class Reconciler:
             wish.error = await self._try(self._topology, wish)
             await self._forget(self._topology)
         except Exception as exc:
-            # Who waits is told, and the next look is at everything: this loop is all sandboxes'.
+            # Waiting callers are told, and the next look is at everything: this loop is shared.
             self._memory.faults.reason_of(exc, "all")
             wish.error, self._unsure = exc, None
         finally:
@@ -268,12 +341,13 @@ class Reconciler:
             await self._in_kernel(lambda kernel: kernel.forget(topology, keep))
         except OSError as exc:
             self._remembered = old  # again with the next look
-            logger.warning("old flows not ended error=%s", exc)
+            logger.warning("old connections not ended error=%s", exc)
 
     async def _converge(self, topology: Topology) -> list[Operation]:
         if self._desired is None:
             self._designer.keeps_apart = await self._in_kernel(Pass.keeps_apart)
-        if self._unsure is None:
+            self._designer.undoes_early_demux = undoes_early_demux(os.uname().release)
+        if self._unsure is None or topology.underlay != self._measured_for:
             await self._measure(topology)
         known, unsure = self._desired, self._unsure
         # Runs in a worker thread while the loop waits for it: with many tasks it takes a while, in
@@ -314,12 +388,14 @@ class Reconciler:
 
     async def _measure(self, topology: Topology) -> None:
         """Find the underlay's MTU, or keep what it was while no interface has the address."""
-        address, known = topology.underlay.address, topology.underlay.mtu_bytes
+        underlay = self._measured_for = topology.underlay
+        address, known = underlay.card or underlay.address, underlay.mtu_bytes
         measured = await self._in_kernel(lambda kernel: kernel.mtu_bytes_of(address))
         self._measured_mtu_bytes = measured or self._measured_mtu_bytes
-        mtu_bytes = usable_mtu_bytes(
-            min(self._measured_mtu_bytes, known or self._measured_mtu_bytes)
-        )
+        mtu_bytes = min(self._measured_mtu_bytes, known or self._measured_mtu_bytes)
+        if address.version == 6:
+            mtu_bytes -= IPV6_EXTRA_BYTES
+        mtu_bytes = usable_mtu_bytes(mtu_bytes)
         if mtu_bytes != self._underlay_mtu_bytes:
             logger.info("underlay mtu changed bytes=%d", mtu_bytes)
             self._underlay_mtu_bytes = mtu_bytes
@@ -350,7 +426,7 @@ class Reconciler:
         return await self._in_thread(partial(run_apart, run_pass))
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
-        # Not abandoned when cancelled: a pass ends before anybody else looks.
+        # Not abandoned when cancelled: a pass ends before the next one begins.
         return await trio.to_thread.run_sync(work)
 
 

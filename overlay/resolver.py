@@ -2,8 +2,8 @@
 
 The sockets are opened in the sandbox's namespace and served by the daemon's loop, so a sandbox
 costs two sockets and no process. (Its nft table makes port 53 there ours without occupying it.)
-Somebody who outlives the daemon keeps them open: what is asked while it restarts is answered then,
-where a closed socket would refuse, and the name would be unknown.
+A SocketKeeper, which outlives the daemon, keeps them open: queries during a restart are answered
+after it, where a closed socket would refuse, and the name would be unknown.
 Names that the sandbox may know are answered at once; the rest is asked of the host's own
 resolvers, from the host's namespace, so that a stub on the host's loopback serves as well.
 """
@@ -44,6 +44,8 @@ LOOK_SECONDS = 30.0
 #: Questions that wait for an upstream: of one sandbox, and of all. Those beyond are refused.
 WAITING_PER_SANDBOX_MAX = 64
 WAITING_MAX = 512
+#: Replies that are kept for one sandbox, which asks for the same few names again and again.
+REPLIES_MAX = 16
 #: Open TCP connections of one sandbox, and seconds that one may idle.
 CONNECTIONS_MAX = 16
 IDLE_SECONDS = 10.0
@@ -81,7 +83,7 @@ class ResolverStatistics:
 
 @dataclass(slots=True, eq=False)
 class _Asked:
-    """A question that waits for an upstream, and all who ask the same meanwhile."""
+    """A question that waits for an upstream, and all clients that ask the same meanwhile."""
 
     done: trio.Event = field(default_factory=trio.Event)
     reply: bytes | None = None
@@ -97,6 +99,8 @@ class _Served:
     waiting: int = 0
     connections: int = 0
     asked: dict[tuple[bytes, bool], _Asked] = field(default_factory=dict)
+    #: by their questions, both without the id; until the next update
+    replies: dict[bytes, bytes] = field(default_factory=dict)
 
     @property
     def kept_as(self) -> str:
@@ -163,6 +167,8 @@ class Resolver:
         """
         self._changed |= views.keys() ^ self._views.keys()
         self._views = dict(views)
+        for served in self._served.values():
+            served.replies.clear()
         self._updates += 1
         self._wake.set()
 
@@ -189,8 +195,8 @@ class Resolver:
     async def _look(self, nursery: trio.Nursery, *, at_all: bool) -> None:
         """Open the sockets of new sandboxes, and close those of sandboxes that are gone.
 
-        Also of one that went and came again; *at_all*: and where somebody else made the namespace
-        anew.
+        Also of one that went and came again; *at_all*: and where another program has replaced the
+        namespace.
         """
         changed, self._changed = self._changed, set()
         if at_all:
@@ -234,7 +240,7 @@ class Resolver:
         return opened
 
     async def _drop(self, names: Collection[str]) -> None:
-        """Let go of sockets: one that somebody keeps open holds its namespace."""
+        """Have the keeper close its sockets of *names*: an open one holds its namespace."""
         if self._keeper is not None:
             for name in names:
                 await self._keeper.keep(name, ())
@@ -262,23 +268,32 @@ class Resolver:
     async def _contained(
         self, served: _Served, act: Callable[..., Awaitable[None]], *arguments: object
     ) -> None:
-        """Do *act* for one question: what goes wrong with it is no other's matter."""
+        """Do *act* for one question: a failure must not affect the others."""
         try:
             await act(served, *arguments)
         except* Exception as failures:
             self._counts["failed"] += 1
             self._faults.reason_of(failures, served.sandbox)
 
-    async def _serve_udp(self, served: _Served, raw: socket.socket, nursery: trio.Nursery) -> None:
-        sock = trio.socket.from_stdlib_socket(raw)
+    async def _serve_udp(self, served: _Served, sock: socket.socket, nursery: trio.Nursery) -> None:
+        # Not by a socket of Trio's, with which a question takes three turns of the loop.
+        sock.setblocking(False)
         while True:
-            data, client = await sock.recvfrom(MESSAGE_BYTES_MAX)
-            await self._contained(served, self._answer_udp, sock, client, data, nursery)
+            await trio.lowlevel.wait_readable(sock)
+            try:
+                data, client = sock.recvfrom(MESSAGE_BYTES_MAX)
+            except BlockingIOError:
+                continue
+            if known := served.replies.get(data[dns.ID_BYTES :]):
+                self._counts["answered"] += 1
+                _send_udp(sock, client, data[: dns.ID_BYTES] + known)
+            else:
+                await self._contained(served, self._answer_udp, sock, client, data, nursery)
 
     async def _answer_udp(
         self,
         served: _Served,
-        sock: trio.socket.SocketType,
+        sock: socket.socket,
         client: tuple[str, int],
         data: bytes,
         nursery: trio.Nursery,
@@ -291,19 +306,23 @@ class Resolver:
             nursery.start_soon(
                 self._contained, served, self._forward_udp, sock, client, query, data
             )
-        else:
-            await _send_udp(sock, client, dns.fit(query, reply))
+            return
+        _send_udp(sock, client, dns.fit(query, reply))
+        if dns.is_repeatable(reply) and len(data) <= dns.UDP_BYTES_MAX:
+            if len(served.replies) >= REPLIES_MAX:
+                served.replies.clear()
+            served.replies[data[dns.ID_BYTES :]] = reply[dns.ID_BYTES :]
 
     async def _forward_udp(
         self,
         served: _Served,
-        sock: trio.socket.SocketType,
+        sock: socket.socket,
         client: tuple[str, int],
         query: Query,
         data: bytes,
     ) -> None:
         reply = await self._forward(served, query, data, by_tcp=False)
-        await _send_udp(sock, client, dns.fit(query, reply))
+        _send_udp(sock, client, dns.fit(query, reply))
 
     async def _serve_tcp(self, served: _Served, raw: socket.socket, nursery: trio.Nursery) -> None:
         sock = trio.socket.from_stdlib_socket(raw)
@@ -355,7 +374,7 @@ class Resolver:
             return None
 
     def _reply_now(self, served: _Served, query: Query) -> bytes | None:
-        """Return what can be said without asking anyone; None if upstream is to be asked."""
+        """Return the reply that needs no upstream; None if upstream is to be asked."""
         view = self._views.get(served.sandbox)
         reply = dns.answer(query, view, self._rng) if view else None
         if reply is not None:
@@ -372,8 +391,16 @@ class Resolver:
         self._waiting += 1
 
     async def _forward(self, served: _Served, query: Query, data: bytes, *, by_tcp: bool) -> bytes:
+        view = self._views.get(served.sandbox)
+        outside = view.outside(query.name) if view else ""
         try:
-            reply = await self._ask(served, query, data, by_tcp=by_tcp)
+            if outside:
+                reply = await self._ask(served, *dns.about(query, outside), by_tcp=by_tcp)
+                reply = dns.as_own_untrusted(query, reply) if reply is not None else None
+            else:
+                reply = await self._ask(served, query, data, by_tcp=by_tcp)
+        except BadMessage:
+            reply = None
         finally:
             served.waiting -= 1
             self._waiting -= 1
@@ -385,7 +412,7 @@ class Resolver:
     async def _ask(
         self, served: _Served, query: Query, data: bytes, *, by_tcp: bool
     ) -> bytes | None:
-        """Ask upstream, or wait with who asks the same already.
+        """Ask upstream, or wait for the answer to the same question if it was asked already.
 
         A sandbox may hold the very resolver that its host asks (a filter for the whole LAN): what
         that one does not know comes back here. Asked again each time it would go round and round,
@@ -411,9 +438,9 @@ class Resolver:
         return first.reply
 
 
-async def _send_udp(sock: trio.socket.SocketType, client: tuple[str, int], reply: bytes) -> None:
+def _send_udp(sock: socket.socket, client: tuple[str, int], reply: bytes) -> None:
     with suppress(OSError):  # a reply that cannot be sent is a reply lost: the client asks again
-        await sock.sendto(reply, client)
+        sock.sendto(reply, client)
 
 
 def _open_sockets() -> tuple[socket.socket, socket.socket]:

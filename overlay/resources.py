@@ -20,6 +20,9 @@ from overlay.topology import IPAddress, IPNetwork
 #: The namespace that the daemon itself lives in.
 HOST = ""
 
+#: The MAC under which a VXLAN device keeps where multicast and broadcast go.
+EVERYBODY = "00:00:00:00:00:00"
+
 Key: TypeAlias = tuple[object, ...]
 
 
@@ -63,7 +66,8 @@ class Bridge:
 class Vxlan:
     """The VTEP of one overlay network (RFC 7348): no learning, ARP answered from neighbours.
 
-    Its UDP socket stays in the host's namespace, whatever namespace it is in.
+    Its UDP socket stays in the host's namespace, whatever namespace it is in; that of an encrypted
+    network's, which naming.ENCRYPTED_VXLAN tells, in the namespace of the tunnel.
     """
 
     namespace: str
@@ -93,8 +97,29 @@ class Veth:
         return ("link", self.namespace, self.name)
 
 
+@dataclass(frozen=True, slots=True)
+class Sublink:
+    """An interface on the wire of the host's interface *parent*.
+
+    By *kind* macvlan it has a MAC of its own, by ipvlan that of the parent. *mode* is one of
+    sublinks.MODES[kind].
+    """
+
+    namespace: str
+    name: str
+    parent: str
+    kind: str = "macvlan"
+    mode: str = "bridge"
+
+    @property
+    def key(self) -> Key:
+        return ("link", self.namespace, self.name)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkSettings:
+    """*mac* is "" where it is another interface's, and not to be set."""
+
     namespace: str
     name: str
     mac: str
@@ -154,13 +179,16 @@ class InterfaceAddress:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """*destination* is reached by *gateway*, which is taken to be on *link*."""
+    """*destination* is reached by *gateway*, which is taken to be on *link*. With 0.0.0.0 in its
+    place *destination* itself is there. Packets come from the address *source*, if there is one,
+    unless their program has chosen another."""
 
     namespace: str
     table: int
     destination: IPNetwork
     gateway: IPAddress
     link: str
+    source: IPAddress | None = None
 
     @property
     def key(self) -> Key:
@@ -182,7 +210,10 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class FdbEntry:
-    """Frames for *mac* leave through the VXLAN device *link* to the VTEP at *remote*."""
+    """Frames for *mac* leave through the VXLAN device *link* to the VTEP at *remote*.
+
+    Those for EVERYBODY, which stands for all MACs that have no entry, to several.
+    """
 
     namespace: str
     link: str
@@ -191,7 +222,8 @@ class FdbEntry:
 
     @property
     def key(self) -> Key:
-        return ("fdb", self.namespace, self.link, self.mac)
+        remote = self.remote if self.mac == EVERYBODY else None
+        return ("fdb", self.namespace, self.link, self.mac, remote)
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,9 +255,9 @@ class Neighbour:
 
 @dataclass(frozen=True, slots=True)
 class Passage:
-    """Interfaces that are called *links* may forward, where a Docker beside us lets nobody.
+    """Interfaces that are called *links* may forward, although Docker drops all other forwarding.
 
-    There always is one where there is no Docker: nothing is shut.
+    On a host without Docker it is always there: nothing is dropped.
     """
 
     namespace: str
@@ -253,7 +285,7 @@ class Ruleset:
         return hash(self.key)
 
 
-Link: TypeAlias = Bridge | Vxlan | Veth
+Link: TypeAlias = Bridge | Vxlan | Veth | Sublink
 Resource: TypeAlias = (
     Namespace
     | Sysctl
@@ -277,6 +309,7 @@ BUILD_ORDER: tuple[type[Resource], ...] = (
     Bridge,
     Vxlan,
     Veth,
+    Sublink,
     LinkSettings,
     PortSettings,
     Shaper,

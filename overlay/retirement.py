@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from ipaddress import IPv4Address
+from ipaddress import ip_address
 
-from overlay.rulesets import NOBODY
+from overlay.rulesets import NOBODY, NOBODY_6
 from overlay.topology import IPAddress, IPNetwork, NetworkId, Protocol, Sandbox, Topology
 
-_NOBODY = IPv4Address(NOBODY)
+_NOBODIES = frozenset(map(ip_address, (NOBODY, NOBODY_6)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,8 +53,8 @@ class Survivors:
         may be on its way: the client would go on talking to a backend that knows nothing of it.
         """
         asked, backend = flow.asked, flow.backend
-        if backend == _NOBODY:
-            return asked != _NOBODY  # refused, not the resolver's: perhaps somebody is there now
+        if backend in _NOBODIES:
+            return asked != backend  # refused, not the resolver's: there may be a backend now
         if not any(backend in subnet for subnet in self.subnets):
             return False
         if backend not in self.known:
@@ -70,7 +70,7 @@ def survivors(old: Topology | None, new: Topology) -> Survivors | None:
     Without *old* (a daemon that starts) whatever is not wanted now has to go.
     """
     moved: dict[NetworkId, set[IPAddress]] = {}
-    # An address that is new may have been another's while no daemon was here to see it.
+    # A new address may have been another endpoint's while no daemon ran.
     for (network, address), _ in (_macs(old).items() if old else set()) ^ _macs(new).items():
         moved.setdefault(network, set()).add(address)
     subnets = _subnets(new) | (_subnets(old) if old else frozenset())
@@ -94,12 +94,17 @@ def survivors(old: Topology | None, new: Topology) -> Survivors | None:
 
 
 def _subnets(topology: Topology) -> frozenset[IPNetwork]:
-    return frozenset({topology.gateway, *(network.subnet for network in topology.networks)})
+    subnets = {subnet for network in topology.networks for subnet in network.subnets}
+    return frozenset({topology.gateway, *subnets})
 
 
 def _macs(topology: Topology) -> dict[tuple[NetworkId, IPAddress], str]:
     macs = {(e.network, e.address): e.mac for e in topology.endpoints}
-    macs |= {(a.network, a.address): a.mac for s in topology.sandboxes for a in s.attachments}
+    for sandbox in topology.sandboxes:
+        for a in sandbox.attachments:
+            macs[a.network, a.address] = a.mac
+            if a.address_ipv6:
+                macs[a.network, a.address_ipv6] = a.mac
     if topology.ingress:
         network = topology.ingress.network
         macs |= {(network, gateway.address): gateway.mac for gateway in topology.ingress.gateways}

@@ -4,13 +4,21 @@ A table changes in one transaction, so a packet meets the old rules or the new o
 half of each. Every value in a rule is an address, a number, or a name
 that topology.py has checked: nothing here needs quoting.
 
+Chains with a hook see every packet, so what most packets fail at is asked first, and cheaply: one
+field of a header before a look-up in a set, the route or the connection.
+
 In the host's namespace (connections from outside):
 
     prerouting, output   a published port of this host is sent to a backend, unless a program of
                          the host has it itself
-    forward              only such connections, and answers, reach our interfaces
+    forward              only such connections, and answers, reach our interfaces; and those
+                         between containers on the default bridge
     input                a port without backends is refused; foreign VXLAN frames are dropped
     postrouting          sandboxes leave under the host's address; loopback clients too
+
+For IPv6 the host's namespace has a second table: it takes published ports to a program that
+answers them there, and sandboxes with IPv6 leave under the host's address. Those sandboxes have a
+second one, too, for virtual IPs.
 
 In a sandbox (connections of the task, and those that come in through the mesh):
 
@@ -22,11 +30,11 @@ In a sandbox (connections of the task, and those that come in through the mesh):
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from overlay.balancing import translation
-from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
-from overlay.publishing import kept_by_programs, live_backends, port_ranges
+from overlay.naming import DETOURS, MARK_BASE, MARK_MASK, Naming, return_mark
+from overlay.publishing import PortRange, kept_by_programs, live_backends, port_ranges
 from overlay.tables import Chain
 from overlay.topology import (
     IPAddress,
@@ -40,8 +48,9 @@ from overlay.topology import (
 #: is above the ephemeral ports, where nothing usual is.
 RESOLVER_ADDRESS = "127.0.0.11"
 RESOLVER_PORT = 61053
-#: Where connections are sent that nobody is there for. Local everywhere, and no backend's.
+#: Where connections without a backend are sent. Local everywhere, and no backend's address.
 NOBODY = RESOLVER_ADDRESS
+NOBODY_6 = "::1"
 #: IPv4 and TCP headers without options: an MTU less these is the largest segment.
 TCP_HEADERS_BYTES = 40
 
@@ -51,9 +60,10 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
     ports = port_ranges(topology)
     ours = f'{{ "{naming.gateway_link}", "{naming.ingress_link}" }}'
     gateway, ingress = f'"{naming.gateway_link}"', f'"{naming.ingress_link}"'
+    detour = _detour_rules(topology, f'"{naming.detour_link}"')
     clamp = _clamp(overlay_mtu_bytes)
-    open_ports = {port.key: f"goto {port.chain}" for port in ports if port.backends}
-    closed = [port.key for port in ports if not port.backends]
+    open_ports = [(port, f"goto {port.chain}") for port in ports if port.backends]
+    closed = [port for port in ports if not port.backends]
     local = "fib daddr type local"
     kept = tuple(f"{match} return" for match in kept_by_programs(topology))
     return (
@@ -67,7 +77,7 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
                     for port in ports
                     if port.match and port.backends
                 ),
-                *_port_map(open_ports),
+                *_port_maps(open_ports),
             ),
         ),
         Chain(
@@ -88,7 +98,7 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
                     for port in ports
                     if port.match and not port.backends
                 ),
-                *(f"{local} {rule}" for rule in _port_map(dict.fromkeys(closed, "goto nobody"))),
+                *(f"{local} {rule}" for rule in _port_maps((p, "goto nobody") for p in closed)),
             ),
             "type nat hook output priority -100",
         ),
@@ -96,32 +106,49 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
             "spoofed",
             # route_localnet lets loopback addresses in on our interfaces, for answers that are
             # translated back to 127.0.0.1. Nothing on the wire may have one (CVE-2020-8558).
-            (f"iifname {ours} ip daddr 127.0.0.0/8 drop",),
+            (f"ip daddr 127.0.0.0/8 iifname {ours} drop",),
             "type filter hook prerouting priority raw",
         ),
         Chain(
             "input",
             (
-                *_vxlan_guard(topology),
-                # Tasks on the ingress network have no business with the host's own services.
+                # Tasks on the ingress network have no business with the host's own services, and
+                # other hosts on the detour only with the swarm's.
                 f"iifname {ingress} ct state new drop",
+                *detour.get("input", ()),
+                *_vxlan_guard(topology, 4),
                 *kept,
                 *(
                     f"{local} {port.match} goto refuse"
                     for port in ports
                     if port.match and not port.backends
                 ),
-                *(f"{local} {rule}" for rule in _port_map(dict.fromkeys(closed, "goto refuse"))),
+                *(f"{local} {rule}" for rule in _port_maps((p, "goto refuse") for p in closed)),
             ),
             "type filter hook input priority filter",
+        ),
+        *(
+            Chain(name, detour[name], f"type filter hook {hook} priority raw")
+            for name, hook in (("sources", "output"), ("arrived", "prerouting"))
+            if detour
+        ),
+        *_bridge_chains(topology),
+        Chain(
+            # Containers on the default bridge reach each other through the host only: the kernel
+            # must not tell them of a shorter way.
+            "redirects",
+            (f"icmp type redirect oifname {gateway} drop",),
+            "type filter hook output priority filter",
         ),
         Chain(
             "forward",
             (
                 "ct state established,related accept",
                 f"oifname {ours} ct status dnat accept",
+                f"iifname {gateway} oifname {gateway} jump from_bridge",
                 f"oifname {ours} drop",
                 f"iifname {ingress} drop",
+                *detour.get("forward", ()),
             ),
             "type filter hook forward priority filter",
         ),
@@ -139,13 +166,87 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
             "postrouting",
             (
                 # A gateway address means something on this host only.
-                f"ip saddr {topology.gateway} oifname != {gateway} masquerade",
+                f"ip saddr {_inside(topology, 4, hidden=True)} oifname != {gateway} masquerade",
                 f"ip saddr {topology.gateway} oifname {gateway} ct status dnat masquerade",
                 f"ip saddr 127.0.0.0/8 oifname {ours} masquerade",
+                *detour.get("postrouting", ()),
             ),
             "type nat hook postrouting priority srcnat",
         ),
     )
+
+
+def host_ruleset_6(topology: Topology, naming: Naming) -> tuple[Chain, ...]:
+    """Return the table for IPv6 there: published ports, the only way to what answers them, and the
+    way out of sandboxes.
+
+    Where the hosts reach each other by IPv6, it drops foreign VXLAN frames, too.
+    """
+    redirects = topology.redirects
+    # Only what is for this host: a sandbox's connection to that port of another passes here, too.
+    rules = tuple(
+        f"{f'ip6 daddr {one.within} ' if one.within else ''}{one.protocol.value} dport {one.port} "
+        f"fib daddr type local redirect to :{one.to}"
+        for one in redirects
+    )
+    answering = [f"{one.protocol.value} dport {one.to} ct status ! dnat drop" for one in redirects]
+    nat = "type nat hook {} priority {}"
+    return (
+        Chain("prerouting", rules, hook=nat.format("prerouting", "dstnat")),
+        Chain("output", rules, hook=nat.format("output", "-100")),
+        Chain(
+            "input",
+            (*answering, *_vxlan_guard(topology, 6)),
+            hook="type filter hook input priority filter",
+        ),
+        *(_way_out_6(topology, naming) if topology.gateway_ipv6 else ()),
+    )
+
+
+def _way_out_6(topology: Topology, naming: Naming) -> Iterator[Chain]:
+    gateway, inside = f'"{naming.gateway_link}"', _inside(topology, 6)
+    hidden = _inside(topology, 6, hidden=True)
+    yield Chain(
+        "spoofed",
+        # From there come sandboxes' own addresses, those of the link, and none (RFC 4862).
+        (f"iifname {gateway} ip6 saddr != {{ fe80::/10, :: }} ip6 saddr != {inside} drop",),
+        "type filter hook prerouting priority raw",
+    )
+    yield Chain(
+        "forward",
+        ("ct state established,related accept", f"oifname {gateway} drop"),
+        "type filter hook forward priority filter",
+    )
+    yield Chain(
+        "clamp", (f"iifname {gateway} {_CLAMP} rt mtu",), "type filter hook forward priority mangle"
+    )
+    yield Chain(
+        "postrouting",
+        (f"ip6 saddr {hidden} oifname != {gateway} masquerade",),
+        "type nat hook postrouting priority srcnat",
+    )
+
+
+def _inside(topology: Topology, version: int, *, hidden: bool = False) -> str:
+    """The addresses that sandboxes have for the host: those on the gateway's link, and those on
+    networks of this host alone, from which a program may send, too. Some are not to be *hidden*
+    outside."""
+    local = (n.subnets for n in topology.networks if n.host_address and not (hidden and n.open))
+    subnets = {topology.gateway, topology.gateway_ipv6, *(s for both in local for s in both)}
+    found = sorted(str(subnet) for subnet in subnets if subnet and subnet.version == version)
+    return f"{{ {', '.join(found)} }}" if len(found) > 1 else found[0]
+
+
+def _bridge_chains(topology: Topology) -> Iterator[Chain]:
+    """Let the sandboxes that are to meet on the gateway's bridge through to each other."""
+    ports = (sandbox.gateway for sandbox in topology.sandboxes)
+    meeting = sorted({port.address for port in ports if port and port.meets}, key=int)
+    for name, field, verdict in (
+        ("to_bridge", "daddr", "accept"),
+        ("from_bridge", "saddr", "goto to_bridge"),
+    ):
+        verdicts = tuple((str(address), verdict) for address in meeting)
+        yield Chain(name, (f"ip {field} vmap @{name}",), verdicts=verdicts)
 
 
 def virtual_chains(topology: Topology) -> dict[NetworkId, dict[IPAddress, Chain | None]]:
@@ -157,10 +258,20 @@ def virtual_chains(topology: Topology) -> dict[NetworkId, dict[IPAddress, Chain 
     chains: dict[NetworkId, dict[IPAddress, Chain | None]] = {n.id: {} for n in topology.networks}
     for vip in sorted(topology.virtual_ips, key=lambda vip: int(vip.address)):
         backends = live_backends(topology, vip.network, vip.backends, port=None)
+        rules = [
+            f"{protocol.value} dport {port} "
+            + translation(live_backends(topology, vip.network, vip.backends, port=target))
+            for protocol, port, target in vip.translated
+            if backends
+        ]
         chains[vip.network][vip.address] = (
-            Chain(f"vip-{vip.address}", (translation(backends),)) if backends else None
+            Chain(_chain_of(vip.address), (*rules, translation(backends))) if backends else None
         )
     return chains
+
+
+def _chain_of(vip: IPAddress) -> str:
+    return f"vip-{vip}".replace(":", "_")  # nft takes no colon in a name
 
 
 def sandbox_ruleset(
@@ -181,31 +292,42 @@ def sandbox_ruleset(
 
 
 def common_chains(
-    virtual: Mapping[NetworkId, Mapping[IPAddress, Chain | None]], networks: Iterable[NetworkId]
+    virtual: Mapping[NetworkId, Mapping[IPAddress, Chain | None]],
+    networks: Iterable[NetworkId],
+    version: int = 4,
 ) -> tuple[Chain, ...]:
-    """Return what all sandboxes that are on *networks* have in their tables."""
-    vips = {vip: chain for network in networks for vip, chain in virtual[network].items()}
+    """Return what all sandboxes that are on *networks* have in their tables, or in those for
+    IPv6."""
+    vips = {
+        vip: chain
+        for network in networks
+        for vip, chain in virtual[network].items()
+        if vip.version == version
+    }
+    is_ipv4 = version == 4
+    family = "ip" if is_ipv4 else "ip6"
+    refuse, nobody = (_REFUSE, _NOBODY) if is_ipv4 else (_REFUSE_6, _NOBODY_6)
+    resolver = (_RESOLVER,) if is_ipv4 else ()
     return (
-        _REFUSE,
+        refuse,
         *(chain for chain in vips.values() if chain),
         Chain(
             "output",
-            (
-                "ip daddr vmap @output",
-                f"ip daddr {RESOLVER_ADDRESS} meta l4proto {{ tcp, udp }} th dport 53 "
-                f"dnat ip to {RESOLVER_ADDRESS}:{RESOLVER_PORT}",
-            ),
+            (f"{family} daddr vmap @output", *resolver),
             "type nat hook output priority -100",
             tuple(
                 (str(vip), f"goto {chain.name}" if chain else "goto nobody")
                 for vip, chain in vips.items()
             ),
         ),
-        _NOBODY,
+        nobody,
         Chain(
             "refused",
-            # Not the refusal itself, which comes back this way.
-            ("ct direction original ct original ip daddr vmap @refused",),
+            # Only the client's packets: the refusal itself comes back this way, too.
+            (
+                f"{family} daddr {NOBODY if is_ipv4 else NOBODY_6} "
+                f"ct direction original ct original {family} daddr vmap @refused",
+            ),
             "type filter hook input priority filter",
             tuple((str(vip), "goto refuse") for vip, chain in vips.items() if not chain),
         ),
@@ -241,29 +363,21 @@ def entry_chains(
     entries = []
     if marks:
         elements = ", ".join(f"{mac} : {mark:#x}" for mac, mark in marks.items())
-        entries = [f"{arrived} ct direction original ct mark set ether saddr map {{ {elements} }}"]
+        entries = [f"ct direction original ct mark set ether saddr map {{ {elements} }}"]
     chains = []
     if marks and keeps_apart:
         same_port, notice = _keeping_apart(arrived, marks)
         chains.append(same_port)
         entries.insert(0, notice)
     chains += [
-        Chain(
-            "entry",
-            (
-                *entries,
-                # TCP takes the segment size from the route to the client, which is the gateway's:
-                # that only the mark leads back here it does not know.
-                f"{arrived} {clamp}",
-            ),
-            "type filter hook prerouting priority mangle",
-        ),
+        # TCP takes the segment size from the route to the client, which is the gateway's: that only
+        # the mark leads back here it does not know.
+        Chain("arrived", (*entries, clamp)),
+        Chain("entry", (f"{arrived} jump arrived",), "type filter hook prerouting priority mangle"),
+        Chain("answered", (clamp, "meta mark set ct mark")),
         Chain(
             "return_path",
-            (
-                f"ct direction reply {marked} == {MARK_BASE:#x} {clamp}",
-                f"ct direction reply {marked} == {MARK_BASE:#x} meta mark set ct mark",
-            ),
+            (f"ct direction reply {marked} == {MARK_BASE:#x} jump answered",),
             "type route hook output priority mangle",
         ),
         Chain(
@@ -307,30 +421,55 @@ def _keeping_apart(arrived: str, marks: Mapping[str, int]) -> tuple[Chain, str]:
         remembers="ipv4_addr . inet_service . ether_addr",
     )
     notice = (
-        f"{arrived} ct direction original tcp flags & (syn | ack) == syn ct state established "
+        "tcp flags & (syn | ack) == syn ct direction original ct state established "
         f"ct mark & {MARK_MASK:#x} == {MARK_BASE:#x} ether saddr . ct mark != {{ {pairs} }} "
         f"update @{name} {{ {client} }} drop"
     )
     return chain, notice
 
 
-def _vxlan_guard(topology: Topology) -> tuple[str, ...]:
-    """Drop frames for our networks that no host of the cluster sent.
+def _vxlan_guard(topology: Topology, version: int) -> tuple[str, ...]:
+    """Drop frames for our networks that no host of the cluster sent, and be done with the others.
 
     Only for our own VNIs: another program may use the port for networks of its own. The VNI
     stands in bits 96 to 119 from the start of the UDP header (RFC 7348 section 5).
     """
     numbers = sorted(network.vni for network in topology.networks if network.vni)
-    if not numbers:
+    if not numbers or topology.underlay.address.version != version:
         return ()
+    family = "ip" if version == 4 else "ip6"
     vnis = ", ".join(map(str, numbers))
     vteps = {endpoint.vtep for endpoint in topology.endpoints}
     if topology.ingress:
         vteps |= {gateway.vtep for gateway in topology.ingress.gateways}
     known = ", ".join(map(str, sorted(vteps | {topology.underlay.address}, key=int)))
+    frames = f"udp dport {topology.underlay.port}"
     return (
-        f"udp dport {topology.underlay.port} @th,96,24 {{ {vnis} }} ip saddr != {{ {known} }} drop",
+        f"{frames} {family} saddr != {{ {known} }} @th,96,24 {{ {vnis} }} drop",
+        f"{frames} accept",
     )
+
+
+def _detour_rules(topology: Topology, link: str) -> dict[str, tuple[str, ...]]:
+    """Return, by chain, the rules for packets of the detour; none where there is none."""
+    if topology.detour is None:
+        return {}
+    ports = ", ".join(map(str, topology.detour.ports))
+    # What another host answers must come back by the detour, so it has to come from there.
+    arriving = f"iifname {link} ct state new"
+    leaving = f"oifname {link} ip saddr != {DETOURS}"
+    own, vxlan = topology.detour.address, f"udp dport {topology.underlay.port}"
+    return {
+        # Let in what the nodes say to each other, and pings.
+        "input": (f"{arriving} meta l4proto {{ tcp, udp }} th dport != {{ {ports} }} drop",),
+        "forward": (f"iifname {link} oifname != {link} drop",),
+        "postrouting": (f"{leaving} masquerade",),
+        # Each VXLAN packet by itself: masquerading would keep a flow for each source port.
+        "sources": (f"{leaving} {vxlan} ip saddr set {own}",),
+        # With another source its checksum is wrong where the kernel had yet to make the inner one.
+        # WireGuard has seen that nothing was changed on the way; its program does not say so.
+        "arrived": (f"iifname {link} {vxlan} udp checksum set 0",),
+    }
 
 
 def _clamp(mtu_bytes: int) -> str:
@@ -338,11 +477,16 @@ def _clamp(mtu_bytes: int) -> str:
     return f"{_CLAMP} {mtu_bytes - TCP_HEADERS_BYTES}"
 
 
-def _port_map(verdicts: Mapping[str, str]) -> tuple[str, ...]:
-    elements = [f"{key} : {verdict}" for key, verdict in verdicts.items() if key]
-    if not elements:
-        return ()
-    return (f"meta l4proto . th dport vmap {{ {', '.join(elements)} }}",)
+def _port_maps(verdicts: Iterable[tuple[PortRange, str]]) -> tuple[str, ...]:
+    """Return a map for each protocol, of the ports that need no rule of their own.
+
+    Not one map by protocol and port: with a range in it, Linux 7.3 refuses what nft 1.0.6 sends.
+    """
+    elements: dict[str, list[str]] = {}
+    for port, verdict in verdicts:
+        if not port.match:
+            elements.setdefault(port.protocol, []).append(f"{port.numbers} : {verdict}")
+    return tuple(f"{name} dport vmap {{ {', '.join(some)} }}" for name, some in elements.items())
 
 
 _CLAMP = "tcp flags & (syn | rst) == syn tcp option maxseg size set"
@@ -353,6 +497,12 @@ _REFUSE = Chain(
 #: Sent to loopback, to be refused there: refused on the way out, a datagram fails with "operation
 #: not permitted" instead of "connection refused".
 _NOBODY = Chain("nobody", (f"dnat ip to {NOBODY}",))
+_REFUSE_6 = Chain("refuse", (_REFUSE.rules[0], "reject with icmpv6 type port-unreachable"))
+_NOBODY_6 = Chain("nobody", (f"dnat ip6 to {NOBODY_6}",))
+_RESOLVER = (
+    f"ip daddr {RESOLVER_ADDRESS} meta l4proto {{ tcp, udp }} th dport 53 "
+    f"dnat ip to {RESOLVER_ADDRESS}:{RESOLVER_PORT}"
+)
 
 
 def _example() -> tuple[Chain, ...]:

@@ -1,7 +1,7 @@
 """Token buckets on interfaces, as netlink messages and back (tc-tbf(8)).
 
 Sync; the socket says in which namespace. A bucket is the root queue of its interface, and shapes
-what that sends. It is told by its kind: nobody else has one on an interface of ours.
+what that sends. It is known by its kind: no other program puts one on our interfaces.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Which ports the programs of a host listen on themselves.
+"""Which ports of TCP and UDP programs listen on, and which have open connections.
 
 Sync; looks at the network namespace of the calling thread. The kernel's socket diagnosis answers in
 0.3 ms for all four tables. /proc/net/tcp takes 10 ms, since it goes through all connections there
@@ -26,8 +26,10 @@ INET_DIAG_SKV6ONLY = 11
 _REQUEST = struct.Struct("=BBBxI48x")
 #: family, state, timer, retransmissions; port and address; the rest up to the socket's inode.
 _ANSWER = struct.Struct("=BBBB2s2x16s44xI")
-#: How a socket is called that waits for anybody: TCP_LISTEN, and TCP_CLOSE for datagrams.
+#: The state of a socket that waits for clients: TCP_LISTEN, and TCP_CLOSE for datagrams.
 WAITING = {Protocol.TCP: 10, Protocol.UDP: 7}
+#: TCP_ESTABLISHED, TCP_FIN_WAIT1 and TCP_CLOSE_WAIT: one side has something to say yet.
+OPEN = (1, 4, 8)
 NUMBERS = {Protocol.TCP: socket.IPPROTO_TCP, Protocol.UDP: socket.IPPROTO_UDP}
 PROC_NET = Path("/proc/self/net")
 
@@ -38,28 +40,57 @@ class Socket:
     inode: int
 
 
-def read_listeners() -> list[Socket]:
-    """Return the sockets that wait for IPv4 clients. Raises OSError."""
+def read_listeners(*, ipv6: bool = False) -> list[Socket]:
+    """Return the sockets that wait for IPv4 clients, with *ipv6* those that do not. Raises OSError.
+
+    The latter are only told where the kernel has its socket diagnosis.
+    """
     found: list[Socket] = []
     with NetlinkSocket(SOCK_DIAG) as sock:
-        for protocol in Protocol:
+        for protocol in WAITING:
             try:
-                for family in (socket.AF_INET, socket.AF_INET6):
-                    found += _ask(sock, protocol, family)
+                for family in (socket.AF_INET6,) if ipv6 else (socket.AF_INET, socket.AF_INET6):
+                    found += _ask(sock, protocol, family, ipv6)
             except NetlinkError as exc:
                 if exc.errno not in (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP):
                     raise
-                found += _read_tables(protocol)
+                found += () if ipv6 else _read_tables(protocol)
     return found
 
 
-def _ask(sock: NetlinkSocket, protocol: Protocol, family: int) -> Iterator[Socket]:
+def has_sctp() -> bool:
+    """Whether programs on this host can use SCTP: many kernels have it as a module, some not."""
+    try:
+        socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_SCTP).close()
+    except OSError:
+        return False
+    return True
+
+
+def read_connected() -> list[int]:
+    """Return the local port of each open TCP connection. Raises OSError."""
+    found: list[int] = []
+    states = sum(1 << state for state in OPEN)
+    with NetlinkSocket(SOCK_DIAG) as sock:
+        for family in (socket.AF_INET, socket.AF_INET6):
+            request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, states)
+            bodies = sock.dump(SOCK_DIAG_BY_FAMILY, request)
+            found += (int.from_bytes(_ANSWER.unpack_from(body)[4], "big") for body in bodies)
+    return found
+
+
+def _ask(sock: NetlinkSocket, protocol: Protocol, family: int, ipv6: bool) -> Iterator[Socket]:
     request = _REQUEST.pack(family, NUMBERS[protocol], 0, 1 << WAITING[protocol])
     for body in sock.dump(SOCK_DIAG_BY_FAMILY, request):
         _, _, _, _, port, packed, inode = _ANSWER.unpack_from(body)
         if family == socket.AF_INET6:
-            only_6 = attributes(body[_ANSWER.size :]).get(INET_DIAG_SKV6ONLY)
-            if number(only_6):
+            address = IPv6Address(packed)
+            refuses_4 = number(attributes(body[_ANSWER.size :]).get(INET_DIAG_SKV6ONLY))
+            is_of_6 = refuses_4 or not (address.is_unspecified or address.ipv4_mapped)
+            if is_of_6 and ipv6:
+                listener = Listener(protocol=protocol, port=int.from_bytes(port), address=address)
+                yield Socket(listener, inode)
+            if is_of_6 or ipv6:
                 continue
         else:
             packed = packed[:4]

@@ -19,7 +19,7 @@ from overlay.topology import IPNetwork
 
 #: Shorter prefixes lead everywhere. The largest private network is a /8.
 LENGTH_MIN = 8
-#: This host itself, its links, multicast and what is reserved: nobody's network is there.
+#: This host itself, its links, multicast and what is reserved: no network has these addresses.
 SPECIAL = tuple(map(ip_network, ("127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3")))
 
 
@@ -51,7 +51,7 @@ def read_own_subnet(naming: Naming) -> IPNetwork | None:
         own = links.get(naming.gateway_link)
         if own is not None and netlink.is_ours(own, HOST, naming):
             for index, length, address, _ in netlink.read_addresses(sock):
-                if index == own.index:
+                if index == own.index and length < address.max_prefixlen:
                     return ip_network((address, length), strict=False)
     return None
 

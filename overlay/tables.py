@@ -1,4 +1,7 @@
-"""An nft table as chains of rules: as text, and as the commands from one to another. Pure."""
+"""An nft table as chains of rules: as text, and as the commands from one to another. Pure.
+
+Tables are named as nft does it, with their family: "ip swl".
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from typing import TypeAlias
 
 Verdicts: TypeAlias = tuple[tuple[str, str], ...]
 
-_MAP = "type ipv4_addr : verdict"
+_MAPS = {"ip": "type ipv4_addr : verdict", "ip6": "type ipv6_addr : verdict"}
 #: What a chain remembers: so many, and each for as long as conntrack does a silent connection.
 REMEMBERED_MAX = 16_384
 _FORGETS = "flags dynamic, timeout; timeout 5d;"
@@ -20,7 +23,7 @@ class Chain:
     """*rules* in nft's words; *hook* is "type ... hook ... priority ..." of a base chain.
 
     *verdicts* say what becomes of an address: a map that the rules know by the chain's name, "vmap
-    @name". Where a rule brings its own map, one address more takes the whole of it anew.
+    @name". Where a rule brings its own map, one address more takes the whole of it again.
     *remembers* is the type of what rules add to the set of the chain's name, "update @name". It is
     the kernel's from then on, and stays when rules change.
     """
@@ -34,10 +37,11 @@ class Chain:
 
 def whole(table: str, chains: Iterable[Chain]) -> str:
     """Return the commands that make *table* of *chains*, in place of what it was."""
-    lines = [f"add table ip {table}", f"delete table ip {table}", f"table ip {table} {{"]
+    lines = [f"add table {table}", f"delete table {table}", f"table {table} {{"]
+    map_type = _MAPS[table.partition(" ")[0]]
     for chain in chains:
         if chain.verdicts is not None:
-            lines += [f"map {chain.name} {{", _MAP]
+            lines += [f"map {chain.name} {{", map_type]
             if chain.verdicts:
                 lines.append(f"elements = {_elements(chain.verdicts)}")
             lines.append("}")
@@ -77,34 +81,32 @@ def difference(table: str, old: Sequence[Chain], new: Sequence[Chain]) -> str | 
         return None
     refilled = [chain for was, chain in changed if was.rules != chain.rules]
     lines = [
-        f"add chain ip {table} {chain.name}"
-        + (f" {{ {_declaration(chain)} }}" if chain.hook else "")
+        f"add chain {table} {chain.name}" + (f" {{ {_declaration(chain)} }}" if chain.hook else "")
         for chain in added
     ]
+    map_type = _MAPS[table.partition(" ")[0]]
     lines += [
-        f"add map ip {table} {chain.name} {{ {_MAP}; }}"
+        f"add map {table} {chain.name} {{ {map_type}; }}"
         for chain in added
         if chain.verdicts is not None
     ]
     lines += [
-        f"add set ip {table} {chain.name} {{ {_memory(chain)} }}"
-        for chain in added
-        if chain.remembers
+        f"add set {table} {chain.name} {{ {_memory(chain)} }}" for chain in added if chain.remembers
     ]
-    lines += [f"flush chain ip {table} {chain.name}" for chain in [*refilled, *removed]]
+    lines += [f"flush chain {table} {chain.name}" for chain in [*refilled, *removed]]
     lines += [
-        f"add rule ip {table} {chain.name} {rule}"
+        f"add rule {table} {chain.name} {rule}"
         for chain in [*refilled, *added]
         for rule in chain.rules
     ]
     for was, chain in [*changed, *((Chain(chain.name, ()), chain) for chain in added)]:
         lines += [
-            f"{what} element ip {table} {chain.name} {elements}"
+            f"{what} element {table} {chain.name} {elements}"
             for what, elements in _exchange(was.verdicts or (), chain.verdicts or ())
         ]
-    lines += [f"delete map ip {table} {c.name}" for c in removed if c.verdicts is not None]
-    lines += [f"delete set ip {table} {c.name}" for c in removed if c.remembers]
-    lines += [f"delete chain ip {table} {chain.name}" for chain in removed]
+    lines += [f"delete map {table} {c.name}" for c in removed if c.verdicts is not None]
+    lines += [f"delete set {table} {c.name}" for c in removed if c.remembers]
+    lines += [f"delete chain {table} {chain.name}" for chain in removed]
     return "\n".join([*lines, ""])
 
 

@@ -17,6 +17,8 @@ from typing import NewType, TypeAlias
 
 IPAddress: TypeAlias = IPv4Address | IPv6Address
 IPNetwork: TypeAlias = IPv4Network | IPv6Network
+#: An interface's own under /proc/sys/net: ("ipv4/conf", "log_martians", "1").
+Settings: TypeAlias = tuple[tuple[str, str, str], ...]
 
 NetworkId = NewType("NetworkId", str)
 SandboxId = NewType("SandboxId", str)
@@ -25,18 +27,31 @@ SandboxId = NewType("SandboxId", str)
 VXLAN_PORT = 4789
 #: What VXLAN adds to a frame: IPv4 20, UDP 8, VXLAN 8, inner Ethernet 14.
 VXLAN_OVERHEAD_BYTES = 50
+#: The header of IPv6 is longer, where the hosts reach each other by that.
+IPV6_EXTRA_BYTES = 20
+#: What WireGuard adds to a packet: IPv6 40 or IPv4 20, UDP 8, its own header and tag 32.
+WIREGUARD_OVERHEAD_BYTES = 80
+#: What the internet carries whole, less that.
+DETOUR_MTU_BYTES = 1420
 #: The least MTU that every IPv4 host must accept (RFC 791).
 MTU_BYTES_MIN = 576
+#: Linux takes IPv6 off an interface with less (RFC 8200).
+IPV6_MTU_BYTES_MIN = 1280
 VNI_MAX = (1 << 24) - 1
 PORT_MAX = 65535
 #: A name and its network's, with a dot between, fit into the 253 characters of a DNS name.
 NAME_LENGTH_MAX = 126
+#: One that is never the answer to a reverse question.
+ALIAS_LENGTH_MAX = 253
 
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,127}")
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 _MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 #: As the kernel's dev_valid_name(), minus what would need quoting in a rule.
 _INTERFACE = re.compile(r"[A-Za-z0-9_.-]{1,15}")
+#: Where /proc/sys/net has folders for each interface, and what their files are called.
+_SETTINGS = re.compile(r"(ipv4|ipv6)/(conf|neigh)|mpls/conf")
+_SETTING = re.compile(r"[a-z0-9_]{1,60}")
 
 
 class Protocol(enum.Enum):
@@ -44,6 +59,7 @@ class Protocol(enum.Enum):
 
     TCP = "tcp"
     UDP = "udp"
+    SCTP = "sctp"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,12 +68,14 @@ class Underlay:
 
     *mtu_bytes* is the least underlay MTU that is known of any host of the cluster; the
     reconciler lowers it to what it measures on this host's own interface, and makes of that what
-    links can have.
+    links can have. The others know it by *address*. Where that is not its own, since something on
+    the way translates it, *card* is the one that its interface has.
     """
 
     address: IPAddress
     port: int = VXLAN_PORT
     mtu_bytes: int | None = None
+    card: IPAddress | None = None
 
     def __post_init__(self) -> None:
         _check_port(self.port)
@@ -67,7 +85,21 @@ class Underlay:
 class Network:
     """An overlay network that this host takes part in; with VNI 0 one of this host alone.
 
-    *mtu_bytes* is the user's own choice; the measured value bounds it.
+    *mtu_bytes* is the user's own choice; the measured value bounds it. *subnet_ipv6* is what its
+    members have besides *subnet*, which is of IPv6 where that is all. Some have their address in
+    one of *more_subnets* instead; all of them are on one link. By *host_address* they reach the
+    host, as the host reaches them: for networks of this host alone; so they do by
+    *host_address_ipv6*. Where it keeps them *apart*, its members do not reach each other.
+
+    What an *encrypted* one sends to other hosts goes through the tunnel (tunnel.py), or nowhere.
+    Multicast and broadcast stay on each host unless it is for *multicast*. To the outside its
+    members have the host's address, or their own if it is *open*.
+
+    With a *parent* it is what the host's interface of that name is on: its members are there beside
+    the host, and go out by its *router* and *router_ipv6*. They have a MAC each with *wire*
+    macvlan, and the host's with ipvlan; *mode* is one of sublinks.MODES. Where the parent routes
+    for them (l3 and l3s) everything is on the link. With a *vlan* the parent is made for it, on the
+    interface that its name begins with.
     """
 
     id: NetworkId
@@ -75,14 +107,37 @@ class Network:
     vni: int
     subnet: IPNetwork
     mtu_bytes: int | None = None
+    subnet_ipv6: IPv6Network | None = None
+    apart: bool = False
+    host_address: IPAddress | None = None
+    host_address_ipv6: IPv6Address | None = None
+    encrypted: bool = False
+    multicast: bool = False
+    parent: str = ""
+    wire: str = "macvlan"
+    mode: str = "bridge"
+    vlan: int = 0
+    router: IPAddress | None = None
+    router_ipv6: IPv6Address | None = None
+    open: bool = False
+    more_subnets: tuple[IPNetwork, ...] = ()
 
     def __post_init__(self) -> None:
         _check_id(self.id)
+        if self.parent:
+            _check_interface(self.parent)
         _check_name(self.name)
         if not 0 <= self.vni <= VNI_MAX:
-            raise ValueError(f"network {self.name}: {self.vni} is no VNI (1 to {VNI_MAX}; 0: none)")
+            raise ValueError(
+                f"network {self.name}: {self.vni} is not a VNI (1 to {VNI_MAX}; 0: none)"
+            )
         if self.mtu_bytes is not None and self.mtu_bytes < MTU_BYTES_MIN:
             raise ValueError(f"network {self.name}: MTU {self.mtu_bytes} is under {MTU_BYTES_MIN}")
+
+    @property
+    def subnets(self) -> tuple[IPNetwork, ...]:
+        ipv6 = (self.subnet_ipv6,) if self.subnet_ipv6 else ()
+        return self.subnet, *self.more_subnets, *ipv6
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,29 +155,56 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Attachment:
-    """A sandbox's interface on an overlay network."""
+    """A sandbox's interface on an overlay network, with an address of IPv4, of IPv6, or of both.
+
+    *link_local* are addresses that it has besides, for who is on the same link.
+    """
 
     network: NetworkId
     address: IPAddress
     mac: str
     interface: str = "eth0"
+    address_ipv6: IPv6Address | None = None
+    link_local: tuple[IPv4Address, ...] = ()
+    settings: Settings = ()
 
     def __post_init__(self) -> None:
         _check_mac(self.mac)
         _check_interface(self.interface)
+        _check_settings(self.settings)
+
+    @property
+    def has_ipv6(self) -> bool:
+        return self.address_ipv6 is not None or self.address.version == 6
+
+
+@dataclass(frozen=True, slots=True)
+class Alias:
+    """What one sandbox calls *name*, a name on *network*."""
+
+    network: NetworkId
+    alias: str
+    name: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewayPort:
-    """A sandbox's interface on the host-local gateway subnet: its way to the outside."""
+    """A sandbox's interface on the host-local gateway subnet: its way to the outside.
+
+    Those that are to *meet* reach each other by it; the others reach the host and the world only.
+    """
 
     address: IPAddress
     mac: str
+    address_ipv6: IPv6Address | None = None
     interface: str = "gw0"
+    settings: Settings = ()
+    meets: bool = False
 
     def __post_init__(self) -> None:
         _check_mac(self.mac)
         _check_interface(self.interface)
+        _check_settings(self.settings)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,7 +213,7 @@ class Sandbox:
 
     *bytes_in* and *bytes_out* are the most that each of its interfaces takes in and sends in a
     second; 0: no limit. *name_servers* are asked, from within it, for names that are not ours;
-    without any the host's own are, from the host.
+    without any the host's own are, from the host. *aliases* are names that it alone has for others.
     """
 
     id: SandboxId
@@ -140,6 +222,7 @@ class Sandbox:
     bytes_in: int = 0
     bytes_out: int = 0
     name_servers: tuple[IPAddress, ...] = ()
+    aliases: tuple[Alias, ...] = ()
 
     def __post_init__(self) -> None:
         _check_id(self.id)
@@ -163,6 +246,8 @@ class VirtualIp:
     network: NetworkId
     address: IPAddress
     backends: tuple[IPAddress, ...]
+    #: Ports that are others of the backends: protocol, port, the backends' port.
+    translated: tuple[tuple[Protocol, int, int], ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -206,6 +291,19 @@ class HostPort:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Redirect:
+    """A published port for clients of IPv6: what listens at *to* on this host answers them.
+
+    The port itself is not listened on: a program of the host may come and want it.
+    """
+
+    protocol: Protocol
+    port: int
+    to: int
+    within: IPNetwork | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Listener:
     """A port that a program of the host itself has, at *address* or (None) at all of its addresses.
 
@@ -241,16 +339,33 @@ class Ingress:
 class Name:
     """What *name* means on *network*.
 
-    A *canonical* name is also the answer to the reverse question for its addresses.
+    A *canonical* name is also the answer to the reverse question for its addresses. One with
+    *outside* stands for that name of the world outside, and has no addresses itself.
     """
 
     network: NetworkId
     name: str
     addresses: tuple[IPAddress, ...]
     canonical: bool = False
+    outside: str = ""
 
     def __post_init__(self) -> None:
-        _check_name(self.name)
+        most = NAME_LENGTH_MAX if self.canonical else ALIAS_LENGTH_MAX
+        _check_name(self.name, most)
+        if self.outside:
+            _check_name(self.outside, most)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Detour:
+    """This host's *address* on the detour (tunnel.py), and the *ports* that are open there."""
+
+    address: IPAddress
+    ports: tuple[int, ...]
+
+    def __post_init__(self) -> None:
+        for port in self.ports:
+            _check_port(port)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -258,23 +373,29 @@ class Topology:
     """Everything that this host's network must be, now.
 
     *gateway* is the subnet between this host and its sandboxes; the host has its first
-    address. *masked* holds the VTEPs of hosts that do not answer: their backends leave every
-    map and every name at once, and come back when the VTEP is unmasked. This host's own VTEP
-    is never masked.
+    address. So it is with *gateway_ipv6*, for sandboxes that go out by IPv6, too. *masked*
+    holds the VTEPs of hosts that do not answer: their backends leave every map and every name
+    at once, and come back when the VTEP is unmasked. This host's own VTEP is never masked.
+    *tunnels* has the address in the tunnel of each VTEP whose key is known.
+    There is a *detour* where some host can only dial out.
     """
 
     underlay: Underlay
     gateway: IPNetwork
+    gateway_ipv6: IPv6Network | None = None
     networks: tuple[Network, ...] = ()
     endpoints: tuple[Endpoint, ...] = ()
     sandboxes: tuple[Sandbox, ...] = ()
     virtual_ips: tuple[VirtualIp, ...] = ()
     published_ports: tuple[PublishedPort, ...] = ()
     host_ports: tuple[HostPort, ...] = ()
+    redirects: tuple[Redirect, ...] = ()
     listeners: frozenset[Listener] = frozenset()
     ingress: Ingress | None = None
     names: tuple[Name, ...] = ()
     masked: frozenset[IPAddress] = field(default_factory=frozenset)
+    tunnels: Mapping[IPAddress, IPAddress] = field(default_factory=dict)
+    detour: Detour | None = None
 
     def __post_init__(self) -> None:
         known = {network.id for network in self.networks}
@@ -327,6 +448,8 @@ class Topology:
         for sandbox in self.sandboxes:
             for attachment in sandbox.attachments:
                 table[attachment.network, attachment.address] = self.underlay.address
+                if attachment.address_ipv6:
+                    table[attachment.network, attachment.address_ipv6] = self.underlay.address
         return table
 
     def is_local(self, network: NetworkId, address: IPAddress) -> bool:
@@ -336,7 +459,7 @@ class Topology:
         """Return those of *addresses* to send to: known, and on a host that is not masked.
 
         If all their hosts are masked, all that are known: one of them may answer after all, and
-        without it nobody would.
+        no other would.
         """
         known = [address for address in addresses if (network, address) in self.vtep_of]
         masked = self.masked - {self.underlay.address}
@@ -349,14 +472,19 @@ def _check_id(value: str) -> None:
         raise ValueError(f"{value!r} cannot be an id: it becomes a file name")
 
 
-def _check_name(value: str) -> None:
-    if len(value) > NAME_LENGTH_MAX or not _NAME.fullmatch(value):
+def is_name(value: str, most: int = ALIAS_LENGTH_MAX) -> bool:
+    """Whether *value* can be that of a Name; a canonical one has NAME_LENGTH_MAX at *most*."""
+    return len(value) <= most and _NAME.fullmatch(value) is not None
+
+
+def _check_name(value: str, most: int = NAME_LENGTH_MAX) -> None:
+    if not is_name(value, most):
         raise ValueError(f"{value!r} cannot be asked for in DNS")
 
 
 def _check_mac(value: str) -> None:
     if not _MAC.fullmatch(value):
-        raise ValueError(f"{value!r} is no MAC address in lower case with colons")
+        raise ValueError(f"{value!r} is not a MAC address in lower case with colons")
     if int(value[:2], 16) & 1:
         raise ValueError(f"{value!r} is a group address: no interface can have it")
 
@@ -364,6 +492,12 @@ def _check_mac(value: str) -> None:
 def _check_interface(value: str) -> None:
     if not _INTERFACE.fullmatch(value) or value in (".", ".."):
         raise ValueError(f"{value!r} is not the name of an interface")
+
+
+def _check_settings(settings: Settings) -> None:
+    for folder, name, value in settings:
+        if not (_SETTINGS.fullmatch(folder) and _SETTING.fullmatch(name) and "\n" not in value):
+            raise ValueError(f"{folder}/…/{name}={value!r} is not a setting of an interface")
 
 
 def _check_port(value: int) -> None:

@@ -28,7 +28,7 @@ SERVER_SECONDS = 2.0
 SERVERS_MAX = 3
 MESSAGE_BYTES_MAX = 65535
 RESOLV_CONF = Path("/etc/resolv.conf")
-#: A resolv.conf of more is not one.
+#: A longer file is not a resolv.conf.
 RESOLV_CONF_BYTES_MAX = 65536
 DNS_PORT = 53
 LENGTH_BYTES = 2
@@ -41,7 +41,7 @@ class Upstream:
 
     Args:
         servers: called for each question, because a laptop changes networks.
-        rng: source of message numbers; one that nobody can guess.
+        rng: source of message numbers, which must not be predictable.
     """
 
     def __init__(self, servers: Callable[[], Sequence[Server]], rng: random.Random) -> None:

@@ -25,20 +25,21 @@ The life of a command
         of its command.
 
 The files, from the inside out
-    messages quorum membership progress reads trace config       the vocabulary and its rules
+    messages quorum membership progress reads trace config       the vocabulary and its rules,
+    values                                                       ... and how its values are made
     outline log                                                  the log, as far as it is in memory
     comparing replication heartbeats elections core              the core: pure, no clock, no I/O
     frames records places                                        what the disk holds, and where
     disk wal scan snapshots boot repair                          the disk, for one worker thread
     kernelsync                                                   ... or, to sync a file, for none
-    patience proposals appending applying fetching transfers     the shell, under Trio, ...
-    incoming resealing offload telling
+    patience proposals asking appending applying fetching        the shell, under Trio, ...
+    transfers incoming resealing offload loglines
     driver replica                                               ... and what callers see of it
     machine                                                      what the outside must provide
 
 What always holds (paper, figure 3), and where it is made so
     -   One leader a term: a vote is on disk before it is sent (Ready.after_sync), and a server
-        is its log: who loses the log is a new server.
+        is its log: a server that loses the log is a new one.
     -   A leader never changes its own entries; a follower's are replaced only where they
         conflict, and never below its commit index (asserted).
     -   Equal index and term, equal log before it: AppendEntries names the entry before.
@@ -51,12 +52,12 @@ What always holds (paper, figure 3), and where it is made so
 The disk
     A write that a power cut interrupted is cut off; anything else that cannot be read is never
     cut off, since it may have been acknowledged (walframes.py tells the two apart). Such a server
-    begins its log anew with what is good, and recovers: it replicates, but it neither votes nor
+    begins its log again with what is good, and recovers: it replicates, but it neither votes nor
     counts, until a leader has named an index that covers all it may ever have acknowledged, and
     it holds that. If the end of the log is gone, and a vote with it, or if there are no others,
     it refuses to start and says why. A start reads the whole log and keeps an outline of it: the
-    entries stay on the disk, the newest megabyte excepted, and whoever needs older ones has them
-    read again (fetching.py). A full disk is not a failed one: nothing is answered until
+    entries stay on the disk, and only the newest megabyte in memory too; older ones are read
+    again when needed (fetching.py). A full disk is not a failed one: nothing is answered until
     there is room, and leadership moves on. A failed sync ends the process. A server that has
     nothing to do writes nothing, not even its commit index. The key that seals the files may
     change while it runs (resealing.py).
@@ -67,7 +68,7 @@ tests, and nothing else may)
         configuration a snapshot has brought.
     2.  A leader that was removed does not step down: it is lame, takes no proposals, and offers
         leadership to the others until one of them takes it. Else two voters, of whom the
-        removed one has the longer log, could never elect anybody.
+        removed one has the longer log, could never elect a leader.
     3.  A snapshot about whose fate nothing is heard counts as lost after a minute.
     4.  A committed change that makes no sense does nothing, on every server alike, where etcd
         panics. It is also checked against the current configuration when it is proposed.
@@ -75,6 +76,8 @@ tests, and nothing else may)
     6.  Leaving a joint configuration is retried by tick, not only with the next entry.
     7.  Reads wait for an entry of the leader's term even if it is the only voter: our commit
         index is written lazily, so a restarted server may not know yet what it had committed.
+    8.  An offer of leadership is repeated with each heartbeat until the transfer ends: a server
+        that has just been promoted cannot take it before it has applied that.
 
 What is left out
     Forwarding of proposals: Dropped names the leader, and the caller goes there. A configuration

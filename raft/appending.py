@@ -4,7 +4,8 @@ A slow disk must not fall behind for good, so each round takes all that is queue
 each store of the core made a follower's queue grow without end in simulation).
 
 Most rounds are one frame that fits into the open segment. It is written on the spot, into the
-kernel's cache, and the kernel syncs it by itself. What is more, or what blocks, is a thread's.
+kernel's cache, and the kernel syncs it by itself. A larger round, or one that would block, is left
+to a worker thread.
 """
 
 from __future__ import annotations
@@ -13,7 +14,6 @@ import errno
 import logging
 import resource
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 import trio
@@ -24,6 +24,7 @@ from raft.log import MemoryStorage
 from raft.messages import Envelope, HardState, Ready, Stored
 from raft.offload import Offload
 from raft.records import Write
+from raft.values import dataclass
 from raft.wal import WAL
 from raft.walframes import Keys
 
@@ -33,7 +34,7 @@ logger = logging.getLogger(__name__)
 IDLE: Final = 0.05
 #: Seconds until a full disk is tried again.
 RETRY: Final = 1.0
-#: A write into the cache that slept, and took so many seconds, was held up: the host writes more
+#: A write into the page cache that blocked for so many seconds was held up: the host writes more
 #: than its disk takes. A thread does ...
 WRITE_SLOW: Final = 0.005
 #: ... so many rounds then, so that nothing else of this process waits for the disk.
@@ -111,7 +112,7 @@ class Appender:
         self._queue: list[Work] = []
         self._syncing: list[Work] = []  # written, and being synced by the kernel
         self._wake = trio.Event()
-        self._used = False  # by a thread or by the kernel: the log is one's at a time
+        self._used = False  # by a thread or by the kernel: never by both
         self._written = trio.Event()
         #: Since when the disk has been busy with one round; None while it is not.
         self.busy_since: float | None = None
@@ -142,7 +143,7 @@ class Appender:
         self._go_on()
 
     def _go_on(self) -> None:
-        """Begin with what waits, if the log is free; else whoever uses it comes back here."""
+        """Write what is queued if the log is free; else its user calls this when it is done."""
         waits = self._queue or self._compact_to or self._change
         if waits and not self._used and not self._begin():
             self._wake.set()
@@ -192,7 +193,7 @@ class Appender:
             self._go_on()
 
     async def seal_with(self, keys: Keys) -> None:
-        """Begin the log anew behind the newest snapshot, sealed with other *keys*.
+        """Begin the log again behind the newest snapshot, sealed with other *keys*.
 
         Raises:
             DiskFull: the old log goes on.
@@ -207,7 +208,7 @@ class Appender:
         """Do what the kernel does not, until cancelled.
 
         Raises:
-            OSError: the disk failed. Nobody must be answered from here on.
+            OSError: the disk failed. Nothing may be acknowledged from here on.
         """
         while True:
             await self._wake.wait()
@@ -284,7 +285,7 @@ class Appender:
         self._finished(works)
 
     async def _append(self, hard_state: HardState, writes: list[Write]) -> None:
-        """Append, however long a full disk makes it take; nobody is answered meanwhile."""
+        """Append, retrying while the disk is full; nothing is acknowledged meanwhile."""
         while True:
             try:
                 await self._offload(self.wal.append, hard_state, writes)
@@ -303,7 +304,7 @@ class Appender:
                 return
 
     def _fail(self, error: OSError) -> None:
-        """Have run() raise *error*: whoever is here may have nothing to do with the disk."""
+        """Have run() raise *error*: the caller of this may have nothing to do with the disk."""
         self._failure = error
         self._wake.set()
         name = errno.errorcode.get(error.errno or 0, "")

@@ -12,7 +12,6 @@ import itertools
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 import trio
@@ -26,6 +25,7 @@ from raft.messages import CHANGE, Configuration, Entry, SnapshotMeta, Stored
 from raft.offload import Offload
 from raft.proposals import Proposals, unpack_commands
 from raft.snapshots import SnapshotStore, snapshot_name
+from raft.values import dataclass
 from raft.wal import WAL
 from raft.walframes import Keys
 
@@ -37,8 +37,8 @@ SNAPSHOT_ENTRIES: Final = 20_000
 SNAPSHOT_FACTOR: Final = 4
 #: ... so many bytes (thesis section 5.1).
 SNAPSHOT_BYTES_MIN: Final = 4 << 20
-#: What followers who are a little late get from the log behind a snapshot, in place of the state:
-#: such a part of the entries between two snapshots, ...
+#: How much log stays behind a snapshot, so that followers that lag a little need no snapshot: such
+#: a part of the entries between two snapshots, ...
 TRAILING_PART: Final = 4
 #: ... and at most so many bytes.
 TRAILING_BYTES: Final = 4 << 20
@@ -63,7 +63,7 @@ class Applier:
 
     Args:
         machine: the state machine, restored to *applied*.
-        proposals: who waits for results.
+        proposals: the callers that wait for results.
         snapshots: where snapshots are kept.
         storage: told about new snapshots, and compacted behind them.
         apply_change: applies a change of the configuration to the core.
@@ -256,7 +256,7 @@ class Applier:
                 if first < self._storage.first_index:
                     return False
                 later += await self._offload(self._wal.read, first)
-            # From here to the newest entry without a checkpoint: nobody sees a state in between.
+            # From here to the newest entry without a checkpoint: no reader sees a state in between.
             self._machine.restore(snapshot.index, file.state())
             for entry in later[: self.applied - snapshot.index]:
                 if entry.kind != CHANGE and entry.data:
@@ -293,7 +293,7 @@ class Applier:
             await self._take_snapshot()
 
     async def forget_older_keys(self) -> bool:
-        """Remove what the newest key does not open; False if the newest snapshot is of that."""
+        """Remove files that only older keys open; False if the newest snapshot is one."""
         return await self._offload(self._forget_older_keys)
 
     def _forget_older_keys(self) -> bool:
@@ -327,7 +327,7 @@ class Applier:
             return False
         await self._offload(self.snapshots.retain, self._held_names())
         if snapshot.index <= self.snapshot_index and not replace:
-            return False  # one from the leader was faster
+            return False  # a snapshot from the leader came first
         size, bytes_meanwhile = content.state_bytes, self._bytes_since
         self._note_snapshot(snapshot, size)
         self._bytes_since = bytes_meanwhile
@@ -349,7 +349,7 @@ class Applier:
         fewest = index - self._snapshot_entries // TRAILING_PART
         trailing = max(fewest, before(index, TRAILING_BYTES) - 1)
         sent = min((snapshot.index for snapshot in self._held()), default=trailing)
-        if sent < trailing:  # whoever gets it goes on with the log from there
+        if sent < trailing:  # its receiver goes on with the log from there
             trailing = min(trailing, max(sent, before(index, TRAILING_BYTES_SENDING) - 1))
         return trailing
 
@@ -357,6 +357,6 @@ class Applier:
         return [snapshot_name(snapshot) for snapshot in self._held()]
 
     def replace_snapshot(self) -> None:
-        """Take another snapshot soon: the newest cannot be read, or is too old for somebody."""
+        """Take another snapshot soon: the newest cannot be read, or is too old for a follower."""
         self._replace = True
         self._snapshot_due.set()

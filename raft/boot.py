@@ -140,7 +140,7 @@ def load(
 
     Raises:
         LogMissing: there is no log.
-        LogDamaged: they do not hold everything they should, and nobody can make them whole:
+        LogDamaged: they lack something, and the other servers cannot make them whole:
             there are no others, or the end of the log is lost and a vote with it. Then this
             server must be removed from the cluster, and may join as a new one.
         WrongKey: none of *keys* is the one that they were sealed with.
@@ -174,13 +174,13 @@ def _load_whole(
     if not hard_state.recovering:
         forget_damage(disk)
     if snapshot is not None and contents.last_index != storage.last_index:
-        # The log must say that it starts anew, or its next entry would leave a gap.
+        # The log must say that it starts again, or its next entry would leave a gap.
         wal.append(hard_state, [Write(snapshot=snapshot)])
     return Booted(contents.server, wal, snapshots, storage, hard_state, snapshot, state)
 
 
 def _set_aside(disk: DurableDir) -> None:
-    """Take the segments of an older log, which was begun anew, out of the way."""
+    """Take the segments of an older log, which was begun again, out of the way."""
     current = set(current_segments(disk))
     for name in segment_names(disk):
         if name not in current:
@@ -201,7 +201,7 @@ def _salvage(
     damage: LogDamaged,
     segment_bytes: int,
 ) -> None:
-    """Begin the log anew with what is known to be good, as that of a server that recovers.
+    """Begin the log again with what is known to be good, as that of a server that recovers.
 
     Raises:
         LogDamaged: the others cannot make this server whole.
@@ -232,7 +232,7 @@ def _salvage(
         segment_bytes=segment_bytes,
     )
     logger.error(
-        "log begun anew server=%d good_up_to=%d term=%d; no votes until a leader has made it "
+        "log started again server=%d good_up_to=%d term=%d; no votes until a leader has made it "
         "whole; the damaged files are kept as %s*",
         contents.server,
         kept[-1].index if kept else commit_index,
@@ -244,7 +244,7 @@ def _salvage(
 def _others(
     contents: Contents, snapshot: SnapshotMeta | None, disk: DurableDir, keys: Keys
 ) -> bool:
-    """Say if anybody but this server ever took part, as far as can be read."""
+    """Say if the cluster ever had another server, as far as can be read."""
     known = set(snapshot.configuration.servers()) if snapshot else set()
     for index in contents.log.changes:
         with suppress(InvalidChange):

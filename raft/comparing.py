@@ -1,13 +1,14 @@
 """Do the state machines agree? The leader compares their digests, and finds the odd one out.
 
 Pure. Equal logs make equal states, unless a bug, a bad snapshot or a bad memory is in between; and
-then nobody notices before another server leads (etcd 3.5.0 to 3.5.2 had that). So the leader names
-an index in its heartbeats that nobody has passed yet, every server takes the digest of its state
-machine just there, and followers answer with it.
+then it goes unnoticed until another server leads (etcd 3.5.0 to 3.5.2 had that). So the leader
+names in its heartbeats an index that no server has passed yet, every server takes the digest of its
+state machine just there, and followers answer with it.
 
 What most voters have is right. A follower that has something else is told so, and takes the
 leader's state in place of its own; a leader that has something else lets another one lead. Without
-a majority for any digest (of two voters, say) nobody can tell who is right: it is only reported.
+a majority for any digest (of two voters, say) there is no telling which state is right: the leader
+only reports it.
 
 Once all have answered for the newest entry there is nothing to compare: an idle cluster is silent.
 """
@@ -59,7 +60,7 @@ class Comparison:
         self.digests: dict[ServerId, int] = {}
         #: Whose state is wrong, and the least index of a state that may take its place.
         self.odd: dict[ServerId, int] = {}
-        #: Who has been given one lately: for which index, and in which round of heartbeats.
+        #: Followers that were given one lately: for which index, and in which round of heartbeats.
         self._mended: dict[ServerId, tuple[int, int]] = {}
         self._round = self._began = 0
         #: Until which round a server is given no state, and how often it did not get it.

@@ -49,13 +49,13 @@ class Config:
     tick: float = 0.1  # seconds, for the shell
     heartbeat_ticks: int = 1
     election_ticks: int = 10
-    #: Ask before raising the term, so that a server that was cut off disturbs nobody (9.6).
+    #: Ask before raising the term, so that a server that was cut off disturbs no leader (9.6).
     pre_vote: bool = True
     #: A leader that hears from no majority for an election timeout steps down (6.2).
     check_quorum: bool = True
     #: Serve reads without asking a majority: right only while clocks run alike (6.4.1).
     lease_reads: bool = False
-    #: Followers send proposals on; off, they answer with who leads.
+    #: Followers forward proposals to the leader; if off, they answer with its id.
     forward_proposals: bool = False
     message_bytes_max: int = 1 << 20
     in_flight_messages_max: int = 256
@@ -66,7 +66,7 @@ class Config:
     applying_bytes_max: int = 4 << 20
     #: Reads waiting for a heartbeat round; more are dropped and asked again.
     reads_max: int = 10_000
-    #: A snapshot about which nobody reports for so many heartbeats is taken for lost (60 s).
+    #: A snapshot whose fate is not reported within so many heartbeats counts as lost (60 s).
     snapshot_ticks_max: int = 600
     #: What a snapshot that is sent may take of the link, whatever else is on it: a quarter of a
     #: gigabit.

@@ -74,7 +74,7 @@ class ProposalDropped(Exception):
 
 
 def ignore_trace(event: Trace) -> None:
-    """The listener of a core that nobody listens to."""
+    """The listener of a core whose events are not wanted."""
 
 
 class Raft(Elections):
@@ -135,9 +135,9 @@ class Raft(Elections):
 
     @property
     def _hard_state(self) -> HardState:
-        """As it is now: the one that was told last, if nothing has changed."""
+        """The current one; the same object as in the last Ready if nothing has changed."""
         told, committed = self._told_hard_state, self.log.committed
-        # A quarantine is not for the disk: the log is good, and a restart makes the state anew.
+        # A quarantine is not for the disk: the log is good, and a restart makes the state again.
         recovering = self.recovering and not self._quarantined
         if (
             committed == told.commit_index
@@ -196,6 +196,10 @@ class Raft(Elections):
         """Retry what must not depend on another entry or another message coming by."""
         self._tick_snapshots()
         self._leave_joint_if_due()
+        # The offer may be lost, or have come before its taker had applied that it votes.
+        taker = self.progress.get(self.transferee)
+        if taker is not None and taker.match_index == self.log.last_index:
+            self._send(self.transferee, TimeoutNow(self.term))
         if (self.lame or self.diverged) and self.transferee == NOBODY:
             odd = {self.server, *self._comparison.odd}
             others = [s for s in self.configuration.voters if s in self.progress and s not in odd]
@@ -208,7 +212,7 @@ class Raft(Elections):
             for server, progress in self.progress.items()
             if not progress.learner
         }
-        # A lame leader stays: if it left, a longer log of its could keep all others from winning.
+        # A lame leader stays: if it stepped down, its longer log could keep others from winning.
         if self._tally(votes) is not Vote.WON and (self.compat or not self.lame):
             self._trace(QuorumLost())
             self._become_follower(self.term, NOBODY)
@@ -222,7 +226,7 @@ class Raft(Elections):
         """Take in *message* from *sender*, or from this server itself after a sync.
 
         Raises:
-            ProposalDropped: it was a Propose and nobody here can take it.
+            ProposalDropped: it was a Propose, and this server cannot take it.
         """
         if isinstance(message, Propose):
             self._propose([(entry.kind, entry.data) for entry in message.entries])
@@ -261,7 +265,7 @@ class Raft(Elections):
         self, leader: ServerId, message: AppendEntries | Heartbeat | InstallSnapshot
     ) -> None:
         if self.role is Role.LEADER:
-            # Cannot be while everybody keeps the rules; whoever breaks them is not followed.
+            # Cannot be while all servers keep the rules; one that breaks them is not followed.
             self._trace(RivalIgnored(self.term, leader))
             return
         if self.role is Role.FOLLOWER:
@@ -538,5 +542,5 @@ class Raft(Elections):
 
 
 def _promises(state: HardState) -> tuple[int, ServerId, bool]:
-    """What of *state* must be on disk before anybody hears of it."""
+    """What of *state* must be on disk before another server hears of it."""
     return state.term, state.voted_for, state.recovering

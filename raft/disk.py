@@ -24,7 +24,7 @@ DIRECTORY_MODE: Final = 0o700
 LOCK_NAME: Final = "LOCK"
 #: Ends the name of a file that is still being made. One left behind by a crash is removed.
 DRAFT_SUFFIX: Final = ".tmp"
-#: A disk that says so has no room; anything else it says is a failure.
+#: Errors of a full disk; any other one means that the disk failed.
 NO_SPACE_ERRNOS: Final = {errno.ENOSPC, errno.EDQUOT}
 
 
@@ -44,7 +44,7 @@ class DurableFile(Protocol):
     def sync(self) -> None: ...
 
     def fileno(self) -> int:
-        """The descriptor, for who has it synced in another way."""
+        """The descriptor, for a caller that has it synced in another way."""
 
     def close(self) -> None: ...
 
@@ -77,8 +77,8 @@ class DurableDir(Protocol):
     def draft(self, name: str, *, visible_as: str | None = None) -> Draft:
         """Begin to make the file *name*.
 
-        Drafts are gone after a crash. One that is *visible_as* another file is not: what is there
-        of that is any part of what was written.
+        Drafts are gone after a crash. One that is *visible_as* another file stays under that
+        name, with any part of what was written.
         """
 
     def remove(self, name: str) -> None: ...

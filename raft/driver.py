@@ -11,10 +11,9 @@ from __future__ import annotations
 import logging
 import math
 import random
-import struct
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -24,6 +23,7 @@ import trio
 from raft import boot
 from raft.appending import Appender, Work, work_of
 from raft.applying import SNAPSHOT_ENTRIES, Applier
+from raft.asking import Asking
 from raft.config import LAN, Config
 from raft.core import ProposalDropped, Raft
 from raft.disk import Directory, DurableDir
@@ -72,31 +72,21 @@ REFUSED_CAMPAIGNS_MAX: Final = 4
 COMMIT_DELAY: Final = 0.005
 #: Seconds that the end of a replica may take for its last write.
 CLOSE_SECONDS: Final = 5.0
-#: Entries that wait for a majority, and reads that do, before what comes next gathers for one more:
-#: what a round costs is then shared by many, and two keep everybody busy.
+#: Entries that wait for a majority at a time. Commands that come meanwhile gather for the next one
+#: and share its cost; two entries keep all servers busy.
 ROUNDS_MAX: Final = 2
-#: Of a tick: sleeping until one is due may end a rounding error before it.
+#: Part of a tick: a sleep until one is due may end a rounding error before it.
 TICK_ROUNDING: Final = 1e-6
-_READ_NUMBER: Final = struct.Struct("<Q")
 
 
 def ticks_of_pause(planned: int) -> int:
-    """Return what counts of the time after which a server woke that meant to sleep *planned* ticks.
+    """Return how many ticks to count for a server that slept longer than the *planned* ones.
 
-    Half, but at least a tick: it was paused, or held up, and what it waits for may lie unread in
-    a socket. Neither elections nor the leader's checks may come at once; nor never, on a host
-    that is held up again and again.
+    Half of them, but at least one: it was paused, or held up, and what it waits for may lie
+    unread in a socket. Elections and the leader's checks must not come at once, but must come in
+    the end, also on a host that is held up again and again.
     """
     return max(1, planned // 2)
-
-
-@dataclass(slots=True)
-class Read:
-    """Those who wait for the same confirmation of a read; *index* is 0 until it is there."""
-
-    asked_at: float
-    waiting: set[trio.Event] = field(default_factory=set)
-    index: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,6 +110,7 @@ class Driver:
 
     server: ServerId = NOBODY  # until run() has read the log
     _core: Raft
+    _asking: Asking
     _appender: Appender
     _applier: Applier
     _transfers: Transfers
@@ -146,10 +137,6 @@ class Driver:
         self._planned = 1  # ticks that may pass before the next turn must come
         self._wake = trio.Event()
         self._changed = trio.Event()
-        self._reads: dict[int, Read] = {}
-        self._next_read: Read | None = None
-        # Numbers of an earlier life must not come back: an old answer would match.
-        self._read_number = setup.rng.getrandbits(62)
         # The newest message to each follower that only tells how far is committed.
         self._commits: dict[ServerId, Message] = {}
         self._commits_wait = trio.Event()
@@ -162,7 +149,7 @@ class Driver:
 
         Raises:
             LogMissing, LogDamaged, WrongKey, DirectoryLocked: it cannot start.
-            OSError: its disk failed. Do not run it again before somebody looked at the disk.
+            OSError: its disk failed. Check the disk before you run it again.
                 (In a group, as Trio raises what ends a job.)
         """
         setup = self._setup
@@ -205,7 +192,7 @@ class Driver:
 
     def _assemble(self, booted: boot.Booted) -> None:
         machine, snapshot = self._setup.machine, booted.snapshot
-        self._election_told = -1  # the term of the last one that the log was told of
+        self._election_told = -1  # the term of the last election that was logged
         self.server = booted.server
         applied = 0
         configuration = Configuration()
@@ -213,6 +200,7 @@ class Driver:
             assert booted.state is not None
             applied, configuration = snapshot.index, snapshot.configuration
             machine.restore(applied, booted.state.state())
+        number = self._rng.getrandbits(62)
         self._core = core = Raft(
             self._config,
             self.server,
@@ -223,6 +211,7 @@ class Driver:
             rng=self._rng,
             trace=self._trace,
         )
+        self._asking = Asking(core, number)
         self._appender = Appender(
             booted.wal,
             booted.storage,
@@ -267,7 +256,7 @@ class Driver:
 
     def _trace(self, event: Trace) -> None:
         if isinstance(event, ElectionStarted):
-            # Without a majority they go on for as long as it is away: one line says so.
+            # Without a majority they repeat until it is back, in one term: log only the first.
             if event.term == self._election_told:
                 return
             self._election_told = event.term
@@ -288,6 +277,7 @@ class Driver:
             with trio.CancelScope(deadline=self._due) as self._sleep:
                 await trio.sleep_forever()
             self._patience.wake_late(trio.current_time())
+            self._asking.hurry(trio.current_time())
             self._turn()
 
     async def _drive_when_called(self) -> None:
@@ -304,6 +294,14 @@ class Driver:
         if not self._turning:
             self._turn()
 
+    def _take_up(self, *, is_idle: bool) -> None:
+        """Take up what a caller asks for: at once if nothing else *is_idle*, which spares it a pass
+        of the loop. Else it shares the next turn with all who come until then."""
+        if is_idle and not self._patience.ended:
+            self._take_turn()
+        else:
+            self._wake.set()
+
     def _turn(self) -> None:
         """Own the core: take what came in, step it all, then do what Ready says."""
         core = self._core
@@ -316,12 +314,16 @@ class Driver:
             if not core.has_ready():
                 break
             self._perform(core.ready())
+            if not (self._inbox or self._calls or self._asking.may_begin):
+                break  # all that could make something ready
         self._turning = False
         if self._wake.is_set():
             self._wake = trio.Event()  # what rang it has been taken in
         self._planned = self._ticks_to_act()
         due = self._ticked_at + self._planned * self._config.tick
         self._due = min(due, self._patience.deadline)
+        if self._asking:
+            self._due = min(self._due, self._asking.hurry_at)
         # Later is left alone: to wake once in vain costs less than to set a deadline each time.
         if self._due < self._sleep.deadline:
             self._sleep.deadline = self._due
@@ -332,7 +334,7 @@ class Driver:
             self._changed.set()
             self._changed = trio.Event()
             if core.role is Role.FOLLOWER and core.configuration.all_voters() == [self.server]:
-                self._call(core.campaign)  # there is nobody to wait for
+                self._call(core.campaign)  # there is no other voter to wait for
 
     def _take_in(self) -> None:
         core, inbox, calls = self._core, self._inbox, self._calls
@@ -347,13 +349,13 @@ class Driver:
                     logger.debug("proposal dropped sender=%d reason=%s", sender, dropped.reason)
         if self._proposals:
             self._propose_waiting()
-        if self._next_read is not None and len(self._reads) < ROUNDS_MAX:
-            read, self._next_read = self._next_read, None
-            self._ask_read(read)
+        if self._asking.may_begin:
+            self._asking.begin()
 
     def _perform(self, ready: Ready) -> None:
         if ready.soft_state is not None:
-            self._ask_reads_again(asked_before=math.inf)  # another leader knows nothing of them
+            # A new leader does not know the reads that the last one was asked for.
+            self._call(partial(self._asking.ask_again, asked_before=math.inf))
         send = self._transport.send
         for to, message in ready.messages:
             if isinstance(message, InstallSnapshot):
@@ -363,7 +365,7 @@ class Driver:
                 self._commits_wait.set()
             else:
                 if isinstance(message, AppendEntries):
-                    self._commits.pop(to, None)  # it tells that as well
+                    self._commits.pop(to, None)  # this message has the commit index too
                 send(to, message)
         work = work_of(ready)
         if work is not None:
@@ -377,9 +379,7 @@ class Driver:
         if ready.snapshot_wanted:
             self._applier.replace_snapshot()
         for read in ready.read_states:
-            if len(read.context) == _READ_NUMBER.size:  # else nobody here has asked for it
-                (number,) = _READ_NUMBER.unpack(read.context)
-                self._answer_read(number, read.index)
+            self._asking.answer(read.context, read.index)
 
     def _may_wait(self, to: ServerId, message: AppendEntries) -> bool:
         """Say if *message* tells nothing but a commit index, to a follower that keeps up."""
@@ -420,8 +420,8 @@ class Driver:
 
     # Time.
     def _ticks_to_act(self) -> int:
-        """Return how many ticks on something may have to be done: until then nobody wakes."""
-        watched = self._reads or self._appender.busy_since is not None
+        """Return after how many ticks there may be something to do: until then the loop sleeps."""
+        watched = self._asking or self._appender.busy_since is not None
         return 1 if watched else self._core.ticks_to_act
 
     def _ticks_passed(self) -> int:
@@ -441,7 +441,7 @@ class Driver:
             self._hand_over_if_leading(now - busy_since)
         # A read whose question or answer was lost, or that no leader could take.
         patience = self._config.tick * self._config.election_ticks / 2
-        self._ask_reads_again(asked_before=now - patience)
+        self._asking.ask_again(asked_before=now - patience)
 
     def _hand_over_if_leading(self, seconds: float) -> None:
         core = self._core
@@ -474,7 +474,7 @@ class Driver:
         if isinstance(message, InstallSnapshot):
             return  # its state comes with it, through receive_snapshot(), or not at all
         if not is_well_formed(message):
-            logger.warning("nonsense ignored sender=%d message=%r", sender, message)
+            logger.warning("invalid message ignored sender=%d message=%r", sender, message)
             return
         if len(self._inbox) < INBOX_MAX:
             self._inbox.append((sender, message))
@@ -517,7 +517,7 @@ class Driver:
         """Campaign in this server's turn after the leader was found gone.
 
         All find out at once: if they campaigned at once, too, or at random within a moment, they
-        would vote for themselves, and nobody would win.
+        would vote for themselves, and none would win.
         """
         while True:
             await self._orphaned.wait()
@@ -569,25 +569,6 @@ class Driver:
             waiter.resolve(Dropped("another change is under way, or this one makes no sense now"))
             return
         self._proposals.proposed(index, core.term, [waiter])
-
-    def _ask_read(self, read: Read) -> None:
-        self._read_number += 1
-        read.asked_at = trio.current_time()
-        self._reads[self._read_number] = read
-        self._core.read_index(_READ_NUMBER.pack(self._read_number))
-
-    def _ask_reads_again(self, *, asked_before: float) -> None:
-        for number in [n for n, read in self._reads.items() if read.asked_at < asked_before]:
-            read = self._reads.pop(number)
-            if read.waiting:
-                self._ask_read(read)
-
-    def _answer_read(self, number: int, index: int) -> None:
-        read = self._reads.pop(number, None)
-        if read is not None:
-            read.index = index
-            for event in read.waiting:
-                event.set()
 
     def _brief(self) -> tuple[object, ...]:
         """What has changed when a status counts as changed."""

@@ -333,7 +333,7 @@ class Elections(Heartbeats):
     def _receive_timeout_now(self, leader: ServerId) -> None:
         if self.role is Role.FOLLOWER:
             self._trace(TimeoutNowReceived(self.term, leader))
-            # No pre-vote: the leader asked for this, so nobody is disturbed.
+            # No pre-vote: the leader asked for this, so it is not disturbed.
             self._campaign(pre=False, transfer=True)
         elif self.role is not Role.LEADER:
             self._trace(TimeoutNowIgnored(self.term, self.role, leader))

@@ -1,6 +1,6 @@
 """Old entries that are needed again: only the disk has them, and the core must not wait for it.
 
-After a restart those that are to be applied, later those for followers that come late.
+After a restart these are the entries to apply, later those that followers need who lag behind.
 """
 
 from __future__ import annotations
@@ -68,7 +68,8 @@ class Fetcher:
                 except OSError as exc:
                     if first > self._applier.applied:
                         raise
-                    # The state holds it: whoever lacks it gets that, and the log begins later.
+                    # The state covers it: a follower that lacks it gets a snapshot, and the log
+                    # begins later.
                     logger.error("log damaged entry=%d error=%s", first, exc)
                     self._storage.compact(self._applier.applied)
                     self._applier.replace_snapshot()

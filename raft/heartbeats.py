@@ -6,7 +6,7 @@ Pure. Between replication.py, which moves the log, and elections.py.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from raft.comparing import Comparison, StateDiffers, StateDisputed, StateReplaced
 from raft.config import Config
@@ -45,7 +45,7 @@ class Heartbeats(Replication):
         super().__init__(config, server, storage, rng=rng, trace=trace)
         self._reads = Reads()
         self._read_states: list[ReadState] = []
-        #: What it must hold before it is trusted again; None until a leader has said.
+        #: The index that it must hold before it counts again; None until a leader has named it.
         self.recovery_index: int | None = None
         self._comparison = Comparison()
         self._digest_at = 0
@@ -53,17 +53,23 @@ class Heartbeats(Replication):
         #: The state machine here was not what most had at this index, so this server may not lead.
         #: 0: nothing is known to be wrong.
         self.diverged = 0
-        self._mended = 0  # what was said of an index up to this one is settled
-        #: It is *recovering* for no other reason.
+        self._mended = 0  # differences up to this index are settled
+        #: It is *recovering* only because its state was wrong.
         self._quarantined = False
 
     # The leader's side.
     def _broadcast_heartbeat(self) -> None:
-        read, committed, comparison = self._reads.latest, self.log.committed, self._comparison
+        committed, comparison = self.log.committed, self._comparison
         if self.compat is None and self._committed_in_term and comparison.next_round(committed):
             self._digest_at = committed
-        for server, progress in self.progress.items():
+        self._reads.forget_witnesses()
+        self._send_heartbeats(self.progress)
+
+    def _send_heartbeats(self, servers: Iterable[ServerId]) -> None:
+        read, committed, comparison = self._reads.latest, self.log.committed, self._comparison
+        for server in servers:
             if server != self.server:
+                progress = self.progress[server]
                 # Never beyond what the server is known to have: it might hold something else.
                 commit = min(progress.match_index, committed)
                 compare = comparison.index if comparison.is_asked(server) else 0
@@ -122,7 +128,16 @@ class Heartbeats(Replication):
             self._answer_read(requester, context, committed)
             return
         self._reads.add(self.server, requester, context, committed)
-        self._broadcast_heartbeat()
+        witnesses = self._reads.witnesses(configuration)
+        if witnesses and requester == self.server and self.compat is None:
+            self._send_heartbeats(witnesses)
+        else:
+            self._broadcast_heartbeat()
+
+    def hurry_reads(self) -> None:
+        """Ask all followers about the reads that wait: the witnesses are late."""
+        if self.role is Role.LEADER and self._reads.latest:
+            self._broadcast_heartbeat()
 
     def _release_early_reads(self) -> None:
         if self._reads.early and self._committed_in_term:
@@ -169,7 +184,7 @@ class Heartbeats(Replication):
             self._quarantined = False  # this is worse, and does not end without a leader
 
     def _recover(self, leader: ServerId) -> None:
-        """Ask what must be here, and go back to normal once it is.
+        """Ask which index must be here, and go back to normal once it is.
 
         What this server acknowledged before the loss was committed at most up to the index that
         a leader names now. It has no vote until it holds all of that on disk.
@@ -192,7 +207,7 @@ class Heartbeats(Replication):
             self._compare(self.server, digest)
 
     def _compare(self, server: ServerId, digest: int) -> None:
-        """Take in what the state of *server* is, and see who is right."""
+        """Take in the digest of *server*, and see whose state is right."""
         comparison = self._comparison
         index, known = comparison.index, set(comparison.odd)
         # Since the last check of the quorum, or before it: that may have been a moment ago.
@@ -238,7 +253,7 @@ class Heartbeats(Replication):
             self.recovery_index = None
 
     def _end_quarantine(self) -> None:
-        """Nobody leads who could give the right state: vote, for the log is good."""
+        """No leader is there to send the right state: vote again, for the log is good."""
         if self._quarantined:
             self.recovering = self._quarantined = False
 

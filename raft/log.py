@@ -1,8 +1,9 @@
 """The log of one server: what is on disk, what is on its way there, what is committed.
 
 Pure. Storage holds the stable part; entries that are new or being written stay here, in
-*unstable*, until the shell reports them durable. Of old entries only the disk has the data: who
-needs them finds them in *missing*, has them read, and gives them to have(). Invariants:
+*unstable*, until the shell reports them durable. Only the disk has the data of old entries:
+*missing* names those that are needed; the caller reads them, and gives them to have().
+Invariants:
 
     applied <= applying <= committed <= last_index
     the unstable entries start at *offset* and reach last_index
@@ -204,7 +205,7 @@ class Log:
         self._apply_unstable = apply_unstable
         self.entry_bytes = entry_bytes
         self._trace = trace
-        #: First indexes of what somebody needs and only the disk has; for Ready.
+        #: First indexes of entries that are needed and that only the disk has; for Ready.
         self.missing: list[int] = []
         self._read: dict[int, Sequence[Entry]] = {}  # by first index: what was read back
         self._apply_waits = False
@@ -376,7 +377,7 @@ class Log:
 
     # Storing.
     def next_unstable(self) -> tuple[Entry, ...]:
-        """Return the entries that nobody was asked to write yet."""
+        """Return the entries that were not handed out for writing yet."""
         return tuple(self.unstable[self.offset_in_progress - self.offset :])
 
     @property

@@ -6,12 +6,12 @@ And what it says to its callers. Pure: protocols and values.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
-from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
 from raft.messages import Configuration, Message, Role, ServerId
 from raft.progress import ProgressStatus
 from raft.snapshots import SnapshotHeader
+from raft.values import dataclass
 
 
 class StateMachine(Protocol):
@@ -46,7 +46,7 @@ class StateMachine(Protocol):
         """
 
 
-#: Gives the chunks of a snapshot from one on, by its position: what is before it is there already.
+#: Gives the chunks of a snapshot from a position on; the receiver has those before it already.
 ChunksFrom: TypeAlias = Callable[[int], AsyncGenerator[bytes, None]]
 
 

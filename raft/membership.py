@@ -31,7 +31,7 @@ class Transition(enum.IntEnum):
     AUTO = 0
     #: Joint consensus, left automatically.
     JOINT_IMPLICIT = 1
-    #: Joint consensus, left by an empty Change that somebody proposes.
+    #: Joint consensus, left by an empty Change that the caller proposes.
     JOINT_EXPLICIT = 2
 
 
@@ -93,7 +93,7 @@ def decode_change(data: bytes) -> Change:
     """Return the Change in *data*, which a server of any version may have written.
 
     Raises:
-        InvalidChange: it is none that this version knows.
+        InvalidChange: it is not one that this version knows.
     """
     if not data:
         return Change()

@@ -8,11 +8,12 @@ who is at the other end of the connection, and a sender's word for it would be w
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
 from typing import Final, NewType, TypeAlias
 
+from raft.values import dataclass
+
 #: A server is one WAL: a random 63-bit number made with it, so that a lost WAL is a new server
-#: and nobody votes twice.
+#: and none votes twice.
 ServerId = NewType("ServerId", int)
 NOBODY: Final = ServerId(0)
 
@@ -39,7 +40,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """What must be on disk before anyone hears of it (thesis section 3.8).
+    """What must be on disk before another server hears of it (thesis section 3.8).
 
     *commit_index* is the exception: it may be lost, a leader tells it again. *recovering*: this
     disk has lost something that may have been acknowledged, and is not made whole yet.
@@ -83,7 +84,7 @@ class Configuration:
         return sorted({*self.voters, *self.outgoing})
 
     def servers(self) -> list[ServerId]:
-        """Everybody the log is sent to, sorted."""
+        """All servers that the log is sent to, sorted."""
         return sorted({*self.voters, *self.outgoing, *self.learners})
 
     def __contains__(self, server: object) -> bool:

@@ -1,7 +1,7 @@
 """Waiting for an answer, but no longer than the caller wants to.
 
-A timeout of Trio's for each caller costs as much as the rest of a command. Here they only say until
-when they wait, and the job that keeps the time wakes those who have waited long enough.
+A timeout of Trio's for each caller costs as much as the rest of a command. Here callers only give a
+deadline, and the job that keeps the time wakes those whose deadline has passed.
 """
 
 from __future__ import annotations
@@ -11,22 +11,22 @@ from typing import Final
 
 import trio
 
-#: Seconds that somebody may wait too long: all who wait are looked through no more often.
+#: Seconds that a caller may wait past its deadline: deadlines are checked no more often.
 LATE_MAX: Final = 0.05
 
 
 class Patience:
-    """All who wait. Somebody must call wake_late() when it is due, and end() at the end."""
+    """All callers that wait. The owner calls wake_late() when it is due, and end() at the end."""
 
     def __init__(self) -> None:
         self._waiting: dict[trio.Event, float] = {}
-        self._ended = False
+        self.ended = False
         #: When wake_late() is due.
         self.deadline = math.inf
 
     async def wait(self, event: trio.Event, deadline: float) -> None:
         """Return once *event*, the caller's own, is set: soon after *deadline* at the latest."""
-        if self._ended:
+        if self.ended:
             event.set()
         if deadline < self.deadline:
             self.deadline = deadline
@@ -49,7 +49,7 @@ class Patience:
         self.deadline = max(following, now + LATE_MAX)
 
     def end(self) -> None:
-        """Let all go, now and from now on: nobody will answer or wake them."""
-        self._ended = True
+        """Wake all callers, and let no later one wait: no answer will come any more."""
+        self.ended = True
         for event in self._waiting:
             event.set()

@@ -10,7 +10,7 @@ from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-#: What is read at a time of a log.
+#: Bytes of a log that are read at a time.
 READ_BYTES: Final = 1 << 20
 
 

@@ -108,7 +108,7 @@ class Proposals:
         self._in_log[index] = (term, batch)
 
     def take_applied(self, entry: Entry) -> list[Waiter] | None:
-        """Return the waiters of *entry*, which is being applied; None if nobody here waits.
+        """Return the waiters of *entry*, which is being applied; None if no caller here waits.
 
         If another leader's entry took the place, theirs will never be committed.
         """
@@ -122,7 +122,7 @@ class Proposals:
         return None
 
     def drop_waiting(self, reason: str, leader: ServerId | None) -> None:
-        """Answer everybody whose command is not in the log yet."""
+        """Answer all callers whose command is not in the log yet."""
         waiting, self._waiting, self._waiting_bytes = self._waiting, deque(), 0
         resolve_all(waiting, Dropped(reason, leader))
 
@@ -133,7 +133,7 @@ class Proposals:
             resolve_all(waiters, Unknown("a snapshot took the place of the log"))
 
     def give_up(self, reason: str) -> None:
-        """Answer everybody: the replica stops."""
+        """Answer all callers: the replica stops."""
         self.drop_waiting(reason, None)
         for _, waiters in self._in_log.values():
             resolve_all(waiters, Unknown(reason))

@@ -3,6 +3,9 @@
 Pure (thesis section 6.4). Each read gets the next number; a heartbeat carries the newest number
 and its answer echoes it, so an echo confirms every read up to that number. The read with number
 n may be answered once a majority has echoed n: the leader still led when the read came in.
+
+A majority is enough, so only the witnesses are asked: the servers that answered first when all were
+asked the last time.
 """
 
 from __future__ import annotations
@@ -35,6 +38,9 @@ class Reads:
         self.number = first
         self._pending: deque[PendingRead] = deque()
         self._echoes: dict[ServerId, int] = {}
+        #: Servers whose echoes suffice, besides the leader's; none: all must be asked.
+        self._witnesses: tuple[ServerId, ...] = ()
+        self._witnesses_of: Configuration | None = None
         #: Reads that came before the leader had committed an entry of its own term.
         self.early: list[tuple[ServerId, bytes]] = []
 
@@ -43,7 +49,7 @@ class Reads:
 
     @property
     def latest(self) -> int:
-        """The number that heartbeats should carry; 0 if nobody waits."""
+        """The number that heartbeats should carry; 0 if no read waits."""
         return self._pending[-1].number if self._pending else 0
 
     def add(self, leader: ServerId, requester: ServerId, context: bytes, index: int) -> int:
@@ -64,4 +70,16 @@ class Reads:
         done = []
         while self._pending and self._pending[0].number <= confirmed:
             done.append(self._pending.popleft())
+        if done and not self._witnesses:
+            voters = configuration.all_voters()
+            self._witnesses = tuple([v for v in voters if self._echoes.get(v, 0) >= confirmed])
+            self._witnesses_of = configuration
         return done
+
+    def witnesses(self, configuration: Configuration) -> tuple[ServerId, ...]:
+        """Return the servers to ask, the leader among them; none: ask all."""
+        return self._witnesses if self._witnesses_of is configuration else ()
+
+    def forget_witnesses(self) -> None:
+        """Ask all servers the next time; the first to answer are the new witnesses."""
+        self._witnesses = ()

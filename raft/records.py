@@ -7,12 +7,12 @@ and positions are append-only; readers ignore what follows the fields they know.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, Final
 
 import msgpack
 
 from raft.messages import Configuration, Entry, HardState, Member, ServerId, SnapshotMeta
+from raft.values import dataclass
 
 #: The buffer that packing begins with; it grows as it must. msgpack's own 256 KiB are mapped and
 #: unmapped for every small message, at ten times the cost of packing it.

@@ -20,7 +20,7 @@ from raft import boot, quorum
 from raft.applying import SNAPSHOT_ENTRIES
 from raft.config import LAN, Config
 from raft.disk import DurableDir
-from raft.driver import Driver, Read, Setup
+from raft.driver import Driver, Setup
 from raft.machine import (
     ChangeRefused,
     Committed,
@@ -124,7 +124,8 @@ class Replica(Driver):
             await trio.lowlevel.checkpoint()
             return refusal
         waiter = self._proposals.add(command)
-        self._wake.set()
+        log = self._core.log
+        self._take_up(is_idle=log.last_index == log.committed)
         return await self._outcome_of(waiter, timeout)
 
     async def _outcome_of(self, waiter: Waiter, timeout: float) -> Outcome:
@@ -154,11 +155,10 @@ class Replica(Driver):
         Raises:
             ReadTimedOut: no leader confirmed it in *timeout* seconds.
         """
-        if self._next_read is None:
-            self._next_read = Read(trio.current_time())
-        read, confirmed = self._next_read, trio.Event()
+        is_idle = not self._asking
+        read, confirmed = self._asking.join(), trio.Event()
         read.waiting.add(confirmed)
-        self._wake.set()
+        self._take_up(is_idle=is_idle)
         deadline = trio.current_time() + timeout
         try:
             await self._patience.wait(confirmed, deadline)
@@ -188,8 +188,8 @@ class Replica(Driver):
     async def change_key(self, key: bytes) -> None:
         """Seal everything on this disk with *key*, and remove what was sealed with another one.
 
-        Nobody is disturbed by it. Until it returns the old key is needed to start again; a server
-        that stopped in between is given both, and asked again.
+        The server goes on working. Until this returns the old key is needed to start again: after
+        a stop in between, start with both keys and call this again.
         """
         await change_key(
             key, self._appender, self._applier, self._incoming, lambda: self._core.recovering
@@ -202,7 +202,7 @@ class Replica(Driver):
         Returns when this server leads no more; does nothing if it does not lead.
 
         Raises:
-            TransferFailed: it still leads after an election timeout, or nobody can take over.
+            TransferFailed: it still leads after an election timeout, or no voter can take over.
         """
         core = self._core
         if core.role is not Role.LEADER:
@@ -285,7 +285,7 @@ class Replica(Driver):
         new one.
 
         Raises:
-            TransferFailed: nobody takes over; and as change_membership().
+            TransferFailed: no voter takes over; and as change_membership().
         """
         configuration = self._core.configuration
         if server not in configuration:

@@ -93,7 +93,7 @@ class Replication:
         self.configuration_index = 0
         #: Sorted by server, so that the same seed gives the same run.
         self.progress: dict[ServerId, Progress] = {}
-        #: Who the leader is handing over to.
+        #: The server that the leader is handing over to.
         self.transferee = NOBODY
         #: No change of the configuration is proposed before this entry is applied.
         self.pending_change_index = 0
@@ -107,7 +107,7 @@ class Replication:
 
     @property
     def lame(self) -> bool:
-        """Leads without a vote: it was removed, and nobody has taken over yet."""
+        """Leads without a vote: it was removed, and no other server has taken over yet."""
         return self.role is Role.LEADER and self.server not in self.configuration.all_voters()
 
     # Sending.
@@ -179,8 +179,8 @@ class Replication:
     def entries_read(self, first: int, entries: Sequence[Entry]) -> None:
         """Take *entries* from *first* on, which Ready.missing has asked for.
 
-        None are there if they were replaced or compacted meanwhile; what still lacks something
-        asks again.
+        They are empty if they were replaced or compacted meanwhile; whatever still needs some asks
+        again.
         """
         log = self.log
         log.have(first, entries)
@@ -250,8 +250,9 @@ class Replication:
         if sender == self.server:
             return
         # The window may have room for more than one append now.
-        while self._send_append(sender, progress, even_if_empty=False):
-            pass
+        while progress.next_index != self.log.last_index + 1:
+            if not self._send_append(sender, progress, even_if_empty=False):
+                break
         if sender == self.transferee and progress.match_index == self.log.last_index:
             self._trace(TransferCaughtUp(sender))
             self._send(sender, TimeoutNow(self.term))
@@ -317,7 +318,7 @@ class Replication:
         progress.paused_probe = True
 
     def _tick_snapshots(self) -> None:
-        """Take a snapshot that nobody reports on for lost, so that its server is not forgotten."""
+        """Count a snapshot without a report as lost, so that its server is not forgotten."""
         for server, progress in self.progress.items():
             if progress.pace is Pace.SNAPSHOT:
                 progress.snapshot_ticks += 1

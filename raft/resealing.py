@@ -4,7 +4,7 @@ The steps, of which any may be the last before a power cut; a server that has bo
 what each of them leaves:
 
     1   a snapshot is taken under the new key, whether one was due or not
-    2   the log begins anew behind it, under the new key, in one step (WAL.begin_anew)
+    2   the log begins again behind it, under the new key, in one step (WAL.begin_anew)
     3   what the old key sealed is removed
 """
 

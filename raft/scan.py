@@ -101,7 +101,7 @@ def segment_names(directory: DurableDir) -> list[str]:
 
 
 def current_segments(directory: DurableDir) -> list[str]:
-    """The segments of the log as it is now: from the last one on that begins a log anew."""
+    """The segments of the log as it is now: from the last one on that begins a log again."""
     names = segment_names(directory)
     for position in range(len(names) - 1, 0, -1):
         header = SegmentHeader.unpack(directory.read(names[position], SEGMENT_HEADER_BYTES))

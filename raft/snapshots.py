@@ -13,7 +13,7 @@ kept: if one rots, the other and the log from there on bring the same state.
 
 One that comes from a leader is written under the name INCOMING. If its stream breaks, or this
 server does, the next try begins behind the last good chunk. After a restart what is there is sealed
-anew: a nonce that has sealed one chunk may not seal another one in its place.
+again: a nonce that has sealed one chunk may not seal another one in its place.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ CHUNK_OVERHEAD_BYTES: Final = 64 + TAG_BYTES
 KEEP: Final = 2
 #: A state larger than this is refused when a leader sends it.
 STATE_BYTES_MAX: Final = 1 << 30
-#: Of a file's header: configurations are short.
+#: The longest header of a file: configurations are short.
 HEADER_BYTES_MAX: Final = 1 << 20
 #: Fast: half the bytes for a third of the time that the default level takes.
 COMPRESSION_LEVEL: Final = 1
@@ -78,7 +78,7 @@ class SnapshotHeader:
 
 
 def announced_by(header: SnapshotHeader) -> tuple[SnapshotMeta, int, bytes]:
-    """What makes two tries the same snapshot, whoever sends them."""
+    """What two tries have in common that send the same snapshot, from any server."""
     return header.snapshot, header.state_bytes, header.sha256
 
 
@@ -97,7 +97,7 @@ def expand_untrusted(chunk: bytes) -> bytes:
     """Return what was compressed into *chunk*, which came from outside.
 
     Raises:
-        SnapshotDamaged: it is no such chunk, or expands beyond its bound.
+        SnapshotDamaged: it is not such a chunk, or expands beyond its bound.
     """
     expander = zlib.decompressobj()
     try:
@@ -299,7 +299,7 @@ class SnapshotStore:
             return writer
 
     def _from_disk(self, header: SnapshotHeader) -> SnapshotWriter | None:
-        """Return a writer that has what an earlier life of this server has received."""
+        """Return a writer that has what this server received before it restarted."""
         if INCOMING not in self.directory.names():
             return None
         try:
@@ -327,7 +327,7 @@ class SnapshotStore:
                 writer.discard()
 
     def close(self) -> None:
-        """Let go of what has arrived: another life of this server may go on with it."""
+        """Close what has arrived; after a restart this server may go on with it."""
         if self._unfinished is not None:
             self._unfinished.close()
 

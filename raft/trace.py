@@ -402,14 +402,14 @@ class SnapshotReported:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotTimedOut:
-    """Nobody said what became of a snapshot: probe again."""
+    """The fate of a snapshot was not reported: probe again."""
 
     progress: ProgressStatus
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotWhileLeading:
-    """A leader was told to install a snapshot, which cannot be."""
+    """A leader was told to install a snapshot, which never happens."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -58,7 +58,7 @@ class Transfers:
             SEND_QUEUE_MAX
         )
         self._under_way: set[ServerId] = set()
-        #: What each server was sent last and does not have yet, and until when it is kept.
+        #: The snapshot that each server was sent last and still lacks, and until when it is kept.
         self._unfinished: dict[ServerId, tuple[SnapshotMeta, float]] = {}
 
     def queue(self, to: ServerId, install: InstallSnapshot) -> None:
@@ -95,7 +95,7 @@ class Transfers:
             self._call(partial(report, to, delivered=delivered))
 
     def _chosen(self, to: ServerId, newest: SnapshotMeta) -> SnapshotMeta:
-        """Return what *to* has a part of already, if the log can still take over behind that.
+        """Return the snapshot that *to* has a part of, if the log still reaches back to it.
 
         Else a busy cluster, which takes snapshots faster than a bad link carries one, would begin
         again and again.
@@ -105,7 +105,7 @@ class Transfers:
         return older if usable else newest
 
     def held(self) -> list[SnapshotMeta]:
-        """The snapshots that are being sent, or that somebody has a part of."""
+        """The snapshots that are being sent, or that a server has a part of."""
         now = trio.current_time()
         return [
             snapshot

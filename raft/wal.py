@@ -112,7 +112,7 @@ class WAL:
         state: tuple[HardState, Sequence[Write]] | None,
         segment_bytes: int = SEGMENT_BYTES,
     ) -> Scanned:
-        """Begin the log anew, with *state* and nothing else in it, in one step.
+        """Begin the log again, with *state* and nothing else in it, in one step.
 
         It is the log when this returns; the segments there were before are only in the way, and
         are for the caller to remove. A power cut leaves the old log or the new one.

@@ -2,6 +2,7 @@
 
 scripts/lab 3                 three hosts; a shell in h1; all gone when it ends
 scripts/lab 3 --keep          three hosts that stay
+scripts/lab 4 --behind 2      the last two are each behind a router that lets nobody in
 scripts/lab --enter h2        a shell in h2 (--lab N if there are several labs)
 scripts/lab --enter h2 swarmlet node ls
 scripts/lab --list
@@ -64,8 +65,8 @@ def explain(lab: Lab) -> None:
     print(f"  first step, in {first.name}:      swarmlet init")
 
 
-async def make(count: int, *, keep: bool, daemons: bool) -> int:
-    async with Lab(count, kept=keep) as lab:
+async def make(count: int, *, behind: int, keep: bool, daemons: bool) -> int:
+    async with Lab(count, behind=behind, kept=keep) as lab:
         if daemons:
             async with trio.open_nursery() as nursery:
                 for host in lab.hosts:
@@ -90,6 +91,7 @@ def main() -> int:
         prog="scripts/lab", description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
     parser.add_argument("hosts", nargs="?", type=int, metavar="N", help="how many hosts to make")
+    parser.add_argument("--behind", type=int, default=0, metavar="N", help="hosts behind routers")
     parser.add_argument("--keep", action="store_true", help="let them outlive this command")
     parser.add_argument("--bare", action="store_true", help="start no daemons")
     parser.add_argument("--lab", type=int, metavar="N", help="which lab --enter means")
@@ -111,7 +113,11 @@ def main() -> int:
         wanted = 3 if options.hosts is None else options.hosts
         if not wanted:
             parser.error("a lab to play with has at least one host")
-        return trio.run(partial(make, wanted, keep=options.keep, daemons=not options.bare))
+        return trio.run(
+            partial(
+                make, wanted, behind=options.behind, keep=options.keep, daemons=not options.bare
+            )
+        )
     except (LabError, AssertionError) as error:
         print(f"scripts/lab: {error}", file=sys.stderr)
         return 1

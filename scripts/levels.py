@@ -15,8 +15,10 @@ import tempfile
 import time
 import xml.etree.ElementTree as ElementTree
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import IO
 
 from tests.seeds import VARIABLE, run_seed
 
@@ -34,6 +36,7 @@ CHECKS = {
         str(ROOT / "build" / "lowest" / "bin" / "pytest"),
         *("-q", "-p", "no:cacheprovider", "-n", "2", "-m", "not level4 and not level5"),
         *("tests/cli", "tests/identity", "tests/images/test_registry.py", "tests/test_codec.py"),
+        *("tests/inventory", "tests/stack"),
     ],
 }
 #: level -> which tests, and after how many minutes a run of it counts as hung: several times
@@ -41,8 +44,8 @@ CHECKS = {
 LEVELS = {
     "1-2": ("not level3 and not level4 and not level5 and not level6", 10),
     "3": ("level3", 10),
-    "4": ("level4", 15),
-    "5": ("level5", 20),
+    "4": ("level4", 20),
+    "5": ("level5", 45),
 }
 ABOUT = {
     "1-2": "rules, laws and golden scripts",
@@ -53,6 +56,17 @@ ABOUT = {
 #: level -> processes that share its tests. Hosts of a lab mostly wait: for timeouts, for a grace
 #: period, for a boot. Level 4 shares one kernel's names, and is about its costs.
 PROCESSES = {"1-2": 2, "3": 2, "5": 3}
+#: level -> how they share them. Those of level 5 are long, and come one at a time, the longest
+#: first (tests/conftest.py).
+SHARING = {
+    "1-2": ("--dist", "worksteal"),
+    "3": ("--dist", "worksteal"),
+    "5": ("--dist", "load", "--maxschedchunk", "1"),
+}
+#: The levels whose tests mount something.
+MOUNTING = ("4", "5")
+#: How much of a failure's reason the last lines repeat: often they are all that is kept of a run.
+REASON_CHARACTERS = 600
 #: Pytest's exit code for "no test was collected".
 NO_TESTS = 5
 
@@ -66,16 +80,26 @@ class Result:
     seconds: float = 0.0
     reasons: Counter[str] = field(default_factory=Counter)
     remark: str = ""
+    failures: list[str] = field(default_factory=list)
 
     def line(self) -> str:
         counts = f"{self.passed:6d} passed {self.failed:4d} failed {self.skipped:4d} skipped"
         return f"{self.name:38s} {counts} {self.seconds:7.1f} s {self.remark}".rstrip()
 
 
-def run(argv: list[str], seconds: float | None = None) -> int | None:
-    """Run a command in a session of its own; None if it had to be killed for taking too long."""
-    program = str(Path(sys.executable).parent / argv[0])
-    with subprocess.Popen([program, *argv[1:]], cwd=ROOT, start_new_session=True) as process:
+def run(
+    argv: list[str], seconds: float, *, own_mounts: bool = False, out: IO[str] | None = None
+) -> int | None:
+    """Run a command in a session of its own; None if it had to be killed for taking too long.
+
+    With *own_mounts*, whatever it mounts is gone when it ends, even if it is killed.
+    """
+    command = [str(Path(sys.executable).parent / argv[0]), *argv[1:]]
+    if own_mounts:
+        command = ["unshare", "--mount", "--propagation", "slave", *command]
+    with subprocess.Popen(
+        command, cwd=ROOT, start_new_session=True, stdout=out, stderr=out
+    ) as process:
         try:
             return process.wait(seconds)
         except BaseException as error:
@@ -96,18 +120,21 @@ def check(name: str) -> Result:
     return result
 
 
-def level(name: str, arguments: list[str]) -> Result:
+def level(name: str, arguments: list[str], out: IO[str] | None = None) -> Result:
+    """With *out* it runs beside another level: in one process, and its words go there."""
     title = f"level {name}: {ABOUT[name]}"
-    print(f"\n== {title}", flush=True)
+    print(f"\n== {title}", file=out, flush=True)
     marks, minutes = LEVELS[name]
     result = Result(title)
     began = time.monotonic()
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         report = Path(folder, "report.xml")
-        argv = ["pytest", "-q", "-m", marks, f"--junitxml={report}", *arguments]
-        if name in PROCESSES:
-            argv += ["-n", str(PROCESSES[name]), "--dist", "worksteal"]
-        code = run(argv, minutes * 60)
+        # In its usual folder pytest also clears up after earlier runs, and fails if it cannot.
+        argv = ["pytest", "-q", "-m", marks, f"--junitxml={report}", f"--basetemp={folder}/tests"]
+        argv += arguments
+        if name in PROCESSES and out is None:
+            argv += ["-n", str(PROCESSES[name]), *SHARING[name]]
+        code = run(argv, minutes * 60, own_mounts=name in MOUNTING and os.geteuid() == 0, out=out)
         if report.exists():
             read(report, result)
     result.seconds = time.monotonic() - began
@@ -122,16 +149,34 @@ def level(name: str, arguments: list[str]) -> Result:
     return result
 
 
+def levels(chosen: list[str], arguments: list[str]) -> list[Result]:
+    """Level 4 leaves a core idle, and level 3 has simulated time: the two run side by side."""
+    results: dict[str, Result] = {}
+    for name in chosen:
+        if name in results:
+            continue
+        if name != "3" or "4" not in chosen or "4" in results:
+            results[name] = level(name, arguments)
+            continue
+        with tempfile.TemporaryFile("a+") as out, ThreadPoolExecutor(1) as beside:
+            simulated = beside.submit(level, "3", arguments, out)
+            results["4"] = level("4", arguments)
+            results["3"] = simulated.result()
+            out.seek(0)
+            print(out.read(), end="", flush=True)
+    return [results[name] for name in chosen]
+
+
 def read(report: Path, result: Result) -> None:
     """Count the cases in pytest's own report."""
     for case in ElementTree.parse(report).iter("testcase"):
-        kinds = {child.tag for child in case}
-        if kinds & {"failure", "error"}:
+        problems = [child for child in case if child.tag in ("failure", "error")]
+        if problems:
             result.failed += 1
-        elif "skipped" in kinds:
+            why = " ".join(problems[0].get("message", "").split())[:REASON_CHARACTERS]
+            result.failures.append(f"{case.get('classname')}::{case.get('name')}: {why}")
+        elif (skipped := case.find("skipped")) is not None:
             result.skipped += 1
-            skipped = case.find("skipped")
-            assert skipped is not None
             result.reasons[skipped.get("message", "no reason given")] += 1
         else:
             result.passed += 1
@@ -144,6 +189,9 @@ def show(results: list[Result]) -> int:
     for result in results:
         for reason, count in result.reasons.most_common():
             print(f"SKIPPED {count} in {result.name}: {reason}")
+    for result in results:
+        for failure in result.failures:
+            print(f"FAILED {failure}")
     failed = sum(result.failed for result in results)
     passed = sum(result.passed for result in results)
     skipped = sum(result.skipped for result in results)
@@ -181,7 +229,7 @@ def main() -> int:
     results = [] if options.level or options.expression else [check(name) for name in CHECKS]
     if os.geteuid() != 0:
         print("\nNOT ROOT: levels 4 and 5 are skipped, for they are about the real kernel")
-    results += [level(name, arguments) for name in chosen]
+    results += levels(chosen, arguments)
     return show(results)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 #: They judge the source and do not run it.
-NOT_RUN = {"ruff", "mypy", "types-protobuf"}
+NOT_RUN = ("ruff", "mypy", "types-")
 
 
 def lowest(pyproject: str) -> list[str]:
@@ -17,7 +17,7 @@ def lowest(pyproject: str) -> list[str]:
     pins = []
     for text in [*project["dependencies"], *project["optional-dependencies"]["dev"]]:
         wanted = Requirement(text)
-        if wanted.name in NOT_RUN or (wanted.marker and not wanted.marker.evaluate()):
+        if wanted.name.startswith(NOT_RUN) or (wanted.marker and not wanted.marker.evaluate()):
             continue
         [least] = [one.version for one in wanted.specifier if one.operator == ">="]
         pins.append(f"{wanted.name}=={least}")

@@ -11,8 +11,9 @@ die() { printf '%s: %s\n' "${0##*/}" "$*" >&2; exit 1; }
 packages_needed="nftables libnftables1 libseccomp2 conntrack iproute2 util-linux procps
   busybox-static curl ca-certificates python3 python3-venv"
 # What some tests hold us to besides: a registry, the tools that others make images with, other
-# runtimes and an init for them.
-packages_of_tests="docker-registry skopeo umoci podman crun runc containerd tini"
+# runtimes and an init for them, the WireGuard for kernels without one, and a compiler for a stand-in.
+packages_of_tests="wireguard-go docker-registry skopeo umoci podman crun runc containerd tini gcc
+  libc6-dev"
 
 # packages NAME...: install those of these Debian packages that are missing.
 packages() {
@@ -63,32 +64,77 @@ peer_packages() {
   done
 }
 
-# docker_client: the stock docker client and no daemon. Debian 13 has a package for it; of
-# Debian 12's docker.io only the one file is unpacked, since installing it starts a daemon that
-# rewrites the machine's firewall.
+# unpack PACKAGE PROGRAM TARGET: one file of a Debian package that would start a daemon if it were installed.
+unpack() {
+  local scratch failed=0; scratch=$(mktemp -d)
+  say "unpacking ${2##*/} from Debian's $1"
+  (cd "$scratch" && quietly apt-get -q download "$1" && dpkg -x "$1"_*.deb tree &&
+    install -m 755 "tree/$2" "$3") || failed=1
+  rm -rf "$scratch"
+  return $failed
+}
+
+# docker_client: the stock docker client and no daemon, which would rewrite the machine's firewall. Debian 13
+# has a package for it.
 docker_client() {
   command -v docker >/dev/null || [ -x "$venv/bin/docker" ] && return
   if apt-cache show docker-cli >/dev/null 2>&1; then packages docker-cli; return; fi
-  local scratch; scratch=$(mktemp -d)
-  say "unpacking the docker client from Debian's docker.io"
-  (cd "$scratch" && quietly apt-get -q download docker.io && dpkg -x docker.io_*.deb tree &&
-    install -m 755 tree/usr/bin/docker "$venv/bin/docker") ||
+  unpack docker.io usr/bin/docker "$venv/bin/docker" ||
     say "no docker client to be had: tests that need it are skipped"
+}
+
+# docker_plugins: Docker's Compose and buildx of Debian 13, into build/plugins. Their packages would bring
+# Docker's daemon along on some machines, and Debian 12 has only the Compose of old.
+docker_plugins() {
+  [ ! -x build/plugins/docker-compose ] || return 0
+  local scratch uri options; scratch=$(mktemp -d)
+  uri=$(grep -rhE '^(URIs: |deb ).*/debian/? ?' /etc/apt/sources.list /etc/apt/sources.list.d/ 2>/dev/null |
+    grep -oE '[a-z+]+://[^ ]*/debian' | head -1)
+  say "unpacking Docker's Compose and buildx"
+  mkdir -p "$scratch/lists/partial" "$scratch/cache/archives/partial" build/plugins
+  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${uri:-http://deb.debian.org/debian} trixie main" > "$scratch/list"
+  options=(-o Dir::Etc::sourcelist="$scratch/list" -o Dir::Etc::sourceparts=/dev/null
+    -o Dir::State::Lists="$scratch/lists" -o Dir::Cache="$scratch/cache")
+  (cd "$scratch" && quietly apt-get -q "${options[@]}" update &&
+    quietly apt-get -q "${options[@]}" download docker-compose docker-buildx &&
+    dpkg -x docker-compose_*.deb tree && dpkg -x docker-buildx_*.deb tree) &&
+    install -m 755 "$scratch"/tree/usr/libexec/docker/cli-plugins/docker-{buildx,compose} build/plugins/ ||
+    say "no Compose and buildx to be had: their tests are skipped"
   rm -rf "$scratch"
 }
 
 # clients_environment: what others wrote for Docker's API, for tests/clients; remade when its lists changed.
 clients_environment() {
-  local lists=(tests/clients/requirements.txt tests/clients/package.json) place=build/clients
+  local folder=tests/clients place=build/clients
+  local lists=($folder/requirements.txt $folder/package.json $folder/programs.txt)
   cat "${lists[@]}" | cmp -s - $place/installed && return
   say "making $place"
   rm -rf $place
   "$venv/bin/python" -m venv $place &&
     quietly $place/bin/python -m pip -q --disable-pip-version-check install -r "${lists[0]}" &&
-    docker_collection $place && cp "${lists[1]}" $place &&
+    docker_collection $place && forge_programs $place "${lists[2]}" && cp "${lists[1]}" $place &&
     PATH=$PWD/$place/bin:$PATH quietly npm install --prefix $place --no-audit --no-fund --no-package-lock &&
+    unpack prometheus usr/bin/prometheus "$PWD/$place/bin/prometheus" &&
+    { unpack docker.io usr/bin/docker "$PWD/$place/bin/docker" || unpack docker-cli usr/bin/docker "$PWD/$place/bin/docker"; } &&
     cat "${lists[@]}" > $place/installed ||
     { say "no clients to be had: tests/clients is skipped"; rm -rf $place; }
+}
+
+# forge_programs DIR FILE: the programs that FILE names, from conda-forge, with links in DIR/bin.
+forge_programs() {
+  command -v micromamba >/dev/null || { say "micromamba is missing, which brings programs of conda-forge"; return 1; }
+  quietly micromamba create -y -q -p "$PWD/$1/forge" --override-channels -c conda-forge --file "$2" || return 1
+  local name
+  for name in docker-compose node npm traefik; do ln -sf "../forge/bin/$name" "$1/bin/$name"; done
+}
+
+# kubelet_program: Kubernetes' kubelet, for tests/cri, into build/kubernetes. conda-forge has it for x86-64 only.
+kubelet_program() {
+  [ ! -x build/kubernetes/bin/kubelet ] || return 0
+  say "making build/kubernetes"
+  command -v micromamba >/dev/null &&
+    quietly micromamba create -y -q -p "$PWD/build/kubernetes" --override-channels -c conda-forge kubernetes-node=1.34 ||
+    say "no kubelet to be had: its test is skipped"
 }
 
 # docker_collection DIR: Ansible's community.docker, which PyPI has only in a package with all collections.

@@ -23,6 +23,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from functools import partial
+from multiprocessing import get_context
 
 from tests.manager import test_simulation as manager
 from tests.raft import modes as raft
@@ -81,7 +82,9 @@ class Campaign:
         told = time.monotonic()
         # What servers say about their disks that rot is not for here.
         quiet = partial(logging.disable, logging.CRITICAL)
-        with ProcessPoolExecutor(self._jobs, initializer=quiet) as pool:
+        # By fork: from Python 3.14 on they would not know what a test has added to WORLDS.
+        fork = get_context("fork")
+        with ProcessPoolExecutor(self._jobs, fork, initializer=quiet) as pool:
             while len(self.failed) < FAILURES_MAX:
                 while len(under_way) < self._jobs * AHEAD and time.monotonic() < until:
                     run = next(wanted, None)

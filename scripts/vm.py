@@ -20,6 +20,7 @@ import trio
 
 from tests.lab.machine import IMAGES, Machine
 from tests.lab.network import LabError
+from tests.seeds import VARIABLE, run_seed
 
 ROOT = Path(__file__).parent.parent
 RESULTS = IMAGES / "results.json"
@@ -110,7 +111,8 @@ async def run(tests: Sequence[str], progress: Progress) -> None:
 async def _run_file(machine: Machine, names: Sequence[str], progress: Progress) -> None:
     command = "cd /opt/tree && mkdir -p /var/tmp/tests && exec python3 -m pytest -v --color=no"
     command += ' --tb=short -rs -p no:cacheprovider --basetemp=/var/tmp/tests/base "$@"'
-    environment = ["env", "TMPDIR=/var/tmp/tests", "bash", "-c", command, "pytest"]
+    seed = f"{VARIABLE}={run_seed()}"  # the names of some tests have numbers that come of it
+    environment = ["env", "TMPDIR=/var/tmp/tests", seed, "bash", "-c", command, "pytest"]
     done = await machine.run(
         *environment, *names, check=False, within=FILE_SECONDS, hear=progress.hear
     )

@@ -1,8 +1,8 @@
-"""A container swarm for the edge: one daemon a host, which needs nobody to keep its work going.
+"""A container swarm for the edge: one daemon a host, which needs no operator.
 
 The problem. The boxes of a shop, a wind farm or a production line are few, small and far away.
-Their links drop, their disks are SD cards, their power is cut, and nobody who knows Kubernetes is
-near. What runs on them must go on running then, and say in plain words what it lacks.
+Their links drop, their disks are SD cards, their power is cut, and no Kubernetes expert is near.
+What runs on them must go on running then, and say in plain words what it lacks.
 
 The life of one service, `swarmlet service create --name web --replicas 3 --publish 8080:80 IMAGE`
     1. cli/ makes Docker's JSON of it and sends it to the daemon's socket. It decides nothing.
@@ -18,9 +18,9 @@ The life of one service, `swarmlet service create --name web --replicas 3 --publ
     7. swim/ lets every node know within two seconds when another one goes. The leader makes sure,
        and writes another task for the one that was lost.
 
-Who knows what
+Where the state is
     state.py      what was asked for and who is to do it: agreed, durable, small
-    observations  what is so at this moment: in the leader's memory, told anew to the next leader
+    observations  what is so at this moment: in the leader's memory, told again to the next leader
     journal       what this node is to do: on its own disk, enough to start with after a reboot
 
 What always holds
@@ -32,7 +32,7 @@ What always holds
     - Everything that comes from outside is bounded and checked in one place, whose name ends with
       `_untrusted` or is a parser; refusals name the field, the reason and the way out.
     - Every stream between nodes is TLS with certificates of the cluster's own CA (identity/,
-      transport/); what a role may ask is decided there, not by who happens to answer.
+      transport/); what a role may ask is decided there, not by the node that happens to answer.
 
 Where to go on
     raft/ and overlay/ know nothing of this package. Each package's __init__.py is an essay like
@@ -40,6 +40,6 @@ Where to go on
     style.
 """
 
-#: Of this release; pyproject.toml takes it from here. Asking the installed package for it
-#: (importlib.metadata) costs a process a megabyte.
+#: The version of this release; pyproject.toml takes it from here. Asking the installed package for
+#: it (importlib.metadata) costs a process a megabyte.
 VERSION = "0.1.0"

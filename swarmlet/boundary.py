@@ -38,11 +38,12 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
 from typing import IO, Final
 
 from swarmlet.files.durable import write_atomically
+from swarmlet.quickclass import dataclass
 
 logger = logging.getLogger(__name__)
 
@@ -132,7 +133,7 @@ class Boundary:
         return f"held back for a while: the daemon ended while it worked on this ({end.reason})"
 
     def release(self, key: str) -> None:
-        """Forget what was held against the object: a person asks for it."""
+        """Lift the hold on the object, at a user's request."""
         if self._ends.pop(key, None) is not None:
             self._store_ends()
 

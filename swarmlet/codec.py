@@ -235,7 +235,7 @@ def _enum_decoder(cls: type[enum.Enum]) -> Decoder:
         except (KeyError, TypeError):
             if newer is not None and type(value) is type(newer.value):
                 return newer
-            raise BadMessage(f"{value!r:.40} is no {cls.__name__}") from None
+            raise BadMessage(f"{value!r:.40} is not a {cls.__name__}") from None
 
     return decode
 

@@ -13,20 +13,21 @@ Pure: messages and the records that an assignment is made of.
 
 An assignment is a set of items, each a record under a kind and an id; a delta puts and removes
 items. A full one is authoritative for removal only if its epoch is the agent's and its index
-not below the agent's own: a manager that lost its memory makes nobody delete work.
+not below the agent's own: a manager that lost its memory makes no agent delete work.
 """
 
 from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TypeVar
 
 from swarmlet.model import (
     Desired,
     Endpoint,
     GossipKey,
+    InnerPort,
     NetworkId,
     NodeFacts,
     NodeId,
@@ -37,6 +38,7 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
+from swarmlet.quickclass import dataclass
 
 R = TypeVar("R")
 
@@ -106,6 +108,7 @@ class Welcome:
     heartbeat: float
     now: float  # the leader's clock
     managers: tuple[ManagerView, ...] = ()
+    seen: str = ""  # the address that the agent's stream comes from, as the leader sees it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -190,7 +193,7 @@ class HeldPort:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Surrounding:
-    """Addresses that a host has, or reaches, by its own cards, bridges, routes and VPNs."""
+    """Addresses that a host has, or reaches, by its own interfaces, bridges, routes and VPNs."""
 
     subnet: str
     interface: str = ""
@@ -204,6 +207,8 @@ class HostView:
     ports: tuple[HeldPort, ...] = ()
     surroundings: tuple[Surrounding, ...] = ()
     disk_fault: str = ""  # why it takes nothing more: it is full, read-only …
+    devices: tuple[str, ...] = ()  # that its vendors' files name, and how many: model/devices.py
+    lacks: tuple[str, ...] = ()  # protocols that its kernel does not speak
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -211,6 +216,7 @@ class Status:
     reports: tuple[Report, ...] = ()
     facts: NodeFacts | None = None  # when they changed
     host: HostView | None = None  # when it changed
+    applied: int = 0  # when it changed: the index of the assignment that load balancers here follow
 
 
 @dataclass(frozen=True, slots=True)
@@ -261,7 +267,7 @@ class Farewell:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaftHello:
-    """Who speaks on this stream, and where it is reached; *to* is the server that is meant."""
+    """The server that opened the stream, and its address; *to* is the server that is meant."""
 
     server: int
     to: int
@@ -298,10 +304,14 @@ class BlobRequest:
 
 @dataclass(frozen=True, slots=True)
 class BlobAnswer:
-    """*size* of the whole blob; -1: it is not here, and *error* says why."""
+    """*size* of the whole blob; -1: it is not here, and *error* says why.
+
+    *arrived* bytes of it are, if this node fetches it just now.
+    """
 
     size: int
     error: str = ""
+    arrived: int = 0
 
 
 # Records that an assignment is made of.
@@ -344,6 +354,9 @@ class NodeView:
     ingress: Endpoint | None = None
     role: Role = Role.WORKER  # what it is to be now
     underlay_mtu: int = 0  # 0: not known
+    tunnel_keys: tuple[str, ...] = ()  # as in NodeFacts, like what follows
+    detour_address: str = ""
+    detour_key: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -356,6 +369,10 @@ class NetworkView:
     ingress: bool = False
     internal: bool = False
     mtu: int = 0
+    encrypted: bool = False
+    subnet_ipv6: str = ""  # "": it has none
+    multicast: bool = False
+    more_subnets: tuple[str, ...] = ()  # of IPv4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -373,11 +390,15 @@ class ServiceView:
     name: str
     networks: tuple[ServiceNetwork, ...] = ()
     ports: tuple[PortConfig, ...] = ()
+    inner: tuple[InnerPort, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EndpointView:
-    """A task on a network. One that is not *ready* has an address, but is sent nothing."""
+    """A task on a network. One that is not *ready* has an address, but is sent nothing.
+
+    A container run by hand is of no *service*: its id stands for the task's, and it has *names*.
+    """
 
     task: TaskId
     service: ServiceId
@@ -389,6 +410,8 @@ class EndpointView:
     ready: bool
     #: On the ingress network: what its version publishes, if the service has changed that since.
     ports: tuple[PortConfig, ...] = ()
+    names: tuple[str, ...] = ()
+    hostname: str = ""  # as the task's spec has it, which may be a template
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -405,11 +428,17 @@ class TaskAssignment:
     service_labels: Mapping[str, str] = field(default_factory=dict)
     node: NodeId = NodeId("")
     registry_auth: str = field(default="", repr=False)
+    drained: bool = False  # no load balancer sends to it any more
+    part: str = ""  # the companion of which its node has made *template*; "": the task itself
 
     @property
     def name(self) -> str:
-        """Docker's name of the task: web.1.<id>, or of a global service web.<node>.<id>."""
-        return f"{self.service_name}.{self.slot or self.node}.{self.id}"
+        """Docker's name of the task: web.1.<id>, or of a global service web.<node>.<id>.
+
+        A companion's has its own name in it: web.1.proxy.<id>.
+        """
+        part = f".{self.part}" if self.part else ""
+        return f"{self.service_name}.{self.slot or self.node}{part}.{self.id}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -418,6 +447,9 @@ class ImageView:
 
     digest: str
     nodes: tuple[NodeId, ...] = ()
+    name: str = ""  # "busybox:1", of a copy
+    is_copy: bool = False  # no task needs it here: the node keeps it for others
+    reader: NodeId = NodeId("")  # while no node has it: the one that reads it from its registry
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

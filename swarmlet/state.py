@@ -20,7 +20,7 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import msgpack
@@ -29,6 +29,8 @@ from swarmlet.codec import BadMessage, encoder_of, pack, unpack_untrusted
 from swarmlet.model import (
     Cluster,
     Config,
+    ContainerEndpoint,
+    ImageTag,
     JoinToken,
     Network,
     NetworkId,
@@ -47,6 +49,7 @@ from swarmlet.model import (
     TaskTemplate,
     revision_id,
 )
+from swarmlet.quickclass import dataclass
 
 O = TypeVar("O", bound=Any)  # noqa: E741
 
@@ -66,21 +69,24 @@ CLASSES: dict[Table, type[Any]] = {
         Request,
         Secret,
         Config,
+        ImageTag,
+        ContainerEndpoint,
     )
 }
 
 SNAPSHOT_FORMAT = 1
-#: Of the records: whoever gives one another field, or a value that it never had, raises it
+#: The version of the records: raise it when one gets another field, or a value that it never had
 #: (tests/test_records.py insists).
-SCHEMA: Final = 9
+SCHEMA: Final = 17
 #: Tables that the first SCHEMA did not have, with the one that brought them. An older manager can
 #: apply no change of them, so they are used once all managers know them (manager/levels.py).
-SINCE: Final[Mapping[Table, int]] = {}
+SINCE: Final[Mapping[Table, int]] = {Table.IMAGE_TAG: 9, Table.CONTAINER_ENDPOINT: 9}
 #: Bytes of a change that a user asks for, and of one that the managers need themselves: a record
-#: that somebody has filled to the brim must still take its next state, or its removal.
+#: that a user has filled to the limit must still take its next state, or its removal.
 CHANGE_BYTES_MAX: Final = 512 * 1024
 STEP_BYTES_MAX: Final = 1000 * 1024  # below raft.proposals.COMMAND_BYTES_MAX
-#: Of a service's spec. An update writes three: the new one, the one before, and its revision.
+#: The size of a service's spec. An update writes three: the new one, the one before, and its
+#: revision.
 SPEC_BYTES_MAX: Final = 320 * 1024
 
 
@@ -130,7 +136,7 @@ class Applied:
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """A guard failed: somebody else was first. Look again and compute anew."""
+    """A guard failed: another change came first. Look again and compute again."""
 
     reason: str
 
@@ -155,8 +161,8 @@ class ClusterState:
 
     index: int = 0
     tables: Mapping[Table, Rows] = field(default_factory=dict)
-    #: Of which objects there are and which change put each; apply() keeps it up. What is in them is
-    #: left out: a release that knows fewer fields would have another digest.
+    #: The digest of the objects' ids and versions; apply() maintains it. Their content is left out:
+    #: a release that knows fewer fields would have another digest.
     digest: int = 0
     #: Records of which this release does not understand all, or nothing: then they are in no table.
     newer: Mapping[tuple[Table, str], Newer] = field(default_factory=dict)
@@ -171,7 +177,9 @@ class ClusterState:
 
     @property
     def nodes(self) -> Mapping[NodeId, Node]:
-        return cast(Mapping[NodeId, Node], self.rows(Table.NODE))
+        found: Any = self.tables.get(Table.NODE, {})  # asked for each task: one call less
+        nodes: Mapping[NodeId, Node] = found
+        return nodes
 
     @property
     def services(self) -> Mapping[ServiceId, Service]:

@@ -1,7 +1,7 @@
 """Store: the replicated state behind Raft. Readers look at it, writers propose changes to it.
 
 A shell: Raft applies entries here, in order, from one place; readers get the immutable state of
-that moment. Nobody else writes.
+that moment. Nothing else writes.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ COMMAND_FORMAT = b"\x01"
 
 
 class ChangeConflict(Exception):
-    """Somebody else changed the same things first: look again and compute anew."""
+    """Another change of the same objects came first: look again and compute again."""
 
 
 class ChangeTooLarge(Exception):
@@ -139,7 +139,7 @@ class Store:
         command = COMMAND_FORMAT + pack(change)
         if len(command) > bytes_max:
             raise ChangeTooLarge(
-                f"the change has {len(command)} bytes, of which {bytes_max} may be: the "
+                f"the change has {len(command)} bytes, and at most {bytes_max} are allowed: the "
                 "environment, the labels or the options in it are too long (an update also keeps "
                 "what it replaces); put large things into an image or a volume"
             )

@@ -15,7 +15,7 @@ V = TypeVar("V")
 
 
 class Stopped(Exception):
-    """Nobody waits for this work any more."""
+    """The caller does not wait for this work any more."""
 
 
 async def run_stoppable(
@@ -24,7 +24,8 @@ async def run_stoppable(
     """Run *work* in a thread, which ends soon after a cancellation.
 
     It is given a function to call now and then, from any thread, that raises Stopped. With a
-    *limiter* of its threads nobody waits for that: it may hang where no function is called.
+    *limiter* of its threads the caller does not wait for that: *work* may hang where it does not
+    call the function.
     """
     stopped = threading.Event()
     results: list[T] = []
@@ -102,10 +103,18 @@ def leaf_of(failure: BaseException) -> BaseException:
     return failure
 
 
+def run_program(work: Callable[..., Awaitable[None]], *arguments: object) -> None:
+    """Run *work* as trio.run does; what it raises is the failure, and no group around it."""
+    try:
+        trio.run(work, *arguments)
+    except BaseExceptionGroup as group:
+        raise leaf_of(group) from None
+
+
 class Together(Generic[K, V]):
     """Does in one go what several ask for at the same time.
 
-    Who comes while *work* is at it is in the next go, with all others who have come meanwhile.
+    A caller that comes while *work* is at it is in the next go, with all that came meanwhile.
     """
 
     def __init__(self, work: Callable[[set[K]], Awaitable[Mapping[K, V]]]) -> None:
@@ -114,11 +123,11 @@ class Together(Generic[K, V]):
         self._next = _Go[K, V]()
 
     async def ask(self, keys: Iterable[K]) -> Mapping[K, V]:
-        """Return what *work* has found, of all who were asked for in that go."""
+        """Return what *work* has found, for all keys of that go."""
         mine = self._next
         mine.keys |= set(keys)
         async with self._lock:
-            if mine.found is None:  # nobody has done it, or who began was cancelled
+            if mine.found is None:  # not done yet, or the task that began was cancelled
                 if self._next is mine:
                     self._next = _Go()
                 mine.found = await self._work(mine.keys)
@@ -132,7 +141,7 @@ class _Go(Generic[K, V]):
 
 
 class Bell:
-    """Wakes whoever waits. *rung* counts, so that a ring between look and wait is not lost."""
+    """Wakes all waiting tasks. *rung* counts, so that a ring between look and wait is not lost."""
 
     def __init__(self) -> None:
         self.rung = 0

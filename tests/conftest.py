@@ -2,32 +2,94 @@
 
 from __future__ import annotations
 
+import gc
 import os
+import warnings
+from collections.abc import Generator
 
 import hypothesis
 import pytest
 
 from tests.seeds import VARIABLE, run_seed
 
-# A busy machine is no failure.
-hypothesis.settings.register_profile("swarmlet", deadline=None)
+# Where it finds CI in the environment, Hypothesis changes its defaults and takes no seed. With all
+# of them named here, a seed draws the same cases on any machine, however busy it is.
+hypothesis.settings.register_profile(
+    "swarmlet",
+    derandomize=False,
+    database=None,
+    print_blob=True,
+    deadline=None,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
+)
 hypothesis.settings.load_profile("swarmlet")
+
+#: The longest, which begin first: at the end one of them would keep the other processes waiting.
+LONG = (
+    "test_twenty_daemons_through_what_happens_in_the_field",
+    "test_the_examples_of_services_run_as_they_stand",
+    "test_client",
+    "test_loss_of_a_node_does_not_take_the_only_copy_along",
+    "test_an_upgrade_moves_no_task_and_loses_no_request",
+    "test_twenty_processes_through_all_that_happens_in_the_field",
+    "test_a_worker_is_in_or_out",
+    "test_a_restart_of_each_daemon_moves_no_task_and_loses_no_request",
+    "test_a_good_service_notices_nothing_of_all_that_goes_wrong_beside_it",
+    "test_an_idle_cluster_writes_nothing",
+    "test_the_last_manager_goes_on_alone_and_the_others_come_back",
+    "test_a_swarm_founded_long_ago_a_minute_ago",
+    "test_a_service_gets_its_task_and_loses_it",
+    "test_scale_update_and_roll_back",
+    "test_a_cluster_at_rest_writes_nothing_to_its_disks",
+    "test_no_request_is_lost_while_tasks_come_and_go",
+    "test_a_container_run_by_hand_is_whole_or_gone",
+    "test_a_new_root_takes_over_without_a_gap_also_for_who_was_away",
+    "test_bundle_of_a_service_starts_it_at_another_site",
+    "test_a_worker_that_boots_with_no_manager_in_reach_runs_its_work_again",
+    "test_a_compromised_root_is_trusted_by_nobody_any_more",
+)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="write what the golden scripts gave")
 
 
-def pytest_configure() -> None:
-    run_seed()  # now, for processes that share the tests inherit it
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    seed = run_seed()  # now, for processes that share the tests inherit it
+    config.option.hypothesis_seed = config.option.hypothesis_seed or str(seed)
 
 
 def pytest_report_header() -> str:
     return f"{VARIABLE}={run_seed()} replays what is random here"
 
 
+def pytest_collection_finish() -> None:
+    gc.freeze()  # what is there now stays, and need not be looked through after each test
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Each test's garbage goes before the next one begins.
+
+    A test of faults may leave a socket open, held by frames that its log records hold. When Python
+    finds it, that is a warning in the summary, and not an error of the test that runs then.
+    """
+    done = yield
+    with warnings.catch_warnings():
+        warnings.simplefilter("always")
+        gc.collect()
+    # What is left are mostly modules and caches. To look through them after each of thousands of
+    # short tests would take longer than those do.
+    if not (item.get_closest_marker("level4") or item.get_closest_marker("level5")):
+        gc.freeze()
+    return done
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Levels 4 and 5 change the kernel: without root they are skipped, aloud."""
+    places = {name: place for place, name in enumerate(LONG)}
+    items.sort(key=lambda item: places.get(getattr(item, "originalname", ""), len(LONG)))
     if os.geteuid() == 0:
         return
     for item in items:

@@ -9,6 +9,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from ipaddress import ip_network
 from typing import Any
 
 import trio
@@ -16,9 +17,11 @@ import trio
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.imaging import UnpackedImage
 from swarmlet.agent.worker import Worker
+from swarmlet.api.calls.http import Respond
+from swarmlet.daemon.overlays import SwarmNetworks
 from swarmlet.images.config import ImageConfig
 from swarmlet.runtime.failures import NoSuchContainer
-from swarmlet.runtime.logs import LogLine
+from swarmlet.runtime.logs import Entries
 from swarmlet.runtime.spec import ContainerSpec, Process, Resources
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
 
@@ -117,9 +120,9 @@ class Runtime:
     def state_of(self, id_: str) -> ContainerState | None:
         return self.containers.get(id_)
 
-    async def logs(self, id_: str, *, tail: int) -> AsyncIterator[list[LogLine]]:
+    async def logs(self, id_: str, *, tail: int) -> AsyncIterator[list[Entries]]:
         # Without a checkpoint: a fault of who waits for it would leave it open, which none does.
-        yield [LogLine("stdout", "", b"last words\n")]
+        yield [("stdout", "", [b"last words\n"])]
 
     def end(self, id_: str, *, code: int) -> None:
         """The container's process ends."""
@@ -132,12 +135,17 @@ class Runtime:
 
 
 class Images:
+    def config(self, image: str) -> ImageConfig:
+        return ImageConfig(architecture="amd64", cmd=("web",))
+
     async def ensure(self, image: str, registry_auth: str, **_: object) -> UnpackedImage:
         await trio.lowlevel.checkpoint()
-        return UnpackedImage("sha256:1", ImageConfig(architecture="amd64", cmd=("web",)), ("/",))
+        return UnpackedImage("sha256:1", self.config(image), ("/",))
 
 
 class Network:
+    gateway = ip_network("192.0.2.0/24")
+
     def __init__(self) -> None:
         self.attached: set[str] = set()
         self.turn = trio.Semaphore(1)
@@ -172,3 +180,12 @@ async def ask(told: list[str], act: Callable[[], Awaitable[object]]) -> None:
         told.append(f"{type(exc).__name__}: {exc}")
     else:
         told.append("")
+
+
+def no_swarm() -> SwarmNetworks:
+    """What a host has that is in none."""
+
+    def respond() -> Respond:
+        raise AssertionError("there is no leader to ask")
+
+    return SwarmNetworks(respond, lambda: False)

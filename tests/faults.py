@@ -43,10 +43,16 @@ def name_of(frame: FrameType) -> str:
 DOUBLES, DAEMON = "tests.doubles", "tests.lab.dying"
 
 
+#: Its threads have descriptors of their own (overlay/apart.py). A socket that such a thread leaves
+#: open is closed later by another one, in which the number is another file: Trio's, for example.
+#: No fault of the world does so, for Python's own close() lets go of the number first.
+CLOSER = "overlay.rtnetlink:NetlinkSocket.close"
+
+
 def is_step(name: str) -> bool:
     """Whether it is a function of ours: no comprehension, nor what opens and closes a block."""
     ours = name.startswith(("swarmlet.", "overlay.", f"{DOUBLES}:"))
-    return ours and not name.endswith((">", "__enter__", "__exit__"))
+    return ours and not name.endswith((">", "__enter__", "__exit__")) and name != CLOSER
 
 
 def concerns(frame: FrameType | None, of: str) -> bool:
@@ -57,7 +63,9 @@ def concerns(frame: FrameType | None, of: str) -> bool:
     found = False
     while frame is not None:
         module = frame.f_globals.get("__name__", "")
-        if module.startswith("tests.") and module not in (DOUBLES, DAEMON):
+        if module == DAEMON:
+            return found  # what is beyond has the name in any case
+        if module.startswith("tests.") and module != DOUBLES:
             return False
         for value in () if found else list(frame.f_locals.values()):
             names = value, getattr(value, "id", ""), getattr(value, "name", "")

@@ -12,7 +12,7 @@ BLOCK = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ANY = "…"
 
 
-async def run_examples(host: Host, text: str, folder: Path = Path()) -> None:
+async def run_examples(host: Host, text: str, folder: Path) -> None:
     """Type in *folder* on *host* what the page *text* says, and compare the answers."""
     for typed, expected in examples(text):
         done = await host.run("sh", "-c", f"cd {folder}; {{ {typed}; }} 2>&1", check=False)

@@ -5,9 +5,8 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
-
-import pytest
 
 ROOT = Path(__file__).parent.parent
 LINES_MAX = 600
@@ -19,22 +18,29 @@ MAY_IMPORT: dict[str, set[str]] = {
     "swarmlet": set(),  # __init__.py: the essay
     "swarmlet.boundary": {"swarmlet.files"},
     "swarmlet.codec": set(),
-    "swarmlet.docker": {"swarmlet.files"},
+    "swarmlet.docker": {"swarmlet.fields", "swarmlet.files"},
+    "swarmlet.fields": set(),
     "swarmlet.files": set(),
     "swarmlet.setup": {"overlay", "swarmlet.api.client", "swarmlet.runtime", "swarmlet.files"},
     "swarmlet.waiting": set(),
+    "swarmlet.streams": set(),
     "swarmlet.swim": set(),
-    "swarmlet.runtime": {"swarmlet", "swarmlet.files", "swarmlet.waiting"},  # its version
+    "swarmlet.runtime": {"swarmlet", "swarmlet.fields", "swarmlet.files", "swarmlet.plainjson"}
+    | {"swarmlet.waiting"},
+    "swarmlet.h11stream": set(),
     "swarmlet.images": {
+        "swarmlet.fields",
         "swarmlet.files",
+        "swarmlet.h11stream",
         "swarmlet.waiting",
     },
-    "swarmlet.model": set(),
+    "swarmlet.model": {"swarmlet.fields"},
     "swarmlet.identity": {"swarmlet.files"},
     "swarmlet.state": {"swarmlet.model", "swarmlet.codec"},
     "swarmlet.session": {"swarmlet.model"},
-    "swarmlet.stack": {"swarmlet.model"},
-    "swarmlet.kinds": {"swarmlet.codec"},
+    "swarmlet.stack": {"swarmlet.cli.parsing", "swarmlet.docker", "swarmlet.files"}
+    | {"swarmlet.api.convert", "swarmlet.fields"}  # to compare specs as the daemon does
+    | {"swarmlet.ingress.certificates", "swarmlet.ingress.routes", "swarmlet.model"},
     "swarmlet.wire": {
         "raft",
         "swarmlet.identity",
@@ -42,17 +48,20 @@ MAY_IMPORT: dict[str, set[str]] = {
         "swarmlet.session",
         "swarmlet.model",
         "swarmlet.state",
-        "swarmlet.kinds",
+        "swarmlet.codec",
     },
-    "swarmlet.transport": {"swarmlet.wire", "swarmlet.identity", "swarmlet.codec"},
+    "swarmlet.transport": {"swarmlet.wire", "swarmlet.identity", "swarmlet.codec"}
+    | {"swarmlet.streams"},
     "swarmlet.store": {"raft", "swarmlet.state", "swarmlet.model", "swarmlet.codec"},
 }
 VOCABULARY = {
     "swarmlet.boundary",
     "swarmlet.codec",
+    "swarmlet.fields",
     "swarmlet.model",
     "swarmlet.session",
     "swarmlet.state",
+    "swarmlet.streams",
     "swarmlet.wire",
     "swarmlet.transport",
     "swarmlet.waiting",
@@ -62,32 +71,70 @@ MAY_IMPORT |= {
     "swarmlet.agent": VOCABULARY
     | {"swarmlet.files", "swarmlet.runtime", "swarmlet.images", "overlay"}
     | {"swarmlet.docker"},
-    "swarmlet.build.patterns": set(),
+    "swarmlet.build.patterns": {"swarmlet.files"},
     "swarmlet.build": {"swarmlet", "swarmlet.agent", "swarmlet.images", "swarmlet.runtime"}
-    | {"swarmlet.build.patterns", "swarmlet.grpc", "swarmlet.model", "swarmlet.files"}
+    | {
+        "swarmlet.fields",
+        "swarmlet.build.patterns",
+        "swarmlet.grpc",
+        "swarmlet.model",
+        "swarmlet.files",
+    }
+    | {"swarmlet.docker"}
     | {"swarmlet.waiting"},
     "swarmlet.grpc": set(),
+    "swarmlet.inventory": {"swarmlet", "swarmlet.images"},
     "swarmlet.api": VOCABULARY
     | {"swarmlet.manager", "swarmlet.agent", "swarmlet.images", "swarmlet.runtime"}
     | {"swarmlet.build", "swarmlet.grpc"}
-    | {"swarmlet.docker", "swarmlet.files"},
-    "swarmlet.api.client": {"swarmlet.api.plainhttp", "swarmlet.api.plainjson"},
+    | {"swarmlet.docker", "swarmlet.files", "swarmlet.h11stream", "swarmlet.api.client"},
+    "swarmlet.api.client": {"swarmlet.api.plainhttp", "swarmlet.plainjson"},
+    "swarmlet.cri": {"swarmlet", "swarmlet.api", "swarmlet.api.client", "swarmlet.docker"}
+    | {"swarmlet.waiting"}
+    | {"swarmlet.fields", "swarmlet.grpc"},
+    "swarmlet.functions": {"swarmlet", "swarmlet.api", "swarmlet.api.client", "swarmlet.docker"}
+    | {"swarmlet.waiting"}
+    | {"swarmlet.cli.parsing", "swarmlet.fields", "swarmlet.images"},
+    "swarmlet.ingress": {"swarmlet.api", "swarmlet.api.client", "swarmlet.fields"}
+    | {"swarmlet.waiting"}
+    | {"swarmlet.files", "swarmlet.model", "swarmlet.streams"}
+    | {"swarmlet.ingress.certificates", "swarmlet.ingress.routes"},
+    "swarmlet.ingress.certificates": {"swarmlet.files"},
+    "swarmlet.ingress.routes": {"swarmlet.fields"},
     "swarmlet.api.plainhttp": set(),
-    "swarmlet.api.plainjson": set(),
+    "swarmlet.plainjson": set(),
+    "swarmlet.cli.parsing": {"swarmlet.docker"},
     "swarmlet.cli": {
         "swarmlet",  # its version
+        "swarmlet.api.convert",  # to compare specs as the daemon does
+        "swarmlet.cli.parsing",
+        "swarmlet.stack",
         "swarmlet.docker",
+        "swarmlet.fields",
         "swarmlet.files",
+        "swarmlet.cri",
+        "swarmlet.functions",
+        "swarmlet.ingress",
+        "swarmlet.ingress.routes",
         "swarmlet.api.client",
         "swarmlet.api.plainhttp",
-        "swarmlet.api.plainjson",
+        "swarmlet.plainjson",
         "swarmlet.build.patterns",
+        "swarmlet.images",  # its errors, where archives are read
+        "swarmlet.inventory",
         "swarmlet.model",
         "swarmlet.setup",
         "swarmlet.daemon",  # `swarmlet daemon` runs it
     },
 }
+MAY_IMPORT["swarmlet.api.convert"] = MAY_IMPORT["swarmlet.api"] | {"swarmlet.api"}
+MAY_IMPORT["swarmlet.api"] |= {"swarmlet.api.convert"}
 MAY_IMPORT["swarmlet.daemon"] = set(MAY_IMPORT)  # composition sees everything
+FOR_ALL = {"swarmlet.numerals", "swarmlet.quickclass"}
+MAY_IMPORT |= {module: set() for module in FOR_ALL}
+for module in MAY_IMPORT:
+    if module.startswith("swarmlet"):
+        MAY_IMPORT[module] = MAY_IMPORT[module] | FOR_ALL
 
 #: pure modules, or folders of them, decide, so they see neither clock nor chance nor kernel.
 PURE = {
@@ -101,6 +148,7 @@ PURE = {
     "raft/progress.py",
     "raft/reads.py",
     "raft/trace.py",
+    "raft/values.py",
     "raft/elections.py",
     "raft/core.py",
     "raft/comparing.py",
@@ -121,12 +169,15 @@ PURE = {
     "overlay/balancing.py",
     "swarmlet/docker/ages.py",
     "swarmlet/codec.py",
-    "swarmlet/kinds.py",
     "swarmlet/docker/detachkeys.py",
     "swarmlet/docker/multiplexing.py",
+    "swarmlet/docker/sizes.py",
+    "swarmlet/docker/times.py",
+    "swarmlet/fields",
     "swarmlet/session.py",
     "swarmlet/model/__init__.py",
     "swarmlet/model/specs.py",
+    "swarmlet/model/facts.py",
     "swarmlet/model/objects.py",
     "swarmlet/model/status.py",
     "swarmlet/model/subnets.py",
@@ -136,6 +187,7 @@ PURE = {
     "swarmlet/agent/assignment.py",
     "swarmlet/daemon/facts.py",
     "swarmlet/agent/container.py",
+    "swarmlet/agent/detours.py",
     "swarmlet/agent/faulty.py",
     "swarmlet/agent/healthcheck.py",
     "swarmlet/agent/lifecycle.py",
@@ -156,6 +208,7 @@ PURE = {
     "swarmlet/swim/members.py",
     "swarmlet/swim/membership.py",
     "swarmlet/swim/awareness.py",
+    "swarmlet/swim/roundtrips.py",
     "swarmlet/swim/suspicion.py",
     "swarmlet/swim/dissemination.py",
     "swarmlet/swim/antientropy.py",
@@ -176,16 +229,17 @@ PURE = {
     "swarmlet/manager/changes.py",
     "swarmlet/manager/clock.py",
     "swarmlet/manager/gossipkeys.py",
+    "swarmlet/manager/gossippreset.py",
     "swarmlet/manager/decisions.py",
     "swarmlet/manager/placement.py",
     "swarmlet/manager/reaper.py",
     "swarmlet/runtime/bpf.py",
-    "swarmlet/runtime/decoding.py",
     "swarmlet/runtime/defaults.py",
     "swarmlet/runtime/devices.py",
     "swarmlet/runtime/seccomp_default.py",
     "swarmlet/runtime/spec.py",
     "swarmlet/runtime/statistics.py",
+    "swarmlet/runtime/mounts.py",
     "swarmlet/runtime/steps.py",
     "swarmlet/runtime/plan.py",
     "swarmlet/runtime/parts.py",
@@ -198,7 +252,6 @@ PURE = {
     "swarmlet/runtime/oci/config.py",
     "swarmlet/runtime/oci/mounts.py",
     "swarmlet/runtime/oci/processes.py",
-    "swarmlet/runtime/oci/reader.py",
     "swarmlet/runtime/oci/reports.py",
     "swarmlet/runtime/oci/resources.py",
     "swarmlet/runtime/oci/steps.py",
@@ -214,7 +267,23 @@ PURE = {
     "swarmlet/images/tarstream.py",
     "swarmlet/images/compression.py",
     "swarmlet/images/words.py",
+    "swarmlet/cri/messages.py",
+    "swarmlet/cri/pause.py",
+    "swarmlet/cri/records.py",
+    "swarmlet/cri/spdy.py",
+    "swarmlet/functions/retrying.py",
+    "swarmlet/functions/scaling.py",
+    "swarmlet/functions/spec.py",
+    "swarmlet/ingress/certificates.py",
+    "swarmlet/ingress/routes.py",
     "swarmlet/grpc/messages.py",
+    "swarmlet/inventory/differences.py",
+    "swarmlet/inventory/documents.py",
+    "swarmlet/inventory/ecosystems.py",
+    "swarmlet/inventory/goprograms.py",
+    "swarmlet/inventory/osv.py",
+    "swarmlet/inventory/packages.py",
+    "swarmlet/inventory/trees.py",
     "swarmlet/build/classic.py",
     "swarmlet/build/errors.py",
     "swarmlet/build/events.py",
@@ -226,21 +295,23 @@ PURE = {
     "swarmlet/build/modes.py",
     "swarmlet/build/patterns.py",
     "swarmlet/build/plan.py",
+    "swarmlet/build/questions.py",
     "swarmlet/build/reading.py",
     "swarmlet/build/request.py",
     "swarmlet/api/convert",
-    "swarmlet/api/calls/fields.py",
     "swarmlet/api/calls/filters.py",
     "swarmlet/api/containers/logoptions.py",
     "swarmlet/api/cluster/lookup.py",
     "swarmlet/api/cluster/masking.py",
     "swarmlet/api/calls/rights.py",
     "swarmlet/cli/buildlines.py",
-    "swarmlet/cli/loglines.py",
+    "swarmlet/docker/loglines.py",
     "swarmlet/cli/parsing.py",
     "swarmlet/cli/progress.py",
     "swarmlet/cli/tasks.py",
     "swarmlet/docker/template.py",
+    "swarmlet/cli/stackplan.py",
+    "swarmlet/stack",
 }
 IMPURE = {
     "trio",
@@ -255,10 +326,13 @@ IMPURE = {
 
 SOURCES = [p for package in ("raft", "overlay", "swarmlet") for p in (ROOT / package).rglob("*.py")]
 TESTS = list((ROOT / "tests").rglob("*.py"))
+#: Each file's text by its path from the root. A test looks at all: one for each would take minutes.
+TEXTS = {p.relative_to(ROOT).as_posix(): p.read_text() for p in (*SOURCES, *TESTS)}
+OURS = {name: text for name, text in TEXTS.items() if not name.startswith("tests/")}
 
 
-def imports_of(path: Path) -> Iterator[str]:
-    for node in ast.walk(ast.parse(path.read_text())):
+def imports_of(text: str) -> Iterator[str]:
+    for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -270,60 +344,83 @@ def imports_of(path: Path) -> Iterator[str]:
                 yield node.module
 
 
+@cache
 def package_of(module: str) -> str | None:
     names = [key for key in MAY_IMPORT if f"{module}.".startswith(f"{key}.")]
     return max(names, key=len, default=None)
 
 
-def module_name(path: Path) -> str:
-    parts = path.relative_to(ROOT).with_suffix("").parts
-    return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
+def test_imports_point_down() -> None:
+    faults = []
+    for name, text in OURS.items():
+        mine = package_of(name.removesuffix(".py").removesuffix("/__init__").replace("/", "."))
+        assert mine is not None, name
+        is_pure = bool({name, name.rpartition("/")[0]} & PURE)
+        for module in imports_of(text):
+            theirs = package_of(module)
+            if theirs not in (None, mine) and theirs not in MAY_IMPORT[mine]:
+                faults.append(f"{name}: {mine} may not import {module}")
+            if is_pure and module.partition(".")[0] in IMPURE:
+                faults.append(f"{name}: a pure module imports {module}")
+    assert faults == []
 
 
-def relative_name(path: Path) -> str:
-    return path.relative_to(ROOT).as_posix()
+def test_files_fit_in_one_sitting() -> None:
+    lines = {name: len(text.splitlines()) for name, text in TEXTS.items()}
+    assert {name: count for name, count in lines.items() if count > LINES_MAX} == {}
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=relative_name)
-def test_imports_point_down(path: Path) -> None:
-    mine = package_of(module_name(path))
-    assert mine is not None
-    for module in imports_of(path):
-        theirs = package_of(module)
-        assert theirs in (None, mine) or theirs in MAY_IMPORT[mine], f"{mine} imports {module}"
-        if {relative_name(path), relative_name(path.parent)} & PURE:
-            assert module.partition(".")[0] not in IMPURE, f"a pure module imports {module}"
+#: Folders that any machine has, and that files may speak of.
+EVERYWHERE = {"/app", "/data", "/home", "/opt", "/root", "/src", "/srv", "/tmp", "/usr", "/var"}
+#: Where this checkout is, and the folder of the machine's own that it is in.
+PLACES = [str(place) for place in (ROOT, Path(*ROOT.parts[:2])) if str(place) not in EVERYWHERE]
 
 
-@pytest.mark.parametrize("path", [*SOURCES, *TESTS], ids=relative_name)
-def test_file_fits_in_one_sitting(path: Path) -> None:
-    assert len(path.read_text().splitlines()) <= LINES_MAX
-
-
-@pytest.mark.parametrize("path", [*SOURCES, *TESTS], ids=relative_name)
-def test_no_file_names_a_machine(path: Path) -> None:
+def test_no_file_names_a_machine() -> None:
     """Nothing committed knows the machine it was written on."""
-    if path.name == "test_architecture.py":
-        return
-    text = path.read_text()
-    assert not [word for word in ("/work/", "/farm/") if word in text]
+    found = [name for name, text in TEXTS.items() if any(f"{place}/" in text for place in PLACES)]
+    assert found == []
 
 
 NAMED = re.compile(r"\b(?:\w+/)*\w+\.py\b")
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=relative_name)
-def test_modules_that_are_named_are_there(path: Path) -> None:
+def test_modules_that_are_named_are_there() -> None:
     """What a docstring or comment says of the map must not outlive a renaming."""
-    ours = [relative_name(p) for p in (*SOURCES, *TESTS)]
-    named = set(NAMED.findall(path.read_text()))
-    assert [n for n in named if not any(f"/{o}".endswith(f"/{n}") for o in ours)] == []
+    ends = {name.split("/", start)[-1] for name in TEXTS for start in range(name.count("/") + 1)}
+    found = {name: set(NAMED.findall(text)) - ends for name, text in OURS.items()}
+    assert {name: missing for name, missing in found.items() if missing} == {}
 
 
-@pytest.mark.parametrize(
-    "package", sorted({p.parent for p in SOURCES if p.parent.name != "data"}), ids=relative_name
-)
-def test_every_package_explains_itself(package: Path) -> None:
-    essay = ast.get_docstring(ast.parse((package / "__init__.py").read_text()))
-    assert essay is not None
-    assert len(essay.splitlines()) >= 10, "what for, the life of one thing, what always holds"
+def test_every_package_explains_itself() -> None:
+    """What for, the life of one thing, what always holds."""
+    packages = {name.rpartition("/")[0] for name in OURS}
+    essays = {
+        package: ast.get_docstring(ast.parse(OURS[f"{package}/__init__.py"])) or ""
+        for package in packages
+        if not package.endswith("/data")
+    }
+    assert [name for name, essay in essays.items() if len(essay.splitlines()) < 10] == []
+
+
+#: Phrases that a reader has to decode, and how often they still stand in sources and docs. Write it
+#: the plain way, and lower the number when you have removed some: it never goes up.
+PHRASES = {
+    r"(?<!there )(?<!There )\bis no (?!longer\b|more\b|other\b)": 1,  # "is not a"
+    r"\bcannot be meant\b": 0,  # "is invalid"
+    r"\bcannot be(?=[.,;:\")]|$)": 2,  # "is invalid", "is impossible"
+    r"(?:^\s*|[.:;,] |# |#: |\"\"\")[Ww]ho (?!is\b|may\b)[a-z]+s\b": 13,  # "a client that asks"
+    r"\b[Ii]t is none\b": 1,  # "it is not one"
+    r"\bfor want of\b": 0,  # "since there is no", "without"
+    r"\banew\b": 0,  # "again", "a new"
+}
+
+
+def test_phrases_that_need_decoding_become_fewer() -> None:
+    pages = [path.read_text() for path in (*ROOT.glob("docs/*.md"), ROOT / "README.md")]
+    texts = [*OURS.values(), *pages]
+    found = {
+        phrase: sum(len(re.findall(phrase, text, re.MULTILINE)) for text in texts)
+        for phrase in PHRASES
+    }
+    assert {phrase: n for phrase, n in found.items() if n > PHRASES[phrase]} == {}

@@ -39,6 +39,12 @@ def test_places_are_read_back_from_the_unit_and_the_configuration() -> None:
     assert install.places_of("", "") == install.places_of("", "no = [toml") == Places()
 
 
+def test_places_are_read_from_a_unit_that_was_edited_by_hand() -> None:
+    continued = "[Service]\nExecStart=/bin/swarmlet daemon \\\n    --state-dir /data\n"
+    assert install.places_of(continued, "") == Places(state_dir=Path("/data"))
+    assert install.places_of('ExecStart=/bin/swarmlet daemon --name "open', "") == Places()
+
+
 @pytest.mark.level4
 def test_systemd_finds_no_fault_in_the_unit(tmp_path: Path) -> None:
     path = tmp_path / "swarmlet.service"
@@ -110,7 +116,7 @@ if not os.path.exists(run + "/zygote.log"):
 async def main():
     supervisor = Supervisor.from_environment(os.environ)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(supervisor.feed_watchdog)
+        nursery.start_soon(supervisor.feed_watchdog, 2.0)
         supervisor.ready("worker")
         while not os.path.exists(state + "/hang"): await trio.sleep(0.05)
         os.unlink(state + "/hang")
@@ -161,6 +167,7 @@ async def test_systemd_starts_restarts_and_forgets_the_daemon(host: Host, progra
     assert await init.show(name, "ActiveState") == "active"
     assert await init.show(name, "StatusText") == "worker"
     assert (await init.run("systemctl", "is-enabled", name)).stdout == "enabled\n"
+    assert await init.show(name, "WatchdogUSec") == "2s", "the daemon asked for more than 1 s"
     first = await init.show(name, "MainPID")
 
     async def main_pid() -> str:
@@ -200,7 +207,7 @@ async def test_systemd_starts_restarts_and_forgets_the_daemon(host: Host, progra
     assert cut.code == 9
     assert host.state_dir.exists()
     done = await init.run(*command("uninstall", "--purge"), stdin="yes\n")
-    assert "swarmlet is gone" in done.stdout
+    assert "swarmlet was removed" in done.stdout
     assert zygotes() == []
     assert not (host.folder / "units" / name).exists()
     assert await init.show(name, "LoadState") == "not-found"
@@ -220,10 +227,12 @@ async def test_uninstall_leaves_a_living_host_as_it_was(host: Host, program: Pat
     assert f"--state-dir {host.state_dir}" in other.stderr, "not a word of where it is"
     theirs = await host.popen("tail", "-f", str(host.state_dir / "wal"))
     done = await host.run(*command("uninstall", "--purge", "--yes", *words(host)))
-    assert "swarmlet is gone" in done.stdout
+    assert "swarmlet was removed" in done.stdout
     assert theirs.code is None, "a stranger's process was killed"
     await theirs.kill()
     assert await residue(host, purged=True) == []
+    forwards = await host.run("sysctl", "-n", "net.ipv6.conf.all.forwarding")
+    assert forwards.stdout == "0\n", "the host's own setting"
     # Again, with nothing there: nothing to do, and no complaint.
     done = await host.run(*command("uninstall", "--purge", *words(host)))
     assert f"no {host.state_dir}; --state-dir" in done.stdout
@@ -270,6 +279,8 @@ async def make_everything(host: Host) -> None:
     ip rule add fwmark 0x53000002/0xffffffff table 1392508930 priority 5000
     ip route add 10.99.0.0/16 dev swl-gw table 1392508930
     nft add table ip swl
+    sysctl -qw net.ipv6.conf.all.forwarding=1
+    echo ipv6/conf/all/forwarding=0 > {run}/sysctls
     """
     await host.run("sh", "-c", script)
     await host.popen("unshare", "--pid", "--fork", "sleep", "600")
@@ -355,7 +366,9 @@ async def test_a_hardened_unit_runs_containers_or_says_what_keeps_it(
     await init.run(*swarmlet, "install", "--name", host.name, *options)
     image = write_rootfs(tmp_path / "image.tar")
     await init.run(*swarmlet, "image", "import", str(image), "busybox")
-    await harden("ProtectSystem=full", "PrivateTmp=yes", "ProtectKernelTunables=yes")
+    # It would hide the daemon's own code, if this tree is there.
+    tmp = "no" if __file__.startswith(("/tmp/", "/var/tmp/")) else "yes"
+    await harden("ProtectSystem=full", f"PrivateTmp={tmp}", "ProtectKernelTunables=yes")
     await init.run("systemctl", "restart", name)
     done = await init.run(*swarmlet, "run", "--rm", "busybox", "echo", "hello")
     assert done.stdout == "hello\n"

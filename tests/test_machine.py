@@ -7,13 +7,14 @@ different ages share a network.
 from __future__ import annotations
 
 import json
+import os
 import re
 import time
 
 import pytest
 
 from tests.lab import Host, Lab, eventually
-from tests.lab.machine import IMAGES, Machine
+from tests.lab.machine import IMAGES, MACHINE, SLOWNESS, Machine
 from tests.swarm.cluster import SERVE_NAME, STOPS_SOON, Swarm, swarm
 
 pytestmark = [
@@ -26,7 +27,9 @@ tar = busybox_rootfs(Path("/var/tmp/busybox.tar"))
 subprocess.run(["swarmlet", "image", "import", tar, "busybox"], check=True)
 """
 #: Everything takes twenty times as long in there.
-PATIENCE = 300.0
+PATIENCE = 300.0 * SLOWNESS
+#: Seconds between two looks: each starts a command there, beside a daemon that starts as well.
+LOOK_EVERY = 5.0 * SLOWNESS
 
 
 def tell(typed: str) -> None:
@@ -63,7 +66,7 @@ async def seconds_until_running(machine: Machine) -> float:
 
 
 async def test_a_machine_alone_serves_again_after_a_restart_and_a_power_cut() -> None:
-    async with Lab(0) as lab, Machine(lab.network, 9, told=tell) as machine:
+    async with Lab(0) as lab, Machine(lab.network, 9, alone=True, told=tell) as machine:
         assert "swarmlet runs here" in (await machine.run("swarmlet", "doctor")).stdout
         await machine.run("swarmlet", "install", "--advertise", machine.address)
         await machine.run("swarmlet", "init")
@@ -81,7 +84,10 @@ async def test_a_machine_alone_serves_again_after_a_restart_and_a_power_cut() ->
 
         await machine.cut_power()
         again = await eventually(
-            lambda: containers(machine), until=lambda found: len(found) == 2, within=PATIENCE
+            lambda: containers(machine),
+            until=lambda found: len(found) == 2,
+            within=PATIENCE,
+            every=LOOK_EVERY,
         )
         assert {limit for _, limit in again.values()} == {str(64 << 20)}
         assert await eventually(lambda: ask(lab, machine), within=PATIENCE)
@@ -89,14 +95,19 @@ async def test_a_machine_alone_serves_again_after_a_restart_and_a_power_cut() ->
 
 
 async def test_a_worker_whose_power_was_cut_works_with_no_manager_in_reach() -> None:
-    async with swarm(1, 0) as s, Machine(s.lab.network, 9, told=tell) as machine:
+    is_alike = os.uname().machine == MACHINE  # else h1's busybox is not for the machine
+    async with swarm(1, 0, image=is_alike) as s, Machine(s.lab.network, 9, told=tell) as machine:
         [h1] = s.hosts
         await machine.run("swarmlet", "install", "--advertise", machine.address)
+        if not is_alike:
+            await machine.run("python3", "-c", IMPORT)
         token = await s.token("worker")
         await machine.run("swarmlet", "join", "--token", token, f"{h1.address}:7947")
         await h1.run("swarmlet", "network", "create", "-d", "overlay", "shop")
         place = ("--constraint", f"node.hostname=={machine.name}")
-        await s.create("web", *place, "--network", "shop", "--publish", "8080:80", "--detach")
+        options = (*place, "--network", "shop", "--publish", "8080:80", "--detach")
+        # Refused until h1 has heard of the image.
+        await eventually(lambda: s.create("web", *options), within=PATIENCE)
         name = await eventually(lambda: ask(s.lab, machine), within=PATIENCE)
         await s.ask_until(h1, {name}, within=PATIENCE)  # over the VXLAN between the two kernels
         address = await addresses(s, h1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 import sys
 import tomllib
@@ -56,6 +57,10 @@ def test_every_case_is_counted_and_every_skip_has_its_reason(tmp_path: Path) -> 
     levels.read(report, result)
     assert (result.passed, result.failed, result.skipped) == (1, 2, 3)
     assert result.reasons == {"no kernel for it": 3}
+    assert result.failures == [
+        "test_suite::test_fails: assert False",
+        'test_suite::test_does_not_start: failed on setup with "RuntimeError"',
+    ]
 
 
 def test_a_run_that_passed_nothing_has_failed(capsys: pytest.CaptureFixture[str]) -> None:
@@ -67,6 +72,14 @@ def test_a_run_that_passed_nothing_has_failed(capsys: pytest.CaptureFixture[str]
 
 def test_a_level_that_hangs_is_killed() -> None:
     assert levels.run(["python", "-c", "import time; time.sleep(600)"], 0.2) is None
+
+
+@pytest.mark.level4
+def test_a_level_that_is_killed_leaves_no_mount(tmp_path: Path) -> None:
+    mount = f"mount -t tmpfs none {tmp_path} && touch {tmp_path}/inside && kill -9 $$"
+    program = f"import os; os.execlp('sh', 'sh', '-c', {mount!r})"
+    assert levels.run(["python", "-c", program], 60, own_mounts=True) == -signal.SIGKILL
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_every_level_of_the_suite_is_run() -> None:

@@ -63,7 +63,7 @@ def test_a_supervisor_that_is_gone_does_not_stop_us(
     if supervisor.address and supervisor.address.startswith("/"):
         Path(supervisor.address).unlink()
     assert not supervisor.ready()
-    assert "supervisor not notified" in caplog.text
+    assert "systemd not notified" in caplog.text
 
 
 def test_a_supervisor_that_does_not_read_does_not_block_us(listener: socket.socket) -> None:
@@ -91,6 +91,19 @@ async def test_the_watchdog_is_fed_twice_as_often_as_it_bites(
         await supervisor.feed_watchdog()
     fed = [listener.recv(4096) for _ in range(3)]
     assert fed == [b"WATCHDOG=1"] * 3
+    with pytest.raises(BlockingIOError):
+        listener.recv(4096)
+
+
+async def test_a_watchdog_that_bites_too_soon_is_asked_to_wait(
+    listener: socket.socket, autojump_clock: trio.testing.MockClock
+) -> None:
+    """On a slow machine the loop is silent for long without hanging."""
+    supervisor = Supervisor.from_environment(environment_for(listener, WATCHDOG_USEC="10000000"))
+    with trio.move_on_after(149.0):
+        await supervisor.feed_watchdog(100.0)
+    told = [listener.recv(4096) for _ in range(4)]
+    assert told == [b"WATCHDOG_USEC=100000000", *[b"WATCHDOG=1"] * 3]
     with pytest.raises(BlockingIOError):
         listener.recv(4096)
 

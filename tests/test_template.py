@@ -58,6 +58,7 @@ VALUE: dict[str, Any] = {
         ('{{printf "%.2s|%-5.1v|%03d" .Name .ID .Count}}', "we|a    |003"),
         ("{{json .Spec.Args}}{{json .Row}}", '["x","y"]{"A":"1"}'),
         ("{{if .Spec.Health}}well{{else}}unknown{{end}} {{.Document.ID}}", "unknown 7"),
+        ("{{.COUNT}}", "3"),  # as APIVersion, which JSON calls ApiVersion
         ('{{or .Spec.None "none"}}{{not .Flag}}', "nonefalse"),
     ],
 )

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.files.keys import load_pair
 from swarmlet.files.textfiles import certificates, decode
 from tests.images.registries import make_certificate
 
@@ -20,6 +21,7 @@ from tests.images.registries import make_certificate
         "A=1\r\nB=é\r\n".encode("utf-16"),
         "A=1\r\nB=é\r\n".encode("utf-16-le"),
         "A=1\nB=é\n".encode("utf-16-be"),
+        b"A=1\rB=\xc3\xa9\r",
     ],
 )
 def test_marks_and_line_ends_do_not_count(data: bytes) -> None:
@@ -29,6 +31,19 @@ def test_marks_and_line_ends_do_not_count(data: bytes) -> None:
 def test_a_file_of_one_country_is_refused_with_the_line() -> None:
     with pytest.raises(ValueError, match="line 2 is not in UTF-8; save the file as UTF-8"):
         decode("A=1\nB=é\n".encode("latin-1"))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_certificate_and_its_key_are_read_as_they_were_saved(
+    encoding: str, tmp_path: Path
+) -> None:
+    made = make_certificate(tmp_path)
+    for file in (made.certificate, made.key):
+        file.write_bytes(file.read_text().replace("\n", "\r\n").encode(encoding))
+    load_pair(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), made.certificate, made.key)
+    made.key.write_bytes(made.certificate.read_bytes())
+    with pytest.raises(OSError, match=r"\[SSL|PEM"):
+        load_pair(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), made.certificate, made.key)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "latin-1", "utf-16", "DER"])

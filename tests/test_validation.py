@@ -14,6 +14,7 @@ from overlay.topology import NetworkId as OverlayId
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.topology import build
 from swarmlet.api.convert.create import read_create
+from swarmlet.fields.errors import SpecError
 from swarmlet.model import (
     ClusterSpec,
     ContainerTemplate,
@@ -26,15 +27,14 @@ from swarmlet.model import (
     ServiceSpec,
     TaskTemplate,
 )
+from swarmlet.model.facts import usable_facts
 from swarmlet.model.specs import EndpointSpec
 from swarmlet.model.validation import (
     MTU_OPTION,
     NAME_CHARACTERS_MAX,
-    SpecError,
     check_cluster,
     check_network_spec,
     check_service,
-    usable_facts,
 )
 from swarmlet.session import ItemKey, Kind, NodeView
 
@@ -64,7 +64,7 @@ def test_every_name_that_is_let_in_can_be_asked_for_in_dns(name: str, is_alias: 
     [
         (service("web..shop"), "name"),
         (service(alias="my alias"), "task_template.networks[0].aliases[0]"),
-        (service(port=PortConfig(target=80, ip="fe80::/64")), "endpoint_spec.ports[0].ip"),
+        (service(port=PortConfig(target=80, ip="fe80::1%eth0 drop")), "endpoint_spec.ports[0].ip"),
         (service(port=PortConfig(target=80, iface='eth0" drop')), "endpoint_spec.ports[0].iface"),
     ],
 )
@@ -89,7 +89,7 @@ def test_on_the_hosts_network_a_port_is_the_programs_own() -> None:
         (on_host(dataclasses.replace(good, mode=PublishMode.INGRESS)), "mode=host"),
         (on_host(dataclasses.replace(good, published=8080)), "listen at 8080"),
         (on_host(dataclasses.replace(good, ip="10.0.0.1")), "itself says where"),
-        (on_host(good, "shop"), "no other network"),
+        (on_host(good, "shop"), "cannot be combined with"),
     ):
         with pytest.raises(SpecError, match=reason):
             check_service(spec)
@@ -128,6 +128,8 @@ def test_nor_does_one_of_a_container_by_hand(path: str, text: str) -> None:
         NodeFacts(address="10.0.0.2", underlay_mtu=576),
         NodeFacts(address="eth0"),
         NodeFacts(address="fd00::2"),
+        NodeFacts(address="10.0.0.2", detour_address="10.0.0.3", detour_key="k" * 43 + "="),
+        NodeFacts(address="10.0.0.2", detour_address="240.0.0.3", detour_key="no key"),
     ],
 )
 def test_what_a_node_says_of_itself_stops_no_other_hosts_network(facts: NodeFacts) -> None:
@@ -139,7 +141,10 @@ def test_what_a_node_says_of_itself_stops_no_other_hosts_network(facts: NodeFact
         address=usable.address,
         port=1,
         underlay_mtu=usable.underlay_mtu,
+        detour_address=usable.detour_address,
+        detour_key=usable.detour_key,
     )
+    assert not other.detour_address
     topology = build(
         Assignment(records={ItemKey(Kind.NODE, node.id): node for node in (own, other)}),
         own=own.id,
@@ -155,7 +160,7 @@ def test_what_a_node_says_of_itself_stops_no_other_hosts_network(facts: NodeFact
 @pytest.mark.parametrize("mtu", ["abc", "", "-1", "100", "99999999999999999999"])
 def test_a_networks_mtu_is_a_number_that_a_packet_can_have(mtu: str) -> None:
     check_network_spec(NetworkSpec(name="shop", options={MTU_OPTION: "1400"}))
-    with pytest.raises(SpecError, match="is no MTU"):
+    with pytest.raises(SpecError, match="is not an MTU"):
         check_network_spec(NetworkSpec(name="shop", options={MTU_OPTION: mtu}))
 
 

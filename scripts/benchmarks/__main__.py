@@ -25,6 +25,12 @@ NAMES = {
     "loops": ("a tenth", "true"),
     "logs": ("a tenth", "true"),
     "overlay": ("a tenth", "true"),
+    "traffic": ("Docker Swarm", "dockerd"),
+    "build": ("Docker", "dockerd"),
+    "functions": ("docker run", "dockerd"),
+    "pods": ("containerd", "containerd"),
+    "vm": ("a container", "true"),
+    "wasm": ("a program", "true"),
 }
 
 
@@ -54,11 +60,11 @@ def main() -> int:
         "--part",
         metavar="PART",
         action="append",
-        help="only that of gossip, raft or swarm",
+        help="only that of build, gossip, raft or swarm",
     )
     options = parser.parse_args()
-    if options.part and options.name not in ("gossip", "raft", "swarm"):
-        parser.error("--part: only gossip, raft and swarm have parts")
+    if options.part and options.name not in ("build", "gossip", "raft", "swarm"):
+        parser.error("--part: only build, gossip, raft and swarm have parts")
     if options.rounds < 1:
         parser.error("--rounds: at least 1")
     if options.name is None:

@@ -35,6 +35,9 @@ from tests.overlay.lab import Host, ingress_gateway, laboratory, mac_of, reconci
 
 SERVICES = (200, 400)
 CONTAINERS = (500,)
+ENDPOINTS = (1000,)
+#: Hosts that those endpoints are on.
+OTHER_HOSTS = 50
 INGRESS = Network(
     id=NetworkId("ingress"), name="ingress", vni=4096, subnet=IPv4Network("10.0.0.0/16")
 )
@@ -48,6 +51,7 @@ async def measure(report: Report, side: str, *, quick: bool) -> None:
     for kind, topology_of, sizes in (
         ("service", with_services, SERVICES),
         ("container", with_containers, CONTAINERS),
+        ("remote endpoint", with_endpoints, ENDPOINTS),
     ):
         for size in sizes[:1] if quick else sizes:
             with tempfile.TemporaryDirectory() as folder, laboratory(Path(folder), hosts=1) as lab:
@@ -119,6 +123,19 @@ def with_services(host: Host, number: int) -> Topology:
         ),
         ingress=Ingress(network=INGRESS.id, gateways=(ingress_gateway(host),)),
     )
+
+
+def with_endpoints(host: Host, number: int) -> Topology:
+    """Return what *host* is told of one task of its own, and *number* on other hosts."""
+    topology = with_services(host, 1)
+    addresses = [IPv4Address("10.0.0.0") + FIRST + 1 + place for place in range(number)]
+    remote = (
+        Endpoint(
+            network=INGRESS.id, address=a, mac=mac_of(a), vtep=host.address + 1 + n % OTHER_HOSTS
+        )
+        for n, a in enumerate(addresses)
+    )
+    return replace(topology, endpoints=(*topology.endpoints, *remote))
 
 
 def _sandbox(place: int) -> Sandbox:

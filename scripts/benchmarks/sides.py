@@ -7,6 +7,7 @@ not the start of a command line. dockerd gets its socket where the lab expects a
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote
@@ -40,6 +41,8 @@ class Side:
             if self.side == OURS:
                 await host.start_daemon()
             else:
+                # Another Docker than the machine's may have been unpacked somewhere.
+                host.environment.setdefault("PATH", os.environ["PATH"])
                 await host.run("mkdir", "-p", str(host.run_dir))
                 await host.start_daemon(command=dockerd(host))
         for host in hosts:

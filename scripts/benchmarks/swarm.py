@@ -21,17 +21,33 @@ REPLICAS = 10
 RESTART_SECONDS, SETTLED_SECONDS = 2.0, 10.0
 
 
-PARTS = ("life", "scale")
+PARTS = ("life", "joins", "scale")
 
 
 async def measure(report: Report, side: str, *, quick: bool, part: str | None = None) -> None:
-    """Args: *part* is one of PARTS; "scale" takes some minutes, and is only measured if asked."""
+    """Args: *part* is one of PARTS; only "life" is measured unless another is asked for."""
     if part not in (None, *PARTS):
         raise LabError(f"--part {part}: it is one of {', '.join(PARTS)}")
     if part == "scale":
         await measure_scale(report, side, quick=quick)
+    elif part == "joins":
+        await measure_joins(report, side, quick=quick)
     else:
         await measure_life(report, side, quick=quick)
+
+
+async def measure_joins(report: Report, side: str, *, quick: bool) -> None:
+    """A worker's first join: its daemon started a while ago, and did nothing since."""
+    for _ in range(1 if quick else 5):
+        async with Lab(3) as lab:
+            cluster = Side(lab, side)
+            await cluster.start(*lab.hosts)
+            await cluster.init()
+            await trio.sleep(SETTLED_SECONDS)
+            for host in lab.hosts[1:]:
+                watch = Stopwatch()
+                await cluster.join(host)
+                report.add(side, "a worker joins, until it is ready", "s", watch.seconds())
 
 
 async def measure_life(report: Report, side: str, *, quick: bool) -> None:

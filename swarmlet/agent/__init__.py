@@ -1,7 +1,7 @@
 """What one node does: it carries out its assignment, with or without a manager in reach.
 
 The problem. A host must converge to what it was told while links break, the daemon is upgraded and
-the power is cut; and it must never end somebody's work because of news that are old or wrong.
+the power is cut; and it must never end a running task because of old or wrong news.
 
 The life of an assignment
     1. link.py holds a session with the leader, wherever that is now, and hears what changes.
@@ -15,6 +15,7 @@ The life of an assignment
     5. health.py asks the container how it is. Only a task that is ready gets traffic.
     6. surroundings.py looks at what the host has of its own: ports that its programs listen on
        (listeners.py) are left to them, and the leader hears of those and of the host's addresses.
+       detours.py says how nodes are reached that can only dial out, pathmtu.py with what MTU.
     7. What becomes of it is reported, batched. Nothing of that is written here.
 
 After a reboot the same begins at 4, from the journal: no manager is asked. After a restart of the
@@ -30,8 +31,8 @@ What always holds
 When a service is made, checking.py builds its container for a host and an image that are only
 pretended: what no node could run is refused while its user is there.
 
-local/ has the containers that are run by hand, in a swarm or without one; they share the network,
-the volumes and the runtime with tasks.
+standalone/ has the containers that are run by hand, in a swarm or without one; they share the
+network, the volumes and the runtime with tasks.
 
 Where we differ from swarmkit's agent: it keeps its tasks in a database, too, but starts none of
 them before a manager has answered.

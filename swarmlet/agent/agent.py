@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 import trio
 
 from swarmlet.agent.assignment import Assignment, Receiver
+from swarmlet.agent.copies import keep_copies
 from swarmlet.agent.imaging import Images
 from swarmlet.agent.journal import Journal
 from swarmlet.agent.link import Link, ReachNode
@@ -30,6 +31,7 @@ from swarmlet.session import (
     Assign,
     ClusterView,
     HeldImage,
+    ImageView,
     Kind,
     ManagerView,
     NetworkView,
@@ -85,7 +87,7 @@ class Agent:
             supervisor=supervisor,
             images=self.images,
             network=self.network,
-            place=Place(node, node_name, os.uname().machine),
+            place=Place(node, node_name, os.uname().machine, address),
             volumes=volumes,
             connected=lambda: self.link.connected,
             report=self._report,
@@ -99,6 +101,7 @@ class Agent:
             observations=lambda: self.worker.observations,
             images=self._whole_images,
             host=lambda: self.network.surroundings.view,
+            applied=lambda: self.network.applied,
             assign=self.assign,
             begin=welcomed,
             reach=reach,
@@ -114,13 +117,17 @@ class Agent:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Carry out the stored assignment, and look for a manager, until cancelled."""
         async with trio.open_nursery() as nursery:
-            self.network.join(self._node, self._address)
+            self.network.join(self._node, self._address, self.link.poke)
             self._spread(self.assignment)
             await self.worker.adopt(self.assignment)
             self.network.open()
             await nursery.start(self.worker.run)
             nursery.start_soon(self.link.run)
             nursery.start_soon(self._storing.run)
+            nursery.start_soon(self._tell_of_images)
+            nursery.start_soon(
+                keep_copies, self.images, lambda: self.assignment.all(Kind.IMAGE, ImageView)
+            )
             task_status.started()
 
     @property
@@ -129,7 +136,7 @@ class Agent:
         cluster = self.cluster()
         needed = set(cluster.images if cluster is not None else ())
         for task in self.assignment.all(Kind.TASK, TaskAssignment):
-            needed.add(task.template.container.image.partition("@")[2])
+            needed |= {c.image.partition("@")[2] for c in task.template.containers}
         return frozenset(needed)
 
     def _report(self, task: TaskId, seen: Observation) -> None:
@@ -141,12 +148,28 @@ class Agent:
         known = cluster.managers if cluster is not None else ()
         return (*known, *self._other_managers())
 
+    async def _tell_of_images(self) -> None:
+        """Let the leader know at once what came or went: other nodes fetch from here by that."""
+        changed = self._image_store.changed
+        while True:
+            rung = changed.rung
+            self.link.poke()
+            await changed.wait_beyond(rung)
+
     def _whole_images(self) -> tuple[HeldImage, ...]:
         store = self._image_store
-        return tuple(
+        images = [
             HeldImage(image.digest, image.references, image.tagged_at)
             for image in sorted(store.images(), key=lambda image: image.digest)
             if store.is_complete(image.digest)
+        ]
+        pushed = sorted(store.shelf.entries().items())
+        return (
+            *images,
+            *(
+                HeldImage(entry.target.digest, store.shelf.names(*key), entry.at)
+                for key, entry in pushed
+            ),
         )
 
     async def assign(self, piece: Assign) -> int | None:
@@ -158,20 +181,22 @@ class Agent:
                 return None
             current = self.assignment
             if current.hold and current.hold != before.hold:
-                logger.warning("removals held reason=%s", current.hold)
+                logger.warning("removals postponed reason=%s", current.hold)
             if difference.puts or difference.removes:
-                # The disk is spared: what is the same again writes nothing, what passes little.
+                # This spares the disk: no change writes nothing, and passing changes little.
                 await self._storing.store(current, difference)
             if difference.puts or difference.removes or before.remembered:
                 self._spread(current)
                 self.worker.assign(current)
+            else:
+                self.network.renumber(current)
             return piece.index
 
     def _spread(self, assignment: Assignment) -> None:
         for take in (self.images.assign, self.network.assign, self._assigned):
             try:
                 take(assignment)
-            except Exception as exc:  # the others have to know of it all the same
+            except Exception as exc:  # the next ones must still be told
                 self._boundary.explain(f"assignment of {take.__qualname__}", exc)
 
     def find_node(self, id_: str) -> NodeView | None:
@@ -184,10 +209,8 @@ class Agent:
     def networks(self) -> Iterable[NetworkView]:
         return self.assignment.all(Kind.NETWORK, NetworkView)
 
-    def network_name(self, id_: str) -> str:
-        """The id itself if the network is not in the assignment."""
-        network = self.assignment.find(Kind.NETWORK, id_, NetworkView)
-        return network.name if network is not None else id_
+    def find_network(self, id_: str) -> NetworkView | None:
+        return self.assignment.find(Kind.NETWORK, id_, NetworkView)
 
     def cluster(self) -> ClusterView | None:
         return next(self.assignment.all(Kind.CLUSTER, ClusterView), None)

@@ -2,7 +2,7 @@
 
 Pure. An assignment is authoritative for removal only under a guard: it comes from the cluster
 epoch that we know, and is not older than what we had. A manager that was restored from a
-backup, or that leads a cluster made anew, adds and changes, but makes nobody delete work:
+backup, or that leads a cluster made again, adds and changes, but makes no node delete work:
 that state is *held* until an assignment passes the guard. A recovery from a lost
 quorum, which an operator has confirmed, names the epochs that it goes on from.
 """
@@ -11,10 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, TypeVar
 
 from swarmlet.codec import BadMessage, unpack_untrusted
+from swarmlet.quickclass import dataclass
 from swarmlet.session import RECORDS, Assign, ItemKey, Kind
 
 R = TypeVar("R")
@@ -123,7 +124,7 @@ def _why_hold(current: Assignment, last: Assign) -> str:
         return ""
     if last.epoch != current.epoch and current.epoch not in last.past_epochs:
         return (
-            f"the cluster was made anew (epoch {last.epoch:x}, this node knows {current.epoch:x})"
+            f"the cluster was made again (epoch {last.epoch:x}, this node knows {current.epoch:x})"
         )
     if last.index < current.index:
         return f"the managers lost state (index {last.index}, this node has seen {current.index})"

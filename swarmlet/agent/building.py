@@ -7,8 +7,9 @@ know.
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Literal
 
 from swarmlet.agent.errors import UnusableTemplate
@@ -25,7 +26,8 @@ from swarmlet.agent.standalone.records import (
     MountPoint,
 )
 from swarmlet.images.config import Healthcheck, ImageConfig
-from swarmlet.model import Ulimit
+from swarmlet.model import HOST_GATEWAY, Ulimit
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import (
     CAPABILITIES,
@@ -43,7 +45,15 @@ DEFAULT_PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bi
 TMPFS_MODE = 0o1777
 TERMINAL_KIND = "TERM=xterm"  # of a process with a terminal
 ID_CHARACTERS = 12
-HOST_GATEWAY = "host-gateway"
+#: With these /etc/hosts begins, as Docker writes it.
+LOOPBACK_HOSTS = (
+    "127.0.0.1\tlocalhost",
+    "::1\tlocalhost ip6-localhost ip6-loopback",
+    "fe00::0\tip6-localnet",
+    "ff00::0\tip6-mcastprefix",
+    "ff02::1\tip6-allnodes",
+    "ff02::2\tip6-allrouters",
+)
 MOUNT_OPTIONS: tuple[Literal["nosuid", "nodev", "noexec"], ...] = ("nosuid", "nodev", "noexec")
 
 
@@ -64,6 +74,7 @@ class Surroundings:
     pid: str = "private"
     time: str = "host"
     shm_of: str = ""  # a mount namespace file, whose /dev/shm it shares
+    joins_network: bool = False  # *netns* is another container's
     mounts: tuple[runtime.Mount, ...] = ()
     files: tuple[runtime.File, ...] = field(default=(), repr=False)  # secrets and configs
     devices: tuple[runtime.Device, ...] = ()
@@ -135,27 +146,11 @@ def as_image(config: ContainerConfig, image: ImageConfig) -> ImageConfig:
     )
 
 
-def task_as_image(spec: runtime.ContainerSpec, image: ImageConfig) -> ImageConfig:
-    """The same of a task's container, which has no more than what it was made with."""
-    args, entry = spec.process.args, image.entrypoint or ()
-    has_entry = args[: len(entry)] == entry
-    user = spec.process.user
-    name = f"{user.user}:{user.group}" if user.group else user.user
-    return replace(
-        image,
-        env=tuple(v for v in spec.process.env if not v.startswith("HOSTNAME=")),
-        entrypoint=image.entrypoint if has_entry else None,
-        cmd=args[len(entry) :] if has_entry else args,
-        working_dir=spec.process.cwd,
-        user="" if name == "0" else name,
-    )
-
-
 def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpec:
     """Return what the supervisor shall make of *record* now.
 
     Raises:
-        UnusableTemplate, runtime.SpecError: this cannot be, with what to do.
+        UnusableTemplate, SpecError: this is impossible; the text says what to do.
     """
     config = record.config
     hostname = hostname_of(record, around.host_name)
@@ -192,6 +187,7 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
         devices=around.devices,
         device_rules=tuple(rules),
         sysctls=dict(config.sysctls),
+        joins_network=around.joins_network,
         seccomp=seccomp_of(UNCONFINED if privileged else config.seccomp),
         masked_paths=() if privileged else masked,
         readonly_paths=() if privileged else readonly,
@@ -215,6 +211,7 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
         ),
         annotations={**around.annotations, **config.annotations},
         runtime=around.runtime,
+        cgroup_parent=config.cgroup_parent,
     )
     runtime.validate(spec)
     return spec
@@ -223,7 +220,7 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
 def _users(config: ContainerConfig, netns: str) -> str:
     if config.userns != "private":
         return "host"
-    # Those that own its network, or its root has no rights there.
+    # The user namespace that owns its network, or its root has no rights there.
     return "network" if netns.startswith("/") else "private"
 
 
@@ -243,7 +240,7 @@ def process_of(record: ContainerRecord, hostname: str) -> runtime.Process:
     return runtime.Process(
         args=config.argv,
         env=merge_env((*first_env(hostname, config.tty), *no_path, *config.env)),
-        cwd=config.directory or "/",
+        cwd=posixpath.normpath(config.directory or "/"),
         user=replace(user, additional_groups=config.groups),
         capabilities=capabilities_of(config),
         no_new_privileges=config.no_new_privileges,
@@ -296,15 +293,20 @@ def resources_of(limits: Limits, io: tuple[runtime.IoLimit, ...] = ()) -> runtim
             runtime.HugetlbLimit(page_size=size, limit_bytes=number)
             for size, number in limits.huge_pages.items()
         ),
+        io_weight=limits.io_weight or None,
+        swappiness=limits.swappiness,
+        realtime_us=limits.realtime_us or None,
+        realtime_period_us=limits.realtime_period_us or None,
     )
 
 
 def mount_of(point: MountPoint, volumes: str) -> runtime.Mount:
     """*volumes* is the folder of the named volumes."""
     options = tuple(option for option in MOUNT_OPTIONS if option in point.options)
+    target = posixpath.normpath(point.target)
     if point.kind is MountKind.TMPFS:
         return runtime.Mount(
-            target=point.target,
+            target=target,
             type="tmpfs",
             readonly=point.read_only,
             size_bytes=point.size_bytes or None,
@@ -312,15 +314,16 @@ def mount_of(point: MountPoint, volumes: str) -> runtime.Mount:
             options=options,
             data=tuple(option for option in point.options if "=" in option),
         )
-    source = point.source
+    source = posixpath.normpath(point.source)  # as in --mount src=$PWD/../data
     if point.kind is MountKind.VOLUME:
         source = f"{volumes}/{point.source}/_data"
     return runtime.Mount(
-        target=point.target,
+        target=target,
         source=source,
         type="volume" if point.kind is MountKind.VOLUME else "bind",
         readonly=point.read_only,
         recursive=point.recursive,
+        writable_below=point.writable_below,
         propagation=propagation_of(point.propagation),
         options=options,
         subpath=point.subpath,
@@ -344,14 +347,15 @@ def hosts_text(config: ContainerConfig, hostname: str, around: Surroundings) -> 
     if config.network == HOST_NETWORK:
         lines = around.host.hosts.splitlines()
     else:
-        lines = ["127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopback"]
+        lines = list(LOOPBACK_HOSTS)
     for entry in config.hosts:
         name, _, address = entry.partition(":")
         if address == HOST_GATEWAY:
             address = around.host_gateway
         lines.append(f"{address}\t{name}")
     if around.address:
-        names = f"{hostname}.{config.domainname} {hostname}" if config.domainname else hostname
+        whole = f"{hostname}.{config.domainname}" if config.domainname else hostname
+        names = " ".join(dict.fromkeys((whole, whole.partition(".")[0])))
         lines.append(f"{around.address}\t{names}")
     return "\n".join(lines) + "\n"
 

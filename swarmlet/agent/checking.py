@@ -10,11 +10,12 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from swarmlet.agent.container import Host, build
+from swarmlet.agent.container import Host, build, configure, part_of
 from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.agent.healthcheck import address_of, command_of
+from swarmlet.agent.healthcheck import address_of, as_asked, command_of
 from swarmlet.agent.hostfiles import HostFiles
 from swarmlet.agent.templates import Place, fill_in
+from swarmlet.fields.errors import SpecError
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import (
     HOST_NETWORK,
@@ -26,7 +27,7 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
-from swarmlet.model.validation import SpecError, check_service
+from swarmlet.model.validation import check_service
 from swarmlet.runtime import spec as runtime
 from swarmlet.session import TaskAssignment
 
@@ -60,18 +61,22 @@ FIELDS = (
 
 
 def check_asked(spec: ServiceSpec) -> None:
-    """Raise SpecError for a service that cannot be, or that no node could make a container of."""
+    """Raise SpecError for a service that is invalid, or that no node could make a container of."""
     check_service(spec)
     check_template(spec.task, spec.labels)
 
 
 def check_template(template: TaskTemplate, labels: Mapping[str, str]) -> None:
     """Raise SpecError for what no node could make a container of."""
-    container = template.container
-    check = container.healthcheck
-    if check is not None and check.test and check.test[0] != "NONE":
-        check_command(check.test, f"{CONTAINER}.Healthcheck.Test")
-    references = (*container.secrets, *container.configs)
+    for container in template.containers:
+        for path, asked in (
+            (f"{CONTAINER}.Healthcheck", container.healthcheck),
+            ("Swarmlet.StartCheck", container.start_check),
+            ("Swarmlet.ReadyCheck", container.ready_check),
+        ):
+            if (check := as_asked(asked)) is not None:
+                check_command(check.test, f"{path}.Test")
+    references = [one for c in template.containers for one in (*c.secrets, *c.configs)]
     host = Host(
         node="node",
         node_name="node",
@@ -95,8 +100,10 @@ def check_template(template: TaskTemplate, labels: Mapping[str, str]) -> None:
     )
     image = ImageConfig(architecture="", entrypoint=("command",))
     try:
-        build(fill_in(task, Place("node", "node", "x86_64")), image, ("/",), host)
-    except runtime.SpecError as refused:
+        task = fill_in(task, Place("node", "node", "x86_64"))
+        for part in (task, *(part_of(task, c, "private") for c in task.template.companions)):
+            build(part, configure(part, image, host), ("/",), host)
+    except SpecError as refused:
         raise _named(refused) from None
     except UnusableTemplate as refused:
         raise SpecError("", str(refused)) from None
@@ -107,14 +114,14 @@ def check_command(test: tuple[str, ...], path: str) -> None:
     try:
         if address_of(test) is None:
             runtime.validate_process(runtime.Process(args=command_of(test)))
-    except (UnusableTemplate, runtime.SpecError) as refused:
+    except (UnusableTemplate, SpecError) as refused:
         raise SpecError(path, str(refused).removeprefix("process.")) from None
 
 
-def _named(refused: runtime.SpecError) -> SpecError:
+def _named(refused: SpecError) -> SpecError:
     """The runtime's refusal under the name that the user gave the field."""
-    path, _, reason = str(refused).partition(": ")
     for beginning, field in FIELDS:
-        if match := re.match(rf"{beginning}(?=[.\[]|\Z)", path):
-            return SpecError(match.expand(field) + path[match.end() :], reason)
-    return SpecError(path, reason)
+        if match := re.match(rf"{beginning}(?=[.\[]|\Z)", refused.path):
+            rest = refused.path[match.end() :]
+            return SpecError(match.expand(field) + rest, refused.reason)
+    return refused

@@ -8,26 +8,31 @@ users and its labels.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, replace
-from typing import Literal
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import field, fields, replace
+from typing import Literal, TypeAlias
 
 from swarmlet.agent import building
 from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.agent.healthcheck import merge_healthcheck, with_default_times
+from swarmlet.agent.healthcheck import as_asked, merge_healthcheck
 from swarmlet.agent.hostfiles import HostFiles
+from swarmlet.agent.standalone.devices import Handed
 from swarmlet.agent.standalone.records import (
+    BY_MOUNT,
     DEFAULT_NETWORK,
     ContainerConfig,
     ContainerRecord,
+    DeviceRequest,
     Limits,
     MountKind,
     MountPoint,
 )
+from swarmlet.agent.templates import Place, fill_in
 from swarmlet.agent.volumeoptions import check_driver, read_options
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import (
     HOST_NETWORK,
+    Companion,
     ContainerTemplate,
     Healthcheck,
     LogDriver,
@@ -36,12 +41,24 @@ from swarmlet.model import (
     TaskTemplate,
 )
 from swarmlet.model.validation import path_of
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.session import TaskAssignment
+
+Users: TypeAlias = Literal["private", "host"]
 
 LABEL_PREFIX = "com.docker.swarm."
 #: The annotation by which a container is a task's.
 TASK_ID = f"{LABEL_PREFIX}task.id"
+TASK_NAME = f"{LABEL_PREFIX}task.name"
+#: The annotation with the names of the devices that it has for itself.
+DEVICES = "swarmlet.devices"
+
+
+#: Fields that a task's container has by the same name, but that need more than to be handed on.
+_DIFFERENT = {"image", "command", "labels", "mounts", "hosts", "userns", "devices"}
+_SAME = {f.name for f in fields(ContainerTemplate)} & {f.name for f in fields(ContainerConfig)}
+_SAME -= _DIFFERENT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,24 +74,88 @@ class Host:
     address: str  # the task's own, for /etc/hosts; "" without a network
     #: contents of the secrets and configs that the task has as files, by id
     payloads: Mapping[str, bytes] = field(default_factory=dict, repr=False)
+    host_gateway: str = ""  # the host's address for its containers
+    handed: Handed = Handed()
     users_refused: str = ""  # why containers here cannot have users of their own; "" if they can
     runtime: str = ""  # the program of the runtime that the task asks for
+    partner: int = 0  # a process of the task's own container, for a companion; 0: there is none yet
 
 
-def build(
-    task: TaskAssignment, image: ImageConfig, layers: tuple[str, ...], host: Host
-) -> runtime.ContainerSpec:
-    """Return the container of *task*; *layers* are the image's, base first.
+def part_of(task: TaskAssignment, companion: Companion, users: Users) -> TaskAssignment:
+    """Return *task* as if *companion* were its own container: it is made in the same way.
+
+    *users* are those of the task's own container, whose network it joins.
+    """
+    template = replace(
+        task.template,
+        container=replace(companion.container, userns=users),
+        limits=companion.limits,
+        reservations=companion.reservations,
+        companions=(),
+    )
+    return replace(task, template=template, part=companion.name)
+
+
+def configure(task: TaskAssignment, image: ImageConfig, host: Host) -> ContainerConfig:
+    """Return the configuration of the task's containers, with what *image* says.
 
     The task's templates are filled in (agent/templates.py).
 
     Raises:
         UnusableTemplate: there is nothing to run, or a setting has no meaning here.
-        runtime.SpecError: a value that the runtime cannot do.
+    """
+    users = users_of(task.template, host.users_refused)
+    return building.merge(config_of(task, users), image)
+
+
+def recall(
+    task: TaskAssignment,
+    place: Place,
+    find_image: Callable[[str], ImageConfig],
+    spec: runtime.ContainerSpec,
+) -> ContainerConfig:
+    """Return the configuration from which an earlier daemon made the container of *spec*."""
+    users: Users = "host" if spec.namespaces.user == "host" else "private"
+    try:
+        task = fill_in(task, place, lenient=True)
+        return building.merge(config_of(task, users), find_image(task.template.container.image))
+    except Exception:  # the image is gone, say: `inspect` shows less, and the container runs on
+        return config_in(spec)
+
+
+def config_in(spec: runtime.ContainerSpec) -> ContainerConfig:
+    """Return as much of a configuration as the container itself tells."""
+    process = spec.process
+    return ContainerConfig(
+        image="",
+        command=process.args,
+        env=process.env,
+        labels=spec.annotations,
+        hostname=spec.hostname,
+        domainname=spec.domainname,
+        user=process.user.user,
+        directory=process.cwd,
+        tty=process.terminal,
+        open_stdin=process.stdin,
+        stop_signal=spec.stop_signal,
+        stop_grace=spec.stop_grace,
+        network=spec.namespaces.network if spec.namespaces.network == HOST_NETWORK else "",
+        log_driver=spec.log.driver,
+    )
+
+
+def build(
+    task: TaskAssignment, config: ContainerConfig, layers: tuple[str, ...], host: Host
+) -> runtime.ContainerSpec:
+    """Return the container of *task*, configured as *config*; *layers* are its image's, base first.
+
+    Raises:
+        UnusableTemplate: a setting has no meaning here.
+        SpecError: a value that the runtime cannot do.
     """
     template = task.template
-    config = building.merge(config_of(task, host), image)
     digest = template.container.image.partition("@")[2]
+    partners, own = template.shares if host.partner else (), template.container
     record = ContainerRecord(
         id=task.id, name=task.name, created_at=0.0, config=config, image=digest, image_id=digest
     )
@@ -87,15 +168,32 @@ def build(
             resolver="" if template.network_mode else host.resolver,
             host_name=host.node_name,
             host=host.files,
-            mounts=tuple(building.mount_of(point, host.volumes) for point in config.mounts),
+            host_gateway=host.host_gateway,
+            mounts=(
+                *(building.mount_of(point, host.volumes) for point in config.mounts),
+                *host.handed.mounts,
+            ),
             files=tuple(_files(template.container, host)),
-            annotations=_labels(task),
+            annotations=_labels(task) | _devices(host.handed),
             runtime=host.runtime,
+            devices=host.handed.devices,
+            ipc=f"/proc/{host.partner}/ns/ipc" if "ipc" in partners else own.ipc or "private",
+            shm_of=f"/proc/{host.partner}/ns/mnt" if "ipc" in partners else "",
+            pid=f"/proc/{host.partner}/ns/pid" if "pid" in partners else own.pid or "private",
+            joins_network=bool(host.partner),
         ),
     )
 
 
-def config_of(task: TaskAssignment, host: Host) -> ContainerConfig:
+def _devices(handed: Handed) -> dict[str, str]:
+    return {DEVICES: ",".join(handed.own)} if handed.own else {}
+
+
+def _device(text: str) -> DeviceRequest:
+    return DeviceRequest(*text.split(":")) if text.startswith("/") else DeviceRequest(text, text)
+
+
+def config_of(task: TaskAssignment, users: Users) -> ContainerConfig:
     """Return what `docker run` would be asked for to have a container like the tasks'.
 
     Raises:
@@ -105,43 +203,21 @@ def config_of(task: TaskAssignment, host: Host) -> ContainerConfig:
     container = template.container
     driver = template.log_driver or LogDriver()
     return ContainerConfig(
+        **{name: getattr(container, name) for name in _SAME},
         image=container.image.partition("@")[0],
         entrypoint=container.command or None,
         command=container.args or None,
-        env=container.env,
-        labels=container.labels,
-        hostname=container.hostname,
-        user=container.user,
-        groups=container.groups,
-        directory=container.directory,
-        tty=container.tty,
-        open_stdin=container.open_stdin,
-        stop_signal=container.stop_signal,
-        stop_grace=container.stop_grace,
-        healthcheck=container.healthcheck,
+        labels=_labels(task),
         mounts=tuple(_mount_points(task)),
+        devices=tuple(map(_device, container.devices)),
         network=template.network_mode or DEFAULT_NETWORK,
         # On its own networks the swarm's resolver asks these for what it does not know.
         dns=container.dns_servers if template.network_mode else (),
-        dns_search=container.dns_search,
-        dns_options=container.dns_options,
         hosts=tuple(_host_entry(line) for line in container.hosts),
-        read_only=container.read_only,
-        init=container.init,
-        capabilities_add=container.capabilities_add,
-        capabilities_drop=container.capabilities_drop,
-        no_new_privileges=container.no_new_privileges,
-        seccomp=container.seccomp,
-        ulimits=container.ulimits,
-        sysctls=container.sysctls,
-        oom_score_adj=container.oom_score_adj,
-        limits=_limits_of(template),
+        limits=limits_of(template),
         log_driver=driver.name,
         log_options=driver.options,
-        runtime=container.runtime,
-        apparmor=container.apparmor,
-        landlock=container.landlock,
-        userns=users_of(template, host.users_refused),
+        userns=users,
     )
 
 
@@ -154,7 +230,7 @@ _HOST_CAPABILITIES = (
 HOST_CAPABILITIES = frozenset(_HOST_CAPABILITIES.split())
 
 
-def users_of(template: TaskTemplate, refused: str) -> Literal["private", "host"]:
+def users_of(template: TaskTemplate, refused: str) -> Users:
     """Whose users the container has: its own, unless it is told or needs otherwise.
 
     *refused* is why this host cannot give it its own.
@@ -162,31 +238,33 @@ def users_of(template: TaskTemplate, refused: str) -> Literal["private", "host"]
     Raises:
         UnusableTemplate: it asks for its own, and this host cannot.
     """
-    container = template.container
-    match container.userns:
-        case "host":
-            return "host"
-        case "private":
-            if refused:
-                raise UnusableTemplate(f"no user namespace: {refused}; use --userns host")
-            return "private"
+    # The containers of a task have the same, or they could not share its network.
+    asked = {container.userns for container in template.containers}
+    if "host" in asked:
+        return "host"
+    if "private" in asked:
+        if refused:
+            raise UnusableTemplate(f"no user namespace: {refused}; use --userns host")
+        return "private"
+    if any(c.devices or c.privileged or c.pid or c.ipc for c in template.containers):
+        return "host"  # what is the node's belongs to its users
     if template.network_mode == HOST_NETWORK:
-        return "host"  # others' root may not listen at a port below 1024
-    added = {name.upper().removeprefix("CAP_") for name in container.capabilities_add}
+        return "host"  # root of a user namespace may not listen at a port below 1024
+    words = (name for container in template.containers for name in container.capabilities_add)
+    added = {name.upper().removeprefix("CAP_") for name in words}
     return "host" if refused or added & HOST_CAPABILITIES else "private"
 
 
 def healthcheck_of(container: ContainerTemplate, image: ImageConfig) -> Healthcheck | None:
     """The check that applies, with every time filled in; None if there is none."""
-    check = merge_healthcheck(container.healthcheck, image)
-    if check is None or not check.test or check.test[0] == "NONE":
-        return None
-    return with_default_times(check)
+    return as_asked(merge_healthcheck(container.healthcheck, image))
 
 
 def mounts_of(task: TaskAssignment, host: Host) -> tuple[runtime.Mount, ...]:
-    """Return what the task has of its host. Raises UnusableTemplate."""
-    return tuple(building.mount_of(point, host.volumes) for point in _mount_points(task))
+    """Return what all containers of the task have of its host. Raises UnusableTemplate."""
+    parts = [part_of(task, companion, "host") for companion in task.template.companions]
+    points = (point for part in (task, *parts) for point in _mount_points(part))
+    return tuple(building.mount_of(point, host.volumes) for point in points)
 
 
 _KINDS = {
@@ -198,10 +276,11 @@ _VOLUME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}")
 
 
 def _mount_points(task: TaskAssignment) -> Iterator[MountPoint]:
-    """A volume without a name is the task's alone, and goes with it (filling.py)."""
+    """A volume without a name is the container's alone, and goes with its task (filling.py)."""
+    beginning = f"{task.id}-{task.part}-" if task.part else f"{task.id}-"
     for index, mount in enumerate(task.template.container.mounts):
         own = mount.type is MountType.VOLUME and not mount.source
-        yield _usable(replace(mount, source=f"{task.id}-{index}") if own else mount)
+        yield _usable(replace(mount, source=f"{beginning}{index}") if own else mount)
 
 
 def point_of(mount: Mount) -> MountPoint:
@@ -219,9 +298,11 @@ def point_of(mount: Mount) -> MountPoint:
         mode=mount.tmpfs_mode,
         options=mount.options,
         recursive=mount.recursive,
+        writable_below=mount.writable_below,
         volume_options=mount.driver_options,
         subpath=mount.subpath,
         driver=mount.driver,
+        asked=BY_MOUNT,
     )
 
 
@@ -244,10 +325,11 @@ def _host_entry(line: str) -> str:
 
 def resources_of(template: TaskTemplate) -> runtime.Resources:
     """The limits that the runtime keeps, at the start and when they change."""
-    return building.resources_of(_limits_of(template))
+    return building.resources_of(limits_of(template))
 
 
-def _limits_of(template: TaskTemplate) -> Limits:
+def limits_of(template: TaskTemplate) -> Limits:
+    """A service's limits in the words of `run`."""
     limits, swap = template.limits, template.limits.swap_bytes
     return Limits(
         memory_bytes=limits.memory_bytes,
@@ -287,5 +369,5 @@ def _labels(task: TaskAssignment) -> dict[str, str]:
         f"{LABEL_PREFIX}service.name": task.service_name,
         f"{LABEL_PREFIX}task": "",
         TASK_ID: task.id,
-        f"{LABEL_PREFIX}task.name": task.name,
+        TASK_NAME: task.name,
     }

@@ -10,8 +10,8 @@ import os
 
 from swarmlet.images.placing import FREE_BYTES_MIN
 
-#: It is full until there is so many times the room that made it so: else it would be told again
-#: and again.
+#: A full disk counts as full until it has so many times the least room: else reports would come
+#: again and again.
 ROOM_TIMES = 1.5
 
 

@@ -2,19 +2,38 @@
 
 from __future__ import annotations
 
+import hashlib
 import time
 from dataclasses import dataclass, field
 
 import trio
 
-from swarmlet.agent.health import Health
+from swarmlet.agent.building import ID_CHARACTERS
+from swarmlet.agent.doors import Doors
+from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.imaging import UnpackedImage
-from swarmlet.agent.lifecycle import Exit, Local, Phase
+from swarmlet.agent.lifecycle import Exit, Phase, Progress
+from swarmlet.agent.probes import Gate
+from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.model import End, Observation, TaskId, TaskState
+from swarmlet.numerals import is_number
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import ContainerState
 from swarmlet.session import TaskAssignment
 from swarmlet.waiting import Bell
+
+
+@dataclass(slots=True)
+class Part:
+    """A companion of a task's container, as far as this host has come with it."""
+
+    container: str = ""
+    config: ContainerConfig | None = None  # None: not made yet, or not known
+    health: HealthLog = field(default_factory=HealthLog)
+    gate: Gate = field(default_factory=Gate)
+    fault: str = ""  # what a check has said for which it was stopped
+    restarts: int = 0
+    partner: int = 0  # the process whose namespaces it has; 0: none
 
 
 @dataclass(slots=True)
@@ -23,7 +42,7 @@ class Entry:
 
     id: TaskId
     task: TaskAssignment | None
-    local: Local = field(default_factory=Local)
+    progress: Progress = field(default_factory=Progress)
     reached: TaskState = TaskState.ACCEPTED
     bell: Bell = field(default_factory=Bell)
     interrupt: trio.CancelScope | None = None
@@ -31,6 +50,7 @@ class Entry:
     refused: Resources | None = None  # limits that the kernel would not change to
     netns: str = ""
     container: str = ""
+    config: ContainerConfig | None = None  # of its containers; None: not made yet, or not known
     message: str = "accepted"
     error: str = ""
     exit_code: int | None = None
@@ -38,10 +58,14 @@ class Entry:
     ends: tuple[End, ...] = ()  # of the containers before this one
     restarts_at: float = 0.0
     pid: int = 0
-    health: Health = Health.NONE
+    health: HealthLog = field(default_factory=HealthLog)
+    gate: Gate = field(default_factory=Gate)
+    awaits: Doors | None = None  # not listened on yet, so no client is sent to it
     changed_at: float = 0.0
     stopping: bool = False
+    ended_by_hand: str = ""  # the container that a user ended last
     is_told: bool = False  # to the managers
+    parts: dict[str, Part] = field(default_factory=dict)  # its companions, by name
 
     @property
     def key(self) -> str:
@@ -50,10 +74,15 @@ class Entry:
 
     @property
     def ready(self) -> bool:
+        containers: list[Entry | Part] = [self, *self.parts.values()]
         return (
-            self.local.phase is Phase.RUNNING
+            self.progress.phase is Phase.RUNNING
             and not self.stopping
-            and self.health in (Health.NONE, Health.HEALTHY)
+            and self.awaits is None
+            and all(
+                one.health.status in (Health.NONE, Health.HEALTHY) and not one.gate.is_closed
+                for one in containers
+            )
         )
 
     def observation(self) -> Observation:
@@ -66,10 +95,11 @@ class Entry:
             container=self.container,
             pid=self.pid,
             ready=self.ready,
-            attempt=self.local.attempt,
+            attempt=self.progress.attempt,
             log_tail=self.log_tail,
             ends=self.ends,
             restarts_at=self.restarts_at,
+            opening=self.awaits is not None,
         )
 
 
@@ -79,19 +109,41 @@ def newer() -> Observation:
     return Observation(state=TaskState.REJECTED, at=time.time(), error=error)
 
 
+# The id of a task's container is TASK.ATTEMPT, that of a companion KEY.TASK.ATTEMPT.NAME.LIFE. The
+# key tells them apart where the first 12 characters are shown, or typed.
+
+
+def companion_id(container: str, name: str, life: int) -> str:
+    """The id of a companion of *container*, which is started for the *life*-th time."""
+    rest = f"{container}.{name}.{life}"
+    return f"{hashlib.sha256(rest.encode()).hexdigest()[:ID_CHARACTERS]}.{rest}"
+
+
 def task_of(container: str) -> TaskId:
-    """Whose container it is, by its id."""
-    return TaskId(container.rpartition(".")[0])
+    """The task of a container, by the container's id."""
+    return TaskId(_parts(container)[0])
 
 
 def attempt_of(container: str) -> int:
     """Which attempt at its task the container is, by its id."""
-    _, _, number = container.rpartition(".")
-    return int(number) if number.isdigit() else 0
+    number = _parts(container)[1]
+    return int(number) if is_number(number) else 0
 
 
-def exit_of(state: ContainerState) -> Exit:
-    exited = state.exit
+def companion_of(container: str) -> str:
+    """The name of a companion, by the id of its container; "" of the task's own."""
+    return _parts(container)[2]
+
+
+def _parts(container: str) -> tuple[str, str, str]:
+    parts = container.split(".")
+    if len(parts) == 5:
+        return parts[1], parts[2], parts[3]
+    return parts[0], parts[-1], ""
+
+
+def exit_of(state: ContainerState | None, *, by_hand: bool = False) -> Exit:
+    exited = state.exit if state is not None else None
     if exited is None:
         return Exit(code=255, at=time.time())
     return Exit(
@@ -100,4 +152,5 @@ def exit_of(state: ContainerState) -> Exit:
         oom_killed=exited.oom_killed,
         at=exited.finished_at,
         lost=exited.lost,
+        by_hand=by_hand,
     )

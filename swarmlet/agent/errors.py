@@ -8,4 +8,4 @@ class UnusableTemplate(ValueError):
 
 
 class BadVolume(UnusableTemplate):
-    """What was asked of a volume cannot be; the text says what to do."""
+    """What was asked of a volume is impossible; the text says what to do."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
@@ -9,21 +10,25 @@ from pathlib import Path
 
 import trio
 
+from swarmlet.agent.entry import task_of
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.standalone.mounting import (
     mount_volumes,
     remove_volume,
+    sharing_refused,
     touching,
     wait_for_servers,
 )
 from swarmlet.agent.standalone.rootfs import Stored, fill_volume, refusing_to_be_filled
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.volumeoptions import read_options
-from swarmlet.model import Mount, MountType
+from swarmlet.model import ACCESS, ALL, Mount, MountType
+from swarmlet.numerals import is_number
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.idranges import mount_refusal
 from swarmlet.runtime.spec import ContainerSpec
+from swarmlet.runtime.subpath import make_part
 from swarmlet.waiting import run_stoppable
 
 #: An empty folder beside the volumes, to look at an image in. No volume's name begins with a dot.
@@ -53,37 +58,43 @@ async def fill_volumes(
 ) -> None:
     """Have the volumes of *spec* in their places, and fill those that are empty.
 
-    *asked* are the mounts that they were made from. The volumes are *user*'s until it leaves them.
+    *asked* are the mounts that they were made from. The volumes are those of *user*, a container of
+    a task, until it leaves them. Those whose names begin with the id of the task go with it.
 
     Raises:
         UnusableTemplate: the source of a bind is not on this host, or a volume cannot be mounted.
         OSError: the disk said no.
     """
     mounts = spec.mounts[: len(asked)]
-    names = await trio.to_thread.run_sync(_make, asked, mounts, volumes)
+    names = await trio.to_thread.run_sync(_make, asked, mounts, volumes, task_of(user))
     is_mounted = await mount_volumes(volumes, names, user)
     fill = partial(_fill, asked, spec, volumes)
     await run_stoppable(fill, touching if is_mounted else None)
 
 
-def _make(asked: Iterable[Mount], mounts: Iterable[runtime.Mount], volumes: Volumes) -> list[str]:
+def _make(
+    asked: Iterable[Mount], mounts: Iterable[runtime.Mount], volumes: Volumes, task: str
+) -> list[str]:
     """Make the volumes among *mounts*, and return their names."""
     names = []
     for wish, mount in zip(asked, mounts, strict=True):
         if mount.type == "bind" and not Path(mount.source).exists():
             if not wish.make_source:
                 raise UnusableTemplate(
-                    f"bind source path does not exist on this node: {mount.source}; make it, keep "
-                    "the service to nodes that have it with a constraint, or use a volume"
+                    f'invalid mount config for type "bind": bind source path does not exist: '
+                    f"{mount.source}; make it on this node, keep the service to nodes that have it "
+                    "with a constraint, or use a volume"
                 )
             Path(mount.source).mkdir(parents=True, exist_ok=True)
+        if refused := sharing_refused(mount.source, wish.propagation):
+            raise UnusableTemplate(refused)
         if mount.type == "volume":
             name = Path(mount.source).parent.name
             volumes.create(
                 name,
                 labels=wish.labels,
                 options=wish.driver_options,
-                anonymous=not wish.source,
+                anonymous=not wish.source or name.startswith(f"{task}-"),
             )
             names.append(name)
     return names
@@ -93,15 +104,34 @@ def _fill(
     asked: Iterable[Mount], spec: ContainerSpec, volumes: Volumes, go_on: Callable[[], None]
 ) -> None:
     for wish, mount in zip(asked, spec.mounts, strict=False):
-        if mount.type != "volume" or wish.no_copy or wish.subpath:
+        if mount.type != "volume":
             continue
         data = Path(mount.source)
+        if access := wish.labels.get(ACCESS, ""):
+            _open_to(data, access)
+            if wish.subpath:
+                make_part(str(data), wish.subpath)
+        if wish.no_copy or wish.subpath:
+            continue
         view = volumes.folder / VIEW_FOLDER
         view.mkdir(mode=0o700, parents=True, exist_ok=True)
         stored = Stored(layers=spec.root.layers, place=str(view))
         is_mounted = volumes.is_mounted(data.parent.name)
         with refusing_to_be_filled() if is_mounted else nullcontext():
             fill_volume(stored, mount.target, data, go_on)
+        if access:  # the image has a say in it, too
+            _open_to(data, access)
+
+
+def _open_to(data: Path, access: str) -> None:
+    """Let others than root write to a volume: all, or a group."""
+    found = data.stat()
+    mode = 0o777 if access == ALL else found.st_mode & 0o7777 | 0o2070
+    with suppress(OSError):  # of a server that knows better
+        if is_number(access) and found.st_gid != int(access):
+            os.chown(data, -1, int(access))
+        if found.st_mode & 0o7777 != mode:
+            data.chmod(mode)
 
 
 def users_refused_by(
@@ -119,7 +149,7 @@ def users_refused_by(
             name = Path(mount.source).parent.name
             own = read_options(wish.driver_options) or volumes.file_system(name)
             if own is None:
-                continue  # it lies where the layers do
+                continue  # a folder, on the file system of the layers
             source, fstype = own.device, own.type
         if refused := mount_refusal(host, source, fstype):
             return refused

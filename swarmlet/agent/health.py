@@ -3,9 +3,8 @@
 A shell. Docker's rules: failures within the start period do not count, one success ends it; so
 many failures in a row are unhealthy; a check that takes too long has failed.
 
-Where Docker takes a line for the container's shell, a line that is a URL is asked instead, from
-within the container's network, so that an image needs no client: `http://:8080/ready` (healthy from
-200 to 399), `tcp://:5432`. Without a host it is the container's own loopback.
+Where Docker takes a line for the container's shell, a line that is a URL is asked instead
+(urlchecks.py). Without a host it is the container's own loopback.
 """
 
 from __future__ import annotations
@@ -13,31 +12,29 @@ from __future__ import annotations
 import dataclasses
 import enum
 import os
-import re
 import signal
-import socket
 import time
+from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
-from functools import partial
-from pathlib import Path
+from dataclasses import field
 
 import trio
 
-from overlay.netns import run_in_netns
 from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.agent.healthcheck import LOOPBACK, CheckedAddress, address_of, command_of
+from swarmlet.agent.healthcheck import address_of, command_of
+from swarmlet.agent.urlchecks import ask_url
 from swarmlet.model import Healthcheck
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.sessions import Session
-from swarmlet.runtime.spec import ContainerSpec
+from swarmlet.runtime.spec import ContainerSpec, Process
 from swarmlet.runtime.supervisor import Supervisor
 
 #: Bytes of a check's output that are kept for the error.
 OUTPUT_BYTES_MAX = 512
-#: Of an HTTP answer: its first line is looked at.
-STATUS_BYTES_MAX = 1024
+#: Results of checks that are kept for `inspect`, as many as Docker keeps.
+CHECKS_MAX = 5
 
 
 class Health(enum.Enum):
@@ -62,6 +59,35 @@ class Verdict:
     asked_at: float = field(default=0.0, compare=False)  # Unix time
 
 
+@dataclass(frozen=True, slots=True)
+class Check:
+    """One answer of a health check."""
+
+    asked_at: float
+    ended_at: float
+    code: int
+    output: str
+
+
+@dataclass(slots=True)
+class HealthLog:
+    """How a container is, and what its last checks said."""
+
+    status: Health = Health.NONE
+    failures: int = 0
+    checks: deque[Check] = field(default_factory=lambda: deque(maxlen=CHECKS_MAX))
+
+    def note(self, verdict: Verdict) -> bool:
+        """Add the result of a check; return whether the container's health has changed."""
+        self.failures = verdict.failures
+        self.checks.append(Check(verdict.asked_at, time.time(), verdict.code, verdict.output))
+        # STARTING is not a result yet, and does not replace an earlier one.
+        if verdict.health in (self.status, Health.STARTING):
+            return False
+        self.status = verdict.health
+        return True
+
+
 async def watch_health(
     supervisor: Supervisor, container: str, spec: ContainerSpec, check: Healthcheck
 ) -> AsyncGenerator[Verdict, None]:
@@ -76,7 +102,7 @@ async def watch_health(
         in_start_period = starting and trio.current_time() - started < check.start_period
         await trio.sleep(check.start_interval if in_start_period else check.interval)
         asked_at = time.time()
-        code, output = await _ask(supervisor, container, spec, check)
+        code, output = await ask(supervisor, container, spec, check)
         if code == 0:
             health, starting, failures = Health.HEALTHY, False, 0
         elif not starting or trio.current_time() - started >= check.start_period:
@@ -85,22 +111,36 @@ async def watch_health(
         yield Verdict(health, output, code, failures, asked_at)
 
 
-async def _ask(
+async def ask(
     supervisor: Supervisor, container: str, spec: ContainerSpec, check: Healthcheck
 ) -> tuple[int, str]:
+    """Return the code and the output of one check, as a Verdict has them."""
     try:
         asked = address_of(check.test)
-    except UnusableTemplate as refused:  # an image's own, or an older release took it
+    except UnusableTemplate as refused:  # the image's, or accepted by an older release
         return 1, str(refused)
     if asked is not None:
+        state = supervisor.state_of(container)
+        if state is None or not state.status.running:
+            return 1, "the container does not run"
         with trio.move_on_after(check.timeout):
-            return await _connect(supervisor, container, asked)
+            return await ask_url(state.pid, asked)
         return -1, f"no answer within {check.timeout:g} s"
     process = dataclasses.replace(
         spec.process, args=command_of(check.test), terminal=False, stdin=False
     )
+    return await run_inside(supervisor, container, process, check.timeout)
+
+
+async def run_inside(
+    supervisor: Supervisor, container: str, process: Process, seconds: float
+) -> tuple[int, str]:
+    """Return the exit code of a further *process* in the container, and what it wrote.
+
+    After *seconds* it is killed, and the code is -1.
+    """
     output = bytearray()
-    with trio.move_on_after(check.timeout) as scope:
+    with trio.move_on_after(seconds) as scope:
         try:
             session = await supervisor.exec(container, process)
         except (RuntimeFailure, OSError) as exc:  # OSError: this host has no pipe left, say
@@ -115,12 +155,12 @@ async def _ask(
             text = bytes(output).decode(errors="replace").strip()
             return status.code, text or (f"exit code {status.code}" if status.code else "")
     assert scope.cancelled_caught
-    return -1, f"no answer within {check.timeout:g} s"
+    return -1, f"no answer within {seconds:g} s"
 
 
 @asynccontextmanager
 async def _ended(session: Session) -> AsyncIterator[None]:
-    """Leave nothing of a check that took too long, or one that hangs would fill its container."""
+    """Kill a check that took too long with its children: they would fill the container."""
     try:
         yield
     except BaseException:
@@ -128,43 +168,6 @@ async def _ended(session: Session) -> AsyncIterator[None]:
             # A group of its own, which it leads, or the crun that made it did.
             os.killpg(os.getpgid(session.pid), signal.SIGKILL)
         raise
-
-
-async def _connect(
-    supervisor: Supervisor, container: str, asked: CheckedAddress
-) -> tuple[int, str]:
-    state = supervisor.state_of(container)
-    if state is None or not state.status.running:
-        return 1, "the container does not run"
-    network = Path(f"/proc/{state.pid}/ns/net")
-    work = partial(run_in_netns, network, partial(socket.socket, type=socket.SOCK_STREAM))
-    try:
-        with trio.socket.from_stdlib_socket(await trio.to_thread.run_sync(work)) as connection:
-            await connection.connect((asked.host, asked.port))
-            if not asked.is_http:
-                return 0, "connected"
-            return await _ask_http(connection, asked)
-    except OSError as failure:
-        return 1, f"{asked.host}:{asked.port}: {os.strerror(failure.errno or 0)}"
-
-
-async def _ask_http(connection: trio.socket.SocketType, asked: CheckedAddress) -> tuple[int, str]:
-    host = "localhost" if asked.host == LOOPBACK else asked.host
-    request = f"GET {asked.path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
-    unsent = request.encode()
-    while unsent:
-        unsent = unsent[await connection.send(unsent) :]
-    answer = b""
-    while b"\n" not in answer and len(answer) < STATUS_BYTES_MAX:
-        chunk = await connection.recv(STATUS_BYTES_MAX)
-        if not chunk:
-            break
-        answer += chunk
-    line = answer.partition(b"\n")[0].decode(errors="replace").strip()
-    found = re.match(r"HTTP/1\.[01] (\d{3})\b", line)
-    if found is None:
-        return 1, "the answer is not HTTP"
-    return int(not 200 <= int(found[1]) < 400), line
 
 
 async def _collect(stream: trio.abc.ReceiveStream, output: bytearray) -> None:

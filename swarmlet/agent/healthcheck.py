@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from dataclasses import dataclass
 
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import Healthcheck
+from swarmlet.quickclass import dataclass
 
 NANO = 1_000_000_000
 #: Docker's times of a health check that gives none.
@@ -46,11 +46,22 @@ def with_default_times(check: Healthcheck) -> Healthcheck:
     )
 
 
+def as_asked(check: Healthcheck | None) -> Healthcheck | None:
+    """The check with every time filled in; None if nothing is to be asked."""
+    if check is None or not check.test or check.test[0] == "NONE":
+        return None
+    return with_default_times(check)
+
+
 #: A line for a shell that is asked as an address instead.
 _URL = re.compile(
-    r"(?P<scheme>http|tcp)://(?P<host>localhost|\d+(?:\.\d+){3}|)(?::(?P<port>\d{1,5}))?(?P<path>/\S*)?"
+    r"(?P<scheme>https?|tcp|grpc)://(?P<host>localhost|\d+(?:\.\d+){3}|)"
+    r"(?::(?P<port>\d{1,5}))?(?P<path>/\S*)?"
 )
 LOOPBACK, _PORT_MAX = "127.0.0.1", 65535
+_PORTS = {"http": 80, "https": 443}
+#: Of the service whose health gRPC is asked for.
+_SERVICE_BYTES_MAX = 125
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +69,7 @@ class CheckedAddress:
     """What a health check connects to, in the container's network."""
 
     url: str
-    is_http: bool
+    scheme: str
     host: str
     port: int
     path: str
@@ -74,13 +85,13 @@ def address_of(test: tuple[str, ...]) -> CheckedAddress | None:
     line = test[1].strip()
     match = _URL.fullmatch(line)
     if match is None:
-        if re.match(r"(https?|tcp)://\S*\Z", line):
+        if re.match(r"(https?|tcp|grpc)://\S*\Z", line):
             raise UnusableTemplate(
                 f"{line[:80]!r} cannot be asked; write for example http://:8080/ready or tcp://:5432"
             )
         return None
     host = match["host"] if match["host"] != "localhost" else ""
-    port = int(match["port"] or (80 if match["scheme"] == "http" else 0))
+    port = int(match["port"] or _PORTS.get(match["scheme"], 0))
     if not 0 < port <= _PORT_MAX:
         raise UnusableTemplate(f"{line[:80]!r} needs a port from 1 to {_PORT_MAX}")
     if host:
@@ -88,9 +99,10 @@ def address_of(test: tuple[str, ...]) -> CheckedAddress | None:
             ipaddress.IPv4Address(host)
         except ValueError:
             raise UnusableTemplate(f"{line[:80]!r}: {host} is not an address") from None
-    return CheckedAddress(
-        line, match["scheme"] == "http", host or LOOPBACK, port, match["path"] or "/"
-    )
+    path = match["path"] or "/"
+    if match["scheme"] == "grpc" and len(path[1:].encode()) > _SERVICE_BYTES_MAX:
+        raise UnusableTemplate(f"{line[:80]!r}: a service has {_SERVICE_BYTES_MAX} bytes at most")
+    return CheckedAddress(line, match["scheme"], host or LOOPBACK, port, path)
 
 
 def command_of(test: tuple[str, ...]) -> tuple[str, ...]:

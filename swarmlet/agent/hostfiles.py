@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 from swarmlet.agent.errors import UnusableTemplate
+from swarmlet.quickclass import dataclass
 
-#: Options of a host that would have names without a dot asked of others first, or of nobody:
-#: resolv.conf(5).
+#: Options of a host (resolv.conf(5)) that would send queries for names without a dot to other
+#: resolvers first, or to none.
 AGAINST_OWN_NAMES = frozenset({"ndots", "rotate", "no-tld-query"})
 
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
-from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -17,6 +18,7 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.codec import BadMessage
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import (
+    BlobComing,
     BlobNotFound,
     ImageError,
     ImageNotFound,
@@ -24,27 +26,41 @@ from swarmlet.images.errors import (
 )
 from swarmlet.images.reference import Digest, parse_reference
 from swarmlet.images.store import ImageStore
-from swarmlet.images.transfer import Arrivals, BlobSource, BlobStream, Turns
+from swarmlet.images.transfer import (
+    Arrivals,
+    BlobSource,
+    BlobStream,
+    Take,
+    Turns,
+    wait_for_file,
+)
 from swarmlet.model import NodeId
+from swarmlet.quickclass import dataclass
 from swarmlet.session import BlobAnswer, BlobRequest, ImageView, Kind, NodeView
-from swarmlet.transport import FrameStream
+from swarmlet.waiting import Bell
+
+if TYPE_CHECKING:
+    from swarmlet.transport import FrameStream
 
 logger = logging.getLogger(__name__)
 
 #: Bytes of a blob in one frame.
 CHUNK_BYTES = 256 * 1024
-#: How long, and how often, a node looks for somebody who has the image: the word that another
-#: node holds it may still be on its way.
+#: How often, and how many seconds apart, a node looks for another one that has the image: the news
+#: that one does may still be on its way.
 FETCH_ATTEMPTS = 4
 FETCH_PAUSE = 1.5
 #: Seconds that a registry has for a whole image; what came stays, and the next try goes on.
 REGISTRY_PATIENCE = 600.0
 
-#: Seconds between two words about how far an image is.
+#: Seconds without progress until a node that reads an image is given up, and between two questions.
+READER_PATIENCE, READER_PAUSE = 30.0, 1.0
+
+#: Seconds between two reports of an image's progress.
 TOLD_EVERY = 2.0
 
 #: Opens a stream of sl-sync/1 to a node.
-Dial = Callable[[NodeView], Awaitable[FrameStream]]
+Dial = Callable[[NodeView], Awaitable["FrameStream"]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +82,12 @@ class PeerSource:
 
     @asynccontextmanager
     async def open_blob(
-        self, digest: Digest, *, offset: int = 0, media_type: str | None = None
+        self,
+        digest: Digest,
+        *,
+        offset: int = 0,
+        media_type: str | None = None,
+        urls: Sequence[str] = (),
     ) -> AsyncIterator[BlobStream]:
         stream = await self._dial(self._node)
         async with stream:
@@ -77,8 +98,20 @@ class PeerSource:
                 raise BlobNotFound(f"node {self._node.name}: {exc}") from exc
             if not isinstance(answer, BlobAnswer) or answer.size < 0:
                 error = answer.error if isinstance(answer, BlobAnswer) else "it answered nonsense"
-                raise BlobNotFound(f"node {self._node.name}: {error}")
-            yield BlobStream(answer.size, offset, _chunks(stream, answer.size - offset))
+                arrived = answer.arrived if isinstance(answer, BlobAnswer) else 0
+                raise BlobComing(f"node {self._node.name}: {error}", arrived)
+            left = answer.size - offset
+            pour = partial(_pour, stream, left) if stream.is_for_threads else None
+            yield BlobStream(answer.size, offset, _chunks(stream, left), pour)
+
+
+def _pour(stream: FrameStream, size: int, take: Take) -> None:
+    stream.take_bodies(size, take, wait_for_file)
+
+
+def _give(stream: FrameStream, piece: memoryview) -> None:
+    trio.from_thread.check_cancelled()
+    stream.give_body(piece, wait_for_file)
 
 
 async def _chunks(stream: FrameStream, left: int) -> AsyncIterator[bytes]:
@@ -89,16 +122,19 @@ async def _chunks(stream: FrameStream, left: int) -> AsyncIterator[bytes]:
 
 
 async def serve_blob(store: ImageStore, stream: FrameStream, request: BlobRequest) -> None:
-    """Send the blob that a peer asked for. Whoever may ask is the transport's decision."""
+    """Send the blob that a peer asked for. The transport decides which peers may ask."""
     try:
         async with store.open_blob(Digest(request.digest), offset=request.offset) as blob:
             assert blob.size is not None, "our own store knows the size of what it has"
             await stream.send(BlobAnswer(blob.size))
+            if blob.pour is not None and stream.is_for_threads and store.workers.can_pour:
+                await store.workers.pour(partial(blob.pour, partial(_give, stream)))
+                return
             async for chunk in blob.chunks:
                 for start in range(0, len(chunk), CHUNK_BYTES):
                     await stream.send_bodies([chunk[start : start + CHUNK_BYTES]])
     except ImageError as exc:
-        await stream.send(BlobAnswer(-1, str(exc)))
+        await stream.send(BlobAnswer(-1, str(exc), store.arrived(Digest(request.digest))))
 
 
 @contextmanager
@@ -134,10 +170,12 @@ class Images:
         self._fetching = Turns()
         #: digests that a registry is being asked for
         self._asking: dict[str, trio.CancelScope] = {}
+        self._assigned = Bell()
 
     def assign(self, assignment: Assignment) -> None:
-        """Where images are may be new: a node that has one is better than its registry."""
+        """Other nodes may have images now: a node that has one is better than its registry."""
         self._assignment = assignment
+        self._assigned.ring()
         for digest, scope in self._asking.items():
             if self._sources(digest):
                 scope.cancel()
@@ -163,9 +201,9 @@ class Images:
         name, _, digest = image.partition("@")
         if not digest:
             digest = self.store.resolve(name).digest
-        if not self._is_here(digest):
+        if not self._can_run(digest):
             async with self._fetching.take(digest):
-                if not self._is_here(digest):
+                if not self._can_run(digest):
                     with telling(self.store.arrivals, name, tell):
                         auth = registry_auth if ask_registry else None
                         await self._fetch(name, digest, auth)
@@ -173,21 +211,50 @@ class Images:
         paths = tuple(str(path) for path in reversed(layers))
         return UnpackedImage(digest, self.store.config(Digest(digest)), paths)
 
-    async def bring(self, name: str, digest: str, holders: Sequence[NodeView]) -> bool:
-        """Fetch an image that a user has named from one of *holders*, and give it that name."""
-        sources = self._sources_of(holders)
+    def config(self, image: str) -> ImageConfig:
+        """Return how *image* starts, which was here before. Raises ImageError."""
+        name, _, digest = image.partition("@")
+        return self.store.config(Digest(digest) if digest else self.store.resolve(name).digest)
+
+    async def bring(
+        self, name: str, digest: str, holders: Sequence[NodeView], *, runs: bool = False
+    ) -> bool:
+        """Fetch an image that a user has named from one of *holders*, and give it that name, unless
+        it is a digest. *runs*: a container waits for it."""
+        sources = self.sources_of(holders)
         async with self._fetching.take(digest):
-            if not self._is_here(digest):
+            if not self.has(digest):
                 try:
-                    await self.store.fetch(Digest(digest), *sources, reference=name)
+                    await self._take(name, digest, sources, runs=runs)
                 except BlobNotFound as exc:
                     logger.warning("image not had from its nodes name=%s reason=%s", name, exc)
                     return False
-            await self.store.tag(digest, name)
+            if "@" not in name:
+                await self.store.tag(digest, name)
         return True
 
-    def _is_here(self, digest: str) -> bool:
-        return self.store.is_complete(Digest(digest))
+    async def copy(self, view: ImageView) -> None:
+        """Have an image here that no task here needs. Raises ImageError, OSError."""
+        nodes = (self._assignment.find(Kind.NODE, node, NodeView) for node in view.nodes)
+        sources = self.sources_of([node for node in nodes if node is not None])
+        async with self._fetching.take(view.digest):
+            await self.store.fetch(Digest(view.digest), *sources, reference=view.name)
+
+    def has(self, digest: str) -> bool:
+        """Whether this node has the image whole, and can run it."""
+        return self.store.is_ready(Digest(digest))
+
+    def _can_run(self, digest: str) -> bool:
+        return self.has(digest) or (self.store.is_lean and self.store.is_unpacked(Digest(digest)))
+
+    async def _take(
+        self, name: str, digest: str, sources: Sequence[BlobSource], *, runs: bool
+    ) -> None:
+        """Fetch an image from nodes that have it whole: so this one need not, if it is to run."""
+        is_kept = not (runs and self.store.is_lean)
+        await self.store.fetch(
+            Digest(digest), *sources, reference=name, unpacks=runs, is_kept=is_kept
+        )
 
     async def _fetch(self, name: str, digest: str, registry_auth: str | None) -> None:
         """Bring the image from another node, or else from its registry, unless *registry_auth* is
@@ -209,7 +276,12 @@ class Images:
         )
 
     async def _fetch_once(self, name: str, digest: str, registry_auth: str | None) -> None:
+        told = self._assignment.find(Kind.IMAGE, digest, ImageView)
         if await self._fetch_from_nodes(name, digest):
+            return
+        if told is not None and told.nodes:
+            await self._wait_for_news(told)
+        if await self._follow_reader(name, digest):
             return
         if registry_auth is None:
             raise ImageNotFound("no other node has it, and `--pull never` leaves out its registry")
@@ -223,7 +295,9 @@ class Images:
                 async with open_sources(
                     reference, self.store.registries, credentials=credentials
                 ) as registries:
-                    await self.store.fetch(Digest(digest), *registries, reference=name)
+                    await self.store.fetch(
+                        Digest(digest), *registries, reference=name, unpacks=True
+                    )
             finally:
                 del self._asking[digest]
             return
@@ -231,11 +305,44 @@ class Images:
             raise ImageNotFound(f"the registry of {name} did not answer in {REGISTRY_PATIENCE:g} s")
 
     async def _fetch_from_nodes(self, name: str, digest: str) -> bool:
-        """Return whether a node had it whole."""
+        """Return whether a node had it whole: perhaps this one, on its registry's shelf."""
         sources = self._sources(digest)
-        if sources:
+        if sources or self.store.has(Digest(digest)):
             with suppress(BlobNotFound):
-                await self.store.fetch(Digest(digest), *sources, reference=name)
+                await self._take(name, digest, sources, runs=True)
+                return True
+        return False
+
+    async def _wait_for_news(self, told: ImageView) -> None:
+        """The nodes that we were told of do not have the image any more. The leader hears of that
+        soon, and names the one node that reads it from its registry: else each of us would."""
+        with trio.move_on_after(FETCH_PAUSE):
+            while self._assignment.find(Kind.IMAGE, told.digest, ImageView) == told:
+                await self._assigned.wait_beyond(self._assigned.rung)
+
+    async def _follow_reader(self, name: str, digest: str) -> bool:
+        """Take the image from the node that reads it from its registry, layer by layer as it comes.
+
+        So the outside is read once. False if that node cannot, or gets no further.
+        """
+        view = self._assignment.find(Kind.IMAGE, digest, ImageView)
+        reader = view and self._assignment.find(Kind.NODE, view.reader, NodeView)
+        if not reader or reader.id == self._own:
+            return False
+        seen: object = None
+        deadline = trio.current_time() + READER_PATIENCE
+        while trio.current_time() < deadline:
+            try:
+                await self._take(name, digest, [PeerSource(reader, self._dial)], runs=True)
+            except BlobNotFound as exc:
+                coming = exc.__cause__
+                if not isinstance(coming, BlobComing):
+                    return False
+                if (str(coming), coming.arrived) != seen:
+                    seen = str(coming), coming.arrived
+                    deadline = trio.current_time() + READER_PATIENCE
+                await trio.sleep(READER_PAUSE)
+            else:
                 return True
         return False
 
@@ -245,9 +352,10 @@ class Images:
         if holders is None:
             return []
         nodes = (self._assignment.find(Kind.NODE, node, NodeView) for node in holders.nodes)
-        return self._sources_of([node for node in nodes if node is not None])
+        return self.sources_of([node for node in nodes if node is not None])
 
-    def _sources_of(self, nodes: Sequence[NodeView]) -> list[BlobSource]:
+    def sources_of(self, nodes: Sequence[NodeView]) -> list[BlobSource]:
+        """Those of *nodes* that can be asked, the nearest first."""
         return [
             PeerSource(node, self._dial)
             for node in sorted(nodes, key=lambda node: self._distance(node.id))

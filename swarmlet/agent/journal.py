@@ -18,15 +18,24 @@ from __future__ import annotations
 import logging
 import sqlite3
 import threading
+from contextlib import closing
 from pathlib import Path
 from typing import Protocol
 
 from swarmlet.agent.assignment import Assignment, Difference, load
+from swarmlet.files.durable import sync_file, sync_folder
 from swarmlet.session import ItemKey, Kind
 
 logger = logging.getLogger(__name__)
 
 FORMAT = 1
+_TABLES = f"""
+    BEGIN;
+    CREATE TABLE meta (name TEXT PRIMARY KEY, value BLOB) WITHOUT ROWID;
+    CREATE TABLE item (kind TEXT, id TEXT, body BLOB, PRIMARY KEY (kind, id)) WITHOUT ROWID;
+    PRAGMA user_version={FORMAT};
+    COMMIT;
+"""
 #: sqlite checkpoints its WAL at so many pages (4 KiB): the file stays small on an SD card.
 WAL_PAGES_MAX = 64
 
@@ -68,11 +77,13 @@ class Journal:
             self._begin_anew(exc)
 
     def _open(self) -> sqlite3.Connection:
+        if not self._path.exists():
+            self._make()
         db = sqlite3.connect(self._path, check_same_thread=False, isolation_level=None)
         try:
             self._path.chmod(0o600)
-            # Nobody else has it open, so sqlite needs no second file, for which a full disk has no
-            # room: a node that reboots then could not read what it has to run.
+            # No other process opens it, so sqlite needs no second file, for which a full disk has
+            # no room: a node that reboots then could not read what it has to run.
             db.execute("PRAGMA locking_mode=EXCLUSIVE")
             db.execute("PRAGMA journal_mode=WAL")
             db.execute("PRAGMA synchronous=FULL")
@@ -87,25 +98,26 @@ class Journal:
                     "start the newer release again"
                 )
             if version == 0:
-                db.executescript(
-                    f"""
-                    BEGIN;
-                    CREATE TABLE meta (name TEXT PRIMARY KEY, value BLOB) WITHOUT ROWID;
-                    CREATE TABLE item (kind TEXT, id TEXT, body BLOB, PRIMARY KEY (kind, id))
-                        WITHOUT ROWID;
-                    PRAGMA user_version={FORMAT};
-                    COMMIT;
-                    """
-                )
+                db.executescript(_TABLES)
         except BaseException:
             db.close()
             raise
         return db
 
+    def _make(self) -> None:
+        """Make an empty journal with two syncs, where sqlite takes seven."""
+        with closing(sqlite3.connect(self._path, isolation_level=None)) as db:
+            self._path.chmod(0o600)
+            db.execute("PRAGMA synchronous=OFF")
+            db.execute("PRAGMA journal_mode=WAL")
+            db.executescript(_TABLES)
+        sync_file(self._path)
+        sync_folder(self._path.parent)
+
     def _begin_anew(self, reason: Exception) -> None:
         """Put the damaged file aside, in the place of an earlier one."""
         kept = self._path.with_name(f"{self._path.name}.damaged")
-        logger.error("journal begun anew kept=%s reason=%s", kept, reason)
+        logger.error("journal damaged, started a new one kept=%s reason=%s", kept, reason)
         self._path.replace(kept)
         self._path.with_name(f"{self._path.name}-wal").unlink(missing_ok=True)
         self._db = self._open()

@@ -10,16 +10,16 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import TypeAlias
 
 from swarmlet.model import Desired, RestartCondition, RestartPolicy, TaskState
+from swarmlet.quickclass import dataclass
 
-#: Restarts of one task on its host, within the window, before the managers decide anew.
+#: Restarts of one task on its host, within the window, before the managers decide again.
 LOCAL_ATTEMPTS = 3
 LOCAL_WINDOW = 300.0
-#: Seconds from the moment a task is to stop until its signal: load balancers everywhere take it
-#: out meanwhile.
+#: Seconds from the moment a task is to stop until its signal, where the leader does not say that
+#: no load balancer sends to it any more: they take it out meanwhile.
 DRAIN_SECONDS = 0.5
 
 
@@ -42,7 +42,8 @@ class Exit:
     signal: int | None = None
     oom_killed: bool = False
     at: float = 0.0
-    lost: bool = False  # nobody saw it
+    lost: bool = False  # it was not observed
+    by_hand: bool = False  # a user ended it, as with `docker stop`
 
     @property
     def succeeded(self) -> bool:
@@ -54,8 +55,8 @@ class Exit:
             return "its host went down while it ran"
         if self.oom_killed:
             return (
-                "task: killed by the kernel for want of memory (OOM): it used more than its "
-                "memory limit; raise --limit-memory or make it use less"
+                "task: killed by the kernel because its memory ran out (OOM): it used more than "
+                "its memory limit; raise --limit-memory or make it use less"
             )
         if self.code == 0:
             return ""
@@ -63,7 +64,7 @@ class Exit:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Local:
+class Progress:
     """What is known of a task on this host. *attempt* counts the restarts since it is here."""
 
     phase: Phase = Phase.NEW
@@ -115,14 +116,14 @@ Operation: TypeAlias = Prepare | Create | Start | Stop | Restart | Finish
 
 
 def next_operation(
-    desired: Desired, local: Local, policy: RestartPolicy, *, now: float, connected: bool
+    desired: Desired, progress: Progress, policy: RestartPolicy, *, now: float, connected: bool
 ) -> Operation | None:
     """Return what to do next; None: wait until something changes."""
-    if local.phase is Phase.ENDED:
+    if progress.phase is Phase.ENDED:
         return None
     if desired > Desired.RUNNING:
-        return Stop() if local.phase is Phase.RUNNING else Finish(TaskState.SHUTDOWN)
-    match local.phase:
+        return Stop() if progress.phase is Phase.RUNNING else Finish(TaskState.SHUTDOWN)
+    match progress.phase:
         case Phase.NEW:
             return Prepare()
         case Phase.PREPARED:
@@ -130,33 +131,41 @@ def next_operation(
         case Phase.CREATED:
             return Start() if desired is Desired.RUNNING else None
         case Phase.EXITED:
-            return _after_exit(local, policy, now, connected)
+            return _after_exit(progress, policy, now, connected)
     return None
 
 
-def _after_exit(local: Local, policy: RestartPolicy, now: float, connected: bool) -> Operation:
-    exited = local.exit
+def _after_exit(
+    progress: Progress, policy: RestartPolicy, now: float, connected: bool
+) -> Operation:
+    exited = progress.exit
     assert exited is not None, "an exited container has an exit"
     end = TaskState.COMPLETE if exited.succeeded else TaskState.FAILED
     if policy.condition is RestartCondition.NONE:
         return Finish(end, exited.text)
     if policy.condition is RestartCondition.ON_FAILURE and exited.succeeded:
         return Finish(end)
-    recent = _within_window(local.recent, now)
-    most = min(LOCAL_ATTEMPTS, policy.max_attempts or LOCAL_ATTEMPTS)
-    if connected and len(recent) >= most:
-        return Finish(end, exited.text)
-    if policy.max_attempts and len(recent) >= policy.max_attempts:
+    recent = () if exited.by_hand else _within_window(progress.recent, now)
+    if connected:  # the managers count those that are limited: so there are no more than asked for
+        most = 0 if policy.max_attempts and not exited.by_hand else LOCAL_ATTEMPTS
+    else:
+        most = policy.max_attempts or len(recent) + 1
+    if len(recent) >= most:
         return Finish(end, exited.text)
     # A clock that was set back meanwhile must not make it wait for the old time to come again.
     at = min(exited.at, now) + policy.delay_after(len(recent))
-    return Restart(at, local.attempt + 1)
+    return Restart(at, progress.attempt + 1)
 
 
-def restarted(local: Local, attempt: int, now: float) -> Local:
-    """The task after its container was cleared away for another try."""
-    recent = (*_within_window(local.recent, now), now)
-    return Local(phase=Phase.PREPARED, attempt=attempt, recent=recent)
+def restarted(progress: Progress, attempt: int, now: float) -> Progress:
+    """The task after its container was cleared away for another try.
+
+    An end that a user brought about does not count as a failure: it delays no later restart.
+    """
+    recent = _within_window(progress.recent, now)
+    if progress.exit is None or not progress.exit.by_hand:
+        recent = (*recent, now)
+    return Progress(phase=Phase.PREPARED, attempt=attempt, recent=recent)
 
 
 def keeps_files(policy: RestartPolicy) -> bool:

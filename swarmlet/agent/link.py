@@ -60,6 +60,9 @@ WELCOME_PATIENCE = 15.0
 #: A session without a word from the leader for so many heartbeats is given up.
 HEARTBEATS_MISSED_MAX = 3
 REDIRECTS_MAX = 3
+#: Seconds for a session to open, if a node leaves for good while it has none, as just after it got
+#: another role: without a farewell its tasks would be missed for half a minute.
+PARTING_PATIENCE = 2.0
 #: Probes for the leader under way at once.
 PROBES_MAX = 16
 
@@ -79,6 +82,7 @@ class Link:
         observations: Callable[[], Mapping[TaskId, Observation]],
         images: Callable[[], tuple[HeldImage, ...]],
         host: Callable[[], HostView],
+        applied: Callable[[], int],
         assign: Callable[[Assign], Awaitable[int | None]],
         begin: Callable[[Welcome, Peer], None],
         reach: ReachNode,
@@ -95,6 +99,7 @@ class Link:
         self._observations = observations
         self._images = images
         self._host = host
+        self._applied = applied
         self._assign = assign
         self._begin = begin
         self._reach = reach
@@ -111,6 +116,7 @@ class Link:
         self._images_told: tuple[HeldImage, ...] = ()
         self._facts_told: NodeFacts | None = None
         self._host_told = HostView()
+        self._applied_told = 0
         self.connected = False
         self._has_parted = False
         self.last_error = ""
@@ -147,6 +153,9 @@ class Link:
 
     async def farewell(self, seconds: float) -> None:
         """Close the session on purpose: back in *seconds*, or 0 for good, and none follows."""
+        if not seconds:
+            with trio.move_on_after(PARTING_PATIENCE):
+                await self.wait_connected()
         self._has_parted = not seconds
         if self._stream is not None:
             with trio.move_on_after(1.0):
@@ -166,7 +175,7 @@ class Link:
                     began = trio.current_time()
                     await self._hold(*found)
             except* Exception as failures:
-                # Of the session, or of what it brought: the next one brings it again.
+                # A fault of the session, or of an item in it: the next session brings it again.
                 self._complain(self._boundary.explain("session", failures))
             if trio.current_time() - began >= HELD_AFTER:
                 backoff = BACKOFF_MIN
@@ -181,7 +190,7 @@ class Link:
         So a manager that is gone without a word costs a moment and not its whole timeout. *rung*:
         of _dial_now, when the list was made.
         """
-        # By address: of those that were named at the join no more is known.
+        # By address: of managers that were named at the join only that is known.
         managers = {(m.address, m.port): m for m in self._managers()}
         order = self._rng.sample(sorted(managers), k=len(managers))
         hint, self._hint = self._hint, None
@@ -211,9 +220,9 @@ class Link:
     async def _ask(
         self, manager: ManagerView, asked: set[tuple[str, int]], rung: int
     ) -> Opened | None:
-        """Open a session with *manager*, or with whom it redirects to.
+        """Open a session with *manager*, or with the one that it redirects to.
 
-        Not with one of *asked*, who has a Hello already: a second one would end the first session.
+        Not with one of *asked*: it has a Hello already, and a second one would end that session.
         """
         target: ManagerView | None = manager
         for _ in range(REDIRECTS_MAX):
@@ -268,7 +277,7 @@ class Link:
         # The answer may have taken long, and others were told other things meanwhile: what differs
         # from what this leader has heard is news.
         self._facts_told, self._images_told = hello.facts, hello.images
-        self._host_told = HostView()
+        self._host_told, self._applied_told = HostView(), 0
         told = {report.task: report.seen for report in hello.reports}
         self._pending = {t: o for t, o in self._observations().items() if told.get(t) != o}
         logger.info("session opened manager=%s", stream.peer)
@@ -293,7 +302,7 @@ class Link:
         epoch, index = self._position()
         reports = tuple(Report(t, o) for t, o in self._observations().items())
         if sum(report.bytes_max for report in reports) > RECORDS_BYTES_MAX:
-            # One message has to hold them all; the last words of the containers follow.
+            # One message has to hold all reports; the last output of the containers follows.
             reports = tuple(Report(r.task, replace(r.seen, log_tail=())) for r in reports)
         return Hello(
             protocol_min=PROTOCOL,
@@ -336,7 +345,7 @@ class Link:
                         nursery.start_soon(self._probe, stream, message, limit)
                     case Redirect(leader=leader):
                         self._hint = leader
-                        raise OSError("the manager leads no more")
+                        raise OSError("the manager no longer leads")
                     case _:
                         raise BadMessage(f"unexpected {type(message).__name__}")
 
@@ -349,7 +358,7 @@ class Link:
         while True:
             await trio.sleep(period * self._rng.uniform(0.9, 1.1))
             await stream.send(Heartbeat(time.time()))
-            self._news.ring()  # what nobody poked about: images that came or went
+            self._news.ring()  # for changes that ring no bell, such as the host's facts
 
     async def _end_when_moved(self, rung: int) -> None:
         await self._moved.wait_beyond(rung)
@@ -370,6 +379,9 @@ class Link:
             if (host := self._host()) != self._host_told:
                 await stream.send(Status(host=host))
                 self._host_told = host
+            if (applied := self._applied()) != self._applied_told:
+                await stream.send(Status(applied=applied))
+                self._applied_told = applied
             images = self._images()
             if images != self._images_told:
                 await stream.send(Images(images))

@@ -24,7 +24,7 @@ class Memory:
         self._looked_at = -math.inf
 
     def forget(self, ports: Collection[tuple[str, int]]) -> None:
-        """Somebody wants *ports* now, (protocol, port): programs that closed them have had them."""
+        """Free *ports*, (protocol, port), that programs have closed: they are to be published."""
         for one in [one for one in self._seen_at if (one.protocol.value, one.port) in ports]:
             del self._seen_at[one]
 

@@ -14,24 +14,67 @@ from typing import Literal
 
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.templates import TAG_FUNCTIONS, expand
+from swarmlet.docker.sizes import parse_size
+from swarmlet.numerals import is_number
 from swarmlet.runtime import spec as runtime
-from swarmlet.runtime.validation import LOG_BYTES_MIN
+from swarmlet.runtime.validation import LOG_BYTES_MIN, ROTATED_MAX
 
 #: Docker's defaults of the driver local: bytes of a file, files.
 LOCAL_FILE_BYTES, LOCAL_FILES = 20 << 20, 5
 ROTATION = ("max-size", "max-file", "compress")
 ATTRIBUTES = ("tag", "labels", "labels-regex", "env", "env-regex")
-DELIVERY = ("mode", "max-buffer-size")
+#: Of the copy that `logs` reads where a driver sends the log elsewhere; every driver takes them.
+CACHE = tuple(f"cache-{name}" for name in ("disabled", *ROTATION))
+DELIVERY = ("mode", "max-buffer-size", *CACHE)
+#: A container never waits for its server, which is asked again each second, and for which a
+#: megabyte of lines waits.
+FLUENTD_PATIENCE = tuple(
+    f"fluentd-{name}"
+    for name in (
+        "async",
+        "async-connect",
+        "async-reconnect-interval",
+        "buffer-limit",
+        "retry-wait",
+        "max-retries",
+        "read-timeout",
+        "write-timeout",
+    )
+)
+#: What they are to the runtime (runtime/logtls.py).
+SYSLOG_TLS: Mapping[str, str] = {
+    "syslog-tls-ca-cert": "ca",
+    "syslog-tls-cert": "certificate",
+    "syslog-tls-key": "key",
+    "syslog-tls-skip-verify": "unverified",
+}
 #: Log driver -> its options.
 LOG_OPTIONS: Mapping[str, tuple[str, ...]] = {
     "json-file": (*ROTATION, *ATTRIBUTES, *DELIVERY),
     "local": (*ROTATION, *DELIVERY),
     "journald": (*ATTRIBUTES, *DELIVERY),
-    "syslog": ("syslog-address", "syslog-facility", "syslog-format", *ATTRIBUTES, *DELIVERY),
+    "syslog": (
+        "syslog-address",
+        "syslog-facility",
+        "syslog-format",
+        *SYSLOG_TLS,
+        *ATTRIBUTES,
+        *DELIVERY,
+    ),
     "gelf": (
         "gelf-address",
         "gelf-compression-type",  # what is sent is so short that it is not compressed
         "gelf-compression-level",
+        "gelf-tcp-max-reconnect",  # a server that is away is asked again each second
+        "gelf-tcp-reconnect-delay",
+        *ATTRIBUTES,
+        *DELIVERY,
+    ),
+    "fluentd": (
+        "fluentd-address",
+        "fluentd-sub-second-precision",
+        "fluentd-request-ack",
+        *FLUENTD_PATIENCE,
         *ATTRIBUTES,
         *DELIVERY,
     ),
@@ -48,6 +91,7 @@ SYSLOG_FORMATS: Mapping[str, Literal["unix", "rfc3164", "rfc5424", "rfc5424micro
     "rfc5424micro": "rfc5424micro",
 }
 SYSLOG_SOCKET = "/dev/log"
+TLS = "tcp+tls://"
 #: As Go's strconv.ParseBool.
 BOOLEANS = {
     **dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True),
@@ -55,10 +99,7 @@ BOOLEANS = {
 }
 MODES = ("blocking", "non-blocking")
 
-_SIZE = re.compile(r"(\d+(?:\.\d+)?) ?([kmg]?)i?b?", re.IGNORECASE)
-_UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30}
 _HOST_PORT = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\])(?::(\d{1,5}))?", re.ASCII)
-_FILE_COUNT = re.compile(r"[1-9][0-9]?|100")
 
 
 def tag_words(*, id_: str, name: str, image: str, image_id: str, host: str) -> dict[str, str]:
@@ -102,7 +143,7 @@ def log_config(
             return runtime.LogConfig(driver="journald", tag=tag, attributes=attributes)
         case "none":
             return runtime.LogConfig(driver="none")
-        case "local" | "syslog" | "gelf":
+        case "local" | "syslog" | "gelf" | "fluentd":
             made = runtime.LogConfig(
                 driver="local",
                 file_bytes_max=LOCAL_FILE_BYTES,
@@ -113,15 +154,22 @@ def log_config(
         case _:
             attributes |= {"tag": tag} if tag else {}
             made = runtime.LogConfig(attributes=attributes)
-    compress = given.get("compress", "true")
-    if compress not in BOOLEANS:
-        raise UnusableTemplate(f"log option compress: {compress[:40]!r} is not true or false")
+    if made.server is not None:
+        given = _of_copy(given)
     return replace(
         made,
         file_bytes_max=_file_bytes(given.get("max-size", "")) or made.file_bytes_max,
         files_max=_file_count(given.get("max-file", "")) or made.files_max,
-        compress=BOOLEANS[compress],
+        compress=_is_true(given, "compress", True),
     )
+
+
+def _of_copy(given: Mapping[str, str]) -> dict[str, str]:
+    """The rotation of the copy here. One that is not wanted is as small as can be."""
+    asked = {option: given.get(f"cache-{option}", "") for option in ROTATION}
+    if _is_true(given, "cache-disabled", False):
+        asked |= {"max-size": str(LOG_BYTES_MIN), "max-file": "1"}
+    return {option: text for option, text in asked.items() if text}
 
 
 def _server(
@@ -131,50 +179,78 @@ def _server(
     words: Mapping[str, str],
     attributes: Mapping[str, str],
 ) -> runtime.LogServer | None:
-    """Who gets a copy of the log. Raises UnusableTemplate."""
+    """The server that gets a copy of the log. Raises UnusableTemplate."""
     host = words["DaemonName"]
+    facts = {
+        "container_id": words["FullID"],
+        "container_name": words["Name"],
+        "image_id": words["ImageFullID"],
+        "image_name": words["ImageName"],
+        "tag": tag,
+    }
     match driver:
         case "syslog":
             form = given.get("syslog-format", "")
             if form not in SYSLOG_FORMATS:
                 known = ", ".join(filter(None, SYSLOG_FORMATS))
                 raise UnusableTemplate(f"log option syslog-format: {form[:40]!r} is not {known}")
+            address = given.get("syslog-address", SYSLOG_SOCKET)
+            secure = address.startswith(TLS)
+            address = _address(address.replace("+tls", "", secure), "syslog-address", 514)
             return runtime.LogServer(
-                address=_address(given.get("syslog-address", ""), "syslog-address", 514),
+                address=address,
+                tls=_tls(given, address) if secure else {},
                 form=SYSLOG_FORMATS[form],
                 facility=_facility(given.get("syslog-facility", "daemon")),
                 host=host,
                 tag=tag,
             )
         case "gelf":
-            facts = {
-                "container_id": words["FullID"],
-                "container_name": words["Name"],
-                "image_id": words["ImageFullID"],
-                "image_name": words["ImageName"],
-                "tag": tag,
-            }
             return runtime.LogServer(
                 address=_address(given.get("gelf-address", ""), "gelf-address", 12201),
                 form="gelf",
                 host=host,
                 fields={**facts, **attributes},
             )
+        case "fluentd":
+            precise = _is_true(given, "fluentd-sub-second-precision", False)
+            own = {"container_id": words["FullID"], "container_name": f"/{words['Name']}"}
+            return runtime.LogServer(
+                address=_address(
+                    given.get("fluentd-address", "localhost"), "fluentd-address", 24224
+                ),
+                form="fluentd-nanoseconds" if precise else "fluentd",
+                tag=tag,
+                fields={**own, **attributes},
+                confirms=_is_true(given, "fluentd-request-ack", False),
+            )
     return None
+
+
+def _tls(given: Mapping[str, str], address: str) -> dict[str, str]:
+    """How the connection to *address* is secured. Raises UnusableTemplate."""
+    host = address.removeprefix("tcp://").rpartition(":")[0].strip("[]")
+    found = {name: given[option] for option, name in SYSLOG_TLS.items() if given.get(option)}
+    if not _is_true(given, "syslog-tls-skip-verify", False):
+        found.pop("unverified", None)
+    return {"name": host, **found}
 
 
 def _address(text: str, option: str, usual: int) -> str:
     """`udp://HOST[:PORT]` with its port, or the path of a socket. Raises UnusableTemplate."""
-    if not text and option == "syslog-address":
-        return SYSLOG_SOCKET
-    scheme, _, rest = text.partition("://")
-    if scheme in ("unix", "unixgram") and rest.startswith("/") and option == "syslog-address":
+    if text == SYSLOG_SOCKET:
+        return text
+    scheme, separator, rest = text.rpartition("://")
+    if scheme in ("unix", "unixgram") and rest.startswith("/") and option != "gelf-address":
         return rest
+    schemes = ("tcp",) if option == "fluentd-address" else ("udp", "tcp")
+    if not separator and option == "fluentd-address":
+        scheme = "tcp"
     found = _HOST_PORT.fullmatch(rest)
-    if scheme != "udp" or found is None or int(found[2] or 1) not in range(1, 65536):
-        reason = f"{text[:60]!r} is not built; write udp://HOST:{usual}"
-        raise UnusableTemplate(f"log option {option}: {reason}")
-    return f"udp://{found[1]}:{found[2] or usual}"
+    if scheme not in schemes or found is None or int(found[2] or 1) not in range(1, 65536):
+        forms = " or ".join(f"{scheme}://HOST:{usual}" for scheme in schemes)
+        raise UnusableTemplate(f"log option {option}: {text[:60]!r} is not built; write {forms}")
+    return f"{scheme}://{found[1]}:{found[2] or usual}"
 
 
 def _facility(text: str) -> int:
@@ -185,6 +261,13 @@ def _facility(text: str) -> int:
     if text not in known:
         raise UnusableTemplate(f"log option syslog-facility: {text[:40]!r} is not known")
     return known[text]
+
+
+def _is_true(given: Mapping[str, str], option: str, usual: bool) -> bool:
+    text = given.get(option, str(usual))
+    if text not in BOOLEANS:
+        raise UnusableTemplate(f"log option {option}: {text[:40]!r} is not true or false")
+    return BOOLEANS[text]
 
 
 def _named_env(env: Iterable[str]) -> dict[str, str]:
@@ -214,11 +297,10 @@ def _check_delivery(given: Mapping[str, str]) -> None:
 
 
 def _bytes(text: str, option: str) -> int:
-    match = _SIZE.fullmatch(text)
-    if match is None:
-        reason = f"{text[:40]!r} is not a size; write for example 10m"
-        raise UnusableTemplate(f"log option {option}: {reason}")
-    return int(float(match[1][:18]) * _UNITS[match[2].lower()])
+    try:
+        return parse_size(text)
+    except ValueError as refused:
+        raise UnusableTemplate(f"log option {option}: {refused}") from None
 
 
 def _file_bytes(text: str) -> int:
@@ -233,6 +315,7 @@ def _file_bytes(text: str) -> int:
 
 def _file_count(text: str) -> int:
     """0 if nothing was said."""
-    if text and not _FILE_COUNT.fullmatch(text):
-        raise UnusableTemplate(f"log option max-file: {text[:40]!r} is not a number from 1 to 100")
+    if text and not (is_number(text) and 1 <= int(text) <= ROTATED_MAX):
+        reason = f"is not a number from 1 to {ROTATED_MAX}"
+        raise UnusableTemplate(f"log option max-file: {text[:40]!r} {reason}")
     return int(text or 0)

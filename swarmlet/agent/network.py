@@ -1,7 +1,7 @@
 """The host's network as the agent wants it: one loop keeps the overlay to it.
 
-A shell around topology.build. Whoever needs a sandbox attaches it and waits; whatever else
-changes (assignments, gossip's verdicts) only pokes. Several wishes become one pass.
+A shell around topology.build. A caller that needs a sandbox attaches it and waits; other changes
+(assignments, gossip's verdicts) only poke. Several wishes become one pass.
 
 It lives as long as the daemon, in a cluster or out of it: tasks bring an assignment, containers
 run by hand a LocalTopology. While neither is there, nothing of ours is in the kernel.
@@ -25,7 +25,13 @@ from overlay.faults import Faults
 from overlay.resolver import SocketKeeper
 from overlay.topology import IPAddress, IPNetwork, Listener, Topology
 from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.cards import card_toward
+from swarmlet.agent.detour import Detour
+from swarmlet.agent.detours import place_of
+from swarmlet.agent.encryption import Encryption, Wanted
 from swarmlet.agent.faulty import concerned, leave_out
+from swarmlet.agent.pathmtu import PathMtus
+from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.standalone.records import Places
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.surroundings import Surroundings
@@ -34,8 +40,11 @@ from swarmlet.agent.topology import (
     LocalTopology,
     build,
     give_gateways,
+    ip,
 )
+from swarmlet.agent.tunnelkeys import peers
 from swarmlet.model import NodeId
+from swarmlet.session import ClusterView, EndpointView, Kind, NodeView
 from swarmlet.waiting import Bell
 
 logger = logging.getLogger(__name__)
@@ -82,8 +91,12 @@ class HostNetwork:
         self._places_file = state_dir / PLACES_FILE
         self._reconciler = Reconciler(run_dir=run_dir)
         self._resolver = Resolver(run_dir=run_dir, keeper=keeper)
-        self.surroundings = Surroundings(self._gateway, state_dir)
-        #: Whoever needs a new sandbox asks for it, and opens descriptors for it, only within.
+        self._six_ports = SixPorts()
+        self._encryption = Encryption(run_dir, state_dir, self._wish_again)
+        self.detour = Detour(state_dir, self._wish_again)
+        self._paths = PathMtus(lambda: self._tell_leader())
+        self.surroundings = Surroundings(self._gateway, state_dir, self._six_ports.inodes)
+        #: To be held while a new sandbox is asked for, and descriptors are opened for it.
         self.turn = trio.Semaphore(ATTACH_AT_ONCE)
         self._disputed: frozenset[Listener] = frozenset()  # as the last pass had them
         self._own = NO_NODE
@@ -103,9 +116,12 @@ class HostNetwork:
         self._wish = Bell()
         self._done = Bell()
         self._granted = 0  # the last wish that a pass has looked at
+        self.applied = 0  # the index of the assignment that the kernel follows
+        self._tell_leader: Callable[[], None] = lambda: None
         self._failures: dict[str, str] = {}
         self._left_out: dict[str, str] = {}  # own tasks whose records are faulty, and why
         self._faults = Faults()
+        self.topology: Topology | None = None  # the latest that the kernel was to have
         self._drafts = Drafts()
 
     def path_of(self, sandbox: str) -> str:
@@ -114,9 +130,27 @@ class HostNetwork:
 
     @property
     def underlay_mtu(self) -> int:
-        """The MTU of the interface that has this host's address; 0 before it was measured."""
-        statistics = self._reconciler.statistics()
-        return statistics.measured_mtu_bytes if statistics.passes else 0
+        """The least MTU of this host's interface and its paths to the others; 0: not known yet."""
+        own = self._assignment.find(Kind.NODE, self._own, NodeView)
+        told = own.underlay_mtu if own else 0
+        return self._paths.narrowest(told)
+
+    @property
+    def tunnel_keys(self) -> tuple[str, ...]:
+        """The public keys of this host, for encrypted networks (NodeFacts)."""
+        return self._encryption.public_keys
+
+    def _wish_again(self) -> None:
+        self._wish.ring()
+
+    @property
+    def common_mtu_bytes(self) -> int:
+        """The least MTU that is known of any host's way to the others."""
+        return self._reconciler.statistics().underlay_mtu_bytes
+
+    async def heal(self) -> int:
+        """Look at the whole kernel now; return how much was put right. Raises NotConverged."""
+        return await self._reconciler.heal()
 
     def gateway_address_of(self, sandbox: str) -> IPAddress | None:
         """The sandbox's address on the host's bridge; None while it has none."""
@@ -133,22 +167,54 @@ class HostNetwork:
         """What the cluster wants here; empty outside of one."""
         return self._assignment
 
+    @property
+    def node(self) -> NodeId:
+        """This host's node in its cluster; "" outside of one."""
+        return self._own
+
+    @property
+    def wished(self) -> int:
+        """Grows with each change of the assignment, and of what this host's containers need."""
+        return self._wish.rung
+
+    async def wait_wished(self, beyond: int) -> None:
+        await self._wish.wait_beyond(beyond)
+
+    async def wait_endpoint(self, id_: str, mac: str) -> None:
+        """Return when this node has been told of the endpoint with that *mac*."""
+        while True:
+            wish = self._wish.rung
+            found = self._assignment.find(Kind.ENDPOINT, id_, EndpointView)
+            if found is not None and found.mac == mac:
+                return
+            await self._wish.wait_beyond(wish)
+
     # Tasks.
 
-    def join(self, own: NodeId, address: Callable[[], str]) -> None:
-        """This host is node *own* now. Waits for open(): the tasks that are here adopt first."""
+    def join(
+        self, own: NodeId, address: Callable[[], str], tell_leader: Callable[[], None]
+    ) -> None:
+        """This host is node *own* now. Waits for open(): the tasks that are here adopt first.
+
+        *tell_leader* is called when `applied` or `underlay_mtu` has changed.
+        """
         self._own, self._address, self._in_cluster = own, address, True
+        self._tell_leader = tell_leader
         self._sandboxes.clear()
         self._is_open = False
+        self.detour.begin(own)
 
     async def leave(self) -> None:
         """This host is in no cluster any more: take away what tasks had, and wait for it."""
         self._own, self._address, self._in_cluster = NO_NODE, self._address_alone, False
         self._assignment, self._masked = Assignment(), frozenset()
+        self._tell_leader = lambda: None
         self._sandboxes.clear()
         self._is_leaving = True
         self.open()
         await self._wait_granted(self._wish.rung)
+        await self._encryption.forget()
+        await self.detour.forget()
 
     def open(self) -> None:
         """All sandboxes that exist are known: begin to keep them."""
@@ -158,6 +224,13 @@ class HostNetwork:
     def assign(self, assignment: Assignment) -> None:
         self._assignment = assignment
         self._wish.ring()
+
+    def renumber(self, assignment: Assignment) -> None:
+        """*assignment* says the same as the last one, at a later index."""
+        if self.applied == self._assignment.index:
+            self.applied = assignment.index
+            self._tell_leader()
+        self._assignment = assignment
 
     def mask(self, *, alive: Collection[NodeId], dead: Collection[NodeId]) -> None:
         """Take the backends of the *dead* out of every load balancer, until they are not named.
@@ -196,7 +269,7 @@ class HostNetwork:
         return self.path_of(sandbox)
 
     def given(self, sandbox: str, namespace: int) -> AbstractContextManager[None]:
-        """Within the block *sandbox* is not made anew but is that of the descriptor *namespace*."""
+        """Within the block *sandbox* is not made, but is that of the descriptor *namespace*."""
         return self._reconciler.given(sandbox, namespace)
 
     def adopt(self, sandboxes: Iterable[str]) -> None:
@@ -242,7 +315,7 @@ class HostNetwork:
         await self._load_places()
         self._restarted = self._has_remains()  # a tmpfs has them
         task_status.started()
-        await self._wait_open()
+        await self.wait_open()
         if self._is_idle and self._has_remains():
             await self._remove_all()
         while True:
@@ -255,13 +328,18 @@ class HostNetwork:
                 await nursery.start(self._reconciler.run)
                 await nursery.start(self._resolver.run)
                 nursery.start_soon(self.surroundings.run)
+                nursery.start_soon(self._six_ports.run)
+                nursery.start_soon(self._encryption.run)
+                nursery.start_soon(self.detour.run)
+                nursery.start_soon(self._paths.run)
                 nursery.start_soon(self._follow_programs)
                 await self._keep()
                 nursery.cancel_scope.cancel()
             await self._remove_all()
 
-    async def _wait_open(self) -> None:
-        # A flag and not an Event: join() may close again what somebody is waiting for.
+    async def wait_open(self) -> None:
+        """Until this host knows whether it is in a swarm, and what it has been told there."""
+        # A flag and not an Event: join() may close it again while callers wait.
         while not self._is_open:
             await self._wish.wait_beyond(self._wish.rung)
 
@@ -269,8 +347,8 @@ class HostNetwork:
         try:
             places = await trio.to_thread.run_sync(read_record, self._places_file, Places)
         except DamagedRecord as exc:
-            # Others are given: containers get another address on the bridge, and nothing is lost.
-            logger.error("places forgotten reason=%s", exc)
+            # New ones are given: containers get another address on the bridge, and nothing is lost.
+            logger.error("addresses on the bridge forgotten reason=%s", exc)
             places = None
         self._kept = dict(places.offsets) if places is not None else {}
         self._gateways = dict(self._kept)
@@ -279,17 +357,17 @@ class HostNetwork:
         try:
             await trio.to_thread.run_sync(write_record, self._places_file, Places(gateways))
         except OSError as exc:
-            # A full disk keeps no host from its network: others are given after a reboot.
-            logger.warning("places not stored reason=%s", exc)
+            # A full disk keeps no host from its network: new places are given after a reboot.
+            logger.warning("addresses on the bridge not stored reason=%s", exc)
 
     @property
     def _is_idle(self) -> bool:
         return not (self._in_cluster or self._local.sandboxes)
 
     async def _keep(self) -> None:
-        """One pass for each wish, until nobody needs a network on this host."""
+        """One pass for each wish, until nothing on this host needs a network."""
         while not (self._is_idle and self._is_leaving):
-            await self._wait_open()
+            await self.wait_open()
             wish = self._wish.rung
             await self._pass(wish)
             patience = LINGER if self._is_idle else RETRY if self._failures else float("inf")
@@ -320,20 +398,66 @@ class HostNetwork:
 
     async def _pass(self, wish: int) -> None:
         self._left_out = {}
+        index = self._assignment.index
+        self.detour.want(tuple(self._assignment.all(Kind.NODE, NodeView)), self._masked)
         try:
             topology = await self._topology()
+            topology = replace(topology, redirects=self._six_ports.update(topology))
+            self.topology = topology
             try:
                 await self._reconciler.converge(topology)
                 differing: dict[str, str] = {}
             except NotConverged as exc:
-                differing = dict.fromkeys(exc.namespaces, str(exc))
+                # Else a container would run as if its ports were open.
+                publishing = [port.sandbox for port in topology.host_ports if exc.lacks_ports]
+                differing = dict.fromkeys([*exc.namespaces, *publishing], str(exc))
+            self._measure_paths(topology.underlay.address)
+            if not differing and index != self.applied:
+                self.applied = index
+                self._tell_leader()
             await self._serve_names(topology)
-            self._fail(self._left_out | differing)
+            self._fail(self._left_out | differing | self._encrypt(topology))
         except Exception as exc:
             reason = str(exc) if isinstance(exc, OSError | ValueError) else ""
             reason = reason or self._faults.reason_of(exc, "all")
             self._fail(dict.fromkeys(self._all_sandboxes() or {"*"}, reason))
         self._grant(wish)
+
+    def _measure_paths(self, here: IPAddress) -> None:
+        others = {
+            address: node.underlay_mtu
+            for node in self._assignment.all(Kind.NODE, NodeView)
+            if node.id != self._own
+            and node.address
+            and (address := ip(place_of(node, here))).version == here.version
+        }
+        self._paths.want(self._reconciler.statistics().measured_mtu_bytes, others)
+
+    def _encrypt(self, topology: Topology) -> dict[str, str]:
+        """Have the tunnel for encrypted networks; return the sandboxes that must wait for it."""
+        encrypted = {network.id for network in topology.networks if network.encrypted}
+        cluster = next(self._assignment.all(Kind.CLUSTER, ClusterView), None)
+        epoch = cluster.gossip_keys[-1].epoch if cluster and cluster.gossip_keys else 0
+        own = self._assignment.find(Kind.NODE, self._own, NodeView)
+        if not encrypted or own is None:
+            self._encryption.want(None, epoch)
+            return {}
+        wanted = Wanted(
+            address=topology.underlay.address,
+            port=own.port,
+            mtu_bytes=self.common_mtu_bytes,
+            peers=peers(
+                self._assignment.all(Kind.NODE, NodeView), self._own, topology.underlay.address
+            ),
+        )
+        self._encryption.want(wanted, epoch)
+        if not (fault := self._encryption.fault):
+            return {}
+        return {
+            sandbox.id: fault
+            for sandbox in topology.sandboxes
+            if any(attachment.network in encrypted for attachment in sandbox.attachments)
+        }
 
     def _grant(self, wish: int) -> None:
         self._granted = wish
@@ -354,7 +478,7 @@ class HostNetwork:
         if failures and failures != self._failures:
             logger.warning("network incomplete reason=%s", next(iter(failures.values())))
         elif self._failures and not failures:
-            logger.info("network complete again")
+            logger.info("network works again")
         self._failures = failures
 
     def _all_sandboxes(self) -> set[str]:
@@ -394,7 +518,11 @@ class HostNetwork:
             for key, exc in found[1].items():
                 self._faults.reason_of(exc, f"{key.kind} {key.id}")
             topology = make(found[0])
-        # Looked at anew: what is published from now on may be a program's already.
+        # Looked at again: what is published from now on may be a program's already.
         self.surroundings.look_at_ports(topology.ports)
         self._disputed = self.surroundings.disputed
-        return replace(topology, listeners=topology.listeners | self._disputed)
+        return replace(
+            topology,
+            underlay=replace(topology.underlay, card=card_toward(topology.underlay.address)),
+            listeners=topology.listeners | self._disputed,
+        )

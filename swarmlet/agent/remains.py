@@ -86,7 +86,8 @@ class Remains:
             log = self._supervisor.logs(container, tail=LOG_TAIL_LINES)
             async with aclosing(log):
                 async for piece in log:
-                    texts = (line.data.decode(errors="replace").rstrip("\n") for line in piece)
+                    found = [line for _, _, written in piece for line in written]
+                    texts = [line.decode(errors="replace").rstrip("\n") for line in found]
                     lines += [text[:LOG_TAIL_LINE_CHARACTERS] for text in texts]
         except Exception as exc:
             logger.debug("log not read container=%s reason=%s", container, exc)
@@ -103,7 +104,7 @@ def by_task(states: Iterable[ContainerState]) -> dict[TaskId, list[ContainerStat
 
 
 def recall_failure(entry: Entry) -> None:
-    """A task was stopped that had failed a moment before: let it be known by that."""
+    """Of a task that was stopped just after it had failed, show the failure."""
     last = entry.ends[-1] if entry.ends else None
     if not entry.error and last is not None and time.time() - last.at < LOCAL_WINDOW:
         entry.error, entry.exit_code = last.error, last.exit_code
@@ -118,4 +119,5 @@ def _end_of(container: str, exited: Exit, log_tail: Sequence[str], error: str = 
         exit_code=None if exited.lost else exited.code,
         error=error or exited.text,
         last_words=last_words(log_tail),
+        by_hand=exited.by_hand,
     )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
 
@@ -20,6 +20,8 @@ from overlay.surroundings import Surrounding, read_surroundings
 from overlay.topology import HostPort, IPNetwork, Listener, Protocol
 from swarmlet.agent.disk import disk_fault
 from swarmlet.agent.listeners import Memory
+from swarmlet.agent.protocols import missing_protocols
+from swarmlet.agent.vendordevices import read_registry
 from swarmlet.session import HeldPort, HostView
 from swarmlet.session import Surrounding as SurroundingView
 from swarmlet.waiting import Bell
@@ -33,18 +35,26 @@ NAMING = Naming()
 #: What is told to the leader, at most.
 PORTS_MAX, SURROUNDINGS_MAX = 500, 200
 ID_CHARACTERS = 12
-#: Ports that the kernel gives to clients: most of what is there by UDP serves nobody.
+#: The first port that the kernel gives to clients: most UDP sockets from there on are no servers.
 EPHEMERAL = 32_768
 
 
 class Surroundings:
     """*changed* rings when another program has a port that is published, or addresses changed."""
 
-    def __init__(self, gateway: IPNetwork, state_dir: Path) -> None:
-        """*gateway* is where the containers have their way out: taken as well."""
+    def __init__(
+        self,
+        gateway: IPNetwork,
+        state_dir: Path,
+        own: Callable[[], frozenset[int]] = frozenset,
+    ) -> None:
+        """*gateway* is where the containers have their way out: taken as well. *own* gives the
+        inodes of sockets that are ours: no other program has those ports."""
         self._gateway = gateway
         self._state_dir = str(state_dir)
         self._disk_fault = ""
+        self.own_sockets = own
+        self._yielding: frozenset[Listener] = frozenset()
         self._memory = Memory()
         self._inodes: dict[Listener, int] = {}
         self._published: frozenset[tuple[str, int]] = frozenset()
@@ -53,17 +63,21 @@ class Surroundings:
         self._present: frozenset[Listener] = frozenset()  # at the last look
         self.listeners: frozenset[Listener] = frozenset()  # with those that may be back soon
         self.networks: frozenset[Surrounding] = frozenset()
+        self._devices: tuple[str, ...] = ()
+        self._lacks: tuple[str, ...] = ()
         self.view = HostView()
         self.changed = Bell()
 
     async def run(self) -> None:
         """Look again and again, until cancelled."""
+        self._lacks = await trio.to_thread.run_sync(missing_protocols)
         while True:
             began = trio.current_time()
             await self.look_at_networks()
             self._disk_fault = await trio.to_thread.run_sync(
                 disk_fault, self._state_dir, self._disk_fault
             )
+            self._devices = (await trio.to_thread.run_sync(read_registry)).names
             took = trio.current_time() - began
             # A router may have a million routes: at most a hundredth of the time goes into them.
             for _ in range(max(LOOKS, min(round(100 * took / LOOK), LOOKS_MAX))):
@@ -72,11 +86,15 @@ class Surroundings:
                 await trio.sleep(LOOK)
 
     async def look(self) -> HostView:
-        """Look at all of it now, for somebody who is about to give ports or addresses."""
+        """Look at all of it now, before ports or addresses are given out."""
         await self.look_at_networks()
         self.look_at_ports()
         await self._tell()
         return self.view
+
+    def let_yield(self, listeners: frozenset[Listener]) -> None:
+        """Have these *listeners* of the daemon give way to what is published at their ports."""
+        self._yielding = listeners
 
     @property
     def disputed(self) -> frozenset[Listener]:
@@ -95,7 +113,10 @@ class Surroundings:
             self._memory.forget(published - self._published)
             self._published = published
         try:
-            sockets = {found.listener: found.inode for found in read_listeners()}
+            own = self.own_sockets()
+            sockets = {s.listener: s.inode for s in read_listeners() if s.inode not in own}
+            for listener in self._yielding:
+                sockets.pop(listener, None)
         except OSError as exc:
             logger.warning("ports of the host not read reason=%s", exc)
             return
@@ -106,10 +127,14 @@ class Surroundings:
         if self.disputed != before:
             self.changed.ring()
 
-    def programs_now(self) -> Iterator[Listener]:
-        """Look, and return what is in the way of a port that somebody wants now."""
+    def programs_now(self) -> Collection[Listener]:
+        """Look, and return the listeners that a port published now could collide with."""
         self.look_at_ports()
-        return (one for one in self._present if _serves(one) or one in self.listeners)
+        found = {one for one in self._present if serves(one) or one in self.listeners}
+        with suppress(OSError):
+            own = self.own_sockets()
+            found |= {s.listener for s in read_listeners(ipv6=True) if s.inode not in own}
+        return found
 
     async def look_at_networks(self) -> None:
         try:
@@ -137,13 +162,15 @@ class Surroundings:
                 program=self._programs.get(self._inodes[one], ""),
             )
             for one in sorted(self.listeners, key=lambda one: (one not in disputed, str(one)))
-            if one in disputed or (one in self._present and not one.address and _serves(one))
+            if one in disputed or (one in self._present and not one.address and serves(one))
         ]
         ports[len(disputed) : len(disputed)] = [
             HeldPort(
                 protocol=port.protocol.value,
                 port=port.port,
-                address=str(port.within.network_address) if port.within else "",
+                address=str(port.within.network_address)
+                if port.within and port.within.prefixlen
+                else "",
                 program=f"container {port.sandbox[:ID_CHARACTERS]}",
             )
             for port in self.containers[:PORTS_MAX]
@@ -161,13 +188,16 @@ class Surroundings:
                 for one in networks[:SURROUNDINGS_MAX]
             ),
             disk_fault=self._disk_fault,
+            devices=self._devices,
+            lacks=self._lacks,
         )
         if view != self.view:
             self.view = view
             self.changed.ring()
 
 
-def _serves(one: Listener) -> bool:
+def serves(one: Listener) -> bool:
+    """Whether that is a server's port, and not a client's."""
     return one.protocol is Protocol.TCP or one.port < EPHEMERAL
 
 

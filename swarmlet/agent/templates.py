@@ -7,14 +7,15 @@ and are filled in by the daemon, so each has an end: of its length, and of its s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.docker.template import FUNCTIONS, Functions, Template, TemplateError
-from swarmlet.model import ContainerTemplate, Mount
+from swarmlet.model import TEMPLATED, ContainerTemplate, Mount
 from swarmlet.model.validation import path_of
+from swarmlet.quickclass import dataclass
 from swarmlet.session import PayloadView, TaskAssignment
 
 #: What a template may make, and the steps that it may take.
@@ -30,20 +31,24 @@ class Place:
     node: str
     name: str
     machine: str  # as uname says
+    address: Callable[[], str] = str  # "" where it is not known
 
 
-def fill_in(task: TaskAssignment, place: Place, *, lenient: bool = False) -> TaskAssignment:
+def fill_in(
+    task: TaskAssignment, place: Place, *, address: str = "", lenient: bool = False
+) -> TaskAssignment:
     """Return *task* with its templates filled in: those of the environment, names and mounts.
+
+    *address* is the task's own.
 
     With *lenient* a text stays as it is if it only looks like a template: services that were made
     before templates were read as a whole may have such.
 
     Raises UnusableTemplate.
     """
-    container = task.template.container
-    if not _has_templates(container):
+    if not any(map(_has_templates, task.template.containers)):
         return task
-    words = _words(task, place)
+    words = _words(task, place, address)
 
     def fill(text: str, field: str) -> str:
         return expand(text, words, field, lenient=lenient)
@@ -51,22 +56,29 @@ def fill_in(task: TaskAssignment, place: Place, *, lenient: bool = False) -> Tas
     def fill_values(values: Mapping[str, str], field: str) -> dict[str, str]:
         return {name: fill(value, field) for name, value in values.items()}
 
-    filled = replace(
-        container,
-        hostname=fill(container.hostname, "hostname"),
-        env=tuple(fill(entry, "env") for entry in container.env),
-        mounts=tuple(
-            replace(
-                mount,
-                source=fill(mount.source, "mount source"),
-                target=fill(mount.target, "mount target"),
-                labels=fill_values(mount.labels, "volume label"),
-                driver_options=fill_values(mount.driver_options, "volume option"),
-            )
-            for mount in container.mounts
-        ),
-    )
-    return replace(task, template=replace(task.template, container=filled))
+    def fill_words(container: ContainerTemplate, texts: Iterable[str]) -> tuple[str, ...]:
+        return tuple(fill(t, "command") if TEMPLATED in container.labels else t for t in texts)
+
+    def fill_container(container: ContainerTemplate) -> ContainerTemplate:
+        return replace(
+            container,
+            command=fill_words(container, container.command),
+            args=fill_words(container, container.args),
+            hostname=fill(container.hostname, "hostname"),
+            env=tuple(fill(entry, "env") for entry in container.env),
+            mounts=tuple(
+                replace(
+                    mount,
+                    source=fill(mount.source, "mount source"),
+                    target=fill(mount.target, "mount target"),
+                    labels=fill_values(mount.labels, "volume label"),
+                    driver_options=fill_values(mount.driver_options, "volume option"),
+                )
+                for mount in container.mounts
+            ),
+        )
+
+    return replace(task, template=task.template.changed_containers(fill_container))
 
 
 def contents(
@@ -116,7 +128,7 @@ def expand(
             made.append(piece)
             length += len(piece)
             if length > CHARACTERS_MAX or len(made) > STEPS_MAX:
-                raise TemplateError("it makes too long a text")
+                raise TemplateError("the result is too long")
     except TemplateError as exc:
         raise UnusableTemplate(f"{field}: {text[:60]!r} cannot be filled in: {exc}") from None
     return "".join(made)
@@ -131,7 +143,7 @@ def check_content(data: bytes) -> None:
 
 
 def _has_templates(container: ContainerTemplate) -> bool:
-    """Most have none, and are neither copied nor need the code that reads them."""
+    """Most tasks have none, and are neither copied nor need the code that reads templates."""
     return any("{{" in text for text in (container.hostname, *container.env)) or any(
         "{{" in text for mount in container.mounts for text in _texts(mount)
     )
@@ -142,8 +154,8 @@ def _texts(mount: Mount) -> tuple[str, ...]:
     return mount.source, mount.target, *options
 
 
-def _words(task: TaskAssignment, place: Place) -> dict[str, Any]:
-    """Docker's words for a task."""
+def _words(task: TaskAssignment, place: Place, address: str = "") -> dict[str, Any]:
+    """Docker's words for a task, and its address."""
     return {
         "Service": {
             "ID": task.service,
@@ -153,14 +165,16 @@ def _words(task: TaskAssignment, place: Place) -> dict[str, Any]:
         "Node": {
             "ID": place.node,
             "Hostname": place.name,
+            "Address": place.address(),
             "Platform": {"Architecture": place.machine, "OS": "linux"},
         },
-        "Task": {
-            "ID": task.id,
-            "Name": task.name,
-            "Slot": str(task.slot) if task.slot else task.node,
-        },
+        "Task": {**task_words(task.id, task.name, task.slot, task.node), "Address": address},
     }
+
+
+def task_words(id_: str, name: str, slot: int, node: str) -> dict[str, str]:
+    """What `.Task` has that every node knows."""
+    return {"ID": id_, "Name": name, "Slot": str(slot or node), "Ordinal": str(max(slot - 1, 0))}
 
 
 def _bounded(function: Callable[..., Any]) -> Callable[..., Any]:

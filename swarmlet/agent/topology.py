@@ -9,16 +9,22 @@ daemon has restarted, also those that were ready before.
 
 from __future__ import annotations
 
+import hashlib
 import ipaddress
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import cached_property, lru_cache, partial
+from ipaddress import IPv6Address, IPv6Network
 from typing import Any, TypeAlias
 
 from overlay.drafts import Drafts
 from overlay.naming import derived_mac
 from overlay.topology import (
+    DETOUR_MTU_BYTES,
+    NAME_LENGTH_MAX,
+    Alias,
     Attachment,
+    Detour,
     Endpoint,
     GatewayPort,
     HostPort,
@@ -34,12 +40,26 @@ from overlay.topology import (
     PublishedPort,
     Sandbox,
     SandboxId,
+    Settings,
     Topology,
     Underlay,
     VirtualIp,
 )
 from swarmlet.agent.assignment import Assignment
-from swarmlet.model import NodeId, PortConfig, ServiceId
+from swarmlet.agent.detours import needs_detour, place_of
+from swarmlet.agent.hostnames import host_names
+from swarmlet.agent.tunnelkeys import tunnels
+from swarmlet.model import (
+    ORDINAL,
+    OUTSIDE,
+    NodeId,
+    PortConfig,
+    ServiceId,
+    detour_port,
+    tunnel_port,
+)
+from swarmlet.model.subnets import ipv6_beside
+from swarmlet.quickclass import dataclass
 from swarmlet.session import (
     ClusterView,
     EndpointView,
@@ -56,14 +76,17 @@ ADDRESSES_KEPT = 1 << 14
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalSandbox:
-    """The network of a container that is no task. *interface* is its way out; "": it has none."""
+    """The network of a container that is not a task's. *interface* is its way out, or ""."""
 
     id: str
     attachments: tuple[Attachment, ...] = ()
     interface: str = "eth0"
     mac: str = ""
+    settings: Settings = ()  # of that interface
+    is_on_bridge: bool = False  # on the default network, where all reach each other
     network_in: int = 0  # the most that each interface takes in, in bits a second; 0: no limit
     network_out: int = 0
+    aliases: tuple[Alias, ...] = ()  # what it alone calls others
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -112,8 +135,11 @@ def build(
     drafts = drafts or Drafts()
     drafts.turn()
     nodes = {node.id: node for node in assignment.all(Kind.NODE, NodeView)}
-    vteps = {id_: ip(node.address) for id_, node in nodes.items() if node.address}
-    vteps[own] = ip(address)
+    here = ip(address)
+    vteps = {id_: ip(place_of(node, here)) for id_, node in nodes.items() if node.address}
+    vteps[own] = here
+    # Hosts that reach each other by IPv4 and by IPv6 have no network in common.
+    vteps = {id_: vtep for id_, vtep in vteps.items() if vtep.version == vteps[own].version}
     networks = {network.id: network for network in assignment.all(Kind.NETWORK, NetworkView)}
     endpoints = [
         e
@@ -125,22 +151,29 @@ def build(
     if assignment.remembered:
         up = {e.task for e in endpoints if e.node in alive or (restarted and e.ready)}
         if restarted:
-            # Who became ready last may not be on the disk yet: of a service that nobody would
-            # serve, all may.
+            # It may not be on the disk yet which task became ready last: of a service that would
+            # have none, all count.
             served = {e.service for e in endpoints if e.task in up}
             up |= {e.task for e in endpoints if e.service not in served}
         endpoints = [
             replace(e, ready=e.task in (serving if e.node == own else up)) for e in endpoints
         ]
     ready = _ready(endpoints)
+    made = tuple(_sandboxes(tasks, networks, local, gateway, gateways, drafts))
+    mtus_bytes = [n.underlay_mtu for n in nodes.values() if n.underlay_mtu]
+    if any(map(needs_detour, nodes.values())):
+        mtus_bytes.append(DETOUR_MTU_BYTES)
     return Topology(
         underlay=Underlay(
             address=vteps[own],
             port=_data_path_port(assignment),
             # A packet that is too large for one host's underlay is too large for all.
-            mtu_bytes=min((n.underlay_mtu for n in nodes.values() if n.underlay_mtu), default=None),
+            mtu_bytes=min(mtus_bytes, default=None),
         ),
         gateway=gateway,
+        gateway_ipv6=ipv6_beyond(gateway)
+        if any(sandbox.gateway and sandbox.gateway.address_ipv6 for sandbox in made)
+        else None,
         networks=tuple(
             Network(
                 id=NetworkId(network.id),
@@ -148,6 +181,10 @@ def build(
                 vni=network.vni,
                 subnet=ipaddress.ip_network(network.subnet),
                 mtu_bytes=network.mtu or None,
+                encrypted=network.encrypted,
+                multicast=network.multicast,
+                subnet_ipv6=IPv6Network(network.subnet_ipv6) if network.subnet_ipv6 else None,
+                more_subnets=tuple(map(ipaddress.ip_network, network.more_subnets)),
             )
             for network in networks.values()
         )
@@ -155,13 +192,14 @@ def build(
         endpoints=tuple(
             Endpoint(
                 network=NetworkId(endpoint.network),
-                address=ip(endpoint.address),
+                address=address,
                 mac=endpoint.mac,
                 vtep=vteps[endpoint.node],
             )
             for endpoint in endpoints
+            for address in _both(networks[endpoint.network], endpoint.address)
         ),
-        sandboxes=tuple(_sandboxes(tasks, networks, local, gateway, gateways, drafts)),
+        sandboxes=made,
         virtual_ips=tuple(_virtual_ips(services, networks, ready)),
         published_ports=tuple(
             port
@@ -172,9 +210,18 @@ def build(
             *(p for p in _host_ports(tasks) if not _is_taken(p, local.host_ports_by_number)),
             *local.host_ports,
         ),
-        listeners=_swarm_ports(assignment, nodes.get(own)),
+        listeners=_swarm_ports(assignment, nodes.get(own), nodes.values()),
         ingress=_ingress(nodes.values(), networks, vteps),
-        names=(*_names(services, networks, endpoints, ready), *local.names),
+        names=(
+            *_names(services, networks, endpoints, ready),
+            *(
+                _name_of(endpoint, name, networks)
+                for endpoint, name in host_names(endpoints, services, nodes, drafts)
+            ),
+            *local.names,
+        ),
+        tunnels=tunnels(nodes.values(), vteps),
+        detour=_detour(assignment, nodes, own),
         masked=frozenset(vteps[node] for node in masked if node in vteps and node != own),
     )
 
@@ -184,20 +231,52 @@ def ip(text: str) -> IPAddress:
     return ipaddress.ip_address(text)
 
 
+def _ipv6_of(network: NetworkView | None, address: IPAddress) -> IPv6Address | None:
+    """The address of IPv6 beside *address*, if the *network* has any."""
+    if network is None or not network.subnet_ipv6:
+        return None
+    return ipv6_beside(str(address), network.subnet, network.subnet_ipv6)
+
+
+def _both(network: NetworkView, address: str) -> tuple[IPAddress, ...]:
+    """An endpoint's *address*, and that of IPv6."""
+    own = ip(address)
+    other = _ipv6_of(network, own)
+    return (own,) if other is None else (own, other)
+
+
 def _data_path_port(assignment: Assignment) -> int:
     cluster = next(assignment.all(Kind.CLUSTER, ClusterView), None)
     return cluster.data_path_port if cluster is not None else 4789
 
 
-def _swarm_ports(assignment: Assignment, own: NodeView | None) -> frozenset[Listener]:
-    """What nodes reach each other by: nobody may publish it, and if somebody did it stays."""
+def _detour(assignment: Assignment, nodes: Mapping[NodeId, NodeView], own: NodeId) -> Detour | None:
+    """Others may reach the ports between nodes by the detour, if a node needs one."""
+    address = nodes[own].detour_address if own in nodes else ""
+    if not address or not any(map(needs_detour, nodes.values())):
+        return None
+    ports = {node.port for node in nodes.values()}
+    tunnels = {tunnel_port(port, number) for port in ports for number in (0, 1)}
+    return Detour(
+        address=ip(address), ports=tuple(sorted({*ports, *tunnels, _data_path_port(assignment)}))
+    )
+
+
+def _swarm_ports(
+    assignment: Assignment, own: NodeView | None, nodes: Iterable[NodeView]
+) -> frozenset[Listener]:
+    """Ports of the traffic between nodes: they stay the swarm's, even if published."""
     if own is None:
         return frozenset()
+    ports = [own.port, _data_path_port(assignment)]
+    if any(network.encrypted for network in assignment.all(Kind.NETWORK, NetworkView)):
+        ports += [tunnel_port(own.port, number) for number in (0, 1)]
+    if any(map(needs_detour, nodes)):
+        ports.append(detour_port(own.port))
     return frozenset(
         {
             Listener(protocol=Protocol.TCP, port=own.port),
-            Listener(protocol=Protocol.UDP, port=own.port),
-            Listener(protocol=Protocol.UDP, port=_data_path_port(assignment)),
+            *(Listener(protocol=Protocol.UDP, port=port) for port in ports),
         }
     )
 
@@ -230,10 +309,17 @@ def _sandboxes(
         basis = task, gateway, gateways[task.id], [networks.get(e.network) for e in task.endpoints]
         make = partial(_sandbox, task, networks, gateway, gateways[task.id])
         yield drafts.make(task.id, basis, make)
+    known = networks.keys() | {network.id for network in local.networks}
     for sandbox in local.sandboxes:
         place = gateways[sandbox.id]
-        make = partial(_local_sandbox, sandbox, gateway, place)
-        yield drafts.make(sandbox.id, (sandbox, gateway, place), make)
+        # A network of the swarm may be gone, with a container on it: the others stay.
+        attachments = tuple(
+            replace(a, address_ipv6=a.address_ipv6 or _ipv6_of(networks.get(a.network), a.address))
+            for a in sandbox.attachments
+            if a.network in known
+        )
+        make = partial(_local_sandbox, sandbox, attachments, gateway, place)
+        yield drafts.make(sandbox.id, (sandbox, attachments, gateway, place), make)
 
 
 def _sandbox(
@@ -253,6 +339,7 @@ def _sandbox(
             address=ip(endpoint.address),
             mac=endpoint.mac,
             interface=f"eth{position}",
+            address_ipv6=_ipv6_of(networks[endpoint.network], ip(endpoint.address)),
         )
         for position, endpoint in enumerate(attached)
     )
@@ -263,6 +350,7 @@ def _sandbox(
         port = GatewayPort(
             address=gateway[offset],
             mac=mac_of(gateway[offset]),
+            address_ipv6=_way_out_6(attachments, gateway, offset),
             interface=f"eth{len(attachments)}",
         )
     limits = task.template.limits
@@ -276,25 +364,53 @@ def _sandbox(
     )
 
 
-def _local_sandbox(sandbox: LocalSandbox, gateway: IPNetwork, offset: int) -> Sandbox:
+def _local_sandbox(
+    sandbox: LocalSandbox, attachments: tuple[Attachment, ...], gateway: IPNetwork, offset: int
+) -> Sandbox:
     port = None
     if sandbox.interface:
         place = gateway[offset]
         mac = sandbox.mac or mac_of(place)
-        port = GatewayPort(address=place, mac=mac, interface=sandbox.interface)
+        port = GatewayPort(
+            address=place,
+            mac=mac,
+            address_ipv6=_way_out_6(attachments, gateway, offset),
+            interface=sandbox.interface,
+            settings=sandbox.settings,
+            meets=sandbox.is_on_bridge,
+        )
     return Sandbox(
         id=SandboxId(sandbox.id),
-        attachments=sandbox.attachments,
+        attachments=attachments,
         gateway=port,
         bytes_in=sandbox.network_in // 8,
         bytes_out=sandbox.network_out // 8,
+        aliases=sandbox.aliases,
     )
+
+
+@lru_cache(1)
+def ipv6_beyond(gateway: IPNetwork) -> IPv6Network:
+    """Return the subnet of IPv6 between a host and its containers, beside *gateway*.
+
+    Unique local addresses (RFC 4193) that no other host hears of: what leaves has the host's own.
+    """
+    digest = hashlib.sha256(f"swarmlet gateway {gateway}".encode()).digest()
+    return IPv6Network((bytes([0xFD]) + digest[:5] + bytes(10), 64))
+
+
+def _way_out_6(
+    attachments: Iterable[Attachment], gateway: IPNetwork, offset: int
+) -> IPv6Address | None:
+    """The address there of a container that has IPv6 on one of its networks."""
+    has_ipv6 = any(attachment.has_ipv6 for attachment in attachments)
+    return ipv6_beyond(gateway)[offset] if has_ipv6 else None
 
 
 def mac_of(address: IPAddress) -> str:
     """A MAC for a bridge that only this host has.
 
-    Made from the address, so that who has it next is found by those who remember the last one: the
+    Made from the address, so that the next container with that address is reached at once: the
     host's neighbour table outlives a container by minutes.
     """
     return derived_mac(str(address))
@@ -307,11 +423,19 @@ def _virtual_ips(
 ) -> Iterable[VirtualIp]:
     for service in services:
         for entry in service.networks:
-            if entry.address and entry.network in networks:
+            if not entry.address or entry.network not in networks:
+                continue
+            network = networks[entry.network]
+            tasks = [_both(network, str(a)) for a in ready.get((service.id, network.id), ())]
+            for place, address in enumerate(_both(network, entry.address)):
                 yield VirtualIp(
-                    network=NetworkId(entry.network),
-                    address=ip(entry.address),
-                    backends=tuple(ready.get((service.id, str(entry.network)), ())),
+                    network=NetworkId(network.id),
+                    address=address,
+                    backends=tuple(addresses[place] for addresses in tasks),
+                    translated=tuple(
+                        (Protocol(one.protocol.value), one.port, one.target)
+                        for one in service.inner
+                    ),
                 )
 
 
@@ -403,30 +527,50 @@ def _names(
     ready: _Ready,
 ) -> Iterable[Name]:
     names = {service.id: service.name for service in services}
+    of_tasks: dict[tuple[ServiceId, NetworkId], list[str]] = {}
     for service in services:
         for entry in service.networks:
             if entry.network not in networks:
                 continue
             network = NetworkId(entry.network)
-            tasks = tuple(ready.get((service.id, str(entry.network)), ()))
-            meaning = (ip(entry.address),) if entry.address else tasks
+            backends = ready.get((service.id, str(entry.network)), ())
+            tasks = tuple(a for b in backends for a in _both(networks[entry.network], str(b)))
+            meaning = _both(networks[entry.network], entry.address) if entry.address else tasks
             for name in (service.name, *entry.aliases):
+                if ORDINAL in name:
+                    of_tasks.setdefault((service.id, network), []).append(name)
+                    continue
+                if OUTSIDE in name:
+                    known_as, _, outside = name.partition(OUTSIDE)
+                    if outside == f"tasks.{service.name}":
+                        yield Name(network=network, name=known_as, addresses=tasks)
+                    else:
+                        yield Name(network=network, name=known_as, addresses=(), outside=outside)
+                    continue
                 yield Name(
                     network=network,
                     name=name,
                     addresses=meaning,
                     canonical=bool(entry.address) and name == service.name,
                 )
-            yield Name(network=network, name=f"tasks.{service.name}", addresses=tasks)
+                yield Name(network=network, name=f"tasks.{name}", addresses=tasks)
     for endpoint in endpoints:
+        for position, name in enumerate(endpoint.names):  # of a container run by hand
+            yield _name_of(endpoint, name, networks, canonical=position == 0)
+        for alias in of_tasks.get((endpoint.service, NetworkId(endpoint.network)), ()):
+            yield _name_of(endpoint, alias.replace(ORDINAL, str(endpoint.slot - 1)), networks)
         if endpoint.service in names and not networks[endpoint.network].ingress:
-            place = endpoint.slot or endpoint.node
-            yield Name(
-                network=NetworkId(endpoint.network),
-                name=f"{names[endpoint.service]}.{place}.{endpoint.task}",
-                addresses=(ip(endpoint.address),),
-                canonical=True,
-            )
+            name = f"{names[endpoint.service]}.{endpoint.slot or endpoint.node}.{endpoint.task}"
+            yield _name_of(endpoint, name, networks, canonical=True)
+
+
+def _name_of(
+    endpoint: EndpointView, name: str, networks: _Networks, *, canonical: bool = False
+) -> Name:
+    addresses = _both(networks[endpoint.network], endpoint.address)
+    network = NetworkId(endpoint.network)
+    canonical = canonical and len(name) <= NAME_LENGTH_MAX
+    return Name(network=network, name=name, addresses=addresses, canonical=canonical)
 
 
 def give_gateways(

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from swarmlet.agent.errors import BadVolume
+from swarmlet.docker.sizes import parse_size
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime import syscalls as linux
 
 DRIVER = "local"
@@ -41,13 +42,12 @@ _FLAGS = {
 #: Of mount(8) alone: they change nothing here.
 _WORDS_OF_MOUNT = ("defaults", "auto", "noauto", "nofail", "_netdev", "user", "nouser")
 _TYPE = re.compile(r"[a-z0-9][a-z0-9_.-]{0,31}\Z")
-_SIZE = re.compile(r"(\d{1,12}) ?([kmgt]?)i?b?\Z", re.IGNORECASE)
 SIZE_MIN = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class FileSystem:
-    """What is mounted at the volume's place while somebody uses it."""
+    """What is mounted at the volume's place while it is in use."""
 
     type: str  # "" for a bind
     device: str
@@ -116,8 +116,10 @@ def read_size(options: Mapping[str, str]) -> int:
     text = options.get("size", "")
     if not text:
         return 0
-    match = _SIZE.match(text)
-    size = int(match[1]) * 1024 ** " kmgt".index(match[2].lower() or " ") if match else 0
+    try:
+        size = parse_size(text)
+    except ValueError:
+        size = 0
     if size < SIZE_MIN:
         raise BadVolume(f"volume option size: {text[:40]!r} is not a size from 1m on, such as 10G")
     return size

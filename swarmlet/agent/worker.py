@@ -10,29 +10,29 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 
 import trio
 
 from swarmlet.agent import container as containers
-from swarmlet.agent import filling, templates
+from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.entry import Entry, attempt_of, exit_of, newer
+from swarmlet.agent.companions import Companions
+from swarmlet.agent.doors import Doors, doors_of
+from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of, exit_of, newer
 from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.agent.health import Health, watch_health
-from swarmlet.agent.hostfiles import read_host_files
+from swarmlet.agent.health import HealthLog
+from swarmlet.agent.hooks import START_SECONDS, run_hooks, stop_politely
 from swarmlet.agent.imaging import Images, UnpackedImage
 from swarmlet.agent.lifecycle import (
     DRAIN_SECONDS,
     Create,
-    Exit,
     Finish,
-    Local,
     Operation,
     Phase,
     Prepare,
+    Progress,
     Restart,
     Start,
     Stop,
@@ -40,11 +40,14 @@ from swarmlet.agent.lifecycle import (
     next_operation,
     restarted,
 )
+from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork, NetworkFailed
+from swarmlet.agent.readiness import await_readiness, follow_readiness, wait_unused
 from swarmlet.agent.remains import Remains, by_task, recall_failure
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
 from swarmlet.boundary import Boundary
+from swarmlet.fields.errors import SpecError
 from swarmlet.images.errors import ImageError
 from swarmlet.model import (
     HOST_NETWORK,
@@ -53,16 +56,14 @@ from swarmlet.model import (
     TaskId,
     TaskState,
 )
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
-from swarmlet.session import Kind, NetworkView, PayloadView, TaskAssignment
+from swarmlet.session import Kind, TaskAssignment
 from swarmlet.waiting import Bell, leaf_of, wait_any
 
 logger = logging.getLogger(__name__)
 
-RESOLVER_ADDRESS = "127.0.0.11"
 #: Seconds until a task whose container could not be made, for a reason of this host, is tried
 #: again while no manager can be asked for another place.
 RETRY_ALONE = 10.0
@@ -72,7 +73,7 @@ LOOK_AGAIN, CHECK_AGAIN = 10.0, 300.0
 
 #: What a container may fail with; everything else is a bug, which the boundary explains.
 WORLD = (RuntimeFailure, SpecError, UnusableTemplate, NetworkFailed, ImageError, OSError)
-#: What is not tried at once again if the daemon has ended in the middle of it.
+#: Operations that are not repeated at once if the daemon has died in the middle of one.
 SUSPECT = (Prepare, Create, Start)
 
 
@@ -90,7 +91,6 @@ class Worker:
         boundary: Boundary,
     ) -> None:
         self._supervisor = supervisor
-        self._images = images
         self._network = network
         self._place = place
         self._volumes = volumes
@@ -98,6 +98,11 @@ class Worker:
         self._report = report
         self._boundary = boundary
         self._remains = Remains(supervisor, self._why)
+        gateway = str(network.gateway[1])
+        self._making = Making(supervisor, images, place, volumes, gateway, lambda: self._assignment)
+        self._companions = Companions(
+            supervisor, self._making, self._remains, why=self._why, tell=self._tell
+        )
         self._entries: dict[TaskId, Entry] = {}
         self._cleared = Bell()
         self._assignment = Assignment()
@@ -130,7 +135,7 @@ class Worker:
                     self.assign(self._assignment)
                     break
                 except Exception as exc:
-                    logger.warning("tasks not begun reason=%s", self._why("assignment", exc))
+                    logger.warning("tasks not started reason=%s", self._why("assignment", exc))
                 await trio.sleep(LOOK_AGAIN)
             await trio.sleep_forever()
 
@@ -144,7 +149,9 @@ class Worker:
             try:
                 self._assign_one(id_, tasks.get(id_))
             except Exception as exc:
-                logger.warning("task not taken id=%s reason=%s", id_, self._why(f"task/{id_}", exc))
+                logger.warning(
+                    "task not accepted id=%s reason=%s", id_, self._why(f"task/{id_}", exc)
+                )
         for unreadable in assignment.unreadable(Kind.TASK):
             self._report(TaskId(unreadable), newer())
 
@@ -173,35 +180,41 @@ class Worker:
                 await self._cleared.wait_beyond(self._cleared.rung)
 
     async def _adopt(self, assignment: Assignment) -> None:
-        """Take over containers that outlived the daemon; remove those that nobody wants."""
+        """Take over containers that outlived the daemon; remove those without an assignment."""
         for task_id, states in by_task(self._supervisor.containers.values()).items():
             try:
                 task = assignment.find(Kind.TASK, task_id, TaskAssignment)
-                if task is not None:
+                own = [state for state in states if not companion_of(state.id)]
+                if task is not None and own:
                     entry = Entry(task_id, task, changed_at=time.time())
-                    await self._remains.find_again(entry, states[:-1])
-                    await self._take_over(entry, states[-1])
+                    entry.parts = {companion_of(s.id): Part() for s in states if s not in own}
+                    await self._remains.find_again(entry, own[:-1])
+                    await self._take_over(entry, own[-1])
                     self._entries[entry.id] = entry
                     continue
             except* Exception as failures:
-                # The task begins anew, as if there had been none.
+                # The task begins again, as if it had had no containers.
                 reason = self._why(f"task/{task_id}", failures)
-                logger.warning("containers not adopted task=%s reason=%s", task_id, reason)
+                logger.warning("containers not taken over task=%s reason=%s", task_id, reason)
             for state in states:
                 await self._remains.remove(state.id)
+            if assignment.find(Kind.TASK, task_id, TaskAssignment) is None:
+                await filling.clear_volumes(self._volumes, task_id)
 
     async def _take_over(self, entry: Entry, state: ContainerState) -> None:
         attempt = attempt_of(state.id)
-        if state.status.running:
-            entry.local = Local(phase=Phase.RUNNING, attempt=attempt)
+        assert entry.task is not None
+        entry.config = self._making.recall(entry.task, state)
+        if state.status.running or self._companions.go_on(entry, entry.task, state.id):
+            entry.progress = Progress(phase=Phase.RUNNING, attempt=attempt)
             entry.reached, entry.message = TaskState.RUNNING, "started"
             entry.pid, entry.changed_at = state.pid, state.started_at
         elif state.status is Status.EXITED and state.exit is not None and not state.exit.lost:
-            entry.local = Local(phase=Phase.EXITED, attempt=attempt, exit=exit_of(state))
+            entry.progress = Progress(phase=Phase.EXITED, attempt=attempt, exit=exit_of(state))
             entry.reached = TaskState.RUNNING
             await self._note_exit(entry, state.id)
         else:
-            # Half made, or lost in a power cut: a new one is made, and that is no failure.
+            # Half made, or lost in a power cut: a new one is made, which is not a failure.
             entry.container = state.id
             if state.exit is None:
                 await self._forget_container(entry)
@@ -209,7 +222,7 @@ class Worker:
                 entry.log_tail = await self._remains.tail(state.id)
                 await self._remains.lay_aside(entry, exit_of(state))
                 entry.log_tail = ()
-            entry.local = Local(phase=Phase.NEW, attempt=attempt + 1)
+            entry.progress = Progress(phase=Phase.NEW, attempt=attempt + 1)
             return
         entry.container = state.id
         self._network.serve(entry.id, entry.ready)
@@ -231,7 +244,7 @@ class Worker:
                     await self._look(entry)
                 except* Exception as failures:
                     await self._fail(entry, leaf_of(failures), self._why(entry.key, failures))
-            except* Exception as failures:  # and what was to be done about it has failed as well
+            except* Exception as failures:  # _fail has failed as well
                 entry.error = self._why(entry.key, failures)
                 await trio.sleep(LOOK_AGAIN)
         self.assign(self._assignment)  # it may have come back meanwhile
@@ -246,7 +259,7 @@ class Worker:
             return
         operation = next_operation(
             task.desired,
-            entry.local,
+            entry.progress,
             task.template.restart,
             now=time.time(),
             connected=self._connected(),
@@ -289,7 +302,7 @@ class Worker:
 
     async def _wait(self, entry: Entry, task: TaskAssignment, rung: int) -> None:
         """Return when the assignment changed, or the container did something."""
-        if entry.local.phase is not Phase.RUNNING:
+        if entry.progress.phase is not Phase.RUNNING:
             await entry.bell.wait_beyond(rung)
             return
         await self._adjust(entry, task)
@@ -307,7 +320,7 @@ class Worker:
                     await check_health()
                     return
                 except* Exception as failures:
-                    # It runs all the same.
+                    # The container runs all the same.
                     reason = self._why(entry.key, failures)
                     logger.warning("health not checked id=%s reason=%s", entry.container, reason)
                 await trio.sleep(CHECK_AGAIN)
@@ -315,27 +328,16 @@ class Worker:
         async def check_health() -> None:
             if entry.image is None:  # adopted
                 entry.image = await self._image_of(entry, task)
-            health = containers.healthcheck_of(task.template.container, entry.image.config)
-            if health is None:
-                await trio.sleep_forever()
-                return
-            container = self._supervisor.state_of(entry.container)
-            assert container is not None, entry.container
-            watching = watch_health(self._supervisor, entry.container, container.spec, health)
-            async with aclosing(watching):
-                async for verdict in watching:
-                    if verdict.health is Health.STARTING:
-                        continue  # it says nothing yet, nor against what was known before
-                    if verdict.health is not entry.health:
-                        entry.health = verdict.health
-                        is_healthy = verdict.health is Health.HEALTHY
-                        state = TaskState.RUNNING if is_healthy else entry.reached
-                        self._reach(entry, state, verdict.health.value)
-                    if verdict.health is Health.UNHEALTHY:
-                        unhealthy.append(verdict.output)
-                        return
+            own, reach = task.template.container, partial(self._reach, entry)
+            health = containers.healthcheck_of(own, entry.image.config)
+            unhealthy.append(await follow_readiness(self._supervisor, entry, own, health, reach))
 
-        await wait_any([lambda: entry.bell.wait_beyond(rung), follow, check])
+        waits: list[Callable[[], Awaitable[object]]] = [lambda: entry.bell.wait_beyond(rung)]
+        if not self._companions.go_on(entry, task, entry.container):
+            waits += [follow, check]
+        if task.template.companions:
+            waits.append(lambda: self._companions.keep(entry, task))
+        await wait_any(waits)
         if unhealthy and entry.task is not None and entry.task.desired <= Desired.RUNNING:
             await self._stop_container(entry, task)
             await self._note_exit(entry, entry.container)
@@ -343,12 +345,13 @@ class Worker:
             logger.info("container unhealthy id=%s check=%r", entry.container, unhealthy[0])
             return
         state = self._supervisor.state_of(entry.container)
-        if state is None or state.status is Status.EXITED:
-            await self._note_exit(entry, entry.container)
+        has_ended = state is None or state.status is Status.EXITED
+        if has_ended and not self._companions.go_on(entry, task, entry.container):
+            await self._note_exit(entry, self._companions.failed(entry, task) or entry.container)
 
     async def _perform(self, entry: Entry, task: TaskAssignment, operation: Operation) -> None:
         if isinstance(operation, Prepare | Create):
-            task = templates.fill_in(task, self._place, lenient=True)
+            task = self._making.fill_in(task)
         match operation:
             case Prepare():
                 await self._interruptible(entry, lambda: self._prepare(entry, task))
@@ -374,14 +377,12 @@ class Worker:
         self._reach(entry, TaskState.PREPARING, "preparing")
         entry.image = await self._image_of(entry, task)
         await filling.wait_for_binds(task.template.container.mounts)
-        host = await self._host_of(task, "private")
+        host = await self._making.host_of(task, "private")
         entry.netns = await self._attach(task, host)
-        entry.local = replace(entry.local, phase=Phase.PREPARED)
+        entry.progress = replace(entry.progress, phase=Phase.PREPARED)
 
     async def _image_of(self, entry: Entry, task: TaskAssignment) -> UnpackedImage:
-        image, policy = task.template.container.image, task.template.container.pull_policy
-        tell, may_ask = partial(self._reach, entry, TaskState.PREPARING), policy != "never"
-        return await self._images.ensure(image, task.registry_auth, ask_registry=may_ask, tell=tell)
+        return await self._making.image_of(task, partial(self._reach, entry, TaskState.PREPARING))
 
     async def _attach(self, task: TaskAssignment, host: containers.Host) -> str:
         """Make the task's network: its own root's, where the task has users of its own."""
@@ -393,104 +394,87 @@ class Worker:
             async with self._supervisor.new_network() as namespace:
                 return await self._network.attach(task.id, namespace)
 
-    async def _host_of(self, task: TaskAssignment, netns: str) -> containers.Host:
-        """What the task's container learns of this host."""
-        asked = task.template.container
-        host = containers.Host(
-            node=self._place.node,
-            node_name=self._place.name,
-            volumes=str(self._volumes.folder),
-            netns=netns,
-            resolver=RESOLVER_ADDRESS,
-            files=await trio.to_thread.run_sync(read_host_files),
-            address=self._address_of(task),
-            payloads=self._payloads_of(task),
-            users_refused=self._supervisor.users_refused(asked.runtime),
-            runtime=self._supervisor.programs.find(asked.runtime),
-        )
-        if host.users_refused or asked.userns or not asked.mounts:
-            return host
-        mounts = containers.mounts_of(task, host)
-        look = partial(
-            filling.users_refused_by, asked.mounts, mounts, self._volumes, self._supervisor.host
-        )
-        return replace(host, users_refused=await trio.to_thread.run_sync(look))
-
     async def _create(self, entry: Entry, task: TaskAssignment) -> None:
         if entry.image is None or not entry.netns:
             await self._interruptible(entry, lambda: self._prepare(entry, task))
             if entry.image is None or not entry.netns:
                 return  # interrupted: it is to stop
-        assert entry.image is not None
-        host = await self._host_of(task, entry.netns)
-        spec = containers.build(task, entry.image.config, entry.image.layers, host)
-        container = f"{task.id}.{entry.local.attempt}"
-        asked = task.template.container.mounts
-        fill = partial(filling.fill_volumes, asked, spec, self._volumes, task.id)
-        try:
-            if asked and not await self._interruptible(entry, fill):
-                return
-            await self._supervisor.create(container, spec)
-        finally:
-            self._volumes.leave(task.id)
-        entry.container = container
-        entry.local = replace(entry.local, phase=Phase.CREATED)
+        image, container = entry.image, f"{task.id}.{entry.progress.attempt}"
+        host = await self._making.host_of(task, entry.netns)
+
+        async def make() -> None:
+            entry.config = await self._making.make(container, task, image, host)
+            entry.container = container
+
+        await self._interruptible(entry, make)
+        if entry.container != container:
+            return
+        entry.progress = replace(entry.progress, phase=Phase.CREATED)
         self._reach(entry, TaskState.READY, "prepared")
-
-    def _payloads_of(self, task: TaskAssignment) -> dict[str, bytes]:
-        container = task.template.container
-        wanted = [(Kind.SECRET, reference.id) for reference in container.secrets]
-        wanted += [(Kind.CONFIG, reference.id) for reference in container.configs]
-        found = [self._assignment.find(kind, id_, PayloadView) for kind, id_ in wanted]
-        payloads = {payload.id: payload for payload in found if payload is not None}
-        return templates.contents(task, self._place, payloads)
-
-    def _address_of(self, task: TaskAssignment) -> str:
-        """The address of the task's own name: on the first network that is not the ingress."""
-        for endpoint in task.endpoints:
-            network = self._assignment.find(Kind.NETWORK, endpoint.network, NetworkView)
-            if network is not None and not network.ingress:
-                return endpoint.address
-        return ""
 
     async def _start(self, entry: Entry, task: TaskAssignment) -> None:
         self._reach(entry, TaskState.STARTING, "starting")
+        if task.template.companions:
+            tell = partial(self._reach, entry, TaskState.STARTING)
+            begin = partial(self._companions.begin, entry, task, tell)
+            if not await self._interruptible(entry, begin) or entry.progress.exit is not None:
+                return
         await self._supervisor.start(entry.container)
         state = self._supervisor.state_of(entry.container)
         assert state is not None, entry.container
         assert entry.image is not None
         checked = containers.healthcheck_of(task.template.container, entry.image.config)
-        entry.health = Health.STARTING if checked else Health.NONE
+        doors = self._doors_of(task, entry.image)
+        reached = await_readiness(entry, task.template.container, checked, doors)
         entry.pid = state.pid
         entry.error, entry.exit_code, entry.log_tail = "", None, ()
-        entry.local = replace(entry.local, phase=Phase.RUNNING)
-        if checked:
-            # As Docker counts: a task with a health check runs once it has passed.
-            self._reach(
-                entry, TaskState.STARTING, "started, and its health check has not passed yet"
-            )
-        else:
-            self._reach(entry, TaskState.RUNNING, "started")
+        entry.progress = replace(entry.progress, phase=Phase.RUNNING)
+        self._reach(entry, *reached)
+        if task.template.container.post_start:
+            await self._interruptible(entry, lambda: self._after_start(entry, task))
+
+    async def _after_start(self, entry: Entry, task: TaskAssignment) -> None:
+        """Run what the service wants run; if that fails, so does the container."""
+        hooks = task.template.container.post_start
+        reason = await run_hooks(self._supervisor, entry.container, hooks, START_SECONDS)
+        if reason:
+            await self._stop_container(entry, task)
+            await self._note_exit(entry, entry.container)
+            entry.error = f"task: after its start {reason}"
+            self._tell(entry)
+
+    def _doors_of(self, task: TaskAssignment, image: UnpackedImage) -> Doors | None:
+        """The ports that must be listened on before clients are sent to the task."""
+        if not task.endpoints:
+            return None
+        doors = doors_of(self._making.published_of(task), image.config.exposed_ports)
+        return doors if doors.awaited else None
 
     async def _stop(self, entry: Entry, task: TaskAssignment) -> None:
         entry.stopping = True
         self._tell(entry)
-        if task.endpoints:
+        if task.endpoints and not task.drained:
             await trio.sleep(DRAIN_SECONDS)
+        container = self._supervisor.state_of(entry.container)
+        if task.template.drain and container is not None:
+            with trio.move_on_after(task.template.drain):
+                await wait_unused(container)
         await self._stop_container(entry, task)
         await self._note_exit(entry, entry.container)
 
     async def _stop_container(self, entry: Entry, task: TaskAssignment) -> None:
         grace = task.template.container.stop_grace
         try:
-            await self._supervisor.stop(entry.container, grace=grace)
+            await stop_politely(
+                self._supervisor, entry.container, task.template.container.pre_stop, grace
+            )
         except NoSuchContainer:
             logger.warning("container vanished id=%s", entry.container)
 
     async def _restart(self, entry: Entry, at: float, attempt: int) -> None:
         if entry.container:
-            assert entry.local.exit is not None, "an exited container has an exit"
-            await self._remains.lay_aside(entry, entry.local.exit)
+            assert entry.progress.exit is not None, "an exited container has an exit"
+            await self._remains.lay_aside(entry, entry.progress.exit)
         if entry.task is None or entry.task.desired > Desired.RUNNING:
             return
         entry.restarts_at = at
@@ -501,49 +485,53 @@ class Worker:
         entry.interrupt, entry.restarts_at = None, 0.0
         if cancelled:
             return
-        entry.local = restarted(entry.local, attempt, time.time())
-        entry.health = Health.NONE
+        entry.progress = restarted(entry.progress, attempt, time.time())
+        entry.health = HealthLog()
         logger.info("task started again id=%s attempt=%d", entry.id, attempt)
 
     async def _finish(self, entry: Entry, state: TaskState, error: str) -> None:
-        entry.local = replace(entry.local, phase=Phase.ENDED)
+        entry.progress = replace(entry.progress, phase=Phase.ENDED)
         entry.error = entry.error or error
         if state is TaskState.SHUTDOWN:
             recall_failure(entry)
         words = {TaskState.COMPLETE: "finished", TaskState.SHUTDOWN: "shutdown"}
         self._reach(entry, state, words.get(state, state.name.lower()))
+        await self._companions.end(entry)
         self._network.detach(entry.id)
         self._volumes.leave(entry.id)
         task, is_well = entry.task, state is TaskState.COMPLETE
         if entry.container and not (is_well and task and keeps_files(task.template.restart)):
             await self._remains.keep_log(entry.container)
+            await self._companions.keep_logs(entry)
         logger.info("task ended id=%s state=%s error=%s", entry.id, state.name, entry.error)
 
     async def _note_exit(self, entry: Entry, container: str) -> None:
-        """The container ended: keep how, and the last that it said."""
+        """The container ended: keep its exit status and its last output."""
         state = self._supervisor.state_of(container)
-        exited = exit_of(state) if state is not None else Exit(code=255, at=time.time())
-        entry.local = replace(entry.local, phase=Phase.EXITED, exit=exited)
+        exited = exit_of(state, by_hand=entry.ended_by_hand == container)
+        entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=exited)
         entry.exit_code, entry.pid = exited.code, 0
-        entry.error = "" if entry.stopping else exited.text
+        name, text = companion_of(container), "" if entry.stopping else exited.text
+        entry.error = f"container {name}: {text.removeprefix('task: ')}" if name and text else text
         entry.log_tail = await self._remains.tail(container)
         entry.changed_at = time.time()
         self._tell(entry)
+        await self._companions.end(entry)
 
     async def _fail(self, entry: Entry, failure: BaseException, reason: str) -> None:
         """An operation failed: give the task back with the reason, or try again alone."""
         entry.interrupt = None
-        if isinstance(failure, RuntimeFailure) and entry.local.phase is Phase.CREATED:
+        if isinstance(failure, RuntimeFailure) and entry.progress.phase is Phase.CREATED:
             entry.log_tail = await self._remains.tail(entry.container)
         entry.error = reason
         logger.warning("task failed id=%s reason=%s", entry.id, reason)
         stopped = entry.task is None or entry.task.desired > Desired.RUNNING
-        if entry.local.phase is Phase.RUNNING or entry.task is None:
+        if entry.progress.phase is Phase.RUNNING or entry.task is None:
             # It could not be stopped, or cleared away: that is tried again.
             self._tell(entry)
             with trio.move_on_after(LOOK_AGAIN):
                 await entry.bell.wait_beyond(entry.bell.rung)
-            if not entry.stopping:  # else it says why until it has ended
+            if not entry.stopping:  # else its error stays until it has ended
                 entry.error = ""
                 self._tell(entry)
             return
@@ -552,9 +540,10 @@ class Worker:
             await self._forget_container(entry)
             with trio.move_on_after(RETRY_ALONE):
                 await entry.bell.wait_beyond(entry.bell.rung)
-            entry.local = replace(entry.local, phase=Phase.NEW, attempt=entry.local.attempt + 1)
+            attempt = entry.progress.attempt + 1
+            entry.progress = replace(entry.progress, phase=Phase.NEW, attempt=attempt)
             return
-        unusable = entry.local.phase in (Phase.NEW, Phase.PREPARED)
+        unusable = entry.progress.phase in (Phase.NEW, Phase.PREPARED)
         state = TaskState.REJECTED if unusable else TaskState.FAILED
         if stopped:
             state = TaskState.SHUTDOWN
@@ -562,13 +551,15 @@ class Worker:
 
     async def _clear(self, entry: Entry) -> None:
         """The task is gone from the assignment: leave nothing of it."""
-        if entry.local.phase is Phase.RUNNING:
+        if entry.progress.phase is Phase.RUNNING:
             await trio.sleep(DRAIN_SECONDS)
             try:
                 await self._supervisor.stop(entry.container)
             except* Exception as failures:
                 reason = self._why(entry.key, failures)
                 logger.warning("container not stopped id=%s reason=%s", entry.container, reason)
+            await self._companions.end(entry)
+        await self._companions.clear(entry)
         if entry.container:
             await self._supervisor.remove(entry.container, force=True)
             entry.container = ""

@@ -1,8 +1,8 @@
 """The Docker Engine API, 1.24 to 1.50, on a Unix socket and between nodes.
 
 What for
-    The public interface of a node is Docker's: the stock `docker` client, Compose and whatever
-    speaks to an engine work. What Docker has no word for lies under `/swarmlet/`.
+    The public interface of a node is Docker's: the stock `docker` client, Compose and other clients
+    of an engine work. What Docker does not have is under `/swarmlet/`.
 
 The life of a call
     calls/        from the bytes of a request to its handler, here or on another node, and back
@@ -11,7 +11,7 @@ The life of a call
     host/         handlers: images, volumes, networks, the daemon and its disk
     convert/      Docker's JSON to our records and back               (pure)
 
-    backend.py    what is asked of the daemon: Protocols, with gossipstate.py and raftstate.py
+    backend.py    what the API needs of the daemon: Protocols, with gossipstate.py and raftstate.py
     client.py     the command line's end of the socket, over plainhttp.py
 
     server.py joins them: make_router(node), then serve_unix(path, router.respond) for clients
@@ -19,9 +19,9 @@ The life of a call
 
 What always holds
     - No field of a body is ignored: what is not understood is refused with the path to it
-      (fields.py). What Docker has and we do not is refused by name, with what to do instead.
+      (swarmlet/fields). What Docker has and we do not is refused by name, with what to do instead.
     - Every node answers for the cluster: a manager hands all calls to the leader, a worker those
-      that only look. What a worker is shown has no values of environment variables (masking.py)
+      that only read. What a worker is shown has no values of environment variables (masking.py)
       and nothing that tasks wrote: their logs are for managers.
 
 Where we differ from Docker's daemon

@@ -1,4 +1,4 @@
-"""What the API asks of the daemon: Protocols that the composition fulfils.
+"""What the API needs from the daemon: Protocols that the composition implements.
 
 Control is the leader's: it changes the cluster, and exists on no other node. LocalNode is the
 daemon itself and is always there, in a swarm or out of it. Both raise ControlError or SpecError
@@ -10,32 +10,36 @@ from __future__ import annotations
 import enum
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING, Protocol
 
+from swarmlet.agent.health import HealthLog
+from swarmlet.agent.standalone.records import ContainerConfig, PublishedPort
 from swarmlet.api.gossipstate import GossipState
 from swarmlet.api.raftstate import Recovery
 from swarmlet.api.sharing import Sharing
-from swarmlet.manager.payloads import P
-from swarmlet.manager.view import View
 from swarmlet.model import (
+    AUTOMATIC,
     Availability,
     Cluster,
     ClusterId,
     ClusterSpec,
+    ContainerEndpoint,
+    ImageTag,
     Network,
     NetworkId,
     NetworkSpec,
     Node,
     NodeId,
     NodeSpec,
-    PortConfig,
     Role,
     Service,
     ServiceId,
     ServiceSpec,
     TaskId,
 )
+from swarmlet.quickclass import dataclass
+from swarmlet.streams.addresses import format_address
 
 if TYPE_CHECKING:
     import trio
@@ -44,17 +48,20 @@ if TYPE_CHECKING:
     from swarmlet.build.builder import Builder
     from swarmlet.images.reference import Digest
     from swarmlet.images.store import ImageStore
+    from swarmlet.manager.payloads import P
+    from swarmlet.manager.view import View
     from swarmlet.runtime.supervisor import Supervisor
     from swarmlet.session import HostView
 
 
 NO_NODE = NodeId("")
 NO_CLUSTER = ClusterId("")
-DEFAULT_SPEC = ClusterSpec()
+#: Of a new cluster.
+DEFAULT_SPEC = ClusterSpec(gossip_preset=AUTOMATIC)
 
 
 class LocalState(enum.StrEnum):
-    """Docker's words for how a node stands to a swarm."""
+    """The state of a node in a swarm, in Docker's words."""
 
     INACTIVE = "inactive"
     PENDING = "pending"  # it joins, or looks for its managers
@@ -71,7 +78,7 @@ class ManagerAddress:
     name: str = ""
 
     def __str__(self) -> str:
-        return f"{self.address}:{self.port}"
+        return format_address((self.address, self.port))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +98,7 @@ class LocalStatus:
     error: str = ""
     state_dir: str = ""
     cgroup_version: int = 2
+    registry_fault: str = ""  # why this node's registry is not served
     labels: Mapping[str, str] = field(default_factory=dict)  # of the engine
 
     @property
@@ -128,18 +136,18 @@ class JoinRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskContainer:
-    """Which container is a task's, and what Docker's clients are told of it."""
+    """A container of a task, as `run` would have made it, and what only this node's agent knows."""
 
     container: str  # the supervisor's id
     name: str  # web.1.<task id>
-    image: str = ""
-    labels: Mapping[str, str] = field(default_factory=dict)
-    networks: Mapping[str, str] = field(default_factory=dict)  # network name -> address
-    macs: Mapping[str, str] = field(default_factory=dict)  # network name -> its MAC there
-    health: str = ""  # starting, healthy or unhealthy; "" without a health check
+    config: ContainerConfig  # its attachments are the swarm's networks; addresses have a prefix
+    health: HealthLog = field(default_factory=HealthLog)
     restarts: int = 0  # on this node
-    network_limits: tuple[int, int] = (0, 0)  # bits a second, in and out; 0: any
-    ports: tuple[PortConfig, ...] = ()  # of the host
+    ports: tuple[PublishedPort, ...] = ()  # of the host
+
+    @property
+    def image(self) -> str:
+        return self.config.image
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -155,7 +163,7 @@ class Event:
 
 
 class Events(Protocol):
-    """What happens on this host, and the last of what did."""
+    """The events of this host as they happen, and the latest past ones."""
 
     def past(self, since: float, until: float) -> tuple[Event, ...]: ...
 
@@ -171,13 +179,13 @@ class Control(Protocol):
     def view(self) -> View: ...
 
     def asked_by(self, request: str) -> Control:
-        """This control for the one change that *request* asks for; "" for looks."""
+        """This control for the one change that *request* asks for; "" for reads."""
         ...
 
     def find_made(self, *, repeated: bool) -> str | None:
         """Return what an earlier try of the request made: an id, a token; None if none did.
 
-        *repeated*: there was one, of which nobody knows. Raises Unclear if it may be forgotten.
+        *repeated*: there was one whose outcome is unknown. Raises Unclear if it may be forgotten.
         """
         ...
 
@@ -187,13 +195,13 @@ class Control(Protocol):
         ...
 
     def see_own_host(self, host: HostView) -> None:
-        """Know what the leader's host has of its own, before ports and addresses are given."""
+        """Learn what the leader's host itself uses, before ports and addresses are allocated."""
         ...
 
     async def create_service(
         self, spec: ServiceSpec, *, registry_auth: str = "", ask_registry: bool = True
     ) -> Service:
-        """Without *ask_registry* its tag means what the nodes of the swarm have, if one does."""
+        """Without *ask_registry* the image's tag means what a node of the swarm has, if any."""
         ...
 
     async def update_service(
@@ -216,7 +224,7 @@ class Control(Protocol):
     async def remove_network(self, network: NetworkId) -> None: ...
 
     async def remove_networks(self, networks: Collection[NetworkId]) -> None:
-        """Remove all or none of them; their names, with spaces between, are what it made."""
+        """Remove all or none of them; find_made() returns their names, with spaces between."""
         ...
 
     async def create_payload(
@@ -233,6 +241,16 @@ class Control(Protocol):
     ) -> P: ...
 
     async def remove_payload(self, cls: type[P], id_: str) -> None: ...
+
+    async def put_image_tag(self, tag: ImageTag) -> None: ...
+
+    async def remove_image_tags(self, ids: Collection[str], role: Role) -> None: ...
+
+    async def put_container_endpoint(self, asked: ContainerEndpoint) -> None:
+        """find_made() returns its address and its MAC, with a space between."""
+        ...
+
+    async def remove_container_endpoints(self, ids: Collection[str], node: NodeId) -> None: ...
 
     async def update_node(self, node: NodeId, spec: NodeSpec, *, version: int) -> Node: ...
 
@@ -268,7 +286,7 @@ class Control(Protocol):
     ) -> str: ...
 
     async def remove_token(self, token: str) -> None:
-        """Take the issued token with this id back."""
+        """Revoke the issued token with this id."""
         ...
 
 
@@ -283,7 +301,7 @@ class LocalNode(Protocol):
 
     @property
     def last_known(self) -> tuple[View, str] | None:
-        """While nobody can lead: what this manager's own copy says, and why nobody can."""
+        """While no manager can lead: this manager's own copy of the state, and why none can."""
         ...
 
     async def init(self, request: InitRequest) -> NodeId: ...
@@ -315,13 +333,13 @@ class LocalNode(Protocol):
     def supervisor(self) -> Supervisor: ...
 
     @property
-    def local(self) -> Engine:
+    def standalone(self) -> Engine:
         """The containers run by hand on this host."""
         ...
 
     @property
     def builder(self) -> Builder:
-        """Who builds images; loaded when it is asked for."""
+        """It builds images, and is loaded when it is asked for."""
         ...
 
     def start_soon(self, act: Callable[..., Awaitable[None]], *arguments: object) -> None:
@@ -336,10 +354,13 @@ class LocalNode(Protocol):
     def task_containers(self) -> Mapping[TaskId, TaskContainer]: ...
 
     def task_container(self, container: str) -> TaskContainer | None:
-        """What the tasks' containers are told as, of the one with that id."""
+        """Describe the task's container with that id."""
+
+    def note_end_by_hand(self, container: str) -> None:
+        """A user is about to end the task's container: that is not a failure of the task."""
 
     @property
-    def neighbourhood(self) -> GossipState: ...
+    def gossip_state(self) -> GossipState: ...
 
     @property
     def recovery(self) -> Recovery: ...

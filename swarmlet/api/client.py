@@ -9,7 +9,7 @@ from __future__ import annotations
 from _socket import AF_UNIX, SOCK_STREAM, socket
 
 from swarmlet.api.plainhttp import PIECE_BYTES, Answer, BrokenAnswer, Connection
-from swarmlet.api.plainjson import dumps, loads
+from swarmlet.plainjson import dumps, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # typing takes 3 ms to load
@@ -19,7 +19,7 @@ if TYPE_CHECKING:  # typing takes 3 ms to load
 DEFAULT_HOST = "unix:///run/swarmlet/swarmlet.sock"
 API_PREFIX = "/v1.50"
 CONNECT_SECONDS = 5.0
-#: For an answer: a change waits until the managers agree, a join for its certificate.
+#: The longest wait for an answer: a change needs the managers to agree, a join its certificate.
 ANSWER_SECONDS = 120.0
 #: What may stand as it is in a path and in a query (RFC 3986, 2.3).
 PLAIN = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_.-~")
@@ -157,12 +157,12 @@ class Client:
     ) -> tuple[Connection, Answer]:
         connection = self._connection()
         connection.sock.settimeout(seconds)
-        target = API_PREFIX + _quote(path, b"/:@") + _encode_query(query or {})
+        target = target_of(path, query or {})
         try:
             answer = connection.ask(method, target, headers, body)
             if answer.status >= 400:
                 said = b"".join(connection.body(answer)) if method != "HEAD" else b""
-                raise Refused(answer.status, _message(said, answer.status))
+                raise Refused(answer.status, message_of(said, answer.status))
         except BaseException as exc:
             connection.close()
             if isinstance(exc, TimeoutError):
@@ -196,8 +196,13 @@ class Client:
             connected.connect(self.path)
         except OSError as exc:
             connected.close()
-            raise Unreachable(_unreachable(self.host, exc)) from None
+            raise Unreachable(unreachable(self.host, exc)) from None
         return connected
+
+
+def target_of(path: str, query: Mapping[str, Any]) -> str:
+    """Return what a request names: the path with the API's version, and the query."""
+    return API_PREFIX + _quote(path, b"/:@") + _encode_query(query)
 
 
 def socket_path(host: str) -> str:
@@ -215,7 +220,7 @@ def socket_path(host: str) -> str:
     return rest
 
 
-def _unreachable(host: str, exc: OSError) -> str:
+def unreachable(host: str, exc: OSError) -> str:
     if isinstance(exc, PermissionError):
         return f"no permission to use {host}; run this as root, or as a member of its group"
     if isinstance(exc, FileNotFoundError | ConnectionRefusedError):
@@ -270,7 +275,8 @@ def _encode_value(value: Any) -> str:
     return str(value)
 
 
-def _message(text: bytes, status: int) -> str:
+def message_of(text: bytes, status: int) -> str:
+    """Return why the daemon refused, from the body of its answer."""
     try:
         return str(loads(text)["message"])
     except (ValueError, KeyError, TypeError):

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
 from typing import Any, Protocol
 
 import trio
+
+from swarmlet.quickclass import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,8 +19,8 @@ class Member:
         since: wall clock of the last change of state; 0: not known.
         rtt: smoothed round trip time in seconds; None before the first answer.
         health: Lifeguard's score of this node itself, 0 is healthy; None for the others.
-        reason, by: how it came into this state, and who said so first.
-        accusers: who suspects it.
+        reason, by: how it came into this state, and which member said so first.
+        accusers: the members that suspect it.
         protocols: least and highest version of the session's protocol that it speaks.
         conflict: the address of another node with the same identity.
     """
@@ -71,7 +72,7 @@ class UserNews:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """What a knob of gossip stands at, as people write it, and what it has that from."""
+    """The value of a knob of gossip, as users write it, and where it comes from."""
 
     knob: str
     value: str

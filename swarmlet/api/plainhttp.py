@@ -19,7 +19,7 @@ HEAD_BYTES_MAX = 64 * 1024
 
 
 class BrokenAnswer(Exception):
-    """What came is no HTTP, or ended too soon."""
+    """What came is not HTTP, or ended too soon."""
 
 
 class Answer:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Protocol
+
+from swarmlet.quickclass import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -13,7 +14,7 @@ class RaftState:
 
     server: int = 0
     role: str = ""  # leader, follower, candidate, learner; "" while it takes no part
-    leader: bool = False  # whether it leads or hears from who does
+    leader: bool = False  # whether it leads, or hears from the leader
     term: int = 0
     commit_index: int = 0
     last_index: int = 0

@@ -1,16 +1,35 @@
-"""The API as a whole: every resource's routes in one router, and its two doors."""
+"""The API as a whole: every resource's routes in one router, and the two ways to serve it."""
 
 from __future__ import annotations
 
 from swarmlet.api.backend import LocalNode
+from swarmlet.api.calls.call import Route
 from swarmlet.api.calls.http import serve_stream
 from swarmlet.api.calls.listening import client_context, serve_tcp, serve_unix
-from swarmlet.api.calls.router import Route, Router
-from swarmlet.api.cluster import backup, logs, nodes, payloads, recovery, services, swarm, tasks
-from swarmlet.api.containers import attach, execs, files, lifecycle, queries, remote, usage
-from swarmlet.api.host import building, disk, images, networks, system, volumes
+from swarmlet.api.calls.router import Router
+from swarmlet.api.containers import (
+    attach,
+    connecting,
+    execs,
+    files,
+    lifecycle,
+    queries,
+    usage,
+)
+from swarmlet.api.host import (
+    building,
+    disk,
+    images,
+    manifests,
+    netcheck,
+    networks,
+    searching,
+    system,
+    volumes,
+)
 
 __all__ = [
+    "LATE_ROUTES",
     "ROUTES",
     "client_context",
     "make_router",
@@ -19,30 +38,42 @@ __all__ = [
     "serve_unix",
 ]
 
+#: What a host answers also in no swarm.
 ROUTES: tuple[Route, ...] = (
     *system.ROUTES,
-    *swarm.ROUTES,
-    *recovery.ROUTES,
-    *backup.ROUTES,
-    *nodes.ROUTES,
-    *services.ROUTES,
-    *tasks.ROUTES,
     *networks.ROUTES,
-    *payloads.ROUTES,
-    *logs.ROUTES,
+    *netcheck.ROUTES,
     *queries.ROUTES,
     *lifecycle.ROUTES,
     *attach.ROUTES,
-    *remote.ROUTES,
+    *connecting.ROUTES,
     *execs.ROUTES,
     *files.ROUTES,
     *usage.ROUTES,
     *disk.ROUTES,
     *building.ROUTES,
     *volumes.ROUTES,
+    *searching.ROUTES,  # before the images, one of which may be called so
     *images.ROUTES,
+    *manifests.ROUTES,
 )
 
 
 def make_router(node: LocalNode) -> Router:
-    return Router(node, ROUTES)
+    return Router(node, ROUTES, LATE_ROUTES)
+
+
+def routes_into_swarm() -> tuple[Route, ...]:
+    from swarmlet.api.cluster import belonging
+
+    return belonging.ROUTES
+
+
+def routes_of_swarm() -> tuple[Route, ...]:
+    from swarmlet.api.cluster import routes
+
+    return routes.ROUTES
+
+
+#: What further calls need, in the order in which it is loaded until one has its route.
+LATE_ROUTES = (routes_into_swarm, routes_of_swarm)

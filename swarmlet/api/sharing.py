@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable
 from typing import Any, Protocol
 
 from swarmlet.images.reference import is_digest
 from swarmlet.model import NodeId
+from swarmlet.quickclass import dataclass
 from swarmlet.session import NodeView
 
 
 @dataclass(frozen=True, slots=True)
 class Shared:
-    """What a name means in the swarm now, and who has that whole."""
+    """What a name means in the swarm now, and which nodes have all of that image."""
 
     digest: str
     nodes: tuple[NodeView, ...]
@@ -20,32 +21,48 @@ class Shared:
 
 class Sharing(Protocol):
     def find(self, name: str) -> Shared | None:
-        """On the leader: None if nobody has it, or each another one by that name."""
+        """On the leader: None if no node has it, or if the nodes have different images by that
+        name."""
         ...
 
-    async def bring(self, name: str) -> bool:
-        """Fetch the image from the node that has it, with its name; False if none has."""
+    def holders(self, digests: Collection[str]) -> tuple[NodeView, ...]:
+        """On the leader: the nodes that have one of these images whole."""
+        ...
+
+    async def bring(self, name: str, *, runs: bool = False) -> bool:
+        """Fetch the image from the node that has it, with its name; False if none has.
+
+        *runs*: a container waits for it.
+        """
         ...
 
 
 def write_shared(found: Shared) -> dict[str, Any]:
-    nodes = [{"ID": n.id, "Name": n.name, "Addr": n.address, "Port": n.port} for n in found.nodes]
-    return {"Digest": found.digest, "Nodes": nodes}
+    return {"Digest": found.digest, "Nodes": write_nodes(found.nodes)}
+
+
+def write_nodes(nodes: Iterable[NodeView]) -> list[dict[str, Any]]:
+    return [{"ID": n.id, "Name": n.name, "Addr": n.address, "Port": n.port} for n in nodes]
 
 
 def read_shared_untrusted(document: Any) -> Shared | None:
     """Return what write_shared() wrote; None for anything else."""
     try:
-        nodes = tuple(
-            NodeView(
-                id=NodeId(str(entry["ID"])),
-                name=str(entry["Name"]),
-                address=str(entry["Addr"]),
-                port=int(entry["Port"]),
-            )
-            for entry in document["Nodes"]
-        )
+        nodes = read_nodes_untrusted(document["Nodes"])
         digest = str(document["Digest"])
     except (KeyError, TypeError, ValueError):
         return None
     return Shared(digest, nodes) if is_digest(digest) else None
+
+
+def read_nodes_untrusted(document: Any) -> tuple[NodeView, ...]:
+    """Return what write_nodes() wrote. Raises KeyError, TypeError, ValueError."""
+    return tuple(
+        NodeView(
+            id=NodeId(str(entry["ID"])),
+            name=str(entry["Name"]),
+            address=str(entry["Addr"]),
+            port=int(entry["Port"]),
+        )
+        for entry in document
+    )

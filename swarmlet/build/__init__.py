@@ -1,6 +1,6 @@
 """Building images from Dockerfiles.
 
-The problem. Who runs containers on a box wants to make their images there as well, with the
+The problem. People who run containers on a box want to make their images there as well, with the
 Dockerfile that they have, and not wait for what did not change.
 
 The life of a build
@@ -16,15 +16,18 @@ The life of a build
     4. solver.py does the steps, stages side by side. It looks in the store (images/builds.py) for
        one that was done with the same key before. running.py has commands run by the engine in
        containers like all others; mounting.py has what they see beside their stage.
-    5. What happens is told as events.py has it, to Docker's clients in the words of classic.py, or
-       of BuildKit: kit/ is its door.
+    5. questions.py answers what is only asked of a Dockerfile, and outputs.py gives out the files
+       of an image.
+    6. events.py has what happens. Docker's clients get it in the form of classic.py, or by
+       BuildKit's protocol from kit/.
 
 What always holds
     - A step's key is made of all that it depends on, and of nothing else: no time of a file.
     - A layer is in the store whole and durable before a later step builds on it.
     - Secrets are in memory, in the container's own file system, and in no key.
-    - Nothing of a build outlives it but finished steps and the folders of its caches; what a crash
-      leaves is removed by the next one. The client's end is the build's.
+    - Nothing of a build outlives it but finished steps, the folders of its caches, and for two
+      minutes its idle process; what a crash leaves is removed by the next one. The client's end is
+      the build's.
     - Dockerfiles and contexts are a stranger's: sizes have bounds, paths lead nowhere outside of
       their roots, and each error names line and column.
 

@@ -3,8 +3,9 @@
 Trio. Imported when the first build begins.
 
     build/run/<number>/    what a build works with
-    build/old/<number>/    the same when it is over: removed while nobody waits for the disk
+    build/old/<number>/    the same when it is over: removed in the background
     build/caches/          the folders of `RUN --mount=type=cache`
+    build/contexts/        files of the last builds' contexts (contexts.py)
 """
 
 from __future__ import annotations
@@ -13,29 +14,33 @@ import itertools
 import logging
 import os
 import time
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterable, Callable, Iterator
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import trio
 
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.build import work
-from swarmlet.build.errors import Checked, DockerfileError, excerpt
+from swarmlet.build.bases import Bases
+from swarmlet.build.contexts import Contexts
+from swarmlet.build.errors import DockerfileError, excerpt
 from swarmlet.build.events import Event, Tell
-from swarmlet.build.hands import Hands, lend_hands
-from swarmlet.build.hints import find_hints
+from swarmlet.build.hands import Hands, Lender, StartSoon
+from swarmlet.build.hints import check
 from swarmlet.build.mounting import Caches
 from swarmlet.build.plan import make_plan
 from swarmlet.build.reading import read_dockerfile
 from swarmlet.build.request import BuildRequest
+from swarmlet.build.site import Site
 from swarmlet.build.solver import Solver
 from swarmlet.files.trees import remove_tree
 from swarmlet.images.builds import AGE_MAX
 from swarmlet.images.catalog import ImageRecord
+from swarmlet.images.errors import NoSpace
 from swarmlet.images.store import ImageStore
 from swarmlet.waiting import leaf_of
 
@@ -44,7 +49,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-StartSoon: TypeAlias = Callable[[Callable[[], Awaitable[None]]], None]
 #: Builds at once; others wait for their turn.
 BUILDS_MAX = 4
 
@@ -55,19 +59,20 @@ class Builder:
     def __init__(
         self, images: ImageStore, engine: Engine, state_dir: Path, start_soon: StartSoon
     ) -> None:
-        """*start_soon* has something done in the background."""
         self._images = images
         self._engine = engine
         self._folder = state_dir / "build"
         self._caches = Caches(self._folder / "caches")
+        self.contexts = Contexts(self._folder / "contexts")
         self._numbers = itertools.count(1)
         self._turns = trio.Semaphore(BUILDS_MAX)
         self._is_clean = False
         self._start_soon = start_soon
+        self._lender = Lender(start_soon)
 
     @cached_property
     def kit(self) -> Control:
-        """BuildKit's door. Raises ImportError without the packages of the extra `build`."""
+        """BuildKit's protocol. Raises ImportError without the packages of the extra `build`."""
         from swarmlet.build.kit.control import Control
 
         return Control(self, self._images)
@@ -79,7 +84,7 @@ class Builder:
 
         Raises:
             BuildError, ImageError: What is wrong, and where; nothing is left but finished steps.
-            Checked: It was only to be checked.
+            Answered: It was only a question about the Dockerfile.
         """
         telling = trio.Lock()  # stages and streams tell side by side
 
@@ -92,17 +97,22 @@ class Builder:
             begun: list[Path] = []
             try:
                 return await self._build(request, context, tell_in_turn, folder, begun)
-            except BaseExceptionGroup as group:
+            except BaseException as exc:
                 # Stages that were cut off by the failure of another one say nothing new.
-                cause = leaf_of(group)
-                if isinstance(cause, trio.Cancelled):
+                cause = leaf_of(exc)
+                if NoSpace in (type(cause), type(cause.__cause__)):
+                    await _finally(self._make_room)
+                if cause is exc or isinstance(cause, trio.Cancelled):
                     raise
                 raise cause from None
             finally:
                 with trio.CancelScope(shield=True):
                     await trio.to_thread.run_sync(self._put_away, folder, begun)
                     self._start_soon(self._clean)
-                    await self._images.forget_steps(older_than=AGE_MAX)
+                    try:
+                        await self._images.forget_steps(older_than=AGE_MAX)
+                    except OSError as exc:  # a full disk; the next build does it
+                        logger.warning("steps of builds not written reason=%s", exc)
 
     @contextmanager
     def lend_folder(self) -> Iterator[Path]:
@@ -134,6 +144,10 @@ class Builder:
         old.mkdir(mode=0o700, exist_ok=True)
         folder.rename(old / f"{os.getpid()}-{time.time_ns()}")
 
+    def _make_room(self) -> None:
+        """Remove the files that were kept for later builds, so that a retry of one fits."""
+        _remove(self.contexts.remove_all())
+
     async def _clean(self) -> None:
         """Remove what builds left. Some disks take a millisecond for each file."""
 
@@ -154,23 +168,42 @@ class Builder:
         folder: Path,
         begun: list[Path],
     ) -> ImageRecord:
-        async with lend_hands() as (hands, pipe):
-            place = str(folder / "context")
+        async with self._lender.lend() as hands:
+            place, staged = str(folder / "context"), request.staged
             if request.remote:
                 text = await hands.call(work.fetch_context, request.remote, place)
                 request = replace(request, text=text or request.text)
             else:
-                await _receive(hands, pipe, context, place)
+                if staged:
+                    await trio.to_thread.run_sync(self._take, staged, folder / "context")
+                try:
+                    await hands.receive(context, place)
+                except BaseException:
+                    if staged:
+                        await _finally(partial(self.contexts.drop, staged))
+                    raise
             words = (place, request.dockerfile, request.text)
             data = await hands.call(work.read_dockerfile, *words)
+            if staged:
+                await hands.call(work.load_digests, self.contexts.digests(staged))
             try:
-                return await self._solve(request, data, tell, hands, folder, begun)
+                image = await self._solve(request, data, tell, hands, folder, begun)
+                if staged:
+                    await hands.call(work.save_digests, self.contexts.digests(staged))
+                return image
             except Exception as exc:
                 cause = leaf_of(exc)
                 if isinstance(cause, DockerfileError):
                     shown = excerpt(data.decode(errors="replace"), cause.line, cause.last)
                     cause.excerpt = tuple(shown)
                 raise
+            finally:
+                if staged:
+                    await _finally(partial(self.contexts.give_back, staged, folder / "context"))
+
+    def _take(self, staged: str, place: Path) -> None:
+        place.rmdir()
+        self.contexts.take(staged, place)
 
     async def _solve(
         self,
@@ -181,37 +214,79 @@ class Builder:
         folder: Path,
         begun: list[Path],
     ) -> ImageRecord:
-        dockerfile = read_dockerfile(data)
-        plan = make_plan(
-            dockerfile,
-            target=request.target,
-            arguments=request.arguments,
-            platform=self._images.platform,
-        )
-        if request.only_check:
-            raise Checked(find_hints(dockerfile))
-        with self._images.holding() as hold:
-            solver = Solver(
+        dockerfile = read_dockerfile(data, request.file)
+        host = self._images.platform
+        platforms = request.platforms or (host,)
+
+        async with AsyncExitStack() as stack:
+            hold = stack.enter_context(self._images.holding())
+            site = Site(
                 images=self._images,
-                engine=self._engine,
                 hands=hands,
                 hold=hold,
                 request=request,
-                plan=plan,
                 folder=folder,
-                caches=self._caches,
                 begun=begun,
                 tell=tell,
             )
-            return await solver.run()
+            bases = Bases(site)
+            plans = [
+                make_plan(
+                    dockerfile,
+                    target=request.target,
+                    arguments=request.arguments,
+                    platform=platform,
+                    host=host,
+                    contexts=bases.names,
+                )
+                for platform in platforms
+            ]
+            if request.question:
+                from swarmlet.build.questions import Answered, answer
+
+                raise Answered(answer(request.question, dockerfile, plans[0]))
+            check(dockerfile)
+            offers = None
+            if request.cache_from or request.cache_to:
+                from swarmlet.build.caching import open_caches, write_caches
+
+                offers = await stack.enter_async_context(open_caches(site))
+            made, recipes, first = [], [], 1
+            for plan in plans:
+                solver = Solver(
+                    site,
+                    plan,
+                    engine=self._engine,
+                    bases=bases,
+                    caches=self._caches,
+                    offers=offers,
+                    first=first,
+                )
+                made.append(await solver.run())
+                for blob in made[-1].content:
+                    hold(blob.digest)
+                recipes.append(solver.recipes)
+                first += solver.count
+            if offers is not None:
+                await write_caches(site, recipes, offers)
+            if len(made) == 1:
+                return made[0]
+            return await self._images.join(made, request.names)
 
     async def prune(self, *, older_than: float = 0.0) -> int:
         """Forget what earlier builds did, and empty the caches of their commands if all goes;
         return the bytes that came free."""
         freed = await self._images.forget_steps(older_than=older_than)
         if not older_than:
-            freed += await trio.to_thread.run_sync(partial(_remove, self._caches.idle()))
+            idle = [*self._caches.idle(), *self.contexts.remove_all()]
+            freed += await trio.to_thread.run_sync(partial(_remove, idle))
         return freed
+
+
+async def _finally(work: Callable[[], None]) -> None:
+    """Have *work* done in a thread, also for a build that was cancelled."""
+    with trio.CancelScope(shield=True):
+        await trio.to_thread.run_sync(work)
 
 
 def _remove(folders: list[Path]) -> int:
@@ -220,19 +295,3 @@ def _remove(folders: list[Path]) -> int:
         freed += sum(path.lstat().st_size for path in folder.rglob("*") if path.is_file())
         remove_tree(folder)
     return freed
-
-
-async def _receive(
-    hands: Hands, pipe: trio.lowlevel.FdStream, context: AsyncIterable[bytes], folder: str
-) -> None:
-    """Have the hands unpack *context* as it comes, so that no more of it than a pipe is here."""
-    async with trio.open_nursery() as nursery:
-
-        async def feed() -> None:
-            async with pipe:
-                with suppress(trio.BrokenResourceError):  # the hands say why
-                    async for piece in context:
-                        await pipe.send_all(piece)
-
-        nursery.start_soon(feed)
-        await hands.call(work.receive_context, hands.context, folder)

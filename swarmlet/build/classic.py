@@ -27,6 +27,7 @@ class Classic:
         self._vertices: dict[int, Vertex] = {}
         self._waiting: dict[int, deque[str]] = {}
         self._ended: set[int] = set()
+        self._known: set[str] = set()  # stages whose last work came from the cache
         self._turn = 1
 
     def take(self, event: Event) -> list[dict[str, Any]]:
@@ -37,7 +38,7 @@ class Classic:
             case Noted(text):
                 return [_line(f"{text}\n")]
             case Planned(vertices):
-                self._vertices = {vertex.number: vertex for vertex in vertices}
+                self._vertices |= {vertex.number: vertex for vertex in vertices}
                 return []
             case Began(number):
                 text = self._vertices[number].text
@@ -47,9 +48,18 @@ class Classic:
             case Ended(number, cached, error):
                 if error:  # nothing comes after it, so it need not wait
                     return [_line(text) for text in self._waiting.pop(number, ())]
-                told = self._tell(number, " ---> Using cache\n") if cached else []
+                told = (
+                    self._tell(number, " ---> Using cache\n") if self._knew(number, cached) else []
+                )
                 self._ended.add(number)
                 return [*told, *self._go_on()]
+
+    def _knew(self, number: int, cached: bool) -> bool:
+        """Whether Docker would have had the step in its cache; an ENV after a known RUN, too."""
+        vertex = self._vertices[number]
+        if vertex.work:
+            (self._known.add if cached else self._known.discard)(vertex.stage)
+        return vertex.stage in self._known
 
     def _tell(self, number: int, text: str) -> list[dict[str, Any]]:
         if number == self._turn:
@@ -75,13 +85,13 @@ class Classic:
 
 
 def fail(error: Exception, code: int = 1) -> list[dict[str, Any]]:
-    """Return the last messages of a build that failed, the lines of its Dockerfile first."""
-    lines, text = [], str(error)
-    if isinstance(error, DockerfileError):
-        lines = [_line("".join(f"{line}\n" for line in ("Dockerfile:", *error.excerpt)))]
+    """Return the last message of a build that failed: why, and the lines of its Dockerfile."""
+    text = str(error)
     if isinstance(error, StepFailed):
         text, code = error.text, error.code
-    return [*lines, {"errorDetail": {"code": code, "message": text}, "error": text}]
+    if isinstance(error, DockerfileError):
+        text = "\n".join((text, *error.excerpt))
+    return [{"errorDetail": {"code": code, "message": text}, "error": text}]
 
 
 def _line(text: str) -> dict[str, Any]:

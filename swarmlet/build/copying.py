@@ -14,8 +14,8 @@ import posixpath
 import re
 import stat
 from collections.abc import Iterator
-from contextlib import suppress
-from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
 
 from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.rootfs import (
@@ -27,6 +27,7 @@ from swarmlet.agent.standalone.rootfs import (
     open_in,
     opened_in,
     parent_of,
+    stat_in,
 )
 from swarmlet.agent.standalone.tarin import extract
 from swarmlet.agent.standalone.users import find_user
@@ -36,9 +37,20 @@ from swarmlet.build.patterns import WILD, Ignored, translate
 from swarmlet.images.compression import CHUNK_BYTES, Pushback, decompress
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import keeps_xattr
+from swarmlet.numerals import is_number
+from swarmlet.quickclass import dataclass
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future, ThreadPoolExecutor
 
 COPY_BYTES = 1 << 20
+#: What files hold, by inode, size and times: of this build, and of the one before of the same
+#: context (work.load_digests).
+digests: dict[tuple[int, int, int, int], str] = {}
+earlier: dict[tuple[int, int, int, int], str] = {}
 DEPTH_MAX = 256
+#: As the kernel: a chain of more links is a loop.
+LINKS_MAX = 40
 #: Where a tar says that it is one (POSIX.1-1988, ustar).
 USTAR = slice(257, 262)
 
@@ -79,14 +91,19 @@ class Piece:
 
 
 def find_pieces(root: int, transfer: Transfer) -> list[Piece]:
-    """Return what the sources mean. Raises BuildError if one means nothing."""
+    """Return what the sources mean. Raises BuildError if one without wildcards means nothing:
+    `COPY package.json yarn.lock* ./` is how a file is taken if it is there."""
     pieces = []
     for source in transfer.sources:
         found = list(_find(root, source, transfer.parents))
-        if not found:
+        if not found and not set(source) & WILD:
             where = "the stage or image that it is taken from"
             if not transfer.names_owners:
                 where = "the build context, or .dockerignore leaves it out"
+            if source.startswith("-"):
+                where += "; a flag begins with two dashes"
+            elif source.startswith("../"):
+                where += "; what is above the context cannot be copied: build there, with -f"
             raise BuildError(f"{source}: not found in {where}")
         pieces += found
     return pieces
@@ -128,14 +145,16 @@ def _expand(root: int, path: str, parts: list[str]) -> Iterator[str]:
     except OSError:
         return
     try:
-        names = sorted(os.listdir(folder))
+        with os.scandir(folder) as found:
+            entries = {entry.name: entry.is_dir(follow_symlinks=False) for entry in found}
     finally:
         os.close(folder)
     if part == "**":  # also no folder at all
         yield from _expand(root, path, rest)
-    for name in names:
+    for name, is_folder in sorted(entries.items()):
         if part == "**" and rest:
-            yield from _expand(root, f"{path.rstrip('/')}/{name}", parts)
+            if is_folder:  # not a link, which may lead to a folder around it
+                yield from _expand(root, f"{path.rstrip('/')}/{name}", parts)
         elif matches.fullmatch(name):
             yield from _expand(root, f"{path.rstrip('/')}/{name}", rest)
 
@@ -172,6 +191,13 @@ def _content_of(folder: int, name: str, found: os.stat_result) -> str:
         return os.readlink(name, dir_fd=folder)
     if not stat.S_ISREG(found.st_mode):
         return ""
+    key = (found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns)
+    if key not in digests:
+        digests[key] = earlier.get(key) or _sum(folder, name)
+    return digests[key]
+
+
+def _sum(folder: int, name: str) -> str:
     flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
     with open(os.open(name, flags, dir_fd=folder), "rb", buffering=0) as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
@@ -223,24 +249,37 @@ class Copier:
         self._transfer = transfer
         self._ignored = Ignored(transfer.exclude)
         self._owner = owner_of(target, transfer.owner) if transfer.owner else None
+        #: Where files of the present source got to that have several names.
+        self._links: dict[tuple[int, int], str] = {}
+        self._second: ThreadPoolExecutor | None = None
+        self._beside: Future[None] | None = None
 
     def run(self) -> None:
         """Raises BuildError, OSError."""
+        try:
+            self._copy_pieces()
+        finally:
+            if self._second is not None:
+                self._second.shutdown()
+        if self._beside is not None:
+            self._beside.result()
+
+    def _copy_pieces(self) -> None:
         transfer, target = self._transfer, self._transfer.target
         pieces = find_pieces(self._source, transfer)
         is_folder = target.endswith("/") or len(pieces) > 1 or transfer.is_one_of_many
         is_folder = is_folder or transfer.parents or _is_folder(self._root, target)
         for piece in pieces:
+            self._links.clear()
             place = posixpath.join(target, piece.below) if piece.below else target
             if piece.is_folder:
-                is_new = self._make_way(place)
+                # A new folder is as any that COPY makes: only what is in the source comes along.
+                self._make_way(place)
                 with (
                     opened_in(self._root, place, READ_DIRECTORY) as into,
                     opened_in(self._source, piece.path, READ_DIRECTORY) as folder,
                 ):
                     self._copy_content(folder, into, "", piece.path, place)
-                    if is_new:
-                        self._dress(folder, into, piece.found)
                 continue
             name = posixpath.basename(piece.path)
             if _is_excluded(self._ignored, name, piece.path):
@@ -256,9 +295,9 @@ class Copier:
                 with opened_in(self._root, place, READ_DIRECTORY) as into:
                     self._copy(folder, own, piece.found, into, name, posixpath.join(place, name))
 
-    def _make_way(self, path: str) -> bool:
-        """Make the folder *path* and those above it; False if it is there."""
-        return bool(make_owned(self._root, path, self._owner or (0, 0)))
+    def _make_way(self, path: str) -> None:
+        """Make the folder *path* and those above it that are missing."""
+        make_owned(self._root, path, self._owner or (0, 0))
 
     def _copy_content(self, source: int, target: int, below: str, origin: str, place: str) -> None:
         for name in sorted(os.listdir(source)):
@@ -276,7 +315,7 @@ class Copier:
             is_new = self._make_folder(target, name, path)
             folder = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=source)
             try:
-                # By its path: where a link to a folder stands, what it leads to is meant.
+                # Opened by its path, so that a link to a folder is followed.
                 with opened_in(self._root, path, READ_DIRECTORY) as into:
                     self._copy_content(folder, into, inner, origin, path)
                     if is_new:
@@ -303,12 +342,27 @@ class Copier:
         path: str,
     ) -> None:
         """Copy what is not a folder."""
-        mode = found.st_mode
-        with suppress(FileNotFoundError):
+        key = (found.st_dev, found.st_ino)
+        make = partial(self._make, source, own, found, target, name)
+        if key in self._links:
+            make = partial(self._link, self._links[key], target, name)
+        try:
+            make()
+        except FileExistsError:
             try:
                 os.unlink(name, dir_fd=target)
             except IsADirectoryError:
                 raise BuildError(f"cannot copy a file to {path}, which is a folder") from None
+            make()
+        if found.st_nlink > 1:
+            self._links.setdefault(key, path)
+
+    def _link(self, path: str, target: int, name: str) -> None:
+        with parent_of(self._root, path) as (folder, own):
+            os.link(own, name, src_dir_fd=folder, dst_dir_fd=target, follow_symlinks=False)
+
+    def _make(self, source: int, own: str, found: os.stat_result, target: int, name: str) -> None:
+        mode = found.st_mode
         if stat.S_ISREG(mode):
             self._copy_file(source, own, target, name, found)
             return
@@ -326,21 +380,39 @@ class Copier:
     def _copy_file(
         self, source: int, own: str, target: int, name: str, found: os.stat_result
     ) -> None:
+        """A second thread fills a large file if it has none, while this one goes on."""
+        is_for_second = found.st_size >= COPY_BYTES and (not self._beside or self._beside.done())
+        if is_for_second and self._beside is not None:
+            self._beside.result()
         reader = os.open(own, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=source)
         try:
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
             writer = os.open(name, flags, 0o600, dir_fd=target)
-            try:
-                while os.sendfile(writer, reader, None, COPY_BYTES):
-                    pass
-                self._dress(reader, writer, found)
-            finally:
-                os.close(writer)
+        except BaseException:
+            os.close(reader)
+            raise
+        if is_for_second:
+            from concurrent.futures import ThreadPoolExecutor  # many builds do without it
+
+            self._second = self._second or ThreadPoolExecutor(1)
+            self._beside = self._second.submit(self._fill, reader, writer, found)
+        else:
+            self._fill(reader, writer, found)
+
+    def _fill(self, reader: int, writer: int, found: os.stat_result) -> None:
+        """Closes both files."""
+        try:
+            left = found.st_size
+            while left > 0 and (sent := os.sendfile(writer, reader, None, COPY_BYTES)):
+                left -= sent
+            self._dress(reader, writer, found)
         finally:
             os.close(reader)
+            os.close(writer)
 
     def _dress(self, source: int, target: int, found: os.stat_result) -> None:
-        os.fchown(target, *self._owner_of(found))
+        if (owner := self._owner_of(found)) != (0, 0) or stat.S_ISDIR(found.st_mode):
+            os.fchown(target, *owner)  # a new file is ours
         os.fchmod(target, self._mode_of(found))
         # Last: a change of owner takes file capabilities away.
         for key in os.listxattr(source):
@@ -369,9 +441,11 @@ class Copier:
 
 
 def owner_of(root: int, text: str) -> tuple[int, int]:
-    """User and group of `--chown`; a number alone is that of both."""
+    """User and group of `--chown`: a number alone is that of both, `:GROUP` is root's files."""
     try:
-        return (int(text), int(text)) if text.isdecimal() else find_user(root, text)
+        if is_number(text):
+            return int(text), int(text)
+        return find_user(root, f"0{text}" if text.startswith(":") else text)
     except LocalError as error:
         raise BuildError(f"--chown={text}: {error}") from None
 
@@ -379,15 +453,18 @@ def owner_of(root: int, text: str) -> tuple[int, int]:
 def make_owned(root: int, path: str, owner: tuple[int, int]) -> list[str]:
     """Make the folder *path*, and return what was made; only that gets *owner*."""
     missing = []
-    path = posixpath.normpath("/" + path)
+    path = _landing(root, posixpath.normpath("/" + path.lstrip("/")))
     while path != "/" and not _is_folder(root, path):
         missing.append(path)
         path = posixpath.dirname(path)
     if missing:
         try:
             make_folders(root, missing[0])
-        except (FileExistsError, NotADirectoryError):
-            raise BuildError(f"{missing[0]} cannot be a folder: a file is in the way") from None
+        except OSError as failure:
+            if failure.errno not in (errno.EEXIST, errno.ENOTDIR, errno.ELOOP):
+                raise
+            what = "a loop of links" if failure.errno == errno.ELOOP else "a file"
+            raise BuildError(f"{missing[0]} cannot be a folder: {what} is in the way") from None
     for made in missing:
         try:
             with opened_in(root, made, READ_DIRECTORY) as folder:
@@ -396,6 +473,22 @@ def make_owned(root: int, path: str, owner: tuple[int, int]) -> list[str]:
         except (FileNotFoundError, NotADirectoryError):
             raise BuildError(f"{made} cannot be a folder: a file is in the way") from None
     return missing
+
+
+def _landing(root: int, path: str, links: int = 0) -> str:
+    """Return *path*, with each link to what is not there replaced by where it leads."""
+    if path == "/" or _is_folder(root, path):
+        return path
+    above, name = posixpath.split(path)
+    above = _landing(root, above, links)
+    path = posixpath.join(above, name)
+    try:
+        target = stat_in(root, path)[1]
+    except OSError:
+        return path
+    if not target or links >= LINKS_MAX:
+        return path
+    return _landing(root, posixpath.normpath(posixpath.join(above, target)), links + 1)
 
 
 def _is_folder(root: int, path: str) -> bool:

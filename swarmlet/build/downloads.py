@@ -7,7 +7,6 @@ import os
 import posixpath
 import re
 import shutil
-import subprocess
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,6 +15,8 @@ from swarmlet.build.errors import BuildError
 #: Seconds without a byte after which a server is given up.
 PATIENCE = 30.0
 PIECE_BYTES = 1 << 20
+#: What Git leaves the history out by.
+ONE_DEEP = "--depth=1"
 _CHECKSUM = re.compile(r"sha256:[0-9a-f]{64}")
 
 
@@ -49,9 +50,9 @@ def clone(link: str, folder: Path, *, keeps_git: bool = False) -> None:
     work.mkdir(mode=0o700)
     for words in (
         ("init", "--quiet"),
-        ("fetch", "--quiet", "--depth=1", "--", address, ref or "HEAD"),
+        ("fetch", "--quiet", ONE_DEEP, "--", address, ref or "HEAD"),
         ("checkout", "--quiet", "FETCH_HEAD"),
-        ("submodule", "--quiet", "update", "--init", "--recursive", "--depth=1"),
+        ("submodule", "--quiet", "update", "--init", "--recursive", ONE_DEEP),
     ):
         _git(link, work, words)
     if not keeps_git:
@@ -66,6 +67,8 @@ def clone(link: str, folder: Path, *, keeps_git: bool = False) -> None:
 
 
 def _git(link: str, folder: Path, words: tuple[str, ...]) -> None:
+    import subprocess  # most builds need no repository
+
     try:
         done = subprocess.run(  # noqa: TID251 (this process has no Trio)
             ["git", *words],
@@ -78,7 +81,10 @@ def _git(link: str, folder: Path, words: tuple[str, ...]) -> None:
         )
     except FileNotFoundError:
         raise BuildError(f"{link}: this host has no git; install the package git") from None
-    if done.returncode:
+    if done.returncode and ONE_DEEP in words and "shallow" in done.stderr:
+        # A plain web server has the repository as files, and gives it whole.
+        _git(link, folder, tuple(word for word in words if word != ONE_DEEP))
+    elif done.returncode:
         lines = done.stderr.strip().splitlines() or [f"git {words[0]} failed"]
         raise BuildError(f"{link}: {lines[-1]}")
 

@@ -4,43 +4,39 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+#: What a Dockerfile is called that has no other name, as one on standard input.
+DOCKERFILE = "Dockerfile"
 #: Lines that are shown before and after the ones that a message is about.
 NEIGHBOURS = 3
 
 
 class BuildError(Exception):
-    """The base: one sentence for the user, who did or asked for something that cannot be."""
+    """The base: one sentence for the user, who did or asked for something impossible."""
 
 
 class DockerfileError(BuildError):
-    """Something in the Dockerfile, from *line* to *last*, counted from 1 as *column* is."""
+    """Something in the Dockerfile *file*, from *line* to *last*, counted from 1 as *column* is."""
 
-    def __init__(self, text: str, line: int, column: int = 1, last: int = 0) -> None:
-        super().__init__(f"Dockerfile:{line}:{column}: {text}")
+    def __init__(
+        self, text: str, line: int, column: int = 1, last: int = 0, file: str = DOCKERFILE
+    ) -> None:
+        super().__init__(f"{file}:{line}:{column}: {text}")
         self.text = text
+        self.file = file
         self.line = line
         self.column = column
         self.last = last or line
         self.excerpt: tuple[str, ...] = ()  # of the Dockerfile, once it is known
 
 
-class Checked(BuildError):
-    """The Dockerfile was only to be checked: nothing is wrong with it but what *hints* say."""
-
-    def __init__(self, hints: Sequence[str]) -> None:
-        super().__init__("\n".join(hints) or "nothing was found")
-        self.hints = tuple(hints)
-
-
 class StepFailed(DockerfileError):
     """A command of a step ended with *code*; *output* is the last that it said."""
 
     def __init__(
-        self, command: str, code: int, output: Sequence[str], line: int, last: int
+        self, command: str, code: int, output: Sequence[str], line: int, last: int, file: str
     ) -> None:
-        super().__init__(
-            f"The command '{command}' returned a non-zero code: {code}", line, last=last
-        )
+        text = f"The command '{command}' returned a non-zero code: {code}"
+        super().__init__(text, line, last=last, file=file)
         self.args = (self.text,)  # Docker's words; the excerpt says where
         self.code = code
         self.output = tuple(output)

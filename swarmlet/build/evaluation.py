@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from swarmlet.build.instructions import Copy, Run, read_copy, read_run
 from swarmlet.build.plan import EPOCH, PROXIES, Plan, Stage, read_arguments
@@ -18,6 +18,7 @@ from swarmlet.images.changes import SHELL, apply_change, variables_of
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import BadChange
 from swarmlet.images.words import Words
+from swarmlet.quickclass import dataclass
 
 #: Words that a chain of ONBUILD could go on with for ever.
 NO_TRIGGERS = ("FROM", "MAINTAINER", "ONBUILD")
@@ -58,39 +59,48 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Evaluated:
-    """*config* has neither layers nor history of this stage: those come with its steps."""
+    """*config* has neither layers nor history of this stage: those come with its steps.
+
+    *arguments* are the build's that a stage on this one has, too.
+    """
 
     steps: tuple[Step, ...]
     config: ImageConfig
+    arguments: Mapping[str, str]
 
 
-def evaluate(plan: Plan, stage: Stage, base: ImageConfig) -> Evaluated:
-    """Return the steps of *stage* on *base*. Raises DockerfileError."""
-    reader = _Stage(plan, replace(base, on_build=()))
+def evaluate(
+    plan: Plan, stage: Stage, base: ImageConfig, arguments: Mapping[str, str] | None = None
+) -> Evaluated:
+    """Return the steps of *stage* on *base*, a stage with these *arguments* or an image.
+
+    Raises DockerfileError.
+    """
+    reader = _Stage(plan, replace(base, on_build=()), dict(arguments or {}))
     head = stage.source.source
     for trigger in base.on_build:
         for instruction in _read_trigger(trigger, plan.escape, head):
             reader.take(instruction)
     for instruction in stage.instructions:
         reader.take(instruction)
-    return Evaluated(tuple(reader.steps), reader.config)
+    return Evaluated(tuple(reader.steps), reader.config, reader.arguments)
 
 
 def _read_trigger(text: str, escape: str, head: Instruction) -> Iterator[Instruction]:
-    for instruction in read_instructions(text.split("\n"), escape):
+    for instruction in read_instructions(text.split("\n"), escape, head.line, file=head.file):
         if instruction.word in NO_TRIGGERS:
-            raise head.fail(f"the base image has ONBUILD {instruction.word}, which cannot be")
+            raise head.fail(f"the base image has ONBUILD {instruction.word}, which is not allowed")
         yield replace(instruction, line=head.line, last=head.last, places=())
 
 
 class _Stage:
     """Mutable: takes the instructions in order."""
 
-    def __init__(self, plan: Plan, config: ImageConfig) -> None:
+    def __init__(self, plan: Plan, config: ImageConfig, arguments: dict[str, str]) -> None:
         self._plan = plan
         self.config = config
         self.steps: list[Step] = []
-        self._arguments: dict[str, str] = {}
+        self.arguments = arguments
         self._has_command = False
 
     def take(self, instruction: Instruction) -> None:
@@ -98,13 +108,13 @@ class _Stage:
             case "ARG":
                 self._declare(instruction)
             case "RUN":
-                run = read_run(instruction, self._words())
+                run = self._placed(read_run(instruction, self._words()))
                 step = Step(
                     work=run,
                     config=self.config,
                     created_by="",
                     source=instruction,
-                    arguments=dict(self._arguments),
+                    arguments=dict(self.arguments),
                 )
                 self.steps.append(replace(step, created_by=_run_text(step)))
             case "COPY" | "ADD":
@@ -113,8 +123,7 @@ class _Stage:
                     target = copy.target
                 else:  # a slash at its end says that it is a folder
                     target = posixpath.join(self.config.working_dir or "/", copy.target)
-                words = (instruction.word, *copy.sources, copy.target)
-                self._add(replace(copy, target=target), instruction, " ".join(words))
+                self._add(replace(copy, target=target), instruction, _copy_text(copy))
             case "MAINTAINER":
                 self.config = replace(self.config, author=instruction.rest)
                 self._add(None, instruction, instruction.text)
@@ -124,8 +133,23 @@ class _Stage:
             case _:
                 self._configure(instruction)
 
+    def _placed(self, run: Run) -> Run:
+        """Return *run* with targets of mounts that begin in the working folder, as `go.mod`."""
+        here = self.config.working_dir or "/"
+        for mount in run.mounts:
+            if mount.target and posixpath.normpath(posixpath.join("/", here, mount.target)) == "/":
+                why = f"--mount: target={mount.target} is the whole root; set a WORKDIR before"
+                raise run.source.fail(why)
+        mounts = (
+            replace(mount, target=posixpath.join("/", here, mount.target))
+            if mount.target
+            else mount
+            for mount in run.mounts
+        )
+        return replace(run, mounts=tuple(mounts))
+
     def _words(self) -> Words:
-        return Words(self._arguments | variables_of(self.config), self._plan.escape)
+        return Words(self.arguments | variables_of(self.config), self._plan.escape)
 
     def _add(self, work: Copy | Folder | None, source: Instruction, text: str) -> None:
         self.steps.append(Step(work=work, config=self.config, created_by=text, source=source))
@@ -134,11 +158,11 @@ class _Stage:
         plan = self._plan
         for name, default in read_arguments(instruction, self._words()):
             if name in plan.arguments:
-                self._arguments[name] = plan.arguments[name]
+                self.arguments[name] = plan.arguments[name]
             elif default is not None:
-                self._arguments[name] = default
+                self.arguments[name] = default
             elif name in plan.outer:
-                self._arguments[name] = plan.outer[name]
+                self.arguments[name] = plan.outer[name]
         self._add(None, instruction, instruction.text)
 
     def _configure(self, instruction: Instruction) -> None:
@@ -164,8 +188,17 @@ class _Stage:
             raise instruction.fail(f"{word} isn't allowed as an ONBUILD trigger")
         lines = instruction.rest.split("\n")
         if not instruction.heredocs:
-            for inner in read_instructions(lines, self._plan.escape, instruction.line):
+            escape, line, file = self._plan.escape, instruction.line, instruction.file
+            for inner in read_instructions(lines, escape, line, file=file):
                 assert inner.word == word
+
+
+def _copy_text(copy: Copy) -> str:
+    """How the history of images shows COPY and ADD, in BuildKit's words."""
+    flags = {"chown": copy.owner, "chmod": copy.mode}
+    words = [copy.source.word, *(f"--{name}={value}" for name, value in flags.items() if value)]
+    inline = (f"<<{heredoc.name}" for heredoc in copy.heredocs)
+    return " ".join([*words, *copy.sources, *inline, copy.target])
 
 
 def _run_text(step: Step) -> str:
@@ -180,6 +213,8 @@ def _run_text(step: Step) -> str:
 def environment(step: Step, given: Mapping[str, str]) -> tuple[str, ...]:
     """Return the variables of a command: ENV before ARG, and the proxies among those *given*."""
     proxies = {name: value for name, value in given.items() if name in PROXIES}
+    # Programs disagree on the case of these names, so they get both, as with BuildKit.
+    proxies = {name.swapcase(): value for name, value in proxies.items()} | proxies
     found = proxies | dict(step.arguments) | variables_of(step.config)
     return tuple(f"{name}={value}" for name, value in found.items())
 

@@ -1,17 +1,17 @@
 """What a build tells while it goes on. Pure.
 
-Each door says it in its own words: Docker's classic stream (classic.py), or as it is to our own
-command line, an object a line.
+Each API writes it in its own form: Docker's classic stream (classic.py), or for our own command
+line an object a line.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from swarmlet.build.errors import DockerfileError, StepFailed
+from swarmlet.quickclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,8 @@ def titles(vertices: Sequence[Vertex]) -> dict[int, str]:
     for vertex in works:
         places[vertex.stage] += 1
         place = f"{places[vertex.stage]}/{counts[vertex.stage]}"
-        name = f"{vertex.stage} {place}" if len(counts) > 1 else place
+        # Of a build for several platforms each has a plan of its own, and stages say which.
+        name = f"{vertex.stage} {place}" if len(counts) > 1 or "/" in vertex.stage else place
         found[vertex.number] = f"[{name}] {vertex.text}"
     return found
 
@@ -94,9 +95,9 @@ def write_event(event: Event) -> dict[str, Any]:
 
 def write_failure(error: Exception) -> dict[str, Any]:
     """Return the last object of a build that failed."""
-    document: dict[str, Any] = {"error": str(error), "code": 1, "excerpt": [], "output": []}
+    document: dict[str, Any] = {"error": str(error), "code": 1, "output": []}
     if isinstance(error, DockerfileError):
-        document["excerpt"] = list(error.excerpt)
+        document |= {"file": error.file, "excerpt": list(error.excerpt)}
     if isinstance(error, StepFailed):
         document |= {"code": error.code, "output": list(error.output)}
     return document

@@ -1,39 +1,56 @@
-"""Who does the work on files for a build: a process of its own. A Trio shell around process.py."""
+"""The process that does a build's work on files. A Trio shell around process.py."""
 
 from __future__ import annotations
 
 import os
 import pickle
+import socket
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import trio
 
 from swarmlet import VERSION
+from swarmlet.build import work
 from swarmlet.build.process import HEAD, SERIAL
 
 T = TypeVar("T")
 
+#: Seconds that a process waits for the next build. It takes about 20 MB meanwhile.
+SPARE_SECONDS = 120.0
+
+#: Of what is loaded nothing is garbage, and to look for some takes a tenth of the time.
 _BOOTSTRAP = """
-import sys
-sys.path.insert(0, sys.argv[1])
+import gc, sys
+gc.disable()
+sys.path[:0] = sys.argv[1:2]
+sys.path += sys.argv[3:]
 from swarmlet.build.process import main
+gc.enable()
 main(sys.argv[2])
 """
 
 
+class StartSoon(Protocol):
+    """Has something done in the background."""
+
+    def __call__(self, act: Callable[..., Awaitable[None]], /, *arguments: object) -> None: ...
+
+
 class HandsLost(Exception):
-    """The process has ended: out of memory, or killed by somebody."""
+    """The process has ended: out of memory, or killed from outside."""
 
 
 class Hands:
-    def __init__(self, process: trio.Process, context: int) -> None:
+    def __init__(self, process: trio.Process, door: socket.socket, other_side: int) -> None:
+        """Descriptors go through *door*; *other_side* is the process's number of its end."""
         self._process = process
-        self._context = context
+        self._door = door
+        self._other_side = other_side
         self._waiting: dict[int, trio.Event] = {}
         self._answers: dict[int, tuple[Any, Exception | None]] = {}
         self._serial = 0
@@ -61,10 +78,36 @@ class Hands:
             raise failure
         return result  # type: ignore[no-any-return]
 
+    async def receive(self, context: AsyncIterable[bytes], folder: str) -> None:
+        """Unpack the tar *context* into *folder* as it comes: no more than a pipe of it is here."""
+        reader, writer = os.pipe2(os.O_CLOEXEC)
+        async with trio.lowlevel.FdStream(writer) as pipe, trio.open_nursery() as nursery:
+            with suppress(OSError):  # the process has ended, which the call says
+                socket.send_fds(self._door, [b"."], [reader])
+            os.close(reader)
+
+            async def feed() -> None:
+                async with pipe:
+                    with suppress(trio.BrokenResourceError):  # the process says why
+                        async for piece in context:
+                            await pipe.send_all(piece)
+
+            nursery.start_soon(feed)
+            await self.call(work.receive_sent, self._other_side, folder)
+
     @property
-    def context(self) -> int:
-        """The process's number of the pipe that the context comes through."""
-        return self._context
+    def is_idle(self) -> bool:
+        """Whether the process lives, and nothing that it was asked for is under way."""
+        return not (self._is_lost or self._waiting) and self._process.poll() is None
+
+    async def end(self) -> None:
+        self._process.kill()
+        self._door.close()
+        with trio.CancelScope(shield=True):
+            await self._process.wait()
+            for stream in (self._process.stdin, self._process.stdout):
+                assert stream is not None
+                await stream.aclose()
 
     async def _listen(self) -> None:
         assert self._process.stdout is not None
@@ -85,28 +128,75 @@ class Hands:
 
 
 @asynccontextmanager
-async def lend_hands() -> AsyncIterator[tuple[Hands, trio.lowlevel.FdStream]]:
-    """Within the block there is a process that works, and the pipe for the context to it."""
-    reader, writer = os.pipe2(os.O_CLOEXEC)
-    async with trio.lowlevel.FdStream(writer) as pipe:
+async def _listening(hands: Hands) -> AsyncIterator[None]:
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(hands._listen)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+async def _start() -> Hands:
+    ours, theirs = socket.socketpair()
+    with theirs:
+        root = str(Path(__file__).parents[2])
         try:
-            root = str(Path(__file__).parents[2])
             process = await trio.lowlevel.open_process(
-                [sys.executable, "-I", "-X", "utf8", "-c", _BOOTSTRAP, root, VERSION],
+                # Without `site`, which would look through all packages again.
+                [sys.executable, "-IS", "-X", "utf8", "-c", _BOOTSTRAP, root, VERSION, *sys.path],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
-                pass_fds=(reader,),
+                pass_fds=(theirs.fileno(),),
                 env={"PATH": os.defpath, "LANG": "C.UTF-8"},
             )
-        finally:
-            os.close(reader)
-        hands = Hands(process, reader)
+        except BaseException:
+            ours.close()
+            raise
+        return Hands(process, ours, theirs.fileno())
+
+
+class Lender:
+    """Gives each build a process, and keeps one of a build that went well for the next.
+
+    To start one is a third of a build in which nothing has changed.
+    """
+
+    def __init__(self, start_soon: StartSoon) -> None:
+        self._start_soon = start_soon
+        self._spare: Hands | None = None
+        self._taken = trio.Event()
+
+    @asynccontextmanager
+    async def lend(self) -> AsyncIterator[Hands]:
+        """Within the block there is a process that works for the caller alone."""
+        hands = await self._take_spare() or await _start()
         try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(hands._listen)
-                yield hands, pipe
-                nursery.cancel_scope.cancel()
+            async with _listening(hands):
+                yield hands
+                if hands.is_idle:  # a call that was given up may be only half sent
+                    with suppress(HandsLost):
+                        await hands.call(work.forget_digests)
+        except BaseException:
+            await hands.end()
+            raise
+        if self._spare is None and hands.is_idle:
+            self._spare, self._taken = hands, trio.Event()
+            self._start_soon(self._keep, hands, self._taken)
+        else:
+            await hands.end()
+
+    async def _take_spare(self) -> Hands | None:
+        hands, self._spare = self._spare, None
+        self._taken.set()
+        if hands is None or hands.is_idle:
+            return hands
+        await hands.end()  # it was killed while it waited
+        return None
+
+    async def _keep(self, hands: Hands, taken: trio.Event) -> None:
+        try:
+            with trio.move_on_after(SPARE_SECONDS):
+                await taken.wait()
         finally:
-            process.kill()
-            with trio.CancelScope(shield=True):
-                await process.wait()
+            if not taken.is_set():
+                self._spare = None
+                await hands.end()

@@ -8,11 +8,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.build.instructions import read_from
 from swarmlet.build.reading import Dockerfile, Instruction
-from swarmlet.images.changes import json_list
+from swarmlet.images.changes import is_old_pair, json_list
+from swarmlet.quickclass import dataclass
 
-#: Words in the name of a variable whose value nobody else should know.
+#: Words in the name of a variable whose value should stay secret.
 SECRET = re.compile(
     r"(?:^|_)(?:APIKEY|AUTH|CREDENTIALS?|KEY|PASSWORD|PASSWD|PWORD|SECRET|TOKEN)(?:_|$)",
     re.IGNORECASE,
@@ -20,8 +22,35 @@ SECRET = re.compile(
 PUBLIC = re.compile(r"(?:^|_)PUBLIC(?:_|$)", re.IGNORECASE)
 
 
-def find_hints(dockerfile: Dockerfile) -> list[str]:
-    """Return a line for each, with its place, in the order of the Dockerfile."""
+@dataclass(frozen=True, slots=True)
+class Hint:
+    line: int
+    rule: str
+    text: str
+    file: str = DOCKERFILE
+
+    def __str__(self) -> str:
+        return f"{self.file}:{self.line}: {self.rule}: {self.text}"
+
+
+def check(dockerfile: Dockerfile) -> None:
+    """Raise BuildError for a hint if the Dockerfile asks for that (`# check=error=true`)."""
+    if _options(dockerfile).get("error", "").lower() == "true" and (
+        hints := find_hints(dockerfile)
+    ):
+        raise BuildError("\n".join(["the Dockerfile's own check refuses it:", *map(str, hints)]))
+
+
+def _options(dockerfile: Dockerfile) -> dict[str, str]:
+    pairs = (part.partition("=") for part in dockerfile.checks.split(";"))
+    return {key.strip().lower(): value.strip() for key, _, value in pairs}
+
+
+def find_hints(dockerfile: Dockerfile) -> list[Hint]:
+    """Return what may be meant otherwise, in the order of the Dockerfile."""
+    skipped = {name.strip().lower() for name in _options(dockerfile).get("skip", "").split(",")}
+    if "all" in skipped:
+        return []
     found = []
     stages: set[str] = set()
     has_folder, said = False, set[str]()
@@ -48,7 +77,11 @@ def find_hints(dockerfile: Dockerfile) -> list[str]:
                 text = f"only the last {one.word} of a stage counts"
                 hints.append(("MultipleInstructionsDisallowed", text))
             said.add(one.word)
-        found += [f"Dockerfile:{one.line}: {rule}: {text}" for rule, text in hints]
+        found += [
+            Hint(one.line, rule, text, one.file)
+            for rule, text in hints
+            if rule.lower() not in skipped
+        ]
     return found
 
 
@@ -62,8 +95,10 @@ def _hints_of(one: Instruction) -> Iterator[tuple[str, str]]:
             yield "MaintainerDeprecated", "write LABEL org.opencontainers.image.authors=… instead"
         case "CMD" | "ENTRYPOINT" if json_list(one.rest) is None:
             text = f'a shell gets the signals; write {one.word} ["program", "argument"]'
+            if one.rest.startswith("["):
+                text = f"it is not JSON, which has double quotes, so a shell gets {one.rest[:40]}"
             yield "JSONArgsRecommended", text
-        case "ENV" | "LABEL" if "=" not in one.rest.split(None, 1)[0]:
+        case "ENV" | "LABEL" if is_old_pair(one.rest):
             yield "LegacyKeyValueFormat", f"write {one.word} NAME=VALUE"
         case "FROM":
             parts = one.rest.split()

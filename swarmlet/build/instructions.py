@@ -9,16 +9,18 @@ import csv
 import enum
 import re
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from swarmlet.build.errors import DockerfileError
 from swarmlet.build.modes import is_mode
-from swarmlet.build.reading import Heredoc, Instruction
+from swarmlet.build.reading import Flag, Heredoc, Instruction
+from swarmlet.docker.sizes import parse_size
 from swarmlet.images.changes import json_list
 from swarmlet.images.errors import BadChange
 from swarmlet.images.words import Words
+from swarmlet.model.devices import ALL, REQUEST
+from swarmlet.quickclass import dataclass
 
-_SIZE = re.compile(r"([0-9]+)([kmgt]?)i?b?", re.IGNORECASE)
 _STAGE_NAME = re.compile(r"[a-z][a-z0-9-_.]*")
 
 
@@ -40,12 +42,21 @@ class Mount:
     origin: str = ""
     read_only: bool = False
     id: str = ""
+    variable: str = ""  # of a secret that is one
     required: bool = False
     sharing: str = "shared"
     mode: int | None = None
     uid: int = 0
     gid: int = 0
     size: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Device:
+    """`RUN --device`: VENDOR/CLASS=NAME, as the host's vendors call it."""
+
+    name: str
+    required: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +75,7 @@ class Run:
     line: str
     is_script: bool = False
     mounts: tuple[Mount, ...] = ()
+    devices: tuple[Device, ...] = ()
     network: str = "default"
     security: str = "sandbox"
     source: Instruction
@@ -91,7 +103,8 @@ class Copy:
 
 COPY_FLAGS = frozenset({"from", "chown", "chmod", "link", "parents", "exclude"})
 ADD_FLAGS = frozenset({"chown", "chmod", "link", "exclude", "checksum", "keep-git-dir", "unpack"})
-RUN_FLAGS = frozenset({"mount", "network", "security"})
+RUN_FLAGS = frozenset({"device", "mount", "network", "security"})
+RUN_LISTS = frozenset({"device", "mount"})
 
 
 def read_from(instruction: Instruction) -> From:
@@ -114,7 +127,7 @@ def read_from(instruction: Instruction) -> From:
 
 def read_run(instruction: Instruction, words: Words) -> Run:
     """Return the command, with the variables of *words* in its mounts. Raises DockerfileError."""
-    flags = _flags(instruction, RUN_FLAGS, many={"mount"})
+    flags = _flags(instruction, RUN_FLAGS, many=RUN_LISTS)
     mounts = tuple(
         _read_mount(instruction, flag.value, flag.place, words)
         for flag in instruction.flags
@@ -133,6 +146,9 @@ def read_run(instruction: Instruction, words: Words) -> Run:
         line=line,
         is_script=bool(instruction.heredocs) and line.startswith("#!"),
         mounts=mounts,
+        devices=tuple(
+            _read_device(instruction, flag) for flag in instruction.flags if flag.name == "device"
+        ),
         network=network,
         security=security,
         source=instruction,
@@ -178,7 +194,7 @@ def _read_mount(instruction: Instruction, text: str, place: tuple[int, int], wor
             case "id":
                 mount = replace(mount, id=value)
             case "env":
-                raise fail("a secret as a variable is not built yet; read it from its file")
+                mount = replace(mount, variable=value)
             case "ro" | "readonly":
                 access = "ro" if not equals or _truth(value) else "rw"
             case "rw" | "readwrite":
@@ -193,21 +209,48 @@ def _read_mount(instruction: Instruction, text: str, place: tuple[int, int], wor
                 mount = replace(mount, uid=int(value))
             case "gid" if value.isdecimal() and len(value) < 11:
                 mount = replace(mount, gid=int(value))
-            case "size" if match := _SIZE.fullmatch(value):
-                factor = 1 << 10 * " kmgt".index(match[2].lower() or " ")
-                mount = replace(mount, size=int(match[1]) * factor)
-            case "sharing" | "mode" | "uid" | "gid" | "size":
-                raise fail(f"{key}={value} cannot be")
+            case "size":
+                try:
+                    mount = replace(mount, size=parse_size(value))
+                except ValueError as refused:
+                    raise fail(f"size: {refused}") from None
+            case "sharing" | "mode" | "uid" | "gid":
+                raise fail(f"{key}={value} is invalid")
             case _:
                 raise fail(f"{key!r} is not an option of a mount")
     is_secret = mount.kind in (MountKind.SECRET, MountKind.SSH)
     if not mount.target and not is_secret:
         raise fail("it needs a target=")
+    if mount.variable and mount.kind is not MountKind.SECRET:
+        raise fail("env= is for secrets")
     if mount.kind is MountKind.SECRET and not (mount.id or mount.source or mount.target):
         raise fail("a secret needs an id=")
     # What a bind writes is thrown away, and it may write only where that is asked for.
     read_only = access == "ro" or (access == "" and mount.kind is MountKind.BIND)
     return replace(mount, read_only=read_only)
+
+
+def _read_device(instruction: Instruction, flag: Flag) -> Device:
+    """`NAME`, `NAME,required` or `name=NAME,required=true`. A kind alone means its first device."""
+
+    def fail(why: str) -> DockerfileError:
+        return instruction.fail(f"--device={flag.value}: {why}", flag.place)
+
+    device = Device("")
+    for place, item in enumerate(flag.value.split(",")):
+        key, equals, value = item.partition("=")
+        if key == "required":
+            device = replace(device, required=_truth(value) if equals else True)
+        elif (key == "name" or place == 0) and not device.name:
+            device = replace(device, name=value if key == "name" else item)
+        else:
+            raise fail(f"{item!r} is not an option of a device; required is one")
+    kind, equals, name = device.name.partition("=")
+    name = {"": "0", "*": ALL}.get(name, name) if not equals or name else ""
+    device = replace(device, name=f"{kind}={name}")
+    if "/" not in kind or not REQUEST.match(device.name):
+        raise fail("it needs the name of a device, such as nvidia.com/gpu=0 or nvidia.com/gpu=all")
+    return device
 
 
 def _truth(text: str) -> bool:
@@ -274,7 +317,7 @@ def origins_of(instruction: Instruction) -> Iterator[str]:
         if origin := _flags(instruction, COPY_FLAGS, many={"exclude"}).get("from"):
             yield origin
     elif instruction.word == "RUN":
-        _flags(instruction, RUN_FLAGS, many={"mount"})
+        _flags(instruction, RUN_FLAGS, many=RUN_LISTS)
         for flag in instruction.flags:
             if flag.name == "mount":
                 yield from (

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+from swarmlet.numerals import is_number
+
 _CLAUSE = re.compile(r"([ugoa]*)((?:[-+=][rwxXst]*)+)")
 _ACTION = re.compile(r"([-+=])([rwxXst]*)")
 _SHIFTS = {"u": 6, "g": 3, "o": 0}
@@ -18,7 +20,7 @@ def is_mode(text: str) -> bool:
 
 def apply_mode(text: str, mode: int, *, is_folder: bool) -> int:
     """Return what *mode* becomes by *text*, for which is_mode() holds."""
-    if text.isdecimal():
+    if is_number(text):
         return int(text, 8)
     for clause in text.split(","):
         match = _CLAUSE.fullmatch(clause)

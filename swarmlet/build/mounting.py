@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
     asynccontextmanager,
     contextmanager,
 )
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
@@ -30,6 +30,7 @@ from swarmlet.build.hands import Hands
 from swarmlet.build.instructions import Mount, MountKind, Run
 from swarmlet.build.plan import Stage
 from swarmlet.build.request import BuildRequest
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime.spec import File
 
 #: Where Docker's builder has them.
@@ -53,7 +54,9 @@ class Around(Protocol):
 
     def new_folder(self, kind: str) -> Path: ...
 
-    def view(self, stage: Stage, name: str) -> AbstractAsyncContextManager[Stored]: ...
+    def view(self, stage: Stage, name: str) -> AbstractAsyncContextManager[Stored | Folder]: ...
+
+    async def digest(self, transfers: tuple[Transfer, ...]) -> str: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +81,7 @@ class Mounted:
     points: tuple[MountPoint, ...]
     files: tuple[File, ...]
     env: tuple[str, ...]
+    variables: tuple[str, ...]  # secrets
 
 
 class Caches:
@@ -90,7 +94,7 @@ class Caches:
 
     @asynccontextmanager
     async def use(self, mount: Mount) -> AsyncIterator[Path]:
-        """Give the folder, to one at a time if it is locked; a private one is nobody else's."""
+        """Give the folder, to one at a time if it is locked; a private one has one user."""
         name = hashlib.sha256((mount.id or mount.target).encode()).hexdigest()[:32]
         if mount.sharing == "locked":
             while self._users.get(name):
@@ -124,23 +128,41 @@ class Mounter:
         self._around = around
         self._caches = caches
 
+    async def describe(self, run: Run, name: Callable[[str], Awaitable[str]]) -> str:
+        """Say what the mounts of *run* bring, by the names of the stages and images that it is in.
+
+        "" if one of those has no name yet.
+        """
+        known = []
+        for mount in run.mounts:
+            content = ""
+            if mount.kind is MountKind.BIND and mount.origin:
+                if not (content := await name(mount.origin)):
+                    return ""
+                content += mount.source
+            elif mount.kind is MountKind.BIND:
+                content = await self._around.digest((self._of_context(mount),))
+            known.append([str(replace(mount, origin="", source="")), content])
+        return json.dumps(known)
+
+    def _of_context(self, mount: Mount) -> Transfer:
+        return Transfer(
+            origin=Folder(str(self._around.context)), sources=(mount.source or ".",), target="/"
+        )
+
     async def look(self, stage: Stage, run: Run, stack: AsyncExitStack) -> Mounts:
         """Find out what the mounts of *run* bring; what *stack* holds must stay until its end."""
         items, known = [], []
         for mount in run.mounts:
             transfer = None
             if mount.kind is MountKind.BIND or (mount.kind is MountKind.CACHE and mount.origin):
-                transfer = Transfer(
-                    origin=Folder(str(self._around.context)),
-                    sources=(mount.source or ".",),
-                    target="/",
-                )
+                transfer = self._of_context(mount)
                 if mount.origin:
                     origin = await stack.enter_async_context(self._around.view(stage, mount.origin))
                     transfer = replace(transfer, origin=origin, names_owners=True)
             content = ""
             if transfer is not None and mount.kind is MountKind.BIND:
-                content = await self._around.hands.call(work.digest, (transfer,))
+                content = await self._around.digest((transfer,))
             items.append(Looked(mount, transfer))
             known.append([str(replace(mount, origin="", source="")), content])
         return Mounts(tuple(items), json.dumps(known), run.line if run.is_script else "")
@@ -151,6 +173,7 @@ class Mounter:
         points: list[MountPoint] = []
         files: list[File] = []
         env: list[str] = []
+        variables: list[str] = []
         if mounts.script:
             path = str(self._around.new_folder("script") / "script")
             await self._around.hands.call(work.write_script, path, mounts.script)
@@ -173,7 +196,12 @@ class Mounter:
                         )
                         points.append(point)
                     case MountKind.SECRET:
-                        files += [one async for one in self._secret(mount)]
+                        content = await self._find_secret(mount)
+                        if content is not None and mount.variable:
+                            text = content.decode(errors="surrogateescape")
+                            variables.append(f"{mount.variable}={text}")
+                        if content is not None and (mount.target or not mount.variable):
+                            files.append(_file_of(mount, content))
                     case MountKind.SSH:
                         if socket := await self._find_agent(mount, stack):
                             target = mount.target or AGENT_SOCKET.format(len(env))
@@ -181,7 +209,7 @@ class Mounter:
                             points.append(
                                 MountPoint(kind=PointKind.BIND, source=socket, target=target)
                             )
-            yield Mounted(tuple(points), tuple(files), tuple(env))
+            yield Mounted(tuple(points), tuple(files), tuple(env), tuple(variables))
 
     async def _lay_out(self, mount: Mount, transfer: Transfer) -> str:
         """Return a path of the host's with the files. Of the context those themselves, if the
@@ -191,21 +219,13 @@ class Mounter:
         folder = self._around.new_folder("bind")
         return await self._around.hands.call(work.lay_out, transfer, str(folder))
 
-    async def _secret(self, mount: Mount) -> AsyncIterator[File]:
-        id_ = mount.id or mount.source or mount.target.rpartition("/")[2]
+    async def _find_secret(self, mount: Mount) -> bytes | None:
+        id_ = _id_of(mount)
         content = await self._around.request.find_secret(id_)
-        if content is None:
-            if mount.required:
-                advice = f"give it with --secret id={id_},src=FILE"
-                raise BuildError(f"secret {id_}: not found; {advice}")
-            return
-        yield File(
-            path=mount.target or f"{SECRETS}/{id_}",
-            content=content,
-            uid=mount.uid,
-            gid=mount.gid,
-            mode=0o400 if mount.mode is None else mount.mode,
-        )
+        if content is None and mount.required:
+            advice = f"give it with --secret id={id_},src=FILE"
+            raise BuildError(f"secret {id_}: not found; {advice}")
+        return content
 
     async def _find_agent(self, mount: Mount, stack: AsyncExitStack) -> str:
         """Return the socket of the SSH agent; "" if there is none and none is required."""
@@ -222,4 +242,18 @@ class Mounter:
 def _bind(mount: Mount, source: str) -> MountPoint:
     return MountPoint(
         kind=PointKind.BIND, source=source, target=mount.target, read_only=mount.read_only
+    )
+
+
+def _id_of(mount: Mount) -> str:
+    return mount.id or mount.source or mount.target.rpartition("/")[2]
+
+
+def _file_of(mount: Mount, content: bytes) -> File:
+    return File(
+        path=mount.target or f"{SECRETS}/{_id_of(mount)}",
+        content=content,
+        uid=mount.uid,
+        gid=mount.gid,
+        mode=0o400 if mount.mode is None else mount.mode,
     )

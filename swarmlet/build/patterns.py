@@ -1,7 +1,7 @@
 """Patterns of paths: .dockerignore, `COPY --exclude` and the wildcards of COPY's sources.
 
 Pure. Go's filepath.Match, with ** for any number of folders where Docker has it. The command line
-imports this, so it takes the standard library alone.
+imports this, so it takes next to nothing.
 """
 
 from __future__ import annotations
@@ -9,9 +9,11 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+
+from swarmlet.files.textfiles import decode
 
 WILD = frozenset("*?[")
+IGNORE_FILE = ".dockerignore"
 
 
 class BadPattern(ValueError):
@@ -71,11 +73,15 @@ def _translate_set(pattern: str, at: int) -> tuple[str, int]:
     return found, at + 1
 
 
-@dataclass(frozen=True, slots=True)
 class Rule:
-    text: str
-    matches: re.Pattern[str]
-    is_exception: bool = False
+    """No dataclass: to load those takes the command line as long as all of its own modules."""
+
+    __slots__ = ("is_exception", "matches", "text")
+
+    def __init__(self, text: str, matches: re.Pattern[str], is_exception: bool) -> None:
+        self.text = text
+        self.matches = matches
+        self.is_exception = is_exception
 
 
 class Ignored:
@@ -105,17 +111,27 @@ class Ignored:
 
 def _rule(pattern: str) -> Rule:
     is_exception = pattern.startswith("!")
-    text = posixpath.normpath(pattern.removeprefix("!").strip()).lstrip("/")
+    text = _plain(pattern).removeprefix("!")
     return Rule(text, re.compile(f"{translate(text)}(?:/.*)?", re.DOTALL), is_exception)
 
 
 def read_ignore_file(data: bytes) -> Ignored:
     """Return what a .dockerignore says. Raises BadPattern."""
-    lines = data.decode("utf-8-sig", "surrogateescape").splitlines()
-    found = [line.strip() for line in lines if not line.startswith("#")]
-    return Ignored(line for line in found if line and line != "!")
+    return Ignored(read_patterns(data))
+
+
+def read_patterns(data: bytes) -> list[str]:
+    """Return the patterns as BuildKit's clients take them, relative to the context."""
+    lines = decode(data, "surrogateescape").splitlines()
+    found = (_plain(line.strip()) for line in lines if not line.startswith("#"))
+    return [pattern for pattern in found if pattern not in ("", "!", ".", "!.")]
+
+
+def _plain(pattern: str) -> str:
+    mark = "!" if pattern.startswith("!") else ""
+    return mark + posixpath.normpath(pattern.removeprefix("!").strip()).lstrip("/")
 
 
 def ignore_files(dockerfile: str) -> Sequence[str]:
     """The names that a .dockerignore may have for *dockerfile*, the first that is there counts."""
-    return (f"{dockerfile}.dockerignore", ".dockerignore")
+    return (f"{dockerfile}{IGNORE_FILE}", IGNORE_FILE)

@@ -5,15 +5,17 @@ Pure. A stage is named by its name or its number; what is neither is an image.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
 
 from swarmlet.build.errors import BuildError, DockerfileError
 from swarmlet.build.instructions import From, origins_of, read_from
 from swarmlet.build.reading import Dockerfile, Instruction
 from swarmlet.images.errors import BadChange
-from swarmlet.images.manifest import Platform
+from swarmlet.images.manifest import Platform, plain_platform, read_platform
 from swarmlet.images.words import Words
+from swarmlet.numerals import is_number
+from swarmlet.quickclass import dataclass
 
 SCRATCH = "scratch"
 STAGES_MAX = 500
@@ -33,6 +35,7 @@ class Stage:
 
     number: int
     name: str
+    platform: Platform
     image: str
     base: int | None
     instructions: tuple[Instruction, ...]
@@ -49,6 +52,7 @@ class Plan:
     stages: tuple[Stage, ...]
     target: Stage
     needed: tuple[Stage, ...]  # the target last, each behind those that it needs
+    platform: Platform  # that the image is for
     arguments: Mapping[str, str]  # given by the user
     outer: Mapping[str, str]  # ARGs before the first FROM, and those of the platform
     escape: str
@@ -59,30 +63,47 @@ class Plan:
         return _find(self.stages[:before], name)
 
 
-def platform_arguments(platform: Platform) -> dict[str, str]:
-    """The ARGs that say for what is built, and on what, which is the same here."""
-    values = {
-        "PLATFORM": str(platform),
-        "OS": platform.os,
-        "ARCH": platform.architecture,
-        "VARIANT": platform.variant,
-    }
-    return {f"{of}{key}": value for of in ("TARGET", "BUILD") for key, value in values.items()}
+def platform_arguments(target: Platform, host: Platform) -> dict[str, str]:
+    """The ARGs that say for what is built, and on what."""
+    values: dict[str, str] = {}
+    for of, one in (("TARGET", target), ("BUILD", host)):
+        platform = plain_platform(one)
+        values |= {
+            f"{of}PLATFORM": str(platform),
+            f"{of}OS": platform.os,
+            f"{of}ARCH": platform.architecture,
+            f"{of}VARIANT": platform.variant,
+        }
+    return values
 
 
 def make_plan(
-    dockerfile: Dockerfile, *, target: str, arguments: Mapping[str, str], platform: Platform
+    dockerfile: Dockerfile,
+    *,
+    target: str,
+    arguments: Mapping[str, str],
+    platform: Platform,
+    host: Platform | None = None,
+    contexts: Collection[str] = (),
 ) -> Plan:
-    """Raises DockerfileError, BuildError."""
-    outer = platform_arguments(platform) | {"TARGETSTAGE": target or "default"}
+    """Return the plan of an image for *platform*, built on *host*, which is the same if not given.
+
+    A stage whose name is among *contexts* is what the user has given for it. Raises
+    DockerfileError, BuildError.
+    """
+    host, file = host or platform, dockerfile.file
+    outer = platform_arguments(platform, host) | {"TARGETSTAGE": target or "default"}
     asked: set[str] = set()
     stages: list[Stage] = []
     for head, *body in _stages(dockerfile, outer, arguments, asked):
         if len(stages) >= STAGES_MAX:
             raise head.fail(f"it has more than {STAGES_MAX} stages")
-        stages.append(_read_stage(stages, head, body, Words(outer, dockerfile.escape)))
+        stage = _read_stage(stages, head, body, Words(outer, dockerfile.escape), platform, host)
+        if stage.name in contexts:
+            stage = replace(stage, image=stage.name, base=None, instructions=(), needs=frozenset())
+        stages.append(stage)
     if not stages:
-        raise DockerfileError("no build stage in current context: it needs a FROM", 1)
+        raise DockerfileError("no build stage in current context: it needs a FROM", 1, file=file)
     found = _find(stages, target) if target else stages[-1]
     if found is None:
         names = ", ".join(stage.title for stage in stages)
@@ -96,6 +117,7 @@ def make_plan(
         stages=tuple(stages),
         target=found,
         needed=tuple(stages[number] for number in sorted(_needed(stages, found))),
+        platform=platform,
         arguments=arguments,
         outer=outer,
         escape=dockerfile.escape,
@@ -129,11 +151,16 @@ def _stages(
 
 
 def _read_stage(
-    before: list[Stage], head: Instruction, body: list[Instruction], words: Words
+    before: list[Stage],
+    head: Instruction,
+    body: list[Instruction],
+    words: Words,
+    target: Platform,
+    host: Platform,
 ) -> Stage:
     read = read_from(head)
     try:
-        image, platform = words.whole(read.image), words.whole(read.platform)
+        image, asked = words.whole(read.image), words.whole(read.platform)
     except BadChange as error:
         raise head.fail(str(error)) from None
     if not image:
@@ -141,24 +168,22 @@ def _read_stage(
             f"base name ({read.image}) should not be blank: an ARG before FROM gives it a value",
             head.place_of(read.image),
         )
-    here = words.variables["BUILDPLATFORM"]
-    if platform and platform.lower() != here and f"{platform.lower()}/" not in f"{here}/":
-        raise head.fail(
-            f"--platform={platform}: images are built for this node's own platform, {here}",
-            head.flags[0].place,
-        )
+    try:
+        platform = read_platform(asked, host) if asked else target
+    except ValueError as error:
+        raise head.fail(f"--platform={asked}: {error}", head.flags[0].place) from None
     base = _find(before, image)
     needs = {base.number} if base else set()
     for instruction in body:
         for origin in origins_of(instruction):
-            if origin.isdecimal() and int(origin) >= len(before):
+            if is_number(origin) and int(origin) >= len(before):
                 raise instruction.fail(
                     f"--from={origin}: there are {len(before)} stages before this one",
                     instruction.place_of("from="),
                 )
             if origin.lower() == read.name:
                 raise instruction.fail(
-                    f"--from={origin}: a stage cannot take from itself",
+                    f"--from={origin}: a stage cannot copy from itself",
                     instruction.place_of("from="),
                 )
             if found := _find(before, origin):
@@ -166,6 +191,7 @@ def _read_stage(
     return Stage(
         number=len(before),
         name=read.name,
+        platform=base.platform if base else platform,
         image="" if base else image,
         base=base.number if base else None,
         instructions=tuple(body),
@@ -175,9 +201,9 @@ def _read_stage(
 
 
 def _find(stages: list[Stage] | tuple[Stage, ...], name: str) -> Stage | None:
-    if name.isdecimal():
+    if is_number(name):
         return stages[int(name)] if int(name) < len(stages) else None
-    # Of two with one name the later one counts.
+    # If two stages have the same name, the later one counts.
     return next((stage for stage in reversed(stages) if stage.name == name.lower() != ""), None)
 
 

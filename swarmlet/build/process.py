@@ -1,8 +1,8 @@
 """The build's own process: does what hands.py asks for, each call in a thread.
 
 Sync; without Trio, so that it is there soon. Work on files holds Python's lock, and the daemon has
-containers and a cluster to look after meanwhile. It ends when its standard input does: with its
-build, and with the daemon.
+containers and a cluster to look after meanwhile. It ends with a build that fails, when no next
+one comes soon, and with the daemon.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def main(version: str) -> None:
             continue
         arguments = (target, writing, *SERIAL.unpack_from(data), data[SERIAL.size :])
         threading.Thread(target=_answer, args=arguments).start()
-    os._exit(0)  # whatever still goes on, nobody waits for it
+    os._exit(0)  # without waiting for threads that still run
 
 
 def _answer(target: IO[bytes], writing: threading.Lock, serial: int, data: bytes) -> None:

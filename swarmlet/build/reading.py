@@ -7,12 +7,13 @@ instructions.py.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 
-from swarmlet.build.errors import DockerfileError
+from swarmlet.build.errors import DOCKERFILE, DockerfileError
+from swarmlet.files.textfiles import NotText, decode
+from swarmlet.quickclass import dataclass
 
 #: Bytes of a Dockerfile, and instructions in it: far above use.
 DOCKERFILE_BYTES_MAX = 4 << 20
@@ -62,11 +63,12 @@ class Instruction:
     heredocs: tuple[Heredoc, ...] = ()
     text: str = ""
     places: tuple[tuple[int, int, int], ...] = ()  # offset in the text -> line and column
+    file: str = DOCKERFILE  # that it is in, as its user calls it
 
     def fail(self, why: str, place: tuple[int, int] | None = None) -> DockerfileError:
         """Return the error to raise about this instruction, or about *place* in it."""
         line, column = place or (self.line, self.place(0)[1])
-        return DockerfileError(why, line, column, max(self.last, line))
+        return DockerfileError(why, line, column, max(self.last, line), self.file)
 
     def place(self, offset: int) -> tuple[int, int]:
         """Return line and column of what stands at *offset* of the text."""
@@ -86,31 +88,33 @@ class Dockerfile:
     instructions: tuple[Instruction, ...]
     escape: str = "\\"
     warnings: tuple[str, ...] = ()
+    checks: str = ""  # `skip=NAME,NAME;error=true`, or `skip=all`
+    file: str = DOCKERFILE
 
 
-def read_dockerfile(data: bytes) -> Dockerfile:
-    """Return what *data* says. Raises DockerfileError."""
+def read_dockerfile(data: bytes, file: str = DOCKERFILE) -> Dockerfile:
+    """Return what *data* says, which its user calls *file*. Raises DockerfileError."""
     if len(data) > DOCKERFILE_BYTES_MAX:
-        raise DockerfileError(f"it is longer than {DOCKERFILE_BYTES_MAX >> 20} MiB", 1)
+        raise DockerfileError(f"it is longer than {DOCKERFILE_BYTES_MAX >> 20} MiB", 1, file=file)
     try:
-        text = data.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise DockerfileError("it is not UTF-8 text; save it as such", line) from None
-    lines = [line.removesuffix("\r") for line in text.split("\n")]
-    directives, warnings = _read_directives(lines)
+        lines = decode(data).split("\n")
+    except NotText as error:
+        text = "it is not UTF-8 text; save it as such"
+        raise DockerfileError(text, error.line, file=file) from None
+    directives, warnings = _read_directives(lines, file)
     escape = directives.get("escape", "\\")
     found = []
-    for instruction in read_instructions(lines, escape):
+    for instruction in read_instructions(lines, escape, file=file):
         found.append(instruction)
         if len(found) > INSTRUCTIONS_MAX:
             raise instruction.fail(f"it has more than {INSTRUCTIONS_MAX} instructions")
     if not found:
-        raise DockerfileError("file with no instructions", 1)
-    return Dockerfile("\n".join(lines), tuple(found), escape, tuple(warnings))
+        raise DockerfileError("file with no instructions", 1, file=file)
+    checks = directives.get("check", "")
+    return Dockerfile("\n".join(lines), tuple(found), escape, tuple(warnings), checks, file)
 
 
-def _read_directives(lines: Sequence[str]) -> tuple[dict[str, str], list[str]]:
+def _read_directives(lines: Sequence[str], file: str) -> tuple[dict[str, str], list[str]]:
     """Return the parser directives, which stand before all else, and what to warn of."""
     found: dict[str, str] = {}
     warnings: list[str] = []
@@ -120,30 +124,33 @@ def _read_directives(lines: Sequence[str]) -> tuple[dict[str, str], list[str]]:
         if match is None or name not in ("syntax", "escape", "check"):
             break
         if name in found:
-            raise DockerfileError(f"only one {name} parser directive can be used", number)
+            text = f"only one {name} parser directive can be used"
+            raise DockerfileError(text, number, file=file)
         found[name] = match[2]
         if name == "escape" and match[2] not in ("\\", "`"):
-            raise DockerfileError(f"invalid ESCAPE '{match[2]}'. Must be ` or \\", number)
+            text = f"invalid ESCAPE '{match[2]}'. Must be ` or \\"
+            raise DockerfileError(text, number, file=file)
         if name == "syntax":
-            warnings += _check_syntax(match[2], number)
+            warnings += _check_syntax(match[2], number, file)
     return found, warnings
 
 
-def _check_syntax(text: str, line: int) -> list[str]:
+def _check_syntax(text: str, line: int, file: str) -> list[str]:
     match = _SYNTAX.fullmatch(text)
     if match is None:
-        raise DockerfileError(
-            f"syntax {text}: only docker/dockerfile is understood, and it is built in", line
-        )
+        why = f"syntax {text}: only docker/dockerfile is understood, and it is built in"
+        raise DockerfileError(why, line, file=file)
     version = tuple(int(part) for part in re.findall(r"\d+", (match[1] or "").partition("-")[0]))
     if version[:2] <= SYNTAX:
         return []
     ours = ".".join(map(str, SYNTAX))
-    return [f"Dockerfile:{line}: syntax {text} is newer than {ours}, which is what is read here"]
+    return [f"{file}:{line}: syntax {text} is newer than {ours}, which is what is read here"]
 
 
-def read_instructions(lines: Sequence[str], escape: str, first: int = 1) -> Iterator[Instruction]:
-    """Yield the instructions in *lines*, of which the first has the number *first*."""
+def read_instructions(
+    lines: Sequence[str], escape: str, first: int = 1, *, file: str = DOCKERFILE
+) -> Iterator[Instruction]:
+    """Yield the instructions in *lines*, of which the first has the number *first* in *file*."""
     goes_on = re.compile(rf"(?:^|[^{re.escape(escape)}]){re.escape(escape)}[ \t]*$")
     at = 0
     while at < len(lines):
@@ -161,7 +168,7 @@ def read_instructions(lines: Sequence[str], escape: str, first: int = 1) -> Iter
             parts.add(kept, first + at - 1, is_first=at - 1 == begin)
             if match is None:
                 break
-        instruction = _read_one(parts, first + begin, first + at - 1, escape)
+        instruction = _read_one(parts, first + begin, first + at - 1, escape, file)
         heredocs = []
         for name, chomps, expands in _heredocs(instruction):
             content, at = _read_heredoc(lines, at, name, chomps, instruction)
@@ -176,6 +183,7 @@ def read_instructions(lines: Sequence[str], escape: str, first: int = 1) -> Iter
                 tuple(heredocs),
                 instruction.text,
                 instruction.places,
+                file,
             )
         yield instruction
 
@@ -201,23 +209,28 @@ def _is_idle(line: str) -> bool:
     return not line or line.startswith("#")
 
 
-def _read_one(parts: _Parts, line: int, last: int, escape: str) -> Instruction:
+def _read_one(parts: _Parts, line: int, last: int, escape: str, file: str) -> Instruction:
     text = parts.text.rstrip()
     word, *rest = text.split(None, 1)
     places = tuple(parts.places)
     instruction = Instruction(
-        word.upper(), rest[0] if rest else "", line, last, (), (), text, places
+        word.upper(), rest[0] if rest else "", line, last, (), (), text, places, file
     )
     if instruction.word not in INSTRUCTIONS:
-        near = difflib.get_close_matches(instruction.word, INSTRUCTIONS, n=1, cutoff=0.5)
-        hint = f"; did you mean {near[0]}?" if near else ""
+        import difflib  # every build reads this module
+
+        hint = ""
+        if near := difflib.get_close_matches(instruction.word, INSTRUCTIONS, n=1):
+            hint = f"; did you mean {near[0]}?"
+        elif places[0][2] > 1:  # it is indented
+            hint = f"; if it belongs to the line above, that has to end with {escape}"
         raise instruction.fail(f"unknown instruction: {word[:80]}{hint}")
     if not instruction.rest:
         raise instruction.fail(f"{instruction.word} requires at least one argument")
     if instruction.word not in WITH_FLAGS:
         return instruction
     flags, left = _read_flags(instruction, escape)
-    return Instruction(instruction.word, left, line, last, flags, (), text, places)
+    return Instruction(instruction.word, left, line, last, flags, (), text, places, file)
 
 
 def _read_flags(instruction: Instruction, escape: str) -> tuple[tuple[Flag, ...], str]:
@@ -282,4 +295,7 @@ def _read_heredoc(
         if shown == name:
             return "".join(f"{line}\n" for line in content), at
         content.append(shown)
-    raise instruction.fail(f"unterminated heredoc: no line is {name}", instruction.place_of("<<"))
+    why = f"unterminated heredoc: no line is {name}"
+    if name in map(str.strip, content):
+        why += " alone; one has spaces beside it"
+    raise instruction.fail(why, instruction.place_of("<<"))

@@ -1,20 +1,90 @@
-"""What a user asks of a build, whichever door it came through. Pure."""
+"""What a user asks of a build, whichever API it came through. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
+from dataclasses import field, replace
 from pathlib import Path
+from typing import Protocol
 
 from swarmlet.agent.standalone.records import Limits
-from swarmlet.images.reference import Reference
+from swarmlet.build.errors import DOCKERFILE, BuildError
+from swarmlet.images.manifest import Descriptor, Platform
+from swarmlet.images.reference import Digest, Reference
+from swarmlet.images.transfer import BlobSource
 from swarmlet.model import Ulimit
+from swarmlet.quickclass import dataclass
 
-DOCKERFILE = "Dockerfile"
 #: `--allow`: what a RUN --security=insecure needs.
 INSECURE = "security.insecure"
 NO_LIMITS = Limits()
+
+
+class Store(BlobSource, Protocol):
+    """An OCI layout: blobs, and names for some of them."""
+
+    async def find(self, digest: str, tag: str) -> Descriptor: ...
+
+    async def has(self, digest: Digest) -> bool: ...
+
+    async def put(self, blob: Descriptor, chunks: AsyncIterator[bytes]) -> None: ...
+
+    async def name(self, target: Descriptor, tag: str) -> None: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CachePlace:
+    """Where a cache is read from, or written to (caching.py).
+
+    Attributes:
+        name: The image that it is, or is in. "" with no *folder* either: the image that is built.
+        folder: An OCI layout; see BuildRequest.open_store.
+        is_whole: With the steps of all stages, not of the target's alone.
+    """
+
+    text: str
+    name: str = ""
+    folder: str = ""
+    tag: str = ""
+    digest: str = ""
+    is_whole: bool = False
+    may_fail: bool = False
+
+    def __str__(self) -> str:
+        return self.text
+
+    @property
+    def is_inline(self) -> bool:
+        return not (self.name or self.folder)
+
+
+def read_cache_place(options: Mapping[str, str], *, writes: bool) -> CachePlace:
+    """Read `type=registry,ref=…`, `type=local,src=…`, `type=inline`. Raises BuildError."""
+    text = ",".join(f"{key}={value}" for key, value in options.items())
+    kind = options.get("type", "registry")
+    folder = options.get("dest" if writes else "src", "")
+    mode = options.get("mode", "min")
+    if mode not in ("min", "max"):
+        raise BuildError(f"{text}: mode is min or max")
+    place = CachePlace(
+        text=text,
+        tag=options.get("tag", ""),
+        digest=options.get("digest", ""),
+        is_whole=mode == "max",
+        may_fail=options.get("ignore-error", "").lower() in ("1", "t", "true"),
+    )
+    if kind == "local":
+        if not folder:
+            raise BuildError(f"{text}: it needs {'dest' if writes else 'src'}=FOLDER")
+        return replace(place, folder=folder)
+    if kind == "registry":
+        if not options.get("ref"):
+            raise BuildError(f"{text}: it needs ref=NAME, the image that the cache is")
+        return replace(place, name=options["ref"])
+    if kind == "inline" and writes:
+        return place
+    raise BuildError(f"{text}: a cache is of the type registry, local, or with --cache-to inline")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,30 +93,42 @@ class BuildRequest:
     Attributes:
         dockerfile: Its path in the context.
         text: The Dockerfile itself, where it is not in the context.
+        shown_as: What the user calls the Dockerfile, if not by that path.
         names: What the image shall be called.
+        staged: The token of a context of which the client sends what has changed (contexts.py).
         remote: Where the context is that the client does not send: a Git repository, a tar, or a
             Dockerfile alone.
-        only_check: Say what is wrong, or looks like a mistake, and build nothing.
+        platforms: For which the image is; without one for this host's.
+        contexts: By the names that a Dockerfile has for them, see bases.py.
+        question: What to answer about the Dockerfile, and build nothing (questions.py).
         no_cache_of: Stages whose steps are all done again; with *no_cache* those of every stage.
         network: Of commands that do not choose one.
         hosts: "name:address" for commands.
         secrets: By id; they are in no layer and on no disk.
         agents: Sockets of SSH agents on this host, by id.
         logins: What `docker login` keeps, by registry, as in X-Registry-Auth.
-        ask_secret, ask_login, ask_agent: Who has more of them, where the client waits to be asked.
+        ask_secret, ask_login, ask_agent: Where to get more of them, if the client can be asked.
+        ask_folder: The tar of a folder of the client's; without it they are this host's.
+        ask_store: The client's folders with OCI layouts; without it they are this host's.
     """
 
     dockerfile: str = DOCKERFILE
     text: bytes | None = None
+    shown_as: str = ""
     names: tuple[Reference, ...] = ()
+    staged: str = ""
     remote: str = ""
-    only_check: bool = False
+    question: str = ""
     target: str = ""
     arguments: Mapping[str, str] = field(default_factory=dict)
     labels: Mapping[str, str] = field(default_factory=dict)
     no_cache: bool = False
     no_cache_of: tuple[str, ...] = ()
     pull: bool = False
+    platforms: tuple[Platform, ...] = ()
+    contexts: Mapping[str, str] = field(default_factory=dict)
+    cache_from: tuple[CachePlace, ...] = ()
+    cache_to: tuple[CachePlace, ...] = ()
     network: str = "default"
     hosts: tuple[str, ...] = ()
     shm_bytes: int = 0
@@ -59,6 +141,13 @@ class BuildRequest:
     ask_secret: Callable[[str], Awaitable[bytes | None]] | None = None
     ask_login: Callable[[str], Awaitable[str]] | None = None
     ask_agent: Callable[[str, Path], AbstractAsyncContextManager[str]] | None = None
+    ask_store: Callable[[str], Store] | None = None
+    ask_folder: Callable[[str], AsyncIterable[bytes]] | None = None
+
+    @property
+    def file(self) -> str:
+        """What messages call the Dockerfile."""
+        return self.shown_as or self.dockerfile
 
     async def find_secret(self, id_: str) -> bytes | None:
         """Return the secret with that id; None if the user has given none."""
@@ -72,3 +161,11 @@ class BuildRequest:
         if self.ask_login is not None:
             return await self.ask_login(registry)
         return self.logins.get(registry, "")
+
+    def open_store(self, folder: str, *, is_image: bool = False) -> Store:
+        """Return the OCI layout *folder*, of an image or of a cache that need not be there yet."""
+        if self.ask_store is not None:
+            return self.ask_store(folder if is_image else f"local:{folder}")
+        from swarmlet.build.layouts import FolderStore
+
+        return FolderStore(folder)

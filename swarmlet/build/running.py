@@ -15,7 +15,7 @@ import trio
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.errors import LocalError
-from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerConfig
+from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerConfig, DeviceRequest
 from swarmlet.agent.standalone.rootfs import Stored
 from swarmlet.build.errors import BuildError
 from swarmlet.build.evaluation import Step, environment
@@ -48,6 +48,7 @@ def config_of(
         shm_bytes=request.shm_bytes,
         ulimits=request.ulimits,
         limits=request.limits,
+        devices=tuple(DeviceRequest(device.name, device.name) for device in run.devices),
         privileged=run.security == "insecure",
         log_driver="none",
         of_build=True,
@@ -66,9 +67,12 @@ async def command(
     engine: Engine,
     config: ContainerConfig,
     files: tuple[File, ...],
+    variables: tuple[str, ...],
     say: Callable[[bytes], Awaitable[None]],
 ) -> AsyncIterator[Stored]:
     """Run the command of *config* to its end, and give what it left; then all of it is removed.
+
+    *files* and *variables* are secrets.
 
     Raises:
         CommandFailed: With its exit code.
@@ -86,7 +90,7 @@ async def command(
         container = await engine.create(config)
     except LocalError as error:
         raise BuildError(str(error)) from error
-    container.files = files
+    container.files, container.variables = files, variables
     try:
         failure: LocalError | None = None
         async with trio.open_nursery() as nursery:

@@ -1,121 +1,100 @@
 """Doing what a plan asks for: stages side by side, each step once.
 
 A Trio shell around plan.py and evaluation.py. Files are the hands' matter (hands.py), commands the
-engine's (running.py), and layers the image store's. A step is known by all that it depends on: the
-layers below it, its own words, and the content of the files that it takes. What was done with the
-same key before is not done again.
+engine's (running.py), and layers the image store's. A step's key is made of all that it depends on:
+the layers below it, its own words, and the content of the files that it takes. A step with a known
+key is not run again.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import UTC, datetime
+from difflib import get_close_matches
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
+from swarmlet.agent.building import DEFAULT_PATH
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.rootfs import Folder as FolderView
 from swarmlet.agent.standalone.rootfs import Stored
 from swarmlet.build import work
+from swarmlet.build.bases import Bases, can_run
+from swarmlet.build.cacheform import INLINE, write_inline
 from swarmlet.build.copying import Transfer
+from swarmlet.build.devices import with_devices
 from swarmlet.build.downloads import is_link
 from swarmlet.build.errors import BuildError, DockerfileError, StepFailed
 from swarmlet.build.evaluation import Evaluated, Folder, Step, epoch_of, evaluate
-from swarmlet.build.events import Began, Ended, Noted, Planned, Said, Tell, Vertex
+from swarmlet.build.events import Began, Ended, Planned, Said, Vertex
 from swarmlet.build.hands import Hands
 from swarmlet.build.instructions import Copy, Run, origins_of
 from swarmlet.build.mounting import Caches, Mounter
 from swarmlet.build.plan import SCRATCH, Plan, Stage
+from swarmlet.build.reading import Instruction
+from swarmlet.build.recipes import Recipes
 from swarmlet.build.request import INSECURE, BuildRequest
 from swarmlet.build.running import CommandFailed, command, config_of
+from swarmlet.build.site import Site
+from swarmlet.build.snapshot import Snapshot, snapshot_of
 from swarmlet.images.builds import Done, chain_of
 from swarmlet.images.catalog import ImageRecord
-from swarmlet.images.config import History, ImageConfig
-from swarmlet.images.errors import ImageError, ImageNotFound
-from swarmlet.images.intake import Hold
-from swarmlet.images.manifest import Descriptor, Platform
-from swarmlet.images.reference import Digest, parse_reference
-from swarmlet.images.store import ImageStore
+from swarmlet.images.config import ImageConfig
+from swarmlet.images.errors import ImageError
+from swarmlet.images.manifest import Descriptor, Platform, plain_platform
+
+if TYPE_CHECKING:
+    from swarmlet.build.caching import Offers
 
 #: Part of every key: raise it when steps come to mean something else.
 VERSION = 1
 
 
-@dataclass(frozen=True, slots=True)
-class Snapshot:
-    """What a stage is after some of its steps."""
-
-    layers: tuple[Descriptor, ...] = ()
-    diff_ids: tuple[Digest, ...] = ()
-    history: tuple[History, ...] = ()
-    created: str = ""
-
-    @property
-    def chain(self) -> Digest | None:
-        return chain_of(self.diff_ids)
-
-    def after(self, step: Step, done: Done | None) -> Snapshot:
-        """*done* is None for a step that only says something: it is as old as the one before."""
-        created = done.created if done is not None else self.created
-        has_layer = done is not None and done.layer is not None
-        entry = History(created, step.created_by, empty_layer=not has_layer)
-        after = replace(self, history=(*self.history, entry), created=created)
-        if done is None or done.layer is None or done.diff_id is None:
-            return after
-        layers, diff_ids = (*self.layers, done.layer), (*self.diff_ids, done.diff_id)
-        return replace(after, layers=layers, diff_ids=diff_ids)
-
-
-def snapshot_of(image: ImageRecord) -> Snapshot:
-    config = image.config
-    return Snapshot(image.manifest.layers, config.diff_ids, config.history, config.created)
-
-
 class Solver:
-    """Builds one plan. *folder* is its own for as long as it works; the context lies in it.
-
-    *begun* takes the files of layers in the store, of which those that were not taken in are left
-    when the hands were cut off.
-    """
+    """Builds one plan, for one platform."""
 
     def __init__(
         self,
-        *,
-        images: ImageStore,
-        engine: Engine,
-        hands: Hands,
-        hold: Hold,
-        request: BuildRequest,
+        site: Site,
         plan: Plan,
-        folder: Path,
+        *,
+        engine: Engine,
+        bases: Bases,
         caches: Caches,
-        begun: list[Path],
-        tell: Tell,
+        offers: Offers | None,
+        first: int,
     ) -> None:
-        self._images = images
+        """*offers* are the steps of `--cache-from`, *first* the number of the first step."""
+        self._site = site
+        self._images = site.images
         self._engine = engine
-        self._hands = hands
-        self._hold = hold
-        self._request = request
+        self._hands = site.hands
+        self._hold = site.hold
+        self._request = site.request
         self._plan = plan
-        self._folder = folder
-        self._tell = tell
-        self._platform: Platform = images.platform
-        self._found: dict[str, ImageRecord] = {}  # images that the Dockerfile names
+        self._folder = site.folder
+        self._tell = site.tell
+        self._platform: Platform = site.images.platform
+        self._bases = bases
+        self._first = first
         self._evaluated: dict[int, Evaluated] = {}
         self._built: dict[int, Snapshot] = {}
         self._ended = {stage.number: trio.Event() for stage in plan.needed}
         self._vertices: dict[tuple[int, int], Vertex] = {}
-        self._places = 0
         self._latest = epoch_of(plan)
-        self._begun = begun
         self._mounter = Mounter(self, caches)
+        self._offers = offers
+        self.recipes = Recipes(self, plan, self._evaluated)
+        #: What steps take that does not come from a stage, and the digest of it.
+        self._brought: dict[int, tuple[Transfer, ...]] = {}
+        self._digests: dict[tuple[Transfer, ...], str] = {}
 
     async def run(self) -> ImageRecord:
         """Raises BuildError, ImageError."""
@@ -123,11 +102,19 @@ class Solver:
         for stage in self._plan.needed:
             await self._evaluate(stage)
         await self._show_plan()
+        await self.recipes.write()
+        await self.recipes.look(self._plan.target)
         async with trio.open_nursery() as nursery:
             for stage in self._plan.needed:
-                nursery.start_soon(self._build_stage, stage)
+                if stage.number in self.recipes.known:
+                    nursery.start_soon(self._build_stage, stage)
+                else:
+                    await self._pass_over(stage)
         target = self._plan.target.number
         snapshot, config = self._built[target], self._evaluated[target].config
+        if self._request.platforms:  # whatever its base says
+            own = plain_platform(self._plan.platform)
+            config = replace(config, architecture=own.architecture, variant=own.variant)
         config = replace(
             config,
             created=snapshot.created or self._moment(),
@@ -135,7 +122,16 @@ class Solver:
             diff_ids=snapshot.diff_ids,
             history=snapshot.history,
         )
-        return await self._images.make(config, snapshot.layers, self._request.names)
+        extras = {}
+        if any(place.is_inline for place in self._request.cache_to):
+            extras[INLINE] = write_inline(self.recipes.records(whole=False))
+        names = self._request.names if len(self._request.platforms) < 2 else ()
+        return await self._images.make(config, snapshot.layers, names, extras)
+
+    @property
+    def count(self) -> int:
+        """How many steps were planned."""
+        return len(self._vertices)
 
     def _moment(self) -> str:
         """What a step that is done now says of its time."""
@@ -147,57 +143,63 @@ class Solver:
     # Before the first step.
 
     async def _find_images(self) -> None:
-        wanted: dict[str, Stage] = {}
+        wanted: dict[tuple[str, Platform, bool], tuple[Stage, Instruction]] = {}
         for stage in self._plan.needed:
             if stage.image and stage.image != SCRATCH:
-                wanted.setdefault(stage.image, stage)
+                key = (stage.image, stage.platform, True)
+                wanted.setdefault(key, (stage, stage.source.source))
             for instruction in stage.instructions:
                 for origin in origins_of(instruction):
                     if origin != SCRATCH and self._plan.find(origin, stage.number) is None:
-                        wanted.setdefault(origin, stage)
+                        key = (origin, stage.platform, False)
+                        wanted.setdefault(key, (stage, instruction))
         async with trio.open_nursery() as nursery:
-            for name, stage in wanted.items():
-                nursery.start_soon(self._find_image, name, stage)
+            for (name, _, is_base), (stage, asking) in wanted.items():
+                if is_base or (name, stage.platform, True) not in wanted:
+                    find = partial(self._find_image, name, stage, asking, is_base=is_base)
+                    nursery.start_soon(find)
 
-    async def _find_image(self, name: str, stage: Stage) -> None:
+    async def _find_image(
+        self, name: str, stage: Stage, asking: Instruction | None = None, *, is_base: bool = False
+    ) -> None:
+        """*asking*: the instruction that names it, if that is not the one of *stage*."""
         try:
-            image = await self._resolve(name)
+            await self._bases.find(name, stage.platform, is_base=is_base)
         except ImageError as error:
-            source = stage.source.source
+            source = asking or stage.source.source
             text = str(error) if name in str(error) else f"{name}: {error}"
+            stages = [one.name for one in self._plan.stages[: stage.number] if one.name]
+            if near := get_close_matches(name.lower(), stages, n=1):
+                text += f"; or did you mean the stage {near[0]}?"
             raise source.fail(text, source.place_of(name)) from error
-        for layer in image.manifest.layers:
-            self._hold(layer.digest)
-        self._found[name] = image
-
-    async def _resolve(self, name: str) -> ImageRecord:
-        if not self._request.pull:
-            try:
-                image = self._images.resolve(name)
-                if self._images.is_complete(image.digest):
-                    return image
-            except ImageNotFound:
-                pass
-        from swarmlet.images.registry import decode_credentials_untrusted, pull
-
-        reference = parse_reference(name)
-        await self._tell(Noted(f"Pulling {reference.familiar}"))
-        login = await self._request.find_login(reference.registry)
-        credentials = decode_credentials_untrusted(login)
-        return await pull(self._images, reference, credentials=credentials)
 
     async def _evaluate(self, stage: Stage) -> None:
+        arguments: Mapping[str, str] = {}
         if stage.base is not None:
             base = self._evaluated[stage.base].config
+            arguments = self._evaluated[stage.base].arguments
         elif stage.image == SCRATCH:
-            base = ImageConfig(self._platform.architecture, variant=self._platform.variant)
+            base = ImageConfig(
+                stage.platform.architecture,
+                variant=stage.platform.variant,
+                working_dir="/",
+            )
         else:
-            base = self._found[stage.image].config
-        evaluated = evaluate(self._plan, stage, base)
+            base = self._bases.image(stage.image, stage.platform).config
+        if not any(entry.startswith("PATH=") for entry in base.env):
+            base = replace(base, env=(DEFAULT_PATH, *base.env))
+        evaluated = evaluate(self._plan, stage, base, arguments)
+        evaluated = await with_devices(evaluated, self._request.allowed, self._site.note)
         for step in evaluated.steps:
             is_insecure = isinstance(step.work, Run) and step.work.security == "insecure"
             if is_insecure and INSECURE not in self._request.allowed:
                 raise step.source.fail(f"--security=insecure needs --allow {INSECURE}")
+            if isinstance(step.work, Run) and not can_run(self._platform, base.platform):
+                raise step.source.fail(
+                    f"this node ({self._platform}) cannot run programs for {base.platform}; "
+                    "install qemu-user-static, or run the command in a stage FROM "
+                    "--platform=$BUILDPLATFORM and copy what it makes"
+                )
         self._evaluated[stage.number] = evaluated
 
     async def _show_plan(self) -> None:
@@ -209,35 +211,110 @@ class Solver:
                 for step in self._evaluated[stage.number].steps
             ]
             for place, (text, works) in enumerate(texts):
-                vertex = Vertex(len(vertices) + 1, stage.title, text, works)
+                title = stage.title
+                if len(self._request.platforms) > 1:
+                    title = f"{stage.platform} {title}"
+                vertex = Vertex(len(vertices) + self._first, title, text, works)
                 self._vertices[stage.number, place] = vertex
                 vertices.append(vertex)
         for warning in self._plan.warnings:
-            await self._tell(Noted(warning))
+            await self._site.note(warning)
         await self._tell(Planned(tuple(vertices)))
+
+    # What is known (recipes.py).
+
+    def start_of(self, stage: Stage) -> Snapshot:
+        if stage.image == SCRATCH:
+            return Snapshot()
+        return snapshot_of(self._bases.image(stage.image, stage.platform))
+
+    def is_anew(self, stage: Stage) -> bool:
+        named = {name.lower() for name in self._request.no_cache_of}
+        return self._request.no_cache or bool(named & {stage.name, str(stage.number)})
+
+    async def name(self, stage: Stage, place: int, below: str) -> str:
+        step = self._evaluated[stage.number].steps[place]
+        try:
+            return await self._name(stage, step, below)
+        except (BuildError, ImageError) as error:
+            number = self._vertices[stage.number, place + 1].number
+            await self._tell(Began(number))
+            await self._tell(Ended(number, error=str(error)))
+            raise _placed(error, step) from error
+
+    async def _name(self, stage: Stage, step: Step, below: str) -> str:
+        match step.work:
+            case Copy() as copy if copy.origin:
+                if not (origin := await self._name_origin(stage, copy.origin)):
+                    return ""
+                content = json.dumps([origin, copy.sources, copy.exclude])
+                return self._key("on", below, self._copy_key(below, content, copy))
+            case Copy() as copy:
+                async with AsyncExitStack() as stack:
+                    self._brought[id(step)] = await self._transfers(stage, copy, stack)
+                key = self._copy_key(below, await self.digest(self._brought[id(step)]), copy)
+                return self._key("on", below, key)  # the key of COPY --link has nothing below it
+            case Run() as run:
+                seen = await self._mounter.describe(run, partial(self._name_origin, stage))
+                return self._run_key(below, step, run, seen) if seen else ""
+            case Folder(path):
+                return self._key("folder", below, path, step.config.user)
+        raise AssertionError(step.work)
+
+    async def _name_origin(self, stage: Stage, name: str) -> str:
+        """Return what stands for the files of the stage or image *name*; "" if nothing does."""
+        if (found := self._plan.find(name, stage.number)) is not None:
+            return self.recipes.of_whole(found.number)
+        if name == SCRATCH:
+            return SCRATCH
+        await self._find_image(name, stage)
+        if (folder := self._bases.folder(name)) is not None:
+            whole = Transfer(origin=FolderView(str(folder)), sources=(".",), target="/")
+            return await self.digest((whole,))
+        return str(snapshot_of(self._bases.image(name, stage.platform)).chain)
+
+    def recall(self, recipe: str, before: Snapshot) -> Done | None:
+        done = self._images.builds.find(recipe)
+        if done is not None and before.fits(done):
+            return done
+        done = self._offers.find(recipe, before) if self._offers is not None else None
+        return done if done is not None and before.fits(done) else None
+
+    async def bring(self, layer: Descriptor) -> bool:
+        if self._hold(layer.digest):
+            return True
+        return self._offers is not None and await self._offers.bring(layer)
 
     # Stages.
 
+    async def _pass_over(self, stage: Stage) -> None:
+        """Tell of a stage that need not be built, since all that takes from it is known."""
+        for place in range(len(self._evaluated[stage.number].steps) + 1):
+            number = self._vertices[stage.number, place].number
+            await self._tell(Began(number))
+            await self._tell(Ended(number, cached=place > 0))
+
     async def _build_stage(self, stage: Stage) -> None:
-        for number in stage.needs:
+        for number in stage.needs & self.recipes.known.keys():
             await self._ended[number].wait()
         first = self._vertices[stage.number, 0]
         await self._tell(Began(first.number))
-        if stage.base is not None:
-            snapshot = self._built[stage.base]
-        elif stage.image == SCRATCH:
-            snapshot = Snapshot()
-        else:
-            snapshot = snapshot_of(self._found[stage.image])
+        snapshot = self.start_of(stage) if stage.base is None else self._built[stage.base]
         await self._tell(Ended(first.number))
+        known = self.recipes.known[stage.number]
         for place, step in enumerate(self._evaluated[stage.number].steps, 1):
             number = self._vertices[stage.number, place].number
             await self._tell(Began(number))
             try:
-                done, was_cached = await self._do(stage, step, snapshot, number)
+                if place <= len(known):
+                    done, was_cached = known[place - 1], step.work is not None
+                else:
+                    done, was_cached = await self._do(stage, step, snapshot, number)
             except (BuildError, ImageError) as error:
                 await self._tell(Ended(number, error=str(error)))
                 raise _placed(error, step) from error
+            if done is not None and (recipe := self.recipes.of(stage, place - 1)):
+                self._images.builds.remember(recipe, done)
             snapshot = snapshot.after(step, done)
             await self._tell(Ended(number, was_cached))
         self._built[stage.number] = snapshot
@@ -259,7 +336,7 @@ class Solver:
         if done := self._known(stage, key):
             return done, True
         async with self.disk(snapshot) as disk:
-            file = self._new_layer()
+            file = self._site.new_layer()
             words = (disk, path, step.config.user, str(file), self._latest)
             packed = await self._hands.call(work.make_folder, *words)
         return await self._keep(key, snapshot, packed), False
@@ -269,15 +346,17 @@ class Solver:
     ) -> tuple[Done, bool]:
         base = Snapshot() if copy.link else snapshot
         async with AsyncExitStack() as stack:
-            transfers = await self._transfers(stage, copy, stack)
-            content = await self._hands.call(work.digest, transfers)
-            how = [copy.target, copy.owner, copy.mode, copy.parents, copy.unpack, copy.is_add]
-            key = self._key("copy", base.chain, content, *how)
+            transfers = self._brought.get(id(step))
+            if transfers is None:
+                transfers = await self._transfers(stage, copy, stack)
+            key = self._copy_key(base.chain, await self.digest(transfers), copy)
             if done := self._known(stage, key):
                 return done, True
             disk = await stack.enter_async_context(self.disk(base))
-            file = self._new_layer()
+            file = self._site.new_layer()
             packed = await self._hands.call(work.copy, transfers, disk, str(file), self._latest)
+        if packed is not None and copy.link:
+            packed = replace(packed, tree="")  # where it is unpacked depends on what is below
         return await self._keep(key, base, packed), False
 
     async def _transfers(
@@ -321,10 +400,7 @@ class Solver:
         async with AsyncExitStack() as stack:
             mounts = await self._mounter.look(stage, run, stack)
             config = config_of(step, run, self._request, self._plan.arguments)
-            words: list[Any] = [config.argv, run.line if run.is_script else "", step.config.env]
-            words += [dict(step.arguments), config.user, config.directory, config.network]
-            words += [config.hosts, run.security, mounts.key]
-            key = self._key("run", snapshot.chain, *words)
+            key = self._run_key(snapshot.chain, step, run, mounts.key)
             if done := self._known(stage, key):
                 return done, True
             mounted = await stack.enter_async_context(self._mounter.mount(mounts))
@@ -343,18 +419,16 @@ class Solver:
             async def say(piece: bytes) -> None:
                 await self._tell(Said(number, piece))
 
-            async with command(self._engine, config, mounted.files, say) as disk:
-                file = self._new_layer()
+            secrets = (mounted.files, mounted.variables)
+            async with command(self._engine, config, *secrets, say) as disk:
+                file = self._site.new_layer()
                 places = tuple(point.target for point in mounted.points)
                 places += tuple(one.path for one in mounted.files)
                 packed = await self._hands.call(
                     work.pack_run, disk, places, str(file), self._latest
                 )
-        return await self._keep(key, snapshot, packed), False
-
-    def _new_layer(self) -> Path:
-        self._begun.append(self._images.new_layer())
-        return self._begun[-1]
+                # What it wrote is moved to the layers, before the container is removed.
+                return await self._keep(key, snapshot, packed), False
 
     # Steps that are known.
 
@@ -362,9 +436,27 @@ class Solver:
         text = json.dumps([VERSION, self._latest, *words], default=str)
         return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()
 
+    def _copy_key(self, below: str | None, content: str, copy: Copy) -> str:
+        how = [copy.target, copy.owner, copy.mode, copy.parents, copy.unpack, copy.is_add]
+        return self._key("copy", None if copy.link else below, content, *how)
+
+    def _run_key(self, below: str | None, step: Step, run: Run, seen: str) -> str:
+        config = config_of(step, run, self._request, self._plan.arguments)
+        words: list[Any] = [config.argv, run.line if run.is_script else "", step.config.env]
+        words += [dict(step.arguments), config.user, config.directory, config.network]
+        words += [config.hosts, run.security, seen]
+        if run.devices:
+            words.append([device.name for device in run.devices])
+        return self._key("run", below, *words)
+
+    async def digest(self, transfers: tuple[Transfer, ...]) -> str:
+        """Return a digest of all that *transfers* bring."""
+        if transfers not in self._digests:
+            self._digests[transfers] = await self._hands.call(work.digest, transfers)
+        return self._digests[transfers]
+
     def _known(self, stage: Stage, key: str) -> Done | None:
-        named = {name.lower() for name in self._request.no_cache_of}
-        if self._request.no_cache or named & {stage.name, str(stage.number)}:
+        if self.is_anew(stage):
             return None
         done = self._images.builds.find(key)
         if done is not None and done.layer is not None and not self._hold(done.layer.digest):
@@ -379,6 +471,9 @@ class Solver:
             await self._images.take_layer(Path(packed.path), packed.layer.digest)
             chain = chain_of((*base.diff_ids, packed.diff_id))
             done = Done(packed.layer, packed.diff_id, chain, self._moment())
+            if packed.tree and chain is not None:
+                tree = (Path(packed.tree), chain, packed.size, packed.entries)
+                await trio.to_thread.run_sync(self._images.builds.take_tree, *tree)
         self._images.builds.remember(key, done)
         return done
 
@@ -397,10 +492,7 @@ class Solver:
         return self._request
 
     def new_folder(self, kind: str) -> Path:
-        self._places += 1
-        folder = self._folder / f"{kind}-{self._places}"
-        folder.mkdir(mode=0o700)
-        return folder
+        return self._site.new_folder(kind)
 
     @asynccontextmanager
     async def disk(self, snapshot: Snapshot) -> AsyncIterator[Stored]:
@@ -421,11 +513,11 @@ class Solver:
         return Stored(layers=tuple(layers), place=str(place), upper=str(upper))
 
     @asynccontextmanager
-    async def view(self, stage: Stage, name: str) -> AsyncIterator[Stored]:
+    async def view(self, stage: Stage, name: str) -> AsyncIterator[Stored | FolderView]:
         """Give the files of what `from=` names in *stage*: an earlier stage, or an image."""
         found = self._plan.find(name, stage.number)
         if found is not None:
-            # Only a trigger of the base image can take from a stage that nobody knew to be needed.
+            # Only a trigger of the base image can take from a stage that the plan left out.
             if found.number not in self._ended:
                 raise BuildError(f"the stage {name}, which an ONBUILD takes from, is not built")
             await self._ended[found.number].wait()
@@ -433,9 +525,11 @@ class Solver:
         elif name == SCRATCH:
             snapshot = Snapshot()
         else:
-            if name not in self._found:
-                await self._find_image(name, stage)
-            snapshot = snapshot_of(self._found[name])
+            await self._find_image(name, stage)
+            if (folder := self._bases.folder(name)) is not None:
+                yield FolderView(str(folder))
+                return
+            snapshot = snapshot_of(self._bases.image(name, stage.platform))
         async with self.disk(snapshot) as disk:
             yield replace(disk, upper="")
 
@@ -447,5 +541,5 @@ def _placed(error: Exception, step: Step) -> DockerfileError:
         return error
     if isinstance(error, CommandFailed):
         shown = " ".join(step.argv)
-        return StepFailed(shown, error.code, error.output, source.line, source.last)
+        return StepFailed(shown, error.code, error.output, source.line, source.last, source.file)
     return source.fail(str(error))

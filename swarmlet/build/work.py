@@ -5,11 +5,12 @@ Sync: see hands.py.
 
 from __future__ import annotations
 
+import marshal
 import os
+import socket
 import stat
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -23,28 +24,45 @@ from swarmlet.build.copying import (
     Copier,
     Transfer,
     digest_of,
+    digests,
+    earlier,
     find_pieces,
     make_owned,
     owner_of,
 )
 from swarmlet.build.downloads import clone, download, is_repository
 from swarmlet.build.errors import BuildError
-from swarmlet.build.patterns import BadPattern, ignore_files, read_ignore_file
+from swarmlet.build.patterns import (
+    IGNORE_FILE,
+    BadPattern,
+    Ignored,
+    ignore_files,
+    read_ignore_file,
+    read_patterns,
+)
 from swarmlet.build.reading import DOCKERFILE_BYTES_MAX
 from swarmlet.files.trees import remove_tree
 from swarmlet.images.compression import sniff
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.placing import OPAQUE_XATTRS, find_below
 from swarmlet.images.reference import Digest
+from swarmlet.quickclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class Packed:
-    """A layer as a file that is on the disk for good."""
+    """A layer as a file that is on the disk for good.
+
+    *tree* is a folder with the same, which can be moved to where layers are unpacked; "" if what
+    the layer hides would have to be marked in another way there.
+    """
 
     path: str
     layer: Descriptor
     diff_id: Digest
+    tree: str = ""
+    size: int = 0
+    entries: int = 0
 
 
 def receive_context(pipe: int, folder: str) -> None:
@@ -58,6 +76,14 @@ def receive_context(pipe: int, folder: str) -> None:
         raise BuildError(f"the build context cannot be used: {error}") from error
     finally:
         os.close(pipe)
+
+
+def receive_sent(door: int, folder: str) -> None:
+    """The same from the pipe that is sent through the socket *door*."""
+    with socket.socket(fileno=os.dup(door)) as connection:
+        _, (pipe,), _, _ = socket.recv_fds(connection, 1, 1)
+    os.set_inheritable(pipe, False)
+    receive_context(pipe, folder)
 
 
 def read_dockerfile(context: str, path: str, text: bytes | None) -> bytes:
@@ -76,16 +102,24 @@ def read_dockerfile(context: str, path: str, text: bytes | None) -> bytes:
                 ignored = read_ignore_file(listed)
             except BadPattern as error:
                 raise BuildError(f"{name}: {error}") from None
-            for one in (path, name):
-                if ignored.leaves_out(os.path.normpath(one).lstrip("/")):
-                    with suppress(OSError), parent_of(root, one) as (folder, own):
-                        os.unlink(own, dir_fd=folder)
+            for one in (path, *ignore_files(path)):
+                _leave_out(root, os.path.normpath(one).lstrip("/"), ignored)
             break
         if found is None:
             raise BuildError(f"Cannot locate specified Dockerfile: {path}")
         return found
 
     return look(Folder(context), read)
+
+
+def _leave_out(root: int, path: str, ignored: Ignored) -> None:
+    """Remove a file that only came to be read, and folders that only came with it."""
+    remove = os.unlink
+    with suppress(OSError):
+        while path and ignored.leaves_out(path):
+            with parent_of(root, path) as (folder, own):
+                remove(own, dir_fd=folder)
+            path, remove = os.path.dirname(path), os.rmdir
 
 
 def _read(root: int, path: str) -> bytes | None:
@@ -95,6 +129,23 @@ def _read(root: int, path: str) -> bytes | None:
             return file.read(DOCKERFILE_BYTES_MAX + 1)
     except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
         return None
+
+
+def load_digests(path: str) -> None:
+    """Take over what the last build of a context found out about its files."""
+    with suppress(OSError, ValueError, EOFError, TypeError):
+        earlier.update(marshal.loads(Path(path).read_bytes()))
+
+
+def save_digests(path: str) -> None:
+    """Keep that for the next one, which will have the same files or new ones."""
+    Path(path).write_bytes(marshal.dumps(digests))
+
+
+def forget_digests() -> None:
+    """The next build has other files, which may get the same inodes."""
+    digests.clear()
+    earlier.clear()
 
 
 def digest(transfers: Sequence[Transfer]) -> str:
@@ -144,6 +195,25 @@ def fetch_context(link: str, folder: str) -> bytes | None:
     if path.stat().st_size > DOCKERFILE_BYTES_MAX:
         raise BuildError(f"{link} is neither a tar nor a Dockerfile")
     return path.read_bytes()
+
+
+def open_archive(path: str, folder: str) -> None:
+    """Unpack the tar *path* into *folder*, and remove it."""
+    receive_context(os.open(path, os.O_RDONLY | os.O_CLOEXEC), folder)
+    os.unlink(path)
+
+
+def copy_context(source: str, folder: str) -> None:
+    """Copy a folder of the host's, without what its .dockerignore leaves out."""
+    if not os.path.isdir(source):
+        raise BuildError(f"the build context {source} is not a folder")
+
+    def copy_all(root: int) -> None:
+        exclude = tuple(read_patterns(_read(root, IGNORE_FILE) or b""))
+        transfer = Transfer(origin=Folder(source), sources=(".",), target="/", exclude=exclude)
+        look(Folder(folder), lambda target: Copier(root, target, transfer).run())
+
+    look(Folder(source), copy_all)
 
 
 def bring(
@@ -248,4 +318,32 @@ def pack(disk: Stored, file: str, latest: int | None) -> Packed | None:
     if not os.path.isdir(disk.upper) or not os.listdir(disk.upper):
         return None
     layer, diff_id = store_layer(disk, Path(file), lambda: None, latest=latest)
-    return Packed(file, layer, diff_id)
+    measured = _measure(disk.upper) if latest is None and not disk.own_users else None
+    if measured is None:
+        return Packed(file, layer, diff_id)
+    return Packed(file, layer, diff_id, disk.upper, *measured)
+
+
+def _measure(upper: str) -> tuple[int, int] | None:
+    """Return the bytes and the number of files in the writable layer *upper*.
+
+    None if something in it hides what is below, is a device, or is a place of the runtime's.
+    """
+    size = entries = 0
+    folders = [upper]
+    while folders:
+        folder = folders.pop()
+        if OPAQUE_XATTRS[0] in os.listxattr(folder):
+            return None
+        with os.scandir(folder) as found:
+            for entry in found:
+                status = entry.stat(follow_symlinks=False)
+                is_device = stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode)
+                if is_device or entry.path.removeprefix(upper) in RUNTIME_PLACES:
+                    return None
+                entries += 1
+                if stat.S_ISDIR(status.st_mode):
+                    folders.append(entry.path)
+                elif stat.S_ISREG(status.st_mode):
+                    size += status.st_size
+    return size, entries

@@ -115,5 +115,5 @@ def emit(line: str) -> None:
 
 
 def _printable(text: str) -> str:
-    """*text* with what is no UTF-8 as question marks: an argument may hold any bytes."""
+    """*text* with what is not UTF-8 as question marks: an argument may hold any bytes."""
     return text if text.isprintable() else text.encode(errors="replace").decode()

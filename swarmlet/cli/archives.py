@@ -5,13 +5,12 @@ from __future__ import annotations
 import io
 import os
 import sys
-import tempfile
 from contextlib import ExitStack, contextmanager
 
 from swarmlet.api.plainhttp import PIECE_BYTES
-from swarmlet.api.plainjson import loads
 from swarmlet.cli.app import App, Failure
 from swarmlet.cli.terminal import Meter
+from swarmlet.plainjson import loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -66,7 +65,7 @@ def write_archive(output: str, ask: Callable[[], Iterable[bytes]]) -> None:
     """
     if output == "-":
         if sys.stdout.isatty():
-            raise Failure("an archive is nothing for a terminal; use --output, or a pipe")
+            raise Failure("an archive cannot be shown on a terminal; use --output, or a pipe")
         sys.stdout.buffer.writelines(ask())
         return
     pieces = ask()  # before the file is touched: a refusal leaves an old one as it was
@@ -76,6 +75,8 @@ def write_archive(output: str, ask: Callable[[], Iterable[bytes]]) -> None:
 
 def _write_file(output: str, pieces: Iterable[bytes]) -> None:
     """Raises Failure."""
+    import tempfile  # builds import this module, too
+
     try:
         if os.path.exists(output) and not os.path.isfile(output):
             with open(output, "wb") as out:  # a pipe or a device

@@ -22,12 +22,12 @@ PROGRAM = "swarmlet.runtime.audit.command"
 def audit(
     app: App, container: str | None, *, privileged: bool, problems: bool, as_json: bool
 ) -> None:
-    """Check whether a container can be left, or its limits exceeded, on this machine.
+    """Check whether a process could break out of a container, or exceed its limits.
 
-    A process that is confined as the container's own enters it and makes the calls that an
-    attacker would make, without changing anything. Without CONTAINER a container with a service's
-    default settings is made for it. Run it as root, on the container's host. The exit code is 1 if
-    a way out is open.
+    It runs a process in the container, confined like the container's own, which tries what an
+    attacker would try and changes nothing. Without CONTAINER it makes a container with the default
+    settings of a service. Run it as root, on the container's host. The exit code is 1 if there is
+    a way out.
 
     swarmlet audit --problems
     """

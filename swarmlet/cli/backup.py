@@ -8,7 +8,7 @@ import sys
 
 from swarmlet.cli.app import App, Misuse, emit
 from swarmlet.cli.archives import write_archive
-from swarmlet.cli.base import prompt
+from swarmlet.cli.base import prompt, read_password
 from swarmlet.cli.declare import File, argument, command, option, pass_app
 from swarmlet.cli.swarm import ADVERTISE, LISTEN
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 _phrase_file = option(
     "--passphrase-file",
-    type=File("r", encoding="utf-8-sig"),
+    type=File("rb"),
     metavar="FILE",
     help="Read the passphrase from the first line of a file; - is the standard input.",
 )
@@ -29,7 +29,7 @@ _phrase_file = option(
 @option("-o", "--output", required=True, metavar="FILE", help="Where to write the backup.")
 @_phrase_file
 @pass_app
-def backup(app: App, output: str, passphrase_file: IO[str] | None) -> None:
+def backup(app: App, output: str, passphrase_file: IO[bytes] | None) -> None:
     """Save the swarm: services, networks, secrets, configs, nodes and keys. Run it on a manager.
 
     The swarm goes on meanwhile. Volumes and images are not in it; see `swarmlet volume backup` and
@@ -54,7 +54,7 @@ def restore(
     file: IO[bytes],
     advertise_addr: str,
     listen_addr: str,
-    passphrase_file: IO[str] | None,
+    passphrase_file: IO[bytes] | None,
 ) -> None:
     """Make this host the manager that made a backup, with the swarm as it was then.
 
@@ -77,9 +77,9 @@ def restore(
     emit(f"The swarm is restored: this host is its manager {node}. See `swarmlet node ls`.")
 
 
-def _passphrase(file: IO[str] | None, *, new: bool) -> str:
+def _passphrase(file: IO[bytes] | None, *, new: bool) -> str:
     if file is not None:
-        phrase = file.readline().rstrip("\r\n")
+        phrase = read_password(file, "--passphrase-file").partition("\n")[0]
     elif sys.stdin.isatty():
         phrase = prompt("Passphrase", hidden=True, twice=new)
     else:

@@ -10,7 +10,7 @@ from swarmlet.cli.declare import Parsed, option, refused_flag, refused_option
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any, NoReturn, TypeVar
+    from typing import IO, Any, NoReturn, TypeVar
 
     F = TypeVar("F", bound=Callable[..., Any])
 
@@ -26,6 +26,16 @@ def refused(options: Mapping[str, str], flags: Mapping[str, str] | None = None) 
         return function
 
     return refuse
+
+
+def read_password(file: IO[bytes], flag: str) -> str:
+    """Return the text in *file* without its last line's end. Raises Failure that names *flag*."""
+    from swarmlet.files.textfiles import decode
+
+    try:
+        return decode(file.read()).rstrip("\n")
+    except (OSError, ValueError) as exc:
+        raise Failure(f"{flag}: {exc}") from None
 
 
 def format_option(function: F) -> F:

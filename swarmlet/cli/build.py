@@ -12,7 +12,13 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
-from swarmlet.cli.buildcontext import read_ignored, send_file, send_folder
+from swarmlet.cli.buildcontext import (
+    describe_files,
+    find_files,
+    read_ignored,
+    send_file,
+    send_folder,
+)
 from swarmlet.cli.buildlines import Tree, tell_failure
 from swarmlet.cli.buildoutput import Output, parse_output, write_output
 from swarmlet.cli.declare import (
@@ -24,64 +30,165 @@ from swarmlet.cli.declare import (
     refused_flag,
     refused_option,
 )
-from swarmlet.cli.parsing import parse_extra_host, parse_size, parse_ulimit
+from swarmlet.cli.parsing import parse_extra_host, parse_ulimit
 from swarmlet.cli.terminal import can_redraw
+from swarmlet.docker.sizes import parse_size
 
 if TYPE_CHECKING:
     from rich.text import Text
 
+    from swarmlet.build.patterns import Ignored
+
 DOCKERFILE = "Dockerfile"
+#: What --call asks for, and BuildKit's word for it.
+QUESTIONS = {"": "", "build": "", "check": "lint", "outline": "outline", "targets": "targets"}
+#: How --help groups the options.
+STEPS, CACHE, RESULT = "Options of RUN steps", "Cache options", "Output options"
 REMOTE = ("http://", "https://", "git://", "ssh://", "git@", "github.com/")
 REDRAWS_PER_SECOND = 5
 #: Two empty ones are a tar without files.
 BLOCK_BYTES = 512
+#: From so many files or bytes on the daemon is asked which files it has from the build before, if
+#: the list of them is not longer than it reads.
+FILES_MIN, BYTES_MIN, LISTING_BYTES_MAX = 100, 4 << 20, 16 << 20
 
 
 @command()
-@option("-t", "--tag", "names", multiple=True, help="Name of the image: NAME[:TAG].")
-@option("-f", "--file", "dockerfile", default="", help="Dockerfile; - is standard input.")
-@option("--target", default="", help="Build up to this stage.")
-@option("--build-arg", "arguments", multiple=True, help="Value of an ARG: NAME=VALUE.")
-@option("--label", "labels", multiple=True, help="Label of the image: NAME=VALUE.")
-@option("--secret", "secrets", multiple=True, help="id=ID[,src=FILE|env=VARIABLE].")
-@option("--ssh", "agents", multiple=True, help="SSH agent for RUN: default or ID=SOCKET.")
-@option("--add-host", "hosts", multiple=True, help="Add a line to /etc/hosts, name:address.")
-@option("--network", default="", help="Network of RUN: default, none, host or a name.")
-@option("--shm-size", default="", help="Size of /dev/shm in RUN, such as 64m.")
-@option("--ulimit", "ulimits", multiple=True, help="A ulimit in RUN: nofile=1024:2048.")
-@option("-m", "--memory", default="", help="Memory limit of each RUN, such as 512m.")
-@option("--allow", "allowed", multiple=True, help="Allow RUN --security=insecure.")
-@option("--no-cache", is_flag=True, help="Do all steps again.")
-@option("--no-cache-filter", "stages", multiple=True, help="Do this stage's steps again.")
-@option("--pull", is_flag=True, help="Ask the registry for newer base images.")
-@option("--check", is_flag=True, help="Only say what may be wrong with the Dockerfile.")
-@option("-o", "--output", "outputs", multiple=True, help="FOLDER, -, or type=…,dest=….")
-@option("--push", is_flag=True, help="Push the image to the registries of its names.")
+@option("-t", "--tag", "names", multiple=True, help="Name of the image, as NAME[:TAG].")
+@option(
+    "-f",
+    "--file",
+    "dockerfile",
+    default="",
+    help="Path of the Dockerfile (default: FOLDER/Dockerfile); - is standard input.",
+)
+@option("--target", default="", help="Build only up to this stage of the Dockerfile.")
+@option(
+    "--build-arg", "arguments", multiple=True, help="Set an ARG of the Dockerfile, as NAME=VALUE."
+)
+@option("--label", "labels", multiple=True, help="Set a label of the image, as NAME=VALUE.")
+@option(
+    "--secret",
+    "secrets",
+    multiple=True,
+    help="Secret for RUN --mount=type=secret, as id=ID[,src=FILE|env=VARIABLE].",
+    group=STEPS,
+)
+@option(
+    "--ssh",
+    "agents",
+    multiple=True,
+    help="SSH agent for RUN --mount=type=ssh, as default or ID=SOCKET.",
+    group=STEPS,
+)
+@option(
+    "--add-host",
+    "hosts",
+    multiple=True,
+    help="Add a name to /etc/hosts, such as db:10.0.0.9.",
+    group=STEPS,
+)
+@option(
+    "--network",
+    default="",
+    help="Network of RUN steps: default, none, host or the name of one.",
+    group=STEPS,
+)
+@option("--shm-size", default="", help="Size of /dev/shm in RUN steps, such as 64m.", group=STEPS)
+@option(
+    "--ulimit",
+    "ulimits",
+    multiple=True,
+    help="Set a ulimit for RUN steps, such as nofile=1024:2048.",
+    group=STEPS,
+)
+@option(
+    "-m", "--memory", default="", help="Memory limit of each RUN step, such as 512m.", group=STEPS
+)
+@option(
+    "--allow",
+    "allowed",
+    multiple=True,
+    help="Allow what the Dockerfile asks for: security.insecure, device or device=NAME.",
+    group=STEPS,
+)
+@option("--no-cache", is_flag=True, help="Do not use the build cache.", group=CACHE)
+@option(
+    "--no-cache-filter",
+    "stages",
+    multiple=True,
+    help="Do not use the build cache for this stage.",
+    group=CACHE,
+)
+@option("--pull", is_flag=True, help="Ask the registries for newer base images.", group=CACHE)
+@option("--check", is_flag=True, help="Check the Dockerfile for mistakes, and build nothing.")
+@option(
+    "--call",
+    "question",
+    default="",
+    help="Print what the Dockerfile has, and build nothing: check, outline or targets.",
+)
+@option(
+    "-o",
+    "--output",
+    "outputs",
+    multiple=True,
+    help="Where to write the result: FOLDER, - or type=tar|oci|docker,dest=FILE.",
+    group=RESULT,
+)
+@option("--push", is_flag=True, help="Push the image to its registry.", group=RESULT)
 @option("--load", is_flag=True, hidden=True)  # the store is where images go anyway
-@option("--iidfile", default="", help="Write the image's id to this file.")
-@option("--metadata-file", default="", help="Write ids and names to this file, as JSON.")
-@option("-q", "--quiet", is_flag=True, help="Say nothing but the image's id.")
+@option("--iidfile", default="", help="Write the image's id to a file.", group=RESULT)
+@option(
+    "--metadata-file",
+    default="",
+    help="Write the ids and names of the image to a file, as JSON.",
+    group=RESULT,
+)
+@option("-q", "--quiet", is_flag=True, help="Print only the image's id.", group=RESULT)
 @option(
     "--progress",
     "look",
     type=Choice("auto", "plain", "tty", "quiet"),
     default="auto",
-    help="How to show the steps.",
+    help="How to show progress.",
+    group=RESULT,
 )
-@option("--platform", default="", help="Only this node's own can be built.")
-@refused_option("--cache-from", reason="each node remembers its own steps; leave it out")
-@refused_option("--cache-to", reason="each node remembers its own steps; leave it out")
-@refused_option("--build-context", reason="not built yet; use a stage, or COPY --from=IMAGE")
+@option(
+    "--platform",
+    default="",
+    help="Platform to build for, such as linux/arm64, or several: amd64,arm64.",
+)
+@option(
+    "--build-context",
+    "contexts",
+    multiple=True,
+    help="Another folder, image or URL for FROM and COPY --from, as NAME=FOLDER.",
+)
+@option(
+    "--cache-from",
+    "caches",
+    multiple=True,
+    help="Read the build cache from IMAGE or type=local,src=FOLDER.",
+    group=CACHE,
+)
+@option(
+    "--cache-to",
+    "targets",
+    multiple=True,
+    help="Write the build cache to type=registry,ref=IMAGE, type=local,dest=FOLDER or type=inline.",
+    group=CACHE,
+)
 @refused_option("--attest", reason="attestations are not built; leave it out")
 @refused_option("--builder", reason="each node has one builder; leave it out")
 @refused_flag("--squash", reason="layers are not squashed; use a last stage with FROM scratch")
 @argument("context", metavar="FOLDER|URL|-")
 @pass_app
 def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
-    """Build an image of a Dockerfile and the files in FOLDER.
+    """Build an image from a Dockerfile and the files in FOLDER.
 
-    `-` takes a tar, or a Dockerfile alone, from standard input. What is in a .dockerignore stays
-    out. Steps that did not change are not done again.
+    `-` reads a tar archive, or only a Dockerfile, from standard input. Files that .dockerignore
+    lists are left out. Steps that have not changed come from the build cache.
 
     swarmlet build --tag web:1 .
     """
@@ -89,13 +196,16 @@ def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
         raise Misuse("context and Dockerfile cannot both be standard input")
     if given["push"] and not given["names"]:
         raise Misuse("--push sends the image where its name says; give one with --tag")
-    document = _read_options(given)
-    shown, body = _find_context(context, dockerfile, document)
+    given["question"], as_json = _read_question(given["question"], given["check"])
     outputs = [parse_output(text) for text in given["outputs"]]
+    document = _read_options(given)
+    body = _find_context(app, context, dockerfile, document)
     line = json.dumps({key: value for key, value in document.items() if value}).encode() + b"\n"
-    built = _follow(app, _body(line, body), given["quiet"], given["look"], shown)
-    if given["check"]:
-        tell_hints(built["hints"])
+    built = _follow(app, _body(line, body), given["quiet"], given["look"])
+    if given["question"]:
+        emit(json.dumps(built["answered"], indent=2) if as_json else built["text"].rstrip("\n"))
+        if built["status"]:
+            raise Failure("")
         return
     write_results(app, built, outputs, given)
     if given["push"]:
@@ -124,12 +234,28 @@ def _read_options(given: dict[str, Any]) -> dict[str, Any]:
             "NoCache": given["no_cache"],
             "NoCacheFilter": given["stages"],
             "Pull": given["pull"],
+            "Contexts": dict(_read_context(text) for text in given["contexts"]),
+            "CacheFrom": [_read_cache(text) for text in given["caches"]],
+            "CacheTo": [_read_cache(text) for text in given["targets"]],
             "Platform": given["platform"],
             "Logins": _logins(),
-            "Check": given["check"],
+            "Question": given["question"],
         }
     except ValueError as exc:
         raise Misuse(str(exc)) from None
+
+
+def _read_question(text: str, checks: bool) -> tuple[str, bool]:
+    """`outline`, `targets,format=json`: return BuildKit's word, and whether JSON is wanted."""
+    name, *options = text.split(",")
+    if checks:
+        name = name or "check"
+    if name not in QUESTIONS or (set(options) - {"format=json", "format=text"}):
+        known = ", ".join(filter(None, QUESTIONS))
+        raise Misuse(
+            f"--call {text}: ask for one of {known}, with ,format=json behind it if wanted"
+        )
+    return QUESTIONS[name], "format=json" in options
 
 
 def _pairs(texts: Iterable[str]) -> Iterator[tuple[str, str]]:
@@ -167,6 +293,29 @@ def _read_secret(text: str) -> tuple[str, str]:
     return id_, base64.b64encode(content).decode()
 
 
+def _read_context(text: str) -> tuple[str, str]:
+    """`NAME=docker-image://alpine:3.20`, `NAME=https://…`, `NAME=FOLDER`."""
+    name, _, link = text.partition("=")
+    if not name or not link:
+        raise ValueError(f"--build-context {text}: write NAME=FOLDER, or a URL or image behind it")
+    if link.startswith("oci-layout://"):
+        return name, f"oci-layout://{os.path.abspath(link.removeprefix('oci-layout://'))}"
+    if "://" in link or link.startswith(REMOTE):
+        return name, link
+    return name, f"local:{os.path.abspath(link)}"
+
+
+def _read_cache(text: str) -> dict[str, str]:
+    """`type=local,src=FOLDER`, or the name of an image alone."""
+    if "=" not in text:
+        return {"type": text} if text == "inline" else {"type": "registry", "ref": text}
+    options = dict(item.partition("=")[::2] for item in text.split(","))
+    for key in ("src", "dest"):
+        if options.get(key):
+            options[key] = os.path.abspath(options[key])
+    return options
+
+
 def _read_agent(text: str) -> tuple[str, str]:
     id_, _, socket = text.partition("=")
     socket = socket or os.environ.get("SSH_AUTH_SOCK", "")
@@ -193,26 +342,24 @@ def _logins() -> dict[str, str]:
 
 
 def _find_context(
-    context: str, dockerfile: str, document: dict[str, Any]
-) -> tuple[str, Iterable[bytes]]:
-    """Complete *document*; return what the Dockerfile is called, and the context.
-
-    Raises Failure.
-    """
+    app: App, context: str, dockerfile: str, document: dict[str, Any]
+) -> Iterable[bytes]:
+    """Complete *document*, and return the context. Raises Failure."""
     if context.startswith(REMOTE):
         document |= {"Remote": context, "Dockerfile": dockerfile}
-        return dockerfile or DOCKERFILE, ()
+        return ()
     if context == "-":
         text, body = send_file(_standard_input())
         if text is not None:
             document["Text"] = base64.b64encode(text).decode()
         document["Dockerfile"] = dockerfile
-        return dockerfile or DOCKERFILE, body
+        return body
     root = Path(context)
     if not root.is_dir():
         raise Failure(f"{context}: this is not a folder; name the one that the Dockerfile is in")
     path = Path(dockerfile) if dockerfile else root / DOCKERFILE
     always: list[str] = []
+    document["ShownAs"] = DOCKERFILE if dockerfile == "-" else str(path)
     if dockerfile == "-":
         document["Text"] = base64.b64encode(_standard_input().read()).decode()
         path = root / DOCKERFILE
@@ -225,11 +372,27 @@ def _find_context(
             document["Text"] = base64.b64encode(path.read_bytes()).decode()
         except OSError as exc:
             raise Failure(f"{path}: {exc.strerror}; name the Dockerfile with --file") from None
-    if document["Check"] and "Text" not in document:
+    if document["Question"] and "Text" not in document:
         document["Text"] = base64.b64encode(path.read_bytes()).decode()
-    if document["Check"]:
-        return str(path), (bytes(2 * BLOCK_BYTES),)
-    return str(path), send_folder(root, read_ignored(root, path), always)
+    if document["Question"]:
+        return (bytes(2 * BLOCK_BYTES),)
+    return _send_changed(app, root, read_ignored(root, path), always, document)
+
+
+def _send_changed(
+    app: App, root: Path, ignored: Ignored, always: list[str], document: dict[str, Any]
+) -> Iterator[bytes]:
+    """Return the tar of the files in *root* that the daemon has not got from an earlier build."""
+    files = list(find_files(root, ignored, always))
+    listing = describe_files(files, always)
+    is_small = len(files) < FILES_MIN and sum(found.st_size for _, found in files) < BYTES_MIN
+    if is_small or len(listing) > LISTING_BYTES_MAX:
+        return send_folder(root, files)
+    query = {"name": f"{os.uname().nodename}:{root.resolve()}"}
+    answer = app.client.stream("POST", "/swarmlet/build/context", body=listing, query=query)
+    found = json.loads(b"".join(answer))
+    document["Context"] = found["Token"]
+    return send_folder(root, files, set(found["Needed"]))
 
 
 def _standard_input() -> IO[bytes]:
@@ -243,17 +406,15 @@ def _body(line: bytes, context: Iterable[bytes]) -> Iterator[bytes]:
     yield from (piece for piece in context if piece)
 
 
-def _follow(
-    app: App, body: Iterable[bytes], quiet: bool, look: str, dockerfile: str
-) -> dict[str, Any]:
+def _follow(app: App, body: Iterable[bytes], quiet: bool, look: str) -> dict[str, Any]:
     """Show the build while it goes on; return what was built. Raises Failure."""
     tree, began = Tree(), time.monotonic()
     is_quiet = quiet or look == "quiet"
     draws = not is_quiet and (look == "tty" or (look == "auto" and can_redraw(sys.stderr)))
     with _Drawn(tree, began, draws):
         for event in _events(app, body):
-            if "checked" in event:
-                return {"hints": event["checked"]}
+            if "answered" in event:
+                return event
             if "built" in event:
                 return dict(event["built"])
             if "error" in event and "code" in event:
@@ -263,8 +424,8 @@ def _follow(
                 for line in lines:
                     progress(line)
         else:
-            raise Failure("the daemon ended the build without a word; see its log")
-    for line in tell_failure(event, dockerfile):
+            raise Failure("the daemon ended the build without a reason; see its log")
+    for line in tell_failure(event):
         progress(line)
     raise Failure(str(event["error"]))
 
@@ -309,15 +470,6 @@ class _Drawn:
     def __exit__(self, *_: object) -> None:
         if self._live is not None:
             self._live.stop()
-
-
-def tell_hints(hints: list[str]) -> None:
-    """Raises Failure if there are any, for scripts."""
-    for hint in hints:
-        emit(hint)
-    if hints:
-        raise Failure("")
-    emit("Nothing was found.")
 
 
 def write_results(

@@ -1,6 +1,6 @@
 """What a build is sent: the tar of a folder, without what its .dockerignore names.
 
-A piece of a folder is in memory at a time, however large that is.
+What a file holds is in memory a piece at a time, however large it is.
 """
 
 from __future__ import annotations
@@ -9,7 +9,8 @@ import io
 import os
 import stat
 import tarfile
-from collections.abc import Iterable, Iterator
+import time
+from collections.abc import Collection, Container, Iterable, Iterator
 from pathlib import Path
 from typing import IO
 
@@ -40,22 +41,45 @@ def read_ignored(root: Path, dockerfile: Path) -> Ignored:
     return Ignored(())
 
 
-def send_folder(root: Path, ignored: Ignored, always: Iterable[str]) -> Iterator[bytes]:
-    """Yield the tar of *root* in large pieces; *always* are names that come in any case.
+def send_folder(
+    root: Path, files: Iterable[tuple[str, os.stat_result]], wanted: Container[int] | None = None
+) -> Iterator[bytes]:
+    """Yield the tar of *files* in large pieces, or of those whose numbers are *wanted*.
 
     Raises Failure for what cannot be read: a build without it would be another one.
     """
+    links: dict[tuple[int, int], str] = {}
     piece = io.BytesIO()
-    for data in _pack(root, ignored, set(always)):
-        piece.write(data)
-        if piece.tell() >= PIECE_BYTES:
-            yield piece.getvalue()
-            piece = io.BytesIO()
+    for number, (path, found) in enumerate(files):
+        if wanted is not None and number not in wanted:
+            if found.st_nlink > 1:
+                links.setdefault((found.st_dev, found.st_ino), path)
+            continue
+        for data in _entry(root / path, path, found, links):
+            piece.write(data)
+            if piece.tell() >= PIECE_BYTES:
+                yield piece.getvalue()
+                piece = io.BytesIO()
     yield piece.getvalue() + bytes(2 * tarfile.BLOCKSIZE)
 
 
-def _pack(root: Path, ignored: Ignored, always: set[str]) -> Iterator[bytes]:
-    links: dict[tuple[int, int], str] = {}
+def describe_files(files: Iterable[tuple[str, os.stat_result]], always: Container[str]) -> bytes:
+    """Return what the daemon tells by which files have changed, and those of *always* have."""
+    fields = []
+    for path, found in files:
+        how = f"{found.st_mode:o} {found.st_size} {found.st_mtime_ns} {found.st_ctime_ns}"
+        how += f" {found.st_ino} {time.time_ns() if path in always else 0}"
+        fields += [os.fsencode(path), how.encode()]
+    return b"\0".join([*fields, b""])
+
+
+def find_files(
+    root: Path, ignored: Ignored, always: Collection[str]
+) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield what is in *root* and not *ignored*; *always* are names that come in any case.
+
+    Raises Failure.
+    """
     folders = [""]
     while folders:
         folder = folders.pop()
@@ -66,15 +90,16 @@ def _pack(root: Path, ignored: Ignored, always: set[str]) -> Iterator[bytes]:
         inner = []
         for name in names:
             path = f"{folder}/{name}" if folder else name
-            found = os.lstat(root / path)
+            found = os.lstat(f"{root}/{path}")
             is_folder = stat.S_ISDIR(found.st_mode)
             if ignored and ignored.leaves_out(path) and path not in always:
-                if is_folder and ignored.may_spare_below(path):
+                is_above = any(one.startswith(f"{path}/") for one in always)
+                if is_folder and (is_above or ignored.may_spare_below(path)):
                     inner.append(path)  # what is spared in it brings the folder with it
                 continue
             if is_folder:
                 inner.append(path)
-            yield from _entry(root / path, path, found, links)
+            yield path, found
         folders += reversed(inner)
 
 

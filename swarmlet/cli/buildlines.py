@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
 from typing import Any
 
 #: Lines of output below a step that runs, and characters of a line.
@@ -15,18 +14,18 @@ LAST_LINES = 6
 LINE_CHARACTERS = 200
 
 
-@dataclass(slots=True)
 class Row:
     """A step, while it waits, runs or has ended."""
 
-    number: int
-    title: str
-    began: float | None = None
-    ended: float | None = None
-    cached: bool = False
-    error: str = ""
-    rest: str = ""  # of a line that has not ended
-    last: deque[str] = field(default_factory=lambda: deque(maxlen=LAST_LINES))
+    def __init__(self, number: int, title: str) -> None:
+        self.number = number
+        self.title = title
+        self.began: float | None = None
+        self.ended: float | None = None
+        self.cached = False
+        self.error = ""
+        self.rest = ""  # of a line that has not ended
+        self.last: deque[str] = deque(maxlen=LAST_LINES)
 
 
 class Tree:
@@ -42,8 +41,8 @@ class Tree:
             self._notes.append(event["noted"])
             return [event["noted"]]
         if "planned" in event:
-            for place, (number, title) in enumerate(event["planned"].items(), 1):
-                self._rows[int(number)] = Row(place, title)
+            for number, title in event["planned"].items():
+                self._rows[int(number)] = Row(len(self._rows) + 1, title)
             return []
         kind = next((kind for kind in ("began", "said", "ended") if kind in event), "")
         row = self._rows.get(event[kind]) if kind else None
@@ -88,12 +87,12 @@ def _wide(text: str, end: str, width: int) -> str:
     return f"{text[:room]:<{room}}{end}" if end else text[:room]
 
 
-def tell_failure(failure: Mapping[str, Any], dockerfile: str) -> Iterator[str]:
+def tell_failure(failure: Mapping[str, Any]) -> Iterator[str]:
     """Yield what a failed step said last, and the lines of the Dockerfile that it is about."""
     if failure["output"]:
         yield "------"
         yield from failure["output"]
         yield "------"
-    if failure["excerpt"]:
-        yield f"{dockerfile}:"
+    if failure.get("excerpt"):
+        yield f"{failure['file']}:"
         yield from failure["excerpt"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import tarfile
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from typing import IO, Any, cast
 
 from swarmlet.cli.app import App, Failure, Misuse
@@ -14,10 +13,10 @@ from swarmlet.cli.archives import write_archive
 KINDS = ("image", "docker", "oci", "tar", "local")
 
 
-@dataclass(frozen=True, slots=True)
 class Output:
-    kind: str
-    target: str  # "-": standard output; "": the store
+    def __init__(self, kind: str, target: str) -> None:
+        self.kind = kind
+        self.target = target  # "-": standard output; "": the store
 
 
 def parse_output(text: str) -> Output:
@@ -46,21 +45,17 @@ def write_output(app: App, built: dict[str, Any], output: Output) -> None:
             output.target, lambda: app.client.stream("GET", "/images/get", query={"names": name})
         )
         return
-    # The files of an image are those of a container that was never started.
-    made = app.client.post("/containers/create", {"Image": built["id"], "Cmd": ["-"]})
-    try:
-        if output.kind == "tar":
-            write_archive(output.target, lambda: _export(app, made["Id"]))
-        else:
-            _unpack(_export(app, made["Id"]), output.target)
-    finally:
-        app.client.delete(f"/containers/{made['Id']}", v=True)
+
+    def ask() -> Iterator[bytes]:
+        query = {"image": built["digest"]}
+        return app.client.stream("GET", "/swarmlet/build/files", query=query)
+
+    if output.kind == "tar":
+        write_archive(output.target, ask)
+    else:
+        _unpack(ask(), output.target)
     if not built["names"]:
         _remove_nameless(app, built["id"])
-
-
-def _export(app: App, container: str) -> Iterator[bytes]:
-    return app.client.stream("GET", f"/containers/{container}/export")
 
 
 def _remove_nameless(app: App, image: str) -> None:

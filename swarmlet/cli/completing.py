@@ -71,6 +71,8 @@ function __swarmlet_complete
 end
 complete --command swarmlet --no-files --arguments '(__swarmlet_complete)'
 """
+#: What can be done with running containers alone.
+OF_RUNNING = {"exec_", "attach", "top", "stop", "kill", "pause", "stats"}
 SCRIPTS = {"bash": BASH, "zsh": ZSH, "fish": FISH}
 
 
@@ -139,7 +141,10 @@ def _of_command(
         if number == count or one.many:
             if isinstance(one.type, Choice):
                 return [(word, "") for word in one.type.words]
-            return _names(app, one.metavar, current)
+            metavar = one.metavar
+            if declared.act.__name__ in OF_RUNNING:
+                metavar = metavar.replace("CONTAINER", "RUNNING")
+            return _names(app, metavar, current)
     return []
 
 
@@ -166,8 +171,8 @@ def _names(app: App, metavar: str, current: str) -> Iterable[tuple[str, str]]:
         signal.alarm(0)
 
 
-def _of_containers(client: Any) -> Iterable[tuple[str, str]]:
-    for row in client.get("/containers/json", all=True):
+def _of_containers(client: Any, *, also_stopped: bool = True) -> Iterable[tuple[str, str]]:
+    for row in client.get("/containers/json", all=also_stopped):
         yield row["Names"][0].removeprefix("/"), f"{row['Image']}, {row['Status']}"
 
 
@@ -200,9 +205,17 @@ def _services(client: Any) -> Iterable[tuple[str, str]]:
         return []
 
 
+def _stacks(client: Any) -> Iterable[tuple[str, str]]:
+    label = "com.docker.stack.namespace"
+    rows = client.get("/services", filters={"label": [label]})
+    return sorted({(row["Spec"]["Labels"][label], "stack") for row in rows})
+
+
 NAMES: dict[str, Callable[[Any], Iterable[tuple[str, str]]]] = {
     "CONTAINER": _of_containers,
+    "RUNNING": lambda client: _of_containers(client, also_stopped=False),
     "SERVICE": _services,
+    "STACK": _stacks,
     "SERVICE=REPLICAS": lambda client: ((f"{name}=", what) for name, what in _services(client)),
     "IMAGE": _of_images,
     "NODE": _of_nodes,

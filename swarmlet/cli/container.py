@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import sys
 import time
-from time import gmtime, strftime
 
-from swarmlet.cli.app import App
+from swarmlet.cli.app import App, Misuse
 from swarmlet.cli.base import (
     filter_option,
     filters_query,
@@ -17,11 +16,13 @@ from swarmlet.cli.base import (
 from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.output import (
     ago,
+    date_of,
     human_size,
     label_fields,
     port_texts,
     short_id,
     short_image,
+    shortened,
     show,
 )
 
@@ -51,7 +52,6 @@ RAW = (
     ("ports", "Ports"),
 )
 COMMAND_CHARACTERS = 20
-CREATED_AT = "%Y-%m-%d %H:%M:%S +0000 UTC"
 
 
 @command()
@@ -95,15 +95,13 @@ def ps(
 
 
 def _row(document: dict[str, Any], no_trunc: bool) -> dict[str, Any]:
-    command = document["Command"]
-    if not no_trunc and len(command) > COMMAND_CHARACTERS:
-        command = f"{command[: COMMAND_CHARACTERS - 1]}…"
+    command = shortened(document["Command"], COMMAND_CHARACTERS, no_trunc)
     mounts = document["Mounts"] or ()
     return {
         "ID": short_id(document["Id"], no_trunc),
         "Image": short_image(document["Image"], no_trunc),
         "Command": f'"{command}"',
-        "CreatedAt": strftime(CREATED_AT, gmtime(document["Created"])),
+        "CreatedAt": date_of(document["Created"]),
         "RunningFor": ago(document["Created"], time.time()),
         "State": document["State"],
         "Status": document["Status"],
@@ -135,6 +133,9 @@ def _size_text(document: dict[str, Any]) -> str:
 )
 @option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
 @option("--details", is_flag=True, help="Show what --log-opt labels, env and tag name.")
+@option(
+    "-c", "--container", "part", default="", metavar="NAME", help="Only this container of a task."
+)
 @argument("container", metavar="CONTAINER|SERVICE")
 @pass_app
 def logs(
@@ -146,6 +147,7 @@ def logs(
     until: str,
     timestamps: bool,
     details: bool,
+    part: str,
 ) -> None:
     """Show the logs of a container, or of all tasks of a service.
 
@@ -153,26 +155,26 @@ def logs(
     """
     from swarmlet.api.client import Refused
     from swarmlet.cli.following import read_log
+    from swarmlet.cli.service_logs import show_logs
     from swarmlet.docker.multiplexing import STDERR
 
+    asked: dict[str, Any] = {"follow": follow, "tail": tail, "timestamps": timestamps, "part": part}
+    asked |= {"since": since, "until": until}
     try:
-        terminal = app.client.get(f"/containers/{container}/json")["Config"]["Tty"]
+        config = app.client.get(f"/containers/{container}/json")["Config"]
     except Refused as exc:
         from swarmlet.cli.places import service_named
-        from swarmlet.cli.service_logs import show_logs
 
         if exc.status != 404 or (service := service_named(app, container)) is None:
             raise
-        show_logs(
-            app,
-            f"/services/{service['ID']}/logs",
-            service["Spec"]["TaskTemplate"],
-            follow=follow,
-            tail=tail,
-            since=since,
-            until=until,
-            timestamps=timestamps,
-        )
+        template = service["Spec"]["TaskTemplate"]
+        show_logs(app, f"/services/{service['ID']}/logs", template, **asked)
+        return
+    if part:
+        task = (config["Labels"] or {}).get("com.docker.swarm.task.id")
+        if not task:
+            raise Misuse(f"--container chooses one of a task's, and {container} is of no task")
+        show_logs(app, f"/tasks/{task}/logs", {}, raw=True, **asked)
         return
     query = {
         "stdout": True,
@@ -184,7 +186,7 @@ def logs(
         "details": details or None,
     }
     path = f"/containers/{container}/logs"
-    if terminal:
+    if config["Tty"]:
         for piece in app.client.stream("GET", path, query={**query, "timestamps": timestamps}):
             sys.stdout.buffer.write(piece)
             sys.stdout.buffer.flush()

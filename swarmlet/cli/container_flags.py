@@ -6,7 +6,16 @@ instead. container_options.py makes the body of the API's call of what was given
 
 from __future__ import annotations
 
-from swarmlet.cli.declare import Choice, Option, Parsed
+from swarmlet.cli.declare import Between, Choice, Option, Parsed
+from swarmlet.cli.flags import (
+    GENERAL,
+    HEALTH,
+    NETWORK,
+    RESOURCES,
+    SECURITY,
+    SHARED,
+    STORAGE,
+)
 from swarmlet.cli.parsing import (
     parse_bandwidth,
     parse_binding,
@@ -14,15 +23,15 @@ from swarmlet.cli.parsing import (
     parse_device,
     parse_duration,
     parse_extra_host,
+    parse_gpus,
     parse_huge_pages,
-    parse_mount,
     parse_pair,
     parse_rate,
     parse_restart,
-    parse_size,
     parse_swap,
-    parse_ulimit,
+    parse_weight,
 )
+from swarmlet.docker.sizes import parse_size
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -50,14 +59,14 @@ class Flag(Option):
         self,
         flags: str,
         help_: str,
-        read: Callable[[str], Any] | Choice = str,
+        read: Callable[[str], Any] | Choice | Between | Parsed = str,
         at: str = "",
         *,
         many: bool = False,
         is_switch: bool = False,
     ) -> None:
         kind: Any = read
-        if read not in (str, int) and not isinstance(read, Choice):
+        if read not in (str, int) and not isinstance(read, Choice | Between | Parsed):
             kind = Parsed(read, VALUES.get(read, "value"))
         super().__init__(
             *flags.split(), help=help_, type=kind, multiple=many, is_flag=is_switch, metavar=""
@@ -71,15 +80,30 @@ def _group(name: str, *flags: Flag) -> tuple[Flag, ...]:
     return flags
 
 
-HOST, HEALTH = "HostConfig.", "Healthcheck."
-GENERAL, NETWORK, STORAGE = "", "Network options", "Storage options"
+def _shared(group: str) -> tuple[Flag, ...]:
+    """The flags of *group* that services have, too."""
+    found = (s for s in SHARED if s.group == group)
+    return tuple(
+        Flag(
+            " ".join([*s.short, s.flag]),
+            s.help,
+            s.kind,
+            s.run,
+            many=s.key is not None,
+            is_switch=s.is_switch,
+        )
+        for s in found
+    )
+
+
+HOST = "HostConfig."
 #: The limits, which `update` has as well.
 LIMITS = _group(
-    "Limits",
+    RESOURCES,
     Flag("-m --memory", "Memory limit, such as 64m or 2g.", parse_size, f"{HOST}Memory"),
     Flag(
         "--memory-swap",
-        "Limit of memory and swap together; -1 for unlimited swap.",
+        "Limit of memory and swap together, such as 1g; -1 for unlimited swap.",
         parse_swap,
         f"{HOST}MemorySwap",
     ),
@@ -111,52 +135,86 @@ LIMITS = _group(
     Flag("--cpuset-cpus", "CPUs it may run on, such as 0-3 or 0,1.", str, f"{HOST}CpusetCpus"),
     Flag("--cpuset-mems", "Memory nodes it may use, such as 0-3 or 0,1.", str, f"{HOST}CpusetMems"),
     Flag(
-        "--pids-limit", "Limit of processes and threads; -1 for unlimited.", int, f"{HOST}PidsLimit"
+        "--pids-limit",
+        "Maximum number of processes and threads; -1 for no limit.",
+        int,
+        f"{HOST}PidsLimit",
     ),
     Flag(
         "--device-read-bps",
-        "Limit of bytes read a second from a device, /dev/sda:1mb.",
+        "Maximum bytes a second read from a device, such as /dev/sda:1mb.",
         parse_rate,
         f"{HOST}BlkioDeviceReadBps",
         many=True,
     ),
     Flag(
         "--device-write-bps",
-        "Limit of bytes written a second to a device, /dev/sda:1mb.",
+        "Maximum bytes a second written to a device, such as /dev/sda:1mb.",
         parse_rate,
         f"{HOST}BlkioDeviceWriteBps",
         many=True,
     ),
     Flag(
         "--device-read-iops",
-        "Limit of reads a second from a device, /dev/sda:100.",
+        "Maximum reads a second from a device, such as /dev/sda:100.",
         parse_rate,
         f"{HOST}BlkioDeviceReadIOps",
         many=True,
     ),
     Flag(
         "--device-write-iops",
-        "Limit of writes a second to a device, /dev/sda:100.",
+        "Maximum writes a second to a device, such as /dev/sda:100.",
         parse_rate,
         f"{HOST}BlkioDeviceWriteIOps",
         many=True,
     ),
+    Flag(
+        "--memory-swappiness",
+        "How readily the kernel swaps, 0 to 100; 0: not at all.",
+        int,
+        f"{HOST}MemorySwappiness",
+    ),
+    Flag(
+        "--blkio-weight",
+        "Relative weight when disks are busy, 10 to 1000.",
+        int,
+        f"{HOST}BlkioWeight",
+    ),
+    Flag(
+        "--blkio-weight-device",
+        "The same for one disk, such as /dev/sda:200.",
+        parse_weight,
+        f"{HOST}BlkioWeightDevice",
+        many=True,
+    ),
+    Flag(
+        "--cpu-rt-runtime",
+        "CPU time for real-time threads in each period, in microseconds.",
+        int,
+        f"{HOST}CpuRealtimeRuntime",
+    ),
+    Flag(
+        "--cpu-rt-period",
+        "Length of that period, in microseconds.",
+        int,
+        f"{HOST}CpuRealtimePeriod",
+    ),
     # What only swarmlet knows:
     Flag(
         "--limit-network-in",
-        "Limit of received traffic, such as 10mbit; -1 for unlimited.",
+        "Maximum rate of received traffic, such as 10mbit; -1 for no limit.",
         parse_bandwidth,
         f"{HOST}NetworkIn",
     ),
     Flag(
         "--limit-network-out",
-        "Limit of sent traffic, such as 10mbit; -1 for unlimited.",
+        "Maximum rate of sent traffic, such as 10mbit; -1 for no limit.",
         parse_bandwidth,
         f"{HOST}NetworkOut",
     ),
     Flag(
         "--hugetlb",
-        "Limit of huge pages by their size, such as 2MB=64m.",
+        "Maximum memory in huge pages of a size, such as 2MB=64m.",
         parse_huge_pages,
         f"{HOST}HugePages",
         many=True,
@@ -167,8 +225,6 @@ CREATE = (
     *_group(
         GENERAL,
         Flag("--name", "Name of the container (default: a random one)."),
-        Flag("-i --interactive", "Keep stdin open.", is_switch=True),
-        Flag("-t --tty", "Allocate a pseudo-terminal.", is_switch=True),
         Flag("--rm", "Remove the container when it exits.", is_switch=True),
         Flag(
             "--restart",
@@ -177,54 +233,41 @@ CREATE = (
         ),
         Flag(
             "-e --env",
-            "Set an environment variable, KEY=value, or KEY to pass on its value.",
+            "Set an environment variable: KEY=value, or KEY to pass on its value from here.",
             many=True,
         ),
         Flag("--env-file", "Read environment variables from a file.", many=True),
-        Flag("--entrypoint", "Override the entrypoint of the image."),
-        Flag("-w --workdir", "Working directory inside the container.", str, "WorkingDir"),
-        Flag("-l --label", "Set a label, key=value.", parse_pair, many=True),
+        Flag("-i --interactive", "Keep stdin open.", is_switch=True),
+        *_shared(GENERAL),
+        Flag("-l --label", "Set a label, such as zone=north.", parse_pair, many=True),
         Flag("--label-file", "Read labels from a file.", many=True),
         Flag(
-            "--init",
-            "Run an init inside that forwards signals and reaps processes.",
-            is_switch=True,
-        ),
-        Flag("--stop-signal", "Signal that stops the container.", str, "StopSignal"),
-        Flag(
             "--stop-timeout",
-            "Seconds to wait for it to stop before it is killed.",
+            "Seconds to wait for the container to stop before it is killed.",
             int,
             "StopTimeout",
         ),
         Flag("-a --attach", "Attach to stdin, stdout or stderr.", many=True),
         Flag("--cidfile", "Write the container's id to a file."),
-        Flag("--platform", "Platform of the image, os/architecture."),
+        Flag("--platform", "Platform of the image, such as linux/arm64."),
         Flag(
             "--pull",
             "Pull the image before creating: always, missing or never.",
             Choice("always", "missing", "never"),
         ),
-        Flag("-q --quiet", "Show no progress of a pull.", is_switch=True),
-        Flag(
-            "--log-driver", "Logging driver: json-file, local, journald, syslog, gelf or none.", str
-        ),
-        Flag(
-            "--log-opt", "Option of the logging driver, such as max-size=1m.", parse_pair, many=True
-        ),
+        Flag("-q --quiet", "Do not show the progress of the pull.", is_switch=True),
         Flag(
             "--annotation",
-            "Add an annotation for the OCI runtime, key=value.",
+            "Add an annotation for the OCI runtime, such as team=web.",
             parse_pair,
             many=True,
         ),
-        Flag("--runtime", "OCI runtime to use: crun, runc or a path.", str, f"{HOST}Runtime"),
     ),
     *_group(
         NETWORK,
         Flag(
             "-p --publish",
-            "Publish a port on the host, [IP:]8080:80[/udp].",
+            "Publish a port on the host, as [IP:]HOST_PORT:PORT[/udp], such as 8080:80.",
             parse_binding,
             many=True,
         ),
@@ -233,7 +276,7 @@ CREATE = (
             "Publish all exposed ports on free ports of the host.",
             is_switch=True,
         ),
-        Flag("--expose", "Expose a port or a range, without publishing it.", many=True),
+        Flag("--expose", "Expose a port or a range of ports, without publishing it.", many=True),
         Flag(
             "--network --net",
             "Network to connect to; or host, none, container:NAME, ns:/PATH.",
@@ -241,43 +284,42 @@ CREATE = (
         ),
         Flag(
             "--network-alias --net-alias",
-            "Add another name of the container on that network.",
+            "Add another name for the container on that network.",
             many=True,
         ),
         Flag("--ip", "IPv4 address on that network, such as 172.30.0.5."),
+        Flag("--ip6", "IPv6 address on that network, such as fd00:20::5."),
+        Flag(
+            "--link-local-ip",
+            "Add a link-local address on that network, such as 169.254.34.68.",
+            many=True,
+        ),
         Flag("--mac-address", "MAC address on that network."),
-        Flag("-h --hostname", "Host name of the container.", str, "Hostname"),
+        Flag(
+            "--link",
+            "Add a name for another container, as name:alias. Not needed on networks.",
+            str,
+            f"{HOST}Links",
+            many=True,
+        ),
         Flag("--domainname", "Domain name of the container.", str, "Domainname"),
         Flag(
             "--add-host",
-            "Add a line to /etc/hosts, name:address.",
+            "Add a name to /etc/hosts, such as db:10.0.0.9.",
             parse_extra_host,
             f"{HOST}ExtraHosts",
             many=True,
         ),
-        Flag("--dns", "Set a DNS server.", str, f"{HOST}Dns", many=True),
-        Flag("--dns-search", "Set a DNS search domain.", str, f"{HOST}DnsSearch", many=True),
-        Flag(
-            "--dns-option",
-            "Set a DNS option, as in resolv.conf.",
-            str,
-            f"{HOST}DnsOptions",
-            many=True,
-        ),
+        *_shared(NETWORK),
     ),
     *_group(
         STORAGE,
         Flag(
-            "-v --volume", "Mount a folder or a volume, /host:/path[:ro] or name:/path.", many=True
-        ),
-        Flag(
-            "--mount",
-            "Attach a file system, type=bind,source=/a,target=/b.",
-            parse_mount,
-            f"{HOST}Mounts",
+            "-v --volume",
+            "Mount a folder or a volume, as /host/folder:/path[:ro] or name:/path[:ro].",
             many=True,
         ),
-        Flag("--tmpfs", "Mount a tmpfs, /path[:options].", many=True),
+        Flag("--tmpfs", "Mount a tmpfs, as /path[:options], such as /run:size=64m.", many=True),
         Flag(
             "--volumes-from",
             "Mount the volumes of another container.",
@@ -285,71 +327,41 @@ CREATE = (
             f"{HOST}VolumesFrom",
             many=True,
         ),
-        Flag("--read-only", "Mount its root file system read-only.", is_switch=True),
-        Flag("--shm-size", "Size of /dev/shm, such as 64m.", parse_size, f"{HOST}ShmSize"),
         Flag(
             "--storage-opt",
-            "size=10G limits what it may write outside of volumes.",
+            "Storage option: size=10G limits what the container may write outside of volumes.",
             parse_pair,
             many=True,
         ),
+        *_shared(STORAGE),
     ),
     *LIMITS,
+    *_group(RESOURCES, *_shared(RESOURCES)),
     *_group(
-        "Limits",
+        SECURITY,
+        *_shared(SECURITY),
         Flag(
-            "--ulimit",
-            "Set a ulimit, such as nofile=1024:2048.",
-            parse_ulimit,
-            f"{HOST}Ulimits",
+            "--group-add",
+            "Add a group that the process belongs to.",
+            str,
+            f"{HOST}GroupAdd",
             many=True,
         ),
-        Flag(
-            "--oom-score-adj",
-            "How soon it is killed when the host runs out of memory, -1000 to 1000.",
-            int,
-            f"{HOST}OomScoreAdj",
-        ),
-    ),
-    *_group(
-        "Security options",
-        Flag("-u --user", "User name or id, user[:group].", str, "User"),
-        Flag("--group-add", "Add a group to join.", str, f"{HOST}GroupAdd", many=True),
         Flag("--privileged", "Give it all capabilities and devices of the host.", is_switch=True),
         Flag(
-            "--cap-add",
-            "Add a Linux capability, such as NET_ADMIN.",
-            str,
-            f"{HOST}CapAdd",
-            many=True,
-        ),
-        Flag("--cap-drop", "Drop a Linux capability, or ALL.", str, f"{HOST}CapDrop", many=True),
-        Flag(
             "--device",
-            "Add a device of the host, /dev/ttyUSB0[:/dev/name][:rwm].",
+            "Add a device of the host, as /dev/ttyUSB0[:/dev/name][:rwm], or nvidia.com/gpu=all.",
             parse_device,
             f"{HOST}Devices",
             many=True,
         ),
+        Flag("--gpus", "Add GPUs: all, 2 or device=0,1.", parse_gpus, f"{HOST}DeviceRequests"),
         Flag(
             "--device-cgroup-rule",
             "Allow a range of devices, such as 'c 13:* rwm'.",
             str,
             f"{HOST}DeviceCgroupRules",
             many=True,
-        ),
-        Flag(
-            "--security-opt",
-            "Security option: no-new-privileges, seccomp=FILE, apparmor=PROFILE or "
-            "landlock=ro:/usr.",
-            many=True,
-        ),
-        Flag("--sysctl", "Set a kernel parameter, key=value.", parse_pair, many=True),
-        Flag(
-            "--userns",
-            "User namespace: private (users of its own) or host.",
-            str,
-            f"{HOST}UsernsMode",
         ),
         Flag("--pid", "PID namespace: host, container:NAME or ns:/PATH.", str, f"{HOST}PidMode"),
         Flag(
@@ -366,39 +378,14 @@ CREATE = (
             f"{HOST}TimeMode",
         ),
         Flag("--cgroupns", "Cgroup namespace: host or private.", str, f"{HOST}CgroupnsMode"),
+        Flag(
+            "--cgroup-parent",
+            "Control group of the host in which to create the container's, such as /jobs.",
+            str,
+            f"{HOST}CgroupParent",
+        ),
     ),
-    *_group(
-        "Health options",
-        Flag("--health-cmd", "Command that checks its health."),
-        Flag(
-            "--health-interval",
-            "Time between two checks, such as 30s.",
-            parse_duration,
-            f"{HEALTH}Interval",
-        ),
-        Flag(
-            "--health-timeout",
-            "Time after which a check has failed.",
-            parse_duration,
-            f"{HEALTH}Timeout",
-        ),
-        Flag(
-            "--health-retries", "Failures in a row until it is unhealthy.", int, f"{HEALTH}Retries"
-        ),
-        Flag(
-            "--health-start-period",
-            "Time to start up, in which failures do not count.",
-            parse_duration,
-            f"{HEALTH}StartPeriod",
-        ),
-        Flag(
-            "--health-start-interval",
-            "Time between two checks while it starts up.",
-            parse_duration,
-            f"{HEALTH}StartInterval",
-        ),
-        Flag("--no-healthcheck", "Disable the image's health check.", is_switch=True),
-    ),
+    *_group(HEALTH, *_shared(HEALTH)),
 )
 RUN = (
     Flag("-d --detach", "Run it in the background and print its id.", is_switch=True),
@@ -406,35 +393,23 @@ RUN = (
 )
 EXEC = (
     Flag("-d --detach", "Run the command in the background.", is_switch=True),
-    Flag("-e --env", "Set an environment variable, KEY=value.", many=True),
+    Flag("-e --env", "Set an environment variable, such as MODE=test.", many=True),
     Flag("--env-file", "Read environment variables from a file.", many=True),
     Flag("-i --interactive", "Keep stdin open.", is_switch=True),
     Flag("-t --tty", "Allocate a pseudo-terminal.", is_switch=True),
-    Flag("-u --user", "User name or id, user[:group]."),
+    Flag("-u --user", "User to run as, by name or id: USER[:GROUP]."),
     Flag("-w --workdir", "Working directory inside the container."),
     Flag("--privileged", "Give the command all capabilities.", is_switch=True),
 )
-_WEIGHTS = "weights are not built; limit a device with --device-write-bps"
-_REAL_TIME = "real-time scheduling is not built; use --cpu-shares"
 _WINDOWS = "exists on Windows only"
 #: Docker's flags that are not flags here, and why.
 REFUSED: Mapping[str, str] = {
-    "--blkio-weight": _WEIGHTS,
-    "--blkio-weight-device": _WEIGHTS,
-    "--cgroup-parent": "containers are below the daemon's own group; it has a --cgroup-parent",
     "--cpu-count": _WINDOWS,
     "--cpu-percent": _WINDOWS,
-    "--cpu-rt-period": _REAL_TIME,
-    "--cpu-rt-runtime": _REAL_TIME,
-    "--gpus": "GPUs are not built; give their device nodes with --device",
     "--io-maxbandwidth": _WINDOWS,
     "--io-maxiops": _WINDOWS,
-    "--ip6": "IPv6 inside a network is not built yet; leave it out",
     "--isolation": _WINDOWS,
     "--kernel-memory": "kernels have no such limit any more; use --memory",
-    "--link": "links are Docker's past; put both on a network: names mean containers there",
-    "--link-local-ip": "link-local addresses are not built; use --ip",
-    "--memory-swappiness": "is not built; limit with --memory-swap",
     "--volume-driver": "volumes are folders of this host: there is one driver, local",
 }
 REFUSED_SWITCHES: Mapping[str, str] = {

@@ -6,7 +6,8 @@ import os
 from contextlib import contextmanager, suppress
 
 from swarmlet.cli.app import Failure, Misuse
-from swarmlet.cli.container_flags import CREATE, HEALTH, HOST
+from swarmlet.cli.container_flags import CREATE
+from swarmlet.cli.flags import PAIR, put
 from swarmlet.cli.parsing import (
     complete_env,
     parse_endpoint,
@@ -23,16 +24,15 @@ if TYPE_CHECKING:
     from swarmlet.cli.container_flags import Flag
 
 
-def read_fields(
-    options: Mapping[str, Any], below: str, flags: tuple[Flag, ...] = CREATE
-) -> dict[str, Any]:
-    """The fields of the object *below* that are a flag's value; without those not given."""
-    found = {}
+def read_fields(options: Mapping[str, Any], flags: tuple[Flag, ...]) -> dict[str, Any]:
+    """The part of a call's body that is the flags' values as they are; without those not given."""
+    body: dict[str, Any] = {}
     for flag in flags:
-        value, (where, dot, field) = options[flag.name], flag.at.rpartition(".")
-        if field and where + dot == below and value not in (None, ()):
-            found[field] = list(value) if flag.many else value
-    return found
+        value = options[flag.name]
+        if flag.at and value not in (None, ()) and value is not False:
+            is_map = flag.type is PAIR
+            put(body, flag.at, dict(value) if is_map else list(value) if flag.many else value)
+    return body
 
 
 def create_body(options: Mapping[str, Any], image: str, command: tuple[str, ...]) -> dict[str, Any]:
@@ -43,11 +43,11 @@ def create_body(options: Mapping[str, Any], image: str, command: tuple[str, ...]
         raise Misuse("conflicting options: cannot specify both --attach and --detach")
     streams = _streams(options)
     ports = [pair for pairs in options["publish"] for pair in pairs]
+    given = read_fields(options, CREATE)
     body: dict[str, Any] = {
-        **read_fields(options, ""),
+        **given,
         "Image": image,
         "Cmd": list(command) or None,
-        "Tty": options["tty"],
         "OpenStdin": options["interactive"],
         "StdinOnce": options["interactive"] and "stdin" in streams,
         "AttachStdin": "stdin" in streams,
@@ -60,11 +60,11 @@ def create_body(options: Mapping[str, Any], image: str, command: tuple[str, ...]
             **{target: {} for target, _ in ports},
             **{text if "/" in text else f"{text}/tcp": {} for text in options["expose"]},
         },
-        "HostConfig": _host_config(options, ports),
+        "HostConfig": _host_config(given.get("HostConfig", {}), options, ports),
     }
     if options["entrypoint"] is not None:
         body["Entrypoint"] = [options["entrypoint"]]
-    if check := _healthcheck(options, read_fields(options, HEALTH)):
+    if check := _healthcheck(options, given.get("Healthcheck", {})):
         body["Healthcheck"] = check
     return body | _networking(options, body["HostConfig"])
 
@@ -80,13 +80,15 @@ def _streams(options: Mapping[str, Any]) -> set[str]:
 
 
 def _host_config(
-    options: Mapping[str, Any], ports: list[tuple[str, dict[str, str]]]
+    given: Mapping[str, Any],
+    options: Mapping[str, Any],
+    ports: list[tuple[str, dict[str, str]]],
 ) -> dict[str, Any]:
     bindings: dict[str, list[dict[str, str]]] = {}
     for target, binding in ports:
         bindings.setdefault(target, []).append(binding)
     host = {
-        **read_fields(options, HOST),
+        **given,
         "Binds": [
             f"{_absolute(source)}:{rest}"
             for source, colon, rest in (text.partition(":") for text in options["volume"])
@@ -96,28 +98,20 @@ def _host_config(
         "PublishAllPorts": options["publish_all"],
         "AutoRemove": options["rm"],
         "ConsoleSize": console_size(),
-        "Init": options["init"] or None,
         "Privileged": options["privileged"],
-        "ReadonlyRootfs": options["read_only"],
         "SecurityOpt": [_security(text) for text in options["security_opt"]],
         "StorageOpt": dict(options["storage_opt"]),
-        "Sysctls": dict(options["sysctl"]),
         "Annotations": dict(options["annotation"]),
         "Tmpfs": {path: more for path, _, more in (t.partition(":") for t in options["tmpfs"])},
     }
     for mount in host.get("Mounts", ()):
         if mount["Type"] == "bind":
             mount["Source"] = _absolute(mount.get("Source", ""))
-    for field in ("CapAdd", "CapDrop"):
-        if field in host:
-            host[field] = sorted(_capability(text) for text in host[field])
+    for field, texts in (("CapAdd", options["cap_add"]), ("CapDrop", options["cap_drop"])):
+        if texts:
+            host[field] = sorted(_capability(text) for text in texts)
     if options["restart"] is not None:
         host["RestartPolicy"] = options["restart"]
-    if options["log_driver"] or options["log_opt"]:
-        host["LogConfig"] = {
-            "Type": options["log_driver"] or "",
-            "Config": dict(options["log_opt"]),
-        }
     return host
 
 
@@ -221,8 +215,11 @@ def _networking(options: Mapping[str, Any], host: dict[str, Any]) -> dict[str, A
     if options["network_alias"]:
         aliases = [*endpoint.get("Aliases", ()), *options["network_alias"]]
         endpoint["Aliases"] = aliases
-    if options["ip"]:
-        endpoint["IPAMConfig"] = {"IPv4Address": options["ip"]}
+    for version, address in ((4, options["ip"]), (6, options["ip6"])):
+        if address:
+            endpoint.setdefault("IPAMConfig", {})[f"IPv{version}Address"] = address
+    if options["link_local_ip"]:
+        endpoint.setdefault("IPAMConfig", {})["LinkLocalIPs"] = list(options["link_local_ip"])
     if options["mac_address"]:
         endpoint["MacAddress"] = options["mac_address"]
     host["NetworkMode"] = first

@@ -17,7 +17,7 @@ from posixpath import basename, dirname, join
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.archives import write_archive
-from swarmlet.cli.declare import argument, command, option, pass_app
+from swarmlet.cli.declare import Choice, argument, command, option, pass_app
 from swarmlet.cli.output import human_size
 
 TYPE_CHECKING = False
@@ -98,7 +98,7 @@ def _copy_out(
                 own_name, path = found["name"], found["linkTarget"]
     if target == "-":
         if sys.stdout.isatty():
-            raise Failure("an archive is nothing for a terminal; name a target, or use a pipe")
+            raise Failure("an archive cannot be shown on a terminal; name a target, or use a pipe")
         pieces = app.client.stream("GET", f"/containers/{container}/archive", query={"path": path})
         return sum(sys.stdout.buffer.write(piece) for piece in pieces)
     folder, name = _where_to(target)
@@ -280,7 +280,7 @@ def _copy_in(
     except OSError as exc:
         raise Failure(f"{source}: {exc.strerror}") from None
     if stat.S_ISSOCK(found.st_mode):
-        raise Failure(f"{source} is a socket: a copy would lead to nobody")
+        raise Failure(f"{source} is a socket: a copy would connect to nothing")
     folder, name = _where_into(app, container, path, source, follow)
     sizes: list[int] = []
     with _fed(lambda out: sizes.append(pack(out, source, name, follow=follow))) as file:
@@ -350,13 +350,25 @@ def _put(app: App, container: str, path: str, file: IO[bytes], query: dict[str, 
 
 @command()
 @option("-o", "--output", default="-", help="Write to a file.")
-@argument("container")
+@option(
+    "--as",
+    "form",
+    type=Choice("compose", "kubernetes"),
+    help="Save a stack or service as a Compose file, or as manifests of Kubernetes, instead.",
+)
+@argument("container", metavar="CONTAINER|STACK|SERVICE")
 @pass_app
-def export(app: App, container: str, output: str) -> None:
-    """Save the file system of a container as a tar archive.
+def export(app: App, container: str, output: str, form: str | None) -> None:
+    """Save the file system of a container as a tar archive, or a stack as a file.
 
     swarmlet export --output web.tar web
+    swarmlet export --as compose shop > compose.yaml
     """
+    if form:
+        from swarmlet.cli.exporting import export_stack
+
+        export_stack(app, container, output, form)
+        return
     write_archive(output, lambda: app.client.stream("GET", f"/containers/{container}/export"))
 
 

@@ -11,7 +11,6 @@ An option on the command line wins over the file, the file over the default.
 
 from __future__ import annotations
 
-import difflib
 import ipaddress
 import re
 import tomllib
@@ -21,7 +20,7 @@ from typing import Any
 
 from swarmlet.cli.app import Failure, Misuse
 from swarmlet.cli.declare import Between, Choice, command, option
-from swarmlet.files.textfiles import decode
+from swarmlet.files.textfiles import decode, slip_in
 
 CONFIG_PATH = Path("/etc/swarmlet/swarmlet.toml")
 CONFIG_BYTES_MAX = 1 << 20
@@ -37,13 +36,17 @@ DEFAULTS: Mapping[str, Any] = {
     "name": "",
     "log_level": "info",
     "gateway_subnet": "172.31.192.0/20",
+    "address_pools": (),
     "insecure_registries": (),
     "registry_mirrors": (),
     "runtimes": (),
+    "wasmtime": "",
     "listen_api": "",
     "tlscacert": "",
     "tlscert": "",
     "tlskey": "",
+    "registry_port": 5000,
+    "keep_images": "whole",
 }
 TLS_FILES = ("tlscacert", "tlscert", "tlskey")
 #: A registry's host, and what stands before a mirror's.
@@ -51,7 +54,10 @@ HOST = re.compile(r"[A-Za-z0-9._\[\]-]+(:[0-9]+)?")
 #: Another OCI runtime by a name.
 RUNTIME = re.compile(r"[\w.-]+=/[^,]+")
 API_ADDRESS = re.compile(r"tcp://(?P<host>[0-9.]+|\[[0-9a-fA-F:.]+\]):(?P<port>[0-9]{1,5})")
+KEPT = ("whole", "unpacked")
 LOG_LEVELS = ("debug", "info", "warning", "error")
+#: A smaller subnet has no room for containers.
+LENGTH_MAX = 29
 
 
 def read_config(text: str) -> dict[str, Any]:
@@ -59,11 +65,16 @@ def read_config(text: str) -> dict[str, Any]:
     try:
         document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as exc:
+        for number, line in enumerate(text.split("\n"), 1):
+            if slip := slip_in(line):
+                raise ValueError(f"line {number} {slip}") from None
         raise ValueError(f"not TOML: {exc}") from None
     settings: dict[str, Any] = {}
     for key, value in document.items():
         name = key.replace("-", "_")
         if name not in DEFAULTS:
+            import difflib  # only a mistake needs it
+
             near = difflib.get_close_matches(name, DEFAULTS, n=1)
             known = ", ".join(sorted(DEFAULTS))
             raise ValueError(f"{key}: no such setting; {_hint(near) or f'known are {known}'}")
@@ -75,7 +86,11 @@ def _of_kind(key: str, value: Any, wanted: type) -> Any:
     if wanted is tuple and isinstance(value, list) and all(isinstance(v, str) for v in value):
         return tuple(value)
     if type(value) is not wanted:
-        kinds = {int: "a number", str: "text in quotes", tuple: 'a list such as ["a", "b"]'}
+        kinds = {
+            int: "a number without quotes",
+            str: "text in quotes",
+            tuple: 'a list such as ["a", "b"]',
+        }
         raise ValueError(f"{key}: {value!r} is not {kinds[wanted]}")
     return value
 
@@ -89,15 +104,24 @@ def check_settings(settings: Mapping[str, Any]) -> None:
     port = settings["data_path_port"]
     if not 1 <= port <= 65_535:
         raise ValueError(f"data_path_port: {port} is not a port")
-    if settings["log_level"] not in LOG_LEVELS:
-        known = ", ".join(LOG_LEVELS)
-        raise ValueError(f"log_level: {settings['log_level']!r} is not one of {known}")
+    if not 0 <= settings["registry_port"] <= 65_535:
+        raise ValueError(
+            f"registry_port: {settings['registry_port']} is not a port; 0 turns it off"
+        )
+    for name, known in (("log_level", LOG_LEVELS), ("keep_images", KEPT)):
+        if settings[name] not in known:
+            raise ValueError(f"{name}: {settings[name]!r} is not one of {', '.join(known)}")
     for text in settings["runtimes"]:
         if not RUNTIME.fullmatch(text):
             raise ValueError(f"runtimes: {text!r} is not NAME=PATH, such as mine=/opt/mine")
+    for text in settings["address_pools"]:
+        if not _is_pool(text):
+            raise ValueError(
+                f"address_pools: {text!r} is not SUBNET:LENGTH, such as 10.80.0.0/16:24"
+            )
     _check_api(settings)
-    for name in ("state_dir", "run_dir"):
-        if not settings[name].startswith("/"):
+    for name in ("state_dir", "run_dir", "wasmtime"):
+        if not settings[name].startswith("/") and (settings[name] or name != "wasmtime"):
             raise ValueError(f"{name}: {settings[name]!r} is not an absolute path")
 
     for name in ("insecure_registries", "registry_mirrors"):
@@ -107,6 +131,24 @@ def check_settings(settings: Mapping[str, Any]) -> None:
                 continue
             if not all(HOST.fullmatch(part) for part in parts):
                 raise ValueError(f"{name}: {text!r} is not a host; write it as in names of images")
+
+
+def plain_hosts(settings: dict[str, Any]) -> None:
+    """Take `https://mirror.plant/` for `mirror.plant`: so Docker's settings have registries."""
+    for name in ("insecure_registries", "registry_mirrors"):
+        split = (text.rpartition("=") for text in settings[name])
+        settings[name] = tuple(
+            f"{registry}{equals}{host if _is_subnet(host) else host.removeprefix('https://').rstrip('/')}"
+            for registry, equals, host in split
+        )
+
+
+def _is_pool(text: str) -> bool:
+    subnet, _, length = text.partition(":")
+    try:
+        return ipaddress.IPv4Network(subnet).prefixlen <= int(length) <= LENGTH_MAX
+    except ValueError:
+        return False
 
 
 def _is_subnet(text: str) -> bool:
@@ -138,7 +180,7 @@ def _check_api(settings: Mapping[str, Any]) -> None:
         raise ValueError(f"{missing}: is missing; TLS needs {', '.join(TLS_FILES)}")
     if not files and not address.is_loopback:
         raise ValueError(
-            f"listen_api: at {address} anybody could be root on this host: give {TLS_FILES[0]}, "
+            f"listen_api: anyone at {address} could be root on this host: give {TLS_FILES[0]}, "
             f"{TLS_FILES[1]} and {TLS_FILES[2]}, or listen at tcp://127.0.0.1:2375"
         )
 
@@ -157,6 +199,10 @@ def _read_file(path: Path, *, must_exist: bool) -> dict[str, Any]:
         return read_config(text)
     except ValueError as exc:
         raise Failure(f"{path}: {exc}", code=2) from None
+
+
+#: How --help groups the options.
+REGISTRIES, REMOTE = "Registry options", "Options for clients on other hosts"
 
 
 @command()
@@ -179,7 +225,7 @@ def _read_file(path: Path, *, must_exist: bool) -> dict[str, Any]:
 @option(
     "--advertise",
     metavar="ADDRESS",
-    help="Address by which other nodes reach this one (default: found out).",
+    help="Address by which other nodes reach this one (default: detected).",
 )
 @option(
     "--data-path-port",
@@ -187,7 +233,9 @@ def _read_file(path: Path, *, must_exist: bool) -> dict[str, Any]:
     help="UDP port for traffic between containers (default 4789).",
 )
 @option(
-    "--cgroup-parent", metavar="NAME", help="Cgroup in which all containers are (default swarmlet)."
+    "--cgroup-parent",
+    metavar="NAME",
+    help="Control group in which to create those of containers (default swarmlet).",
 )
 @option("--name", metavar="NAME", help="Name of the node (default: the host's name).")
 @option(
@@ -196,11 +244,19 @@ def _read_file(path: Path, *, must_exist: bool) -> dict[str, Any]:
     help="Addresses for the bridge by which containers on networks reach the world.",
 )
 @option(
+    "--address-pool",
+    "address_pools",
+    metavar="SUBNET:LENGTH",
+    multiple=True,
+    help="Addresses for the networks of this host, such as 10.80.0.0/16:24 (each gets a /24).",
+)
+@option(
     "--insecure-registry",
     "insecure_registries",
     metavar="HOST[:PORT]|SUBNET",
     multiple=True,
     help="Registry whose certificate is not checked, and that may lack TLS.",
+    group=REGISTRIES,
 )
 @option(
     "--registry-mirror",
@@ -208,6 +264,7 @@ def _read_file(path: Path, *, must_exist: bool) -> dict[str, Any]:
     metavar="[REGISTRY=]HOST[:PORT]",
     multiple=True,
     help="Mirror to ask first for images of REGISTRY (default: Docker Hub).",
+    group=REGISTRIES,
 )
 @option(
     "--add-runtime",
@@ -217,22 +274,43 @@ def _read_file(path: Path, *, must_exist: bool) -> dict[str, Any]:
     help="Add an OCI runtime that --runtime can name.",
 )
 @option(
+    "--wasmtime",
+    metavar="PATH",
+    help="Program that runs WebAssembly modules, in place of the Python package.",
+)
+@option(
     "--listen-api",
     metavar="tcp://ADDRESS:PORT",
     help="Serve the API over TCP, too. Beyond 127.0.0.1 that needs the --tls options.",
+    group=REMOTE,
 )
-@option("--tlscacert", metavar="PATH", help="CA that signs the certificates of clients.")
-@option("--tlscert", metavar="PATH", help="Certificate of the API's server.")
-@option("--tlskey", metavar="PATH", help="Key of that certificate.")
+@option(
+    "--registry-port",
+    type=Between(0, 65535),
+    help="Port on 127.0.0.1 of the swarm's registry (default 5000; 0: none).",
+    group=REGISTRIES,
+)
+@option(
+    "--keep-images",
+    type=Choice(*KEPT),
+    help="How images from other nodes are stored. unpacked saves space and writes (default whole).",
+    group=REGISTRIES,
+)
+@option(
+    "--tlscacert", metavar="PATH", help="CA that signs the certificates of clients.", group=REMOTE
+)
+@option("--tlscert", metavar="PATH", help="Certificate of the API's server.", group=REMOTE)
+@option("--tlskey", metavar="PATH", help="Key of that certificate.", group=REMOTE)
 @option(
     "--tlsverify",
     is_flag=True,
-    help="Accepted as Docker's: over TLS clients always need a certificate.",
+    help="Accepted for compatibility with Docker: over TLS clients always need a certificate.",
+    group=REMOTE,
 )
 @option(
     "--log-level",
     type=Choice(*LOG_LEVELS),
-    help="Least level of messages in the log (default info).",
+    help="Lowest level of messages in the log (default info).",
 )
 def daemon(config: str | None, tlsverify: bool, **options: Any) -> None:
     """Run the daemon in the foreground, until SIGTERM.
@@ -245,6 +323,7 @@ def daemon(config: str | None, tlsverify: bool, **options: Any) -> None:
     path = Path(config) if config else CONFIG_PATH
     given = {name: value for name, value in options.items() if value not in (None, ())}
     settings = {**DEFAULTS, **_read_file(path, must_exist=config is not None), **given}
+    plain_hosts(settings)
     try:
         check_settings(settings)
         if tlsverify and not settings["tlscacert"]:

@@ -36,7 +36,7 @@ class Choice:
 
 
 class Between:
-    """A number between two, which belong to it; None is no bound. Whole if *low* is not a float."""
+    """A number from *low* to *high*, None for no bound. Whole if *low* is not a float."""
 
     def __init__(self, low: float, high: float | None = None) -> None:
         self.low = low
@@ -53,9 +53,8 @@ class Between:
 class File:
     """A file that click opens, "-" being standard input."""
 
-    def __init__(self, mode: str, encoding: str | None = None) -> None:
+    def __init__(self, mode: str) -> None:
         self.mode = mode
-        self.encoding = encoding
 
 
 class Option:

@@ -162,7 +162,7 @@ def told_size(resize: Callable[[int, int], Any]) -> Iterator[None]:
     """The container's terminal is as large as this one, now and whenever that changes."""
 
     def tell(*_: object) -> None:
-        with suppress(Exception):  # a size that did not arrive is no reason to end
+        with suppress(Exception):  # the size does not matter enough to end
             size = os.get_terminal_size(sys.stdout.fileno())
             resize(size.lines, size.columns)
 

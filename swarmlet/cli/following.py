@@ -6,7 +6,7 @@ import sys
 import time
 
 from swarmlet.api.client import Client, ClientError, Refused, Unreachable
-from swarmlet.cli.loglines import read_frames
+from swarmlet.docker.loglines import read_frames, read_unframed
 from swarmlet.docker.multiplexing import LogPlace
 
 TYPE_CHECKING = False
@@ -20,13 +20,19 @@ BACK_WITHIN = 60.0
 LOOK_EVERY = 0.25
 
 
-def read_log(client: Client, path: str, query: Mapping[str, Any]) -> Iterator[tuple[int, bytes]]:
-    """Yield each line with its stream, and its time before the text. Raises ClientError."""
+def read_log(
+    client: Client, path: str, query: Mapping[str, Any], *, terminal: bool = False
+) -> Iterator[tuple[int, bytes]]:
+    """Yield each line with its stream, and its time before the text. Raises ClientError.
+
+    What was written to a *terminal* comes without frames.
+    """
+    read = read_unframed if terminal else read_frames
     query = {**query, "timestamps": True}
     place = LogPlace()
     while True:
         try:
-            for stream, line in read_frames(client.stream("GET", path, query=query)):
+            for stream, line in read(client.stream("GET", path, query=query)):
                 if place.is_new(line.partition(b" ")[0].decode("ascii", "replace")):
                     yield stream, line
             return

@@ -10,6 +10,7 @@ import os
 from swarmlet.cli.app import DEFAULT_HOST
 from swarmlet.cli.declare import Between, Choice, Option, Parsed
 from swarmlet.cli.table import GROUPS, SECTIONS
+from swarmlet.numerals import is_number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -152,7 +153,7 @@ def _wrap(text: str, indent: int) -> list[str]:
 
 def _width() -> int:
     asked = os.environ.get("COLUMNS", "")
-    if asked.isdecimal() and int(asked) > 0:
+    if is_number(asked) and int(asked) > 0:
         return min(int(asked), WIDTH_MAX)
     try:
         return min(os.get_terminal_size(1).columns, WIDTH_MAX) or WIDTH_MAX

@@ -15,7 +15,7 @@ from swarmlet.cli.base import (
     quiet_option,
 )
 from swarmlet.cli.declare import argument, command, option, pass_app, refused_flag, refused_option
-from swarmlet.cli.output import ago, human_size, inspect_each, short_id, show
+from swarmlet.cli.output import ago, date_of, human_size, inspect_each, short_id, shortened, show
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,6 +28,7 @@ COLUMNS = (
     ("IMAGE ID", "ID"),
     ("CREATED", "CreatedSince"),
     ("SIZE", "Size"),
+    ("USED BY", "UsedBy"),
 )
 HISTORY_COLUMNS = (
     ("IMAGE", "ID"),
@@ -36,6 +37,10 @@ HISTORY_COLUMNS = (
     ("SIZE", "Size"),
     ("COMMENT", "Comment"),
 )
+#: Fields that Docker's list has for `system df`.
+NOT_LISTED = dict.fromkeys(("Containers", "SharedSize", "UniqueSize"), "N/A")
+#: Containers that are named for an image.
+USERS_SHOWN = 3
 #: Characters of an instruction.
 CREATED_BY = 45
 DIGEST_COLUMNS = (*COLUMNS[:2], ("DIGEST", "Digest"), *COLUMNS[2:])
@@ -50,11 +55,13 @@ DIGEST_COLUMNS = (*COLUMNS[:2], ("DIGEST", "Digest"), *COLUMNS[2:])
     help="Apply an instruction to the image, such as 'CMD [\"/bin/sh\"]'.",
 )
 @option("-m", "--message", default="", help="Comment for the image's history.")
-@refused_option("--platform", reason="a node keeps images for its own platform only; leave it out")
+@option("--platform", default="", help="Platform that the files are for, such as linux/arm64.")
 @argument("file", metavar="FILE|-")
 @argument("reference", metavar="[NAME[:TAG]]", default="")
 @pass_app
-def import_(app: App, file: str, reference: str, changes: tuple[str, ...], message: str) -> None:
+def import_(
+    app: App, file: str, reference: str, changes: tuple[str, ...], message: str, platform: str
+) -> None:
     """Create an image from the tar archive of a root file system.
 
     For an archive of `docker save` use `swarmlet image load`.
@@ -68,6 +75,7 @@ def import_(app: App, file: str, reference: str, changes: tuple[str, ...], messa
         "repo": reference or None,
         "message": message or None,
         "changes": "\n".join(changes) or None,
+        "platform": platform or None,
     }
     for line in archives.send_archive(app, file, "/images/create", query):
         emit(line["status"])
@@ -75,19 +83,22 @@ def import_(app: App, file: str, reference: str, changes: tuple[str, ...], messa
 
 @command()
 @option("-q", "--quiet", is_flag=True, help="Show no progress, only the name.")
-@refused_flag("-a", "--all-tags", reason="tags are fetched one at a time; name the one you want")
+@option("-a", "--all-tags", is_flag=True, help="Download all tags of the image.")
 @refused_flag("--disable-content-trust", reason="images are verified by digest; leave it out")
-@refused_option("--platform", reason="a node keeps images for its own platform only; leave it out")
+@option("--platform", default="", help="Download for nodes of this platform, such as linux/arm64.")
 @argument("name", metavar="NAME[:TAG|@DIGEST]")
 @pass_app
-def pull(app: App, name: str, quiet: bool) -> None:
+def pull(app: App, name: str, all_tags: bool, quiet: bool, platform: str) -> None:
     """Download an image from a registry.
 
     swarmlet pull nginx:1.27
+    swarmlet pull --platform linux/arm64 nginx:1.27
     """
     from swarmlet.cli import pulling
 
-    pulling.pull(app, name, quiet=quiet, out=emit)
+    if all_tags and ":" in name.rpartition("/")[2]:
+        raise Misuse("tag can't be used with --all-tags/-a; name the repository alone")
+    pulling.pull(app, name, all_tags=all_tags, platform=platform, quiet=quiet, out=emit)
     if quiet:
         emit(name)
 
@@ -96,10 +107,10 @@ def pull(app: App, name: str, quiet: bool) -> None:
 @option("-a", "--all-tags", is_flag=True, help="Push all tags of the image.")
 @option("-q", "--quiet", is_flag=True, help="Show no progress, only the name.")
 @refused_flag("--disable-content-trust", reason="images are verified by digest; leave it out")
-@refused_option("--platform", reason="a node keeps images for its own platform only; leave it out")
+@option("--platform", default="", help="Upload the image for this platform only.")
 @argument("name", metavar="NAME[:TAG]")
 @pass_app
-def push(app: App, name: str, all_tags: bool, quiet: bool) -> None:
+def push(app: App, name: str, all_tags: bool, quiet: bool, platform: str) -> None:
     """Upload an image to the registry that its name begins with.
 
     swarmlet push registry.local:5000/shop:1
@@ -110,15 +121,17 @@ def push(app: App, name: str, all_tags: bool, quiet: bool) -> None:
         raise Misuse("cannot push a digest reference; name a tag")
     if all_tags and ":" in name.rpartition("/")[2]:
         raise Misuse("tag can't be used with --all-tags/-a; name the repository alone")
-    pulling.push(app, name, all_tags=all_tags, quiet=quiet, out=emit)
+    pulling.push(app, name, all_tags=all_tags, platform=platform, quiet=quiet, out=emit)
     if quiet:
         emit(name if all_tags else pulling.with_tag(name))
 
 
 @command()
 @option("-i", "--input", "file", default="-", help="Archive to read (default: standard input).")
-@refused_option("--platform", reason="a node keeps images for its own platform only; leave it out")
-@option("-q", "--quiet", is_flag=True, help="Show no progress.")
+@refused_option("--platform", reason="an archive is loaded whole; leave it out")
+@option(
+    "-q", "--quiet", is_flag=True, help="Accepted for compatibility with Docker; has no effect."
+)
 @argument("archive", metavar="[FILE]", default="")
 @pass_app
 def load(app: App, file: str, archive: str, quiet: bool) -> None:
@@ -131,23 +144,23 @@ def load(app: App, file: str, archive: str, quiet: bool) -> None:
     if archive and file != "-":
         raise Misuse("the archive is named twice; give FILE or --input")
     for line in archives.send_archive(app, archive or file, "/images/load", {"quiet": 1}):
-        if not quiet:
-            emit(line.get("stream", "").strip())
+        emit(line.get("stream", "").strip())
 
 
 @command()
 @option("-o", "--output", "file", default="-", help="Write to a file.")
-@refused_option("--platform", reason="a node keeps images for its own platform only; leave it out")
+@option("--platform", default="", help="Save the image for this platform (default: the node's).")
 @argument("images", metavar="IMAGE...", nargs=-1, required=True)
 @pass_app
-def save(app: App, images: tuple[str, ...], file: str) -> None:
+def save(app: App, images: tuple[str, ...], file: str, platform: str) -> None:
     """Save images to an archive, which `swarmlet image load` and `docker load` read.
 
     swarmlet image save --output nginx.tar nginx
     """
     from swarmlet.cli.archives import write_archive
 
-    write_archive(file, lambda: app.client.stream("GET", "/images/get", query={"names": images}))
+    query = {"names": images, "platform": platform or None}
+    write_archive(file, lambda: app.client.stream("GET", "/images/get", query=query))
 
 
 @command()
@@ -190,6 +203,13 @@ def _rows(document: dict[str, Any], no_trunc: bool) -> list[dict[str, str]]:
     rows = []
     digests = {text.partition("@")[0]: text.partition("@")[2] for text in document["RepoDigests"]}
     untagged = [f"{name}:<none>" for name in digests] or ["<none>:<none>"]
+    more = document.get("Swarmlet") or {}
+    names = more.get("UsedBy", [])
+    users = ", ".join(names[:USERS_SHOWN])
+    if len(names) > USERS_SHOWN:
+        users += f" and {len(names) - USERS_SHOWN} more"
+    elif more.get("NeededByService"):
+        users = "a service, elsewhere or before its update"
     for name in document["RepoTags"] or untagged:
         repository, _, tag = name.rpartition(":")
         rows.append(
@@ -199,7 +219,11 @@ def _rows(document: dict[str, Any], no_trunc: bool) -> list[dict[str, str]]:
                 "Digest": digests.get(repository, "<none>"),
                 "ID": short_id(document["Id"], no_trunc),
                 "CreatedSince": ago(document["Created"], time.time()),
+                "CreatedAt": date_of(document["Created"]),
                 "Size": human_size(document["Size"]),
+                "VirtualSize": human_size(document["Size"]),
+                **NOT_LISTED,
+                "UsedBy": users,
             }
         )
     return rows
@@ -207,15 +231,24 @@ def _rows(document: dict[str, Any], no_trunc: bool) -> list[dict[str, str]]:
 
 @command()
 @document_format_option
-@refused_option("--platform", reason="a node keeps images for its own platform only; leave it out")
+@option("--remote", is_flag=True, help="Ask the registry, and download nothing.")
+@option("--platform", default="", help="Show the image for this platform.")
 @argument("images", metavar="IMAGE...", nargs=-1, required=True)
 @pass_app
-def inspect(app: App, images: tuple[str, ...], format_: str) -> None:
+def inspect(app: App, images: tuple[str, ...], format_: str, remote: bool, platform: str) -> None:
     """Show details of images, as JSON.
 
     swarmlet image inspect --format '{{.Architecture}}' nginx
+    swarmlet image inspect --remote --format '{{.Size}}' nginx:1.27
     """
-    inspect_each(images, lambda name: app.client.get(f"/images/{name}/json"), format_)
+    from swarmlet.cli.logins import auth_header
+
+    def look(name: str) -> Any:
+        query = {"remote": "1" if remote else None, "platform": platform or None}
+        headers = auth_header(name) if remote else None
+        return app.client.call("GET", f"/images/{name}/json", query=query, headers=headers)
+
+    inspect_each(images, look, format_)
 
 
 @command()
@@ -228,10 +261,18 @@ def inspect(app: App, images: tuple[str, ...], format_: str) -> None:
     default=True,
     help="Show sizes and times in readable units (default).",
 )
-@refused_option("--platform", reason="a node keeps images for its own platform only; leave it out")
+@option("--platform", default="", help="Show the image for this platform.")
 @argument("name", metavar="IMAGE")
 @pass_app
-def history(app: App, name: str, format_: str, quiet: bool, no_trunc: bool, human: bool) -> None:
+def history(
+    app: App,
+    name: str,
+    format_: str,
+    quiet: bool,
+    no_trunc: bool,
+    human: bool,
+    platform: str,
+) -> None:
     """Show the layers of an image, and the commands that made them.
 
     swarmlet image history nginx
@@ -240,11 +281,12 @@ def history(app: App, name: str, format_: str, quiet: bool, no_trunc: bool, huma
         {
             "ID": short_id(row["Id"], no_trunc),
             "CreatedSince": ago(row["Created"], time.time()) if human else str(row["Created"]),
-            "CreatedBy": row["CreatedBy"] if no_trunc else row["CreatedBy"][:CREATED_BY],
+            "CreatedAt": date_of(row["Created"]),
+            "CreatedBy": shortened(row["CreatedBy"], CREATED_BY, no_trunc),
             "Size": human_size(row["Size"]) if human else str(row["Size"]),
             "Comment": row["Comment"],
         }
-        for row in app.client.get(f"/images/{name}/history")
+        for row in app.client.get(f"/images/{name}/history", platform=platform or None)
     ]
     show(rows, HISTORY_COLUMNS, format_, quiet=quiet)
 
@@ -264,7 +306,7 @@ def tag(app: App, source: str, target: str) -> None:
 @command()
 @option("-f", "--force", is_flag=True, help="Remove names also while a container uses the image.")
 @refused_flag("--no-prune", reason="layers that no image needs are never kept")
-@refused_option("--platform", reason="a node keeps images for its own platform only; leave it out")
+@refused_option("--platform", reason="an image is removed for all platforms; leave it out")
 @argument("images", metavar="IMAGE...", nargs=-1, required=True)
 @pass_app
 def rm(app: App, images: tuple[str, ...], force: bool) -> None:

@@ -26,7 +26,7 @@ DOCKER_SOCKET = "/var/run/docker.sock"
 def places(command: F) -> F:
     """The options that say where a daemon has its things."""
     for name, metavar, text in (
-        ("--cgroup-parent", "NAME", "Cgroup in which all containers are."),
+        ("--cgroup-parent", "NAME", "Control group in which to create those of containers."),
         ("--run-dir", "FOLDER", "Folder for sockets."),
         ("--state-dir", "FOLDER", "Folder for all that must survive a reboot."),
     ):
@@ -118,6 +118,6 @@ def uninstall(
         again = shlex.join(["swarmlet", "uninstall", "--purge", *more])
         say(f"kept {where.state_dir}; `{again}` removes it")
     if is_here:
-        say("swarmlet is gone from this machine")
+        say("swarmlet was removed from this machine")
     else:
         say(f"there is no service here and no {where.state_dir}; --state-dir names another folder")

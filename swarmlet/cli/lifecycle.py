@@ -6,7 +6,7 @@ import json
 
 from swarmlet.cli.app import App, Misuse, emit, progress
 from swarmlet.cli.base import for_each
-from swarmlet.cli.container_flags import HOST, LIMITS, REFUSED
+from swarmlet.cli.container_flags import LIMITS
 from swarmlet.cli.container_options import read_fields
 from swarmlet.cli.declare import (
     Parsed,
@@ -15,8 +15,6 @@ from swarmlet.cli.declare import (
     command,
     option,
     pass_app,
-    refused_flag,
-    refused_option,
 )
 from swarmlet.cli.parsing import parse_restart
 
@@ -146,10 +144,10 @@ def wait(app: App, containers: tuple[str, ...]) -> None:
     "-f", "--force", is_flag=True, help="Remove running containers, too; they are killed first."
 )
 @option("-v", "--volumes", is_flag=True, help="Remove their anonymous volumes, too.")
-@refused_flag("-l", "--link", reason="links are Docker's past, and there is none to remove")
+@option("-l", "--link", is_flag=True, help="Remove the link of that name, such as web/db.")
 @_containers
 @pass_app
-def rm(app: App, containers: tuple[str, ...], force: bool, volumes: bool) -> None:
+def rm(app: App, containers: tuple[str, ...], force: bool, volumes: bool, link: bool) -> None:
     """Remove containers.
 
     swarmlet rm --force web
@@ -157,8 +155,9 @@ def rm(app: App, containers: tuple[str, ...], force: bool, volumes: bool) -> Non
     from swarmlet.api.client import Refused
 
     def act(name: str) -> None:
+        flags = {"force": force or None, "v": volumes or None, "link": link or None}
         try:
-            app.client.delete(f"/containers/{name}", force=force or None, v=volumes or None)
+            app.client.delete(f"/containers/{name}", **flags)
         except Refused as exc:
             if not (force and exc.status == 404):
                 raise
@@ -190,9 +189,6 @@ def rename(app: App, container: str, new_name: str) -> None:
     metavar="TEXT",
     help="When to restart them: no, always, unless-stopped or on-failure[:N].",
 )
-@refused_option("--blkio-weight", reason=REFUSED["--blkio-weight"])
-@refused_option("--cpu-rt-period", reason=REFUSED["--cpu-rt-period"])
-@refused_option("--cpu-rt-runtime", reason=REFUSED["--cpu-rt-runtime"])
 @_containers
 @pass_app
 def update(app: App, containers: tuple[str, ...], restart: Any, **options: Any) -> None:
@@ -200,7 +196,7 @@ def update(app: App, containers: tuple[str, ...], restart: Any, **options: Any) 
 
     swarmlet container update --memory 256m --restart always web
     """
-    body = read_fields(options, HOST, LIMITS)
+    body = read_fields(options, LIMITS).get("HostConfig", {})
     if restart is not None:
         body["RestartPolicy"] = restart
     if not body:

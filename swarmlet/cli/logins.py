@@ -9,7 +9,7 @@ import sys
 from contextlib import contextmanager
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
-from swarmlet.cli.base import prompt
+from swarmlet.cli.base import prompt, read_password
 from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.docker.logins import LoginError, Logins, credentials, registry_of, server_name
 
@@ -62,19 +62,19 @@ def login(app: App, server: str, username: str, password: str, password_stdin: b
     if password_stdin and password:
         raise Misuse("--password and --password-stdin exclude each other")
     if password_stdin and not username:
-        raise Misuse("--password-stdin wants --username as well")
+        raise Misuse("--password-stdin needs --username")
     if not (username and (password or password_stdin)) and not sys.stdin.isatty():
-        raise Failure("nobody is here to ask; give --username and --password-stdin")
+        raise Failure("there is no terminal to ask at; give --username and --password-stdin")
     username = username or prompt("Username")
     if password_stdin:
-        password = sys.stdin.read().rstrip("\r\n")
+        password = read_password(sys.stdin.buffer, "--password-stdin")
     password = password or prompt("Password", hidden=True)
     name = server_name(server)
     app.client.post("/auth", credentials(username, password, name))
     with _explained():
         where = Logins().store(name, username, password)
     if os.sep in where:
-        progress(f"The password stands in clear in {where}.")
+        progress(f"The password is stored unencrypted in {where}.")
     emit("Login Succeeded")
 
 

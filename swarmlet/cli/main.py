@@ -117,7 +117,7 @@ def _type(kind: Any) -> Any:
         case declare.Between():
             return click.FloatRange(kind.low, kind.high)
         case declare.File():
-            return click.File(kind.mode, encoding=kind.encoding)
+            return click.File(kind.mode)
     return kind
 
 
@@ -203,6 +203,17 @@ def click_command(name: str, place: str) -> click.Command:
     return Updates(name, found) if place == UPDATE else Command(name, found[0])
 
 
+#: Docker's commands that are not here, and what does their work.
+INSTEAD = {
+    "buildx": "`swarmlet build` builds images",
+    "checkpoint": "`swarmlet pause` freezes a container, and `swarmlet commit` keeps its files",
+    "context": "`swarmlet --host` or the variable SWARMLET_HOST chooses another daemon",
+    "plugin": "the drivers of networks, volumes and logs are built in",
+    "scout": "`swarmlet image scan` lists the known vulnerabilities of an image",
+    "trust": "services are pinned to the digest of their image",
+}
+
+
 class Group(click.Group):
     """The commands of the table's group *name*, or of the root, found when they are asked for."""
 
@@ -232,6 +243,8 @@ class Group(click.Group):
         if self.get_command(ctx, name) is None:
             near = difflib.get_close_matches(name, self.list_commands(ctx), n=1)
             hint = f"; did you mean {near[0]}?" if near else ""
+            if self._is_root and name in INSTEAD:
+                hint = f": {INSTEAD[name]}"
             ctx.fail(f"there is no command {name!r}{hint}")
         return super().resolve_command(ctx, args)
 

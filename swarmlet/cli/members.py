@@ -14,6 +14,7 @@ from swarmlet.cli.output import (
     ago,
     clean_texts,
     compile_template,
+    facts,
     parse_time,
     short_id,
     show,
@@ -114,12 +115,14 @@ def _show_counters(counters: Mapping[str, Any], format_: str) -> None:
     if format_:
         show_documents([counters], format_)
         return
-    for name, value in counters.items():
-        if isinstance(value, dict):
-            value = " ".join(f"{key}={count}" for key, count in value.items())
-        elif isinstance(value, list):
-            value = len(value)
-        emit(f"{name + ':':<18}{value}")
+    for line in facts((name, _count(value)) for name, value in counters.items()):
+        emit(line)
+
+
+def _count(value: Any) -> str:
+    if isinstance(value, dict):
+        return " ".join(f"{key}={count}" for key, count in value.items())
+    return str(len(value) if isinstance(value, list) else value)
 
 
 @command()
@@ -132,7 +135,7 @@ def monitor(app: App, format_: str) -> None:
     """
     if format_.partition(" ")[0] == "table":
         raise Misuse(
-            "--format: news come one by one and make no table; write json, or a template such as "
+            "--format: events have no table format; write json, or a template such as "
             "'{{.Time}} {{.Type}} {{.Name}}'"
         )
     if format_ not in ("", "json"):

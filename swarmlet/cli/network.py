@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from swarmlet.cli.app import App, emit, progress
+from contextlib import suppress
+from ipaddress import ip_network
+
+from swarmlet.cli.app import App, Misuse, emit, progress
 from swarmlet.cli.base import (
     document_format_option,
     filter_option,
@@ -18,7 +21,6 @@ from swarmlet.cli.declare import (
     command,
     option,
     pass_app,
-    refused_flag,
     refused_option,
 )
 from swarmlet.cli.output import inspect_each, label_fields, short_id, show
@@ -35,45 +37,62 @@ _pair = Parsed(parse_pair, "key=value")
 
 
 @command()
-@option("-d", "--driver", default="", help="overlay (between all nodes) or bridge (on this host).")
+@option(
+    "-d",
+    "--driver",
+    default="",
+    help="overlay (between all nodes), bridge (on this host), macvlan or ipvlan (on its LAN).",
+)
 @option(
     "--subnet",
-    default="",
-    help="Addresses of the network, such as 10.7.0.0/24 (default: a free range).",
+    "subnets",
+    multiple=True,
+    help="Subnet, such as 10.7.0.0/24 (default: a free one); give another one for IPv6.",
 )
-@option("--gateway", default="", help="Address of the gateway in the subnet.")
+@option("--gateway", "gateways", multiple=True, help="Address of the gateway in the subnet.")
 @option(
     "-o",
     "--opt",
     "options",
     type=_pair,
     multiple=True,
-    help="Set an option of the driver, key=value.",
+    help="Set an option of the driver, such as com.docker.network.driver.mtu=1400.",
 )
-@option("--label", "labels", type=_pair, multiple=True, help="Set a label, key=value.")
+@option("--label", "labels", type=_pair, multiple=True, help="Set a label, such as zone=north.")
 @option(
     "--attachable",
     is_flag=True,
-    help="Accepted as Docker's: so far only tasks can join an overlay.",
+    help="Let containers that are run by hand join the overlay, too.",
 )
-@option("--internal", is_flag=True, help="Do not connect the network to the world outside.")
+@option(
+    "--internal", is_flag=True, help="Do not let containers reach anything outside of the network."
+)
 @option(
     "--ingress",
     is_flag=True,
-    help="Make it the network for published ports, of which there is one.",
+    help="Use it as the ingress network, which carries published ports.",
 )
 @option("--scope", default="", hidden=True)
-@refused_flag("--ipv4", reason="every network is one of IPv4; leave it out")
-@refused_flag("--ipv6", reason="IPv6 inside a network is not built yet; leave it out")
-@refused_flag("--config-only", reason="not built; give the options with the network itself")
-@refused_option("--config-from", reason="not built; give the options with the network itself")
-@option("--ip-range", default="", help="Part of the subnet that containers get addresses of.")
+@option(
+    "--ipv4/--no-ipv4", default=True, help="Give containers an IPv4 address (--ipv4=false: none)."
+)
+@option("--ipv6", is_flag=True, help="Give containers an IPv6 address, too.")
+@option(
+    "--config-only", is_flag=True, help="Create no network, but its settings for --config-from."
+)
+@option("--config-from", default="", help="Take the settings from this one, made by --config-only.")
+@option(
+    "--ip-range",
+    "ranges",
+    multiple=True,
+    help="Part of the subnet from which containers get their addresses.",
+)
 @option(
     "--aux-address",
     "reserved",
     type=_pair,
     multiple=True,
-    help="Keep an address for something else, name=address.",
+    help="Do not give this address to containers, such as printer=10.7.0.9.",
 )
 @refused_option("--ipam-driver", reason="there is one only; leave it out")
 @refused_option("--ipam-opt", reason="it has no meaning here; leave it out")
@@ -83,31 +102,40 @@ def create(
     app: App,
     name: str,
     driver: str,
-    subnet: str,
-    gateway: str,
+    subnets: tuple[str, ...],
+    gateways: tuple[str, ...],
     options: tuple[tuple[str, str], ...],
     labels: tuple[tuple[str, str], ...],
     attachable: bool,
     internal: bool,
     ingress: bool,
     scope: str,
-    ip_range: str,
+    ipv4: bool,
+    ipv6: bool,
+    ranges: tuple[str, ...],
     reserved: tuple[tuple[str, str], ...],
+    config_only: bool,
+    config_from: str,
 ) -> None:
     """Create a network: an overlay between all nodes if this node is in a swarm, else a bridge.
 
     swarmlet network create shop
     """
+    if config_only or config_from:
+        driver = driver or "bridge"
     if not driver:
         in_swarm = app.client.get("/info")["Swarm"]["LocalNodeState"] == "active"
         driver = "overlay" if in_swarm else "bridge"
-    asked = {
-        "Subnet": subnet,
-        "Gateway": gateway,
-        "IPRange": ip_range,
-        "AuxiliaryAddresses": dict(reserved),
-    }
-    config = {key: value for key, value in asked.items() if value}
+    configs: list[dict[str, Any]] = [{"Subnet": subnet} for subnet in subnets]
+    for key, values in (("Gateway", gateways), ("IPRange", ranges)):
+        for value in values:
+            config = _config_of(value, configs)
+            if key in config:
+                of = f" of {config['Subnet']}" if "Subnet" in config else ""
+                raise Misuse(f"{value}: the {NAMES[key]}{of} is {config[key]} already")
+            config[key] = value
+    for what, address in reserved:
+        _config_of(address, configs).setdefault("AuxiliaryAddresses", {})[what] = address
     body = {
         "Name": name,
         "Driver": driver,
@@ -117,9 +145,43 @@ def create(
         "Ingress": ingress,
         "Options": dict(options),
         "Labels": dict(labels),
-        "IPAM": {"Driver": "default", "Config": [config] if config else []},
+        "IPAM": {"Driver": "default", "Config": sorted(configs, key=_is_ipv6)},
+        "EnableIPv4": ipv4,
+        "EnableIPv6": ipv6,
+        "ConfigOnly": config_only,
     }
+    if config_from:
+        body["ConfigFrom"] = {"Network": config_from}
     emit(app.client.post("/networks/create", body)["Id"])
+
+
+NAMES = {"Gateway": "gateway", "IPRange": "IP range"}
+
+
+def _config_of(value: str, configs: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return what *value* belongs to: of several subnets of its kind the one that it is in."""
+    alike = [config for config in configs if _is_ipv6(config) == (":" in value)]
+    if len(alike) > 1:
+        subnets = [config["Subnet"] for config in alike]
+        alike = [config for config in alike if _is_within(value, config["Subnet"])]
+        if not alike:
+            raise Misuse(f"{value} is not in {' or '.join(subnets)}")
+    if not alike:
+        configs.append({})  # a mistake, which the daemon explains
+        return configs[-1]
+    return alike[0]
+
+
+def _is_ipv6(config: dict[str, Any]) -> bool:
+    texts = [config.get(key, "") for key in ("Subnet", *NAMES)]
+    return any(":" in text for text in (*texts, *config.get("AuxiliaryAddresses", {}).values()))
+
+
+def _is_within(part: str, subnet: str) -> bool:
+    with suppress(ValueError):
+        first, whole = ip_network(part, strict=False).network_address, ip_network(subnet)
+        return first in whole
+    return False
 
 
 @command()
@@ -140,6 +202,8 @@ def ls(app: App, filters: Any, format_: str, quiet: bool, no_trunc: bool) -> Non
             "Name": n["Name"],
             "Driver": n["Driver"],
             "Scope": n["Scope"],
+            "IPv4": "true" if n.get("EnableIPv4", True) else "false",
+            "IPv6": "true" if n["EnableIPv6"] else "false",
             "Internal": "true" if n["Internal"] else "false",
             "CreatedAt": n["Created"],
             **label_fields(n["Labels"]),
@@ -194,28 +258,56 @@ def rm(app: App, networks: tuple[str, ...], force: bool) -> None:
 @command()
 @option("--alias", "aliases", multiple=True, help="Add a name of the container on that network.")
 @option("--ip", default="", help="IPv4 address on that network.")
-@refused_option("--ip6", reason="IPv6 inside a network is not built yet; leave it out")
-@refused_option("--link", reason="links are Docker's past; names mean containers on the network")
-@refused_option("--link-local-ip", reason="link-local addresses are not built; use --ip")
-@refused_option("--driver-opt", reason="a network has no options for one container")
+@option("--ip6", default="", help="IPv6 address on that network.")
+@option(
+    "--link",
+    "links",
+    multiple=True,
+    help="Add a name that this container alone has for another on the network, as name:alias.",
+)
+@option("--link-local-ip", "link_local", multiple=True, help="Add a link-local address there.")
+@option(
+    "--driver-opt",
+    "options",
+    type=_pair,
+    multiple=True,
+    help="Set an option of the container's interface, as key=value.",
+)
 @refused_option("--gw-priority", reason="the way out is the host's own bridge in any case")
 @argument("network")
 @argument("container")
 @pass_app
-def connect(app: App, network: str, container: str, aliases: tuple[str, ...], ip: str) -> None:
+def connect(
+    app: App,
+    network: str,
+    container: str,
+    aliases: tuple[str, ...],
+    ip: str,
+    ip6: str,
+    link_local: tuple[str, ...],
+    links: tuple[str, ...],
+    options: tuple[tuple[str, str], ...],
+) -> None:
     """Connect a container to another network, also while it runs.
 
     swarmlet network connect --alias db shop postgres
     """
-    endpoint: dict[str, Any] = {"Aliases": list(aliases)}
-    if ip:
-        endpoint["IPAMConfig"] = {"IPv4Address": ip}
+    endpoint: dict[str, Any] = {
+        "Aliases": list(aliases),
+        "DriverOpts": dict(options),
+        "Links": list(links),
+    }
+    if ip or ip6 or link_local:
+        asked = {"IPv4Address": ip, "IPv6Address": ip6, "LinkLocalIPs": list(link_local)}
+        endpoint["IPAMConfig"] = asked
     body = {"Container": container, "EndpointConfig": endpoint}
     app.client.post(f"/networks/{network}/connect", body)
 
 
 @command()
-@option("-f", "--force", is_flag=True, help="Accepted as Docker's, without effect.")
+@option(
+    "-f", "--force", is_flag=True, help="Accepted for compatibility with Docker; has no effect."
+)
 @argument("network")
 @argument("container")
 @pass_app

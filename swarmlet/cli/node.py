@@ -14,7 +14,7 @@ from swarmlet.cli.base import (
     tasks_options,
 )
 from swarmlet.cli.declare import Choice, Parsed, argument, command, option, pass_app
-from swarmlet.cli.output import human_memory, inspect_each, show
+from swarmlet.cli.output import facts, human_memory, inspect_each, show
 from swarmlet.cli.parsing import parse_pair
 
 TYPE_CHECKING = False
@@ -46,8 +46,8 @@ def ls(app: App, filters: Any, format_: str, quiet: bool, no_trunc: bool, rtt: b
     swarmlet node ls
     """
     nodes = app.client.get("/nodes", filters=filters_query(filters))
-    own = app.client.get("/info")["Swarm"]["NodeID"]
-    rows = [_row(n, own, no_trunc=no_trunc) for n in nodes]
+    swarm = app.client.get("/info")["Swarm"]
+    rows = [_row(n, swarm, no_trunc=no_trunc) for n in nodes]
     columns: tuple[tuple[str, str], ...] = COLUMNS
     if rtt:
         from swarmlet.cli.members import human_rtt
@@ -59,7 +59,10 @@ def ls(app: App, filters: Any, format_: str, quiet: bool, no_trunc: bool, rtt: b
     show(rows, columns, format_, quiet=quiet)
 
 
-def _row(document: Mapping[str, Any], own: str, *, no_trunc: bool) -> dict[str, str]:
+def _row(
+    document: Mapping[str, Any], swarm: Mapping[str, Any], *, no_trunc: bool
+) -> dict[str, str]:
+    """*swarm* is what `info` says of it."""
     manager = document.get("ManagerStatus") or {}
     status = "Leader" if manager.get("Leader") else manager.get("Reachability", "").capitalize()
     reason = document["Status"].get("Message", "") if manager else ""
@@ -71,7 +74,10 @@ def _row(document: Mapping[str, Any], own: str, *, no_trunc: bool) -> dict[str, 
         for name in ("Clock", "Disk")
         if (fault := document["Status"].get(name))
     ]
-    is_own = document["ID"] == own
+    is_own = document["ID"] == swarm["NodeID"]
+    root = (swarm.get("Cluster") or {}).get("TLSInfo")  # a worker is not told
+    trusts = document["Description"].get("TLSInfo")
+    tls = ("Ready" if trusts == root else "Needs Rotation") if trusts and root else "Unknown"
     return {
         "ID": document["ID"],
         "IDMark": f"{document['ID']} *" if is_own else document["ID"],
@@ -80,6 +86,7 @@ def _row(document: Mapping[str, Any], own: str, *, no_trunc: bool) -> dict[str, 
         "Status": f"{state} ({', '.join(faults)})" if faults else state,
         "Availability": document["Spec"]["Availability"].capitalize(),
         "ManagerStatus": status,
+        "TLSStatus": tls,
         "EngineVersion": document["Description"]["Engine"]["EngineVersion"],
     }
 
@@ -128,7 +135,7 @@ def _pretty(document: Mapping[str, Any]) -> list[str]:
         ("Memory", human_memory(resources["MemoryBytes"])),
         ("Version", description["Engine"]["EngineVersion"]),
     ]
-    return [f"{name + ':':<16}{value}" for name, value in rows if value]
+    return facts(rows)
 
 
 @command()
@@ -156,8 +163,10 @@ _label_type = Parsed(parse_pair, "key=value")
     help="active: runs tasks; pause: gets no new ones; drain: its tasks move away.",
 )
 @option("--role", type=Choice("worker", "manager"), help="Make it a worker or a manager.")
-@option("--label-add", "added", type=_label_type, multiple=True, help="Set a label, key=value.")
-@option("--label-rm", "removed", multiple=True, help="Remove a label, by its key.")
+@option(
+    "--label-add", "added", type=_label_type, multiple=True, help="Set a label, such as zone=north."
+)
+@option("--label-rm", "removed", multiple=True, metavar="KEY", help="Remove a label, by its key.")
 @option("-d", "--detach", is_flag=True, help="Do not wait until the node is drained.")
 @option("-q", "--quiet", is_flag=True, help="Show no progress.")
 @argument("name", metavar="NODE")

@@ -6,10 +6,12 @@ same rows serve the table, `--format json` (one object a line) and templates.
 
 from __future__ import annotations
 
-from swarmlet.api.plainjson import dumps
+import time
+
 from swarmlet.cli.app import Failure, Misuse, emit
 from swarmlet.cli.base import for_each
 from swarmlet.docker.ages import human_age
+from swarmlet.plainjson import dumps
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,6 +30,8 @@ GAP = 3
 #: Where a word begins inside the name of a placeholder: CreatedAt.
 WORD_START = r"(?<=[a-z])(?=[A-Z])"
 ID_CHARACTERS = 12
+#: Where the values of facts begin, unless a name is longer.
+FACT_CHARACTERS = 16
 #: Docker cuts after 30: "no suitable node (insufficie…". Here the reason is what one looks for.
 ERROR_CHARACTERS = 120
 
@@ -43,23 +47,37 @@ def show(
 ) -> None:
     """Print *rows* as the flags ask; *raw*: what `--format raw` shows if not the same as the table.
 
-    Raises Failure for a template that cannot be.
+    Raises Failure for an invalid template.
     """
     if quiet:
         lines = [row[key] for row in rows]
     elif format_ in ("", "table"):
         lines = render_table(rows, columns)
     elif format_ == "json":
-        lines = [dumps({k: v for k, v in row.items() if not callable(v)}) for row in rows]
+        lines = [
+            dumps({k: v for k, v in row.items() if not callable(v)}, tight=True) for row in rows
+        ]
     elif format_ == "raw":
         lines = _render_raw(rows, raw or columns)
     elif format_.startswith("table "):
         lines = _render_custom_table(rows, columns, format_.removeprefix("table "))
     else:
         template = compile_template(format_)
-        lines = [_render(template, row) for row in rows]
+        lines = [render(template, row) for row in rows]
     for line in lines:
         emit(line)
+
+
+def date_of(seconds: float) -> str:
+    """A time in Go's words, as in `{{.CreatedAt}}`."""
+    return time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime(seconds))
+
+
+def facts(rows: Iterable[tuple[str, str]]) -> list[str]:
+    """`Name:   value`, a line each, with the values below each other; without those not given."""
+    given = [(f"{name}:", value) for name, value in rows if value]
+    width = max([FACT_CHARACTERS, *(len(name) + 2 for name, _ in given)])
+    return [f"{name:<{width}}{value}" for name, value in given]
 
 
 def show_documents(documents: Sequence[Any], format_: str) -> None:
@@ -70,11 +88,11 @@ def show_documents(documents: Sequence[Any], format_: str) -> None:
         emit(json.dumps(documents, indent=4, ensure_ascii=False))
     elif format_ == "json":
         for document in documents:
-            emit(json.dumps(document, ensure_ascii=False))
+            emit(json.dumps(document, ensure_ascii=False, separators=(",", ":")))
     else:
         template = compile_template(format_)
         for document in documents:
-            emit(_render(template, document))
+            emit(render(template, document))
 
 
 def inspect_each(
@@ -149,7 +167,7 @@ def _render_custom_table(rows: Sequence[Row], columns: Columns, text: str) -> li
         for name in {*names, *headers}
     }
     header_row["Label"] = _label_header
-    table = [_render(template, row).split("\t") for row in (header_row, *rows)]
+    table = [render(template, row).split("\t") for row in (header_row, *rows)]
     width = max(len(line) for line in table)
     return _align([[*line, *[""] * (width - len(line))] for line in table])
 
@@ -177,7 +195,7 @@ def compile_template(text: str) -> Template:
         raise Failure(f"--format: {exc}") from None
 
 
-def _render(template: Template, value: Any) -> str:
+def render(template: Template, value: Any) -> str:
     from swarmlet.docker.template import TemplateError
 
     try:
@@ -191,12 +209,13 @@ def short_id(text: str, no_trunc: bool = False) -> str:
     return text if no_trunc else bare[:ID_CHARACTERS]
 
 
+def shortened(text: str, most: int, no_trunc: bool = False) -> str:
+    """Return *text* in at most *most* characters; one that is cut ends with …"""
+    return text if no_trunc or len(text) <= most else f"{text[: most - 1]}…"
+
+
 def short_error(text: str, no_trunc: bool = False) -> str:
-    if not text:
-        return ""
-    if not no_trunc and len(text) > ERROR_CHARACTERS:
-        text = text[: ERROR_CHARACTERS - 1] + "…"
-    return f'"{text}"'
+    return f'"{shortened(text, ERROR_CHARACTERS, no_trunc)}"' if text else ""
 
 
 def short_image(text: str, no_trunc: bool = False) -> str:
@@ -250,9 +269,14 @@ def port_texts(ports: Iterable[Mapping[str, Any]]) -> list[str]:
     for (address, kind, _), pairs in sorted(found.items(), key=lambda item: item[1][0]):
         for first, last in _runs(sorted(set(pairs))):
             private = _range(first[0], last[0])
-            head = f"{address}:{_range(first[1], last[1])}->" if first[1] else ""
+            head = f"{place(address, _range(first[1], last[1]))}->" if first[1] else ""
             texts.append(f"{head}{private}/{kind}")
     return texts
+
+
+def place(address: str, port: str) -> str:
+    """`10.0.0.5:8080` or `[::1]:8080`."""
+    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
 def _range(first: int, last: int) -> str:

@@ -6,6 +6,9 @@ into a usage error with the name of the flag.
 
 from __future__ import annotations
 
+from swarmlet.docker.sizes import parse_size
+from swarmlet.numerals import is_number
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -24,8 +27,6 @@ DURATION_UNITS = {
 }
 #: A number with more digits is a mistake, and Python refuses to print it.
 DURATION = r"([0-9]{1,19}(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|ms|s|m|h)"
-SIZE = r"([0-9]{1,19}(?:\.[0-9]+)?)\s*([kmgtp]?)(?:i?b)?"
-SIZE_UNITS = {unit: 1024**power for power, unit in enumerate(("", "k", "m", "g", "t", "p"))}
 PORT_MAX = 65_535
 
 
@@ -41,18 +42,6 @@ def parse_duration(text: str) -> int:
     if not found or "".join(match.group() for match in found) != text:
         raise ValueError(f"{text!r} is not a duration; write for example 30s, 1m30s or 500ms")
     return sum(int(Decimal(match[1]) * DURATION_UNITS[match[2]]) for match in found)
-
-
-def parse_size(text: str) -> int:
-    """`64m`, `1.5GiB`, `4096` to bytes; all units are powers of 1024, as Docker's."""
-    import re
-
-    match = re.fullmatch(SIZE, text.strip(), re.IGNORECASE)
-    if match is None:
-        raise ValueError(f"{text!r} is not a size; write for example 64m or 1.5g")
-    from decimal import Decimal
-
-    return int(Decimal(match[1]) * SIZE_UNITS[match[2].lower()])
 
 
 def parse_cpus(text: str) -> int:
@@ -131,12 +120,12 @@ def _parse_long_port(text: str) -> dict[str, Any]:
     for key, value in _fields(text):
         if key not in names:
             raise ValueError(f"{key!r} is not known in {text!r}; known are {', '.join(names)}")
-        is_number = key in ("target", "published")
-        port[names[key]] = _port_number(value) if is_number else value
+        is_number, is_word = key in ("target", "published"), key in ("protocol", "mode")
+        port[names[key]] = _port_number(value) if is_number else value.lower() if is_word else value
     if not port.get("TargetPort"):
         raise ValueError(f"{text!r} has no target; write published=8080,target=80")
     if port["Protocol"] not in ("tcp", "udp", "sctp"):
-        raise ValueError(f"{port['Protocol']!r} is not a protocol; write tcp or udp")
+        raise ValueError(f"{port['Protocol']!r} is not a protocol; write tcp, udp or sctp")
     if port["PublishMode"] not in ("ingress", "host"):
         raise ValueError(f"{port['PublishMode']!r} is not a mode; write ingress or host")
     return port
@@ -154,7 +143,8 @@ def _parse_short_ports(text: str) -> list[dict[str, Any]]:
     if len(parts) == 3:
         address, *parts = parts
     if not 1 <= len(parts) <= 2:
-        raise ValueError(f"{text!r} is not a published port; write 8080:80")
+        form = "[::1]:8080:80" if len(parts) > 3 else "8080:80"
+        raise ValueError(f"{text!r} is not a published port; write {form}")
     targets = _port_range(parts[-1])
     published = _port_range(parts[0]) if len(parts) == 2 and parts[0] else [0] * len(targets)
     if len(published) != len(targets):
@@ -181,7 +171,7 @@ def _port_range(text: str) -> list[int]:
 
 
 def _port_number(text: str) -> int:
-    if not (text.isascii() and text.isdigit() and int(text[:6]) <= PORT_MAX):
+    if not (is_number(text) and int(text) <= PORT_MAX):
         raise ValueError(f"{text!r} is not a port; a port is a number up to {PORT_MAX}")
     return int(text)
 
@@ -272,7 +262,7 @@ def parse_file(text: str, kind: str) -> dict[str, Any]:
             case "target":
                 file["Name"] = value
             case "uid" | "gid":
-                if not (value.isascii() and value.isdigit()):
+                if not is_number(value):
                     raise ValueError(f"{key} {value!r} is not a number")
                 file[key.upper()] = value
             case "mode":
@@ -341,7 +331,7 @@ def parse_binding(text: str) -> list[tuple[str, dict[str, str]]]:
     ports, _, protocol = text.partition("/")
     head, colon, target = ports.rpartition(":")
     host, _, first = head.rpartition(":")
-    if colon and "-" in first and target.isdigit():
+    if colon and "-" in first and is_number(target):
         _port_range(first)
         return [(f"{target}/{protocol or 'tcp'}", {"HostIp": host.strip("[]"), "HostPort": first})]
     return [
@@ -367,18 +357,56 @@ def parse_endpoint(text: str) -> tuple[str, dict[str, Any]]:
                 endpoint.setdefault("Aliases", []).append(value)
             case "ip":
                 endpoint.setdefault("IPAMConfig", {})["IPv4Address"] = value
+            case "ip6":
+                endpoint.setdefault("IPAMConfig", {})["IPv6Address"] = value
+            case "link-local-ip":
+                ipam = endpoint.setdefault("IPAMConfig", {})
+                ipam.setdefault("LinkLocalIPs", []).append(value)
+            case "driver-opt":
+                option, _, setting = value.partition("=")
+                endpoint.setdefault("DriverOpts", {})[option] = setting
             case "mac-address":
                 endpoint["MacAddress"] = value
             case _:
-                known = "name, alias, ip and mac-address"
+                known = "name, alias, ip, ip6, link-local-ip, driver-opt and mac-address"
                 raise ValueError(f"{key!r} is not known in {text!r}; known are {known}")
     if not name:
         raise ValueError(f"{text!r} names no network; write name=yard,alias=front")
     return name, endpoint
 
 
+def parse_gpus(text: str) -> list[dict[str, Any]]:
+    """`all`, `2`, `device=0,1`, `driver=nvidia,count=1`; values with commas may be in quotes."""
+    request: dict[str, Any] = {"Driver": "", "Count": 0, "DeviceIDs": [], "Capabilities": [["gpu"]]}
+    key = "count"
+    for word in text.replace('"', "").split(","):
+        name, equals, value = word.partition("=")
+        if equals:
+            key = name
+        else:
+            value = word
+        if key == "device":
+            request["DeviceIDs"].append(value)
+        elif key == "driver":
+            request["Driver"] = value
+        elif key == "count" and (value == "all" or is_number(value)):
+            request["Count"] = -1 if value == "all" else int(value)
+        elif key != "capabilities":
+            raise ValueError(f"{text!r} is not a choice of GPUs; write all, 2 or device=0,1")
+    if not (request["Count"] or request["DeviceIDs"]):
+        request["Count"] = -1
+    return [request]
+
+
+def device_text(text: str) -> str:
+    """A device of a service: `/dev/x:/dev/x:rwm`, or `nvidia.com/gpu=0` as it is."""
+    return ":".join(parse_device(text).values()) if text.startswith("/") else text
+
+
 def parse_device(text: str) -> dict[str, str]:
-    """`/dev/x[:/dev/y[:rwm]]`."""
+    """`/dev/x[:/dev/y[:rwm]]`, or `nvidia.com/gpu=0`."""
+    if not text.startswith("/") and ("=" in text or is_number(text.rpartition(":")[2])):
+        return {"PathOnHost": text}
     parts = text.split(":")
     if len(parts) == 2 and set(parts[1]) <= set("rwm"):
         parts = [parts[0], parts[0], parts[1]]
@@ -396,15 +424,23 @@ def parse_rate(text: str) -> dict[str, Any]:
     """`/dev/sda:1mb`, `/dev/sda:1000`."""
     path, separator, rate = text.rpartition(":")
     if not separator or not path.startswith("/"):
-        raise ValueError(f"{text!r} is no limit of a device; write /dev/sda:1mb")
+        raise ValueError(f"{text!r} is not a limit of a device; write /dev/sda:1mb")
     return {"Path": path, "Rate": parse_size(rate)}
+
+
+def parse_weight(text: str) -> dict[str, Any]:
+    """`/dev/sda:200`."""
+    path, _, weight = text.rpartition(":")
+    if not path.startswith("/") or not is_number(weight):
+        raise ValueError(f"{text!r} is not the weight of a device; write /dev/sda:200")
+    return {"Path": path, "Weight": int(weight)}
 
 
 def parse_huge_pages(text: str) -> dict[str, Any]:
     """`2MB=64m`: the size of a page, and the most memory in such; -1: no limit."""
     size, separator, limit = text.partition("=")
     if not separator:
-        raise ValueError(f"{text!r} is no limit of huge pages; write 2MB=64m")
+        raise ValueError(f"{text!r} is not a limit of huge pages; write 2MB=64m")
     return {"PageSize": size.upper(), "Limit": -1 if limit == "-1" else parse_size(limit)}
 
 

@@ -27,7 +27,7 @@ from swarmlet.cli.declare import (
     pass_app,
     refused_option,
 )
-from swarmlet.cli.output import ago, inspect_each, label_fields, parse_time, show
+from swarmlet.cli.output import ago, facts, inspect_each, label_fields, parse_time, show
 from swarmlet.cli.parsing import parse_pair
 
 TYPE_CHECKING = False
@@ -58,7 +58,8 @@ def _commands(kind: str) -> tuple[Command, Command, Command, Command]:
     path = f"/{kind}s"
 
     @command(
-        help=f"Create a {kind} from a file or standard input.\n\nswarmlet {kind} create a a.txt"
+        help=f"Create a {kind} from a file or standard input.\n\n"
+        f"swarmlet {kind} create site site.txt"
     )
     @option(
         "-l",
@@ -66,7 +67,7 @@ def _commands(kind: str) -> tuple[Command, Command, Command, Command]:
         "labels",
         type=Parsed(parse_pair, "key=value"),
         multiple=True,
-        help="Set a label, key=value.",
+        help="Set a label, such as zone=north.",
     )
     @refused_option("--driver", "-d", reason="the cluster keeps them itself; there are no drivers")
     @option(
@@ -99,6 +100,7 @@ def _commands(kind: str) -> tuple[Command, Command, Command, Command]:
             {
                 "ID": row["ID"],
                 "Name": row["Spec"]["Name"],
+                "Driver": "",
                 "CreatedAt": ago(parse_time(row["CreatedAt"]), now),
                 "UpdatedAt": ago(parse_time(row["UpdatedAt"]), now),
                 **label_fields(row["Spec"]["Labels"]),
@@ -141,7 +143,7 @@ def _pretty(row: Mapping[str, Any]) -> list[str]:
         ("Created at", row["CreatedAt"]),
         ("Updated at", row["UpdatedAt"]),
     ]
-    found = [f"{name + ':':<16}{value}" for name, value in lines if value]
+    found = facts(lines)
     if data := row["Spec"].get("Data"):
         found += ["Data:", *base64.b64decode(data).decode(errors="replace").splitlines()]
     return found

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from swarmlet.cli.tasks import how_far, place_of
+from swarmlet.quickclass import dataclass
 
 Document: TypeAlias = Mapping[str, Any]
 
@@ -121,6 +121,8 @@ class Convergence:
         self, service: Document, tasks: Sequence[Document], nodes: Sequence[Document]
     ) -> Look:
         """A job is over when a task has ended well in each of its places."""
+        if schedule := (service["Spec"].get("Swarmlet") or {}).get("Schedule"):
+            return Look((Line("job", f"runs by its schedule: {schedule['Cron']}"),), done=True)
         down = {node["ID"] for node in nodes if node["Status"]["State"] == "down"}
         places: dict[str, Document] = {}
         for task in sorted(tasks, key=lambda task: str(task["CreatedAt"])):
@@ -196,9 +198,9 @@ class Convergence:
         times = "failed" if count == 1 else f"failed {count} times"
         why = _one_line(_why(last) or last["Status"].get("Message", ""))
         after = (
-            "Its restart policy starts it no more"
+            "Its restart policy does not start it again"
             if for_good
-            else "The swarm goes on trying, but this command waits no longer"
+            else "The swarm keeps trying, but this command stops waiting"
         )
         return (
             f"{self._name}.{slot} {times}: {why}. {after}; see `swarmlet service ps --no-trunc "

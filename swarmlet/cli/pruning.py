@@ -86,7 +86,7 @@ def prune_containers(app: App, filters: Any, force: bool) -> None:
 
 
 @command()
-@option("-a", "--all", "all_", is_flag=True, help="Remove those with a name, too.")
+@option("-a", "--all", "all_", is_flag=True, help="Remove unused images that have a name, too.")
 @_filters
 @_force
 @pass_app
@@ -103,12 +103,18 @@ def prune_images(app: App, all_: bool, filters: Any, force: bool) -> None:
 
 
 @command()
-@option("-a", "--all", "all_", is_flag=True, help="Remove those with a name, too.")
+@option(
+    "-a",
+    "--all",
+    "all_",
+    is_flag=True,
+    help="Remove volumes with a name, too, except those with options.",
+)
 @_filters
 @_force
 @pass_app
 def prune_volumes(app: App, all_: bool, filters: Any, force: bool) -> None:
-    """Remove volumes without a name of their own that no container uses.
+    """Remove anonymous volumes that no container uses.
 
     swarmlet volume prune
     """
@@ -188,7 +194,7 @@ def prune_system(app: App, all_: bool, filters: Any, force: bool, volumes: bool)
 @option("-v", "--verbose", is_flag=True, help="Show each image, container and volume.")
 @pass_app
 def df(app: App, format_: str, verbose: bool) -> None:
-    """Show the disk usage of images, containers and volumes.
+    """Show the disk usage of images, containers, volumes and the steps of builds.
 
     swarmlet system df
     """
@@ -213,6 +219,7 @@ def _df_rows(document: Mapping[str, Any]) -> list[dict[str, str]]:
             lambda i: i["Containers"] > 0,
             lambda i: i["Size"],
             total=document["LayersSize"],
+            free=document["Swarmlet"]["ReclaimableImages"],
         ),
         _df_row("Containers", containers, lambda c: not idle(c), lambda c: c.get("SizeRw", 0)),
         _df_row(
@@ -220,6 +227,12 @@ def _df_rows(document: Mapping[str, Any]) -> list[dict[str, str]]:
             volumes,
             lambda v: v["UsageData"]["RefCount"] > 0,
             lambda v: max(v["UsageData"]["Size"], 0),
+        ),
+        _df_row(
+            "Build Cache",
+            document.get("BuildCache") or [],
+            lambda step: step["InUse"],
+            lambda step: step["Size"],
         ),
     ]
 
@@ -236,9 +249,11 @@ def _df_row(
     size_of: Callable[[Mapping[str, Any]], int],
     *,
     total: int | None = None,
+    free: int | None = None,
 ) -> dict[str, str]:
     size = sum(map(size_of, items)) if total is None else total
-    free = sum(size_of(item) for item in items if not is_active(item))
+    if free is None:
+        free = sum(size_of(item) for item in items if not is_active(item))
     percent = f" ({min(100, 100 * free // size)}%)" if size else ""
     return {
         "Type": kind,
@@ -294,3 +309,4 @@ def _show_verbose(document: Mapping[str, Any]) -> None:
         columns = [(header, header) for header in headers]
         for line in render_table([dict(zip(headers, row, strict=True)) for row in rows], columns):
             emit(line)
+    emit(f"\nBuild cache usage: {human_size(document.get('BuilderSize') or 0)}")

@@ -18,10 +18,19 @@ def with_tag(name: str) -> str:
     return name if has_one else f"{name}:latest"
 
 
-def pull(app: App, name: str, *, quiet: bool, out: Callable[[str], None]) -> None:
+def pull(
+    app: App,
+    name: str,
+    *,
+    all_tags: bool = False,
+    platform: str = "",
+    quiet: bool,
+    out: Callable[[str], None],
+) -> None:
     """Raises Failure, ClientError."""
-    name = with_tag(name)
-    _follow(app, name, "/images/create", {"fromImage": name}, quiet=quiet, out=out)
+    name = name if all_tags else with_tag(name)
+    query = {"fromImage": name, "platform": platform or None}
+    _follow(app, name, "/images/create", query, quiet=quiet, out=out)
 
 
 def push(
@@ -29,12 +38,14 @@ def push(
     name: str,
     *,
     all_tags: bool = False,
+    platform: str = "",
     quiet: bool,
     out: Callable[[str], None],
 ) -> None:
     """Send the tag that *name* has, or all that it has on the node. Raises Failure, ClientError."""
     repository, tag = (name, None) if all_tags else with_tag(name).rsplit(":", 1)
-    _follow(app, name, f"/images/{repository}/push", {"tag": tag}, quiet=quiet, out=out)
+    query = {"tag": tag, "platform": platform or None}
+    _follow(app, name, f"/images/{repository}/push", query, quiet=quiet, out=out)
 
 
 def _follow(

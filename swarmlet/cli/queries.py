@@ -21,11 +21,14 @@ from swarmlet.cli.output import (
     human_memory,
     human_size,
     inspect_each,
+    place,
+    render,
     render_table,
     short_id,
     show,
 )
 from swarmlet.cli.terminal import can_redraw
+from swarmlet.numerals import is_number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -123,17 +126,17 @@ def port(app: App, container: str, wanted: str) -> None:
     """
     found = app.client.get(f"/containers/{container}/json")["NetworkSettings"]["Ports"] or {}
     if not wanted:
-        for target in sorted(found):
+        for target in sorted(found, key=lambda target: (int(target.partition("/")[0]), target)):
             for binding in found[target] or ():
-                emit(f"{target} -> {binding['HostIp']}:{binding['HostPort']}")
+                emit(f"{target} -> {place(binding['HostIp'], binding['HostPort'])}")
         return
     target = wanted if "/" in wanted else f"{wanted}/tcp"
-    if not target.partition("/")[0].isdigit():
+    if not is_number(target.partition("/")[0]):
         raise Misuse(f"{wanted!r} is not a port; write 80 or 53/udp")
     if not found.get(target):
         raise Failure(f"no public port '{wanted}' published for {container}")
     for binding in found[target]:
-        emit(f"{binding['HostIp']}:{binding['HostPort']}")
+        emit(place(binding["HostIp"], binding["HostPort"]))
 
 
 @command()
@@ -196,7 +199,9 @@ def _readings(app: App, names: tuple[str, ...], all_: bool) -> dict[str, dict[st
         readings = app.client.get("/swarmlet/stats", all=all_ or None)
     else:
         once = {"stream": False, "one-shot": True}
-        readings = [app.client.get(f"/containers/{name}/stats", **once) for name in names]
+        readings = [
+            {**app.client.get(f"/containers/{name}/stats", **once), "asked": name} for name in names
+        ]
     return {reading["id"]: reading for reading in readings}
 
 
@@ -210,7 +215,7 @@ def _stats_row(
     blocks = {row["op"]: row["value"] for row in now["blkio_stats"].get(BLOCKS) or ()}
     return {
         "ID": short_id(now["id"], no_trunc),
-        "Container": short_id(now["id"], no_trunc),
+        "Container": now.get("asked") or short_id(now["id"], no_trunc),
         "Name": now["name"].removeprefix("/"),
         "CPUPerc": f"{_cpu_percent(before, now):.2f}%",
         "MemUsage": f"{human_memory(max(0, used))} / {human_memory(limit)}",
@@ -270,7 +275,9 @@ def events(app: App, filters: Any, format_: str, since: str, until: str) -> None
         for line in lines_of(app.client.stream("GET", "/events", query=query)):
             event = json.loads(line)
             if template is not None:
-                emit(template.render(event))
+                # Docker's older names, which only events of containers and images have.
+                old = {} if "json" in format_ else dict.fromkeys(("status", "id", "from"), "")
+                emit(render(template, {**old, **event}))
             else:
                 emit(line.decode() if format_ == "json" else _event_line(event))
             sys.stdout.flush()

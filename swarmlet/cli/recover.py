@@ -41,7 +41,7 @@ def describe(found: dict[str, Any]) -> list[str]:
     here = found["Here"]
     lines = [f"This manager has {_log(here)}."]
     if here["Fault"]:
-        lines.append(f"It takes no part now: {here['Fault']}")
+        lines.append(f"It does not take part now: {here['Fault']}")
     if found["Damage"]:
         lines.append(f"Its log is damaged, and ends before that: {found['Damage']}")
     better = []
@@ -59,7 +59,9 @@ def describe(found: dict[str, Any]) -> list[str]:
         lines.append(f"The last {count} entries here may never have been confirmed; they are kept.")
     unknown = [other["Name"] for other in found["Others"] if other["Error"]]
     if unknown:
-        lines.append(f"What only {', '.join(unknown)} had is lost; how much that is, nobody knows.")
+        lines.append(
+            f"What only {', '.join(unknown)} had is lost; how much that is cannot be known."
+        )
     return lines
 
 

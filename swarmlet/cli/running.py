@@ -9,7 +9,6 @@ from __future__ import annotations
 import sys
 from contextlib import contextmanager, nullcontext
 
-from swarmlet.api.plainjson import loads
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.container_options import cidfile, console_size, create_body, read_env
 from swarmlet.cli.duplex import (
@@ -21,6 +20,7 @@ from swarmlet.cli.duplex import (
     told_size,
 )
 from swarmlet.docker.detachkeys import parse_keys
+from swarmlet.plainjson import loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -76,6 +76,13 @@ def create(app: App, image: str, command: tuple[str, ...], options: Mapping[str,
     """Make a container, of an image that is pulled if it must be; return its id."""
     from swarmlet.api.client import ClientError
 
+    if image.endswith(".wasm"):
+        from swarmlet.cli.modules import image_of
+
+        try:
+            image = image_of(app, image)
+        except (ClientError, Failure) as exc:
+            raise Failure(str(exc), FAILED) from None
     body = create_body(options, image, command)
     with cidfile(options["cidfile"]) as write:
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarmlet.cli.app import App, Failure, Misuse, progress
 from swarmlet.cli.base import for_each, refused
 from swarmlet.cli.declare import Between, argument, command, option, pass_app
+from swarmlet.cli.flags import find, put
 from swarmlet.cli.service_options import (
     CONTAINER,
     REFUSED,
@@ -16,16 +17,14 @@ from swarmlet.cli.service_options import (
     apply_lists,
     apply_scalars,
     apply_security,
-    capability_options,
     change_options,
-    find,
     finish,
-    group_of,
     listed_options,
-    put,
+    other_options,
     read_env_files,
     scalar_options,
 )
+from swarmlet.numerals import is_number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,9 +46,10 @@ _detach = option("-d", "--detach", is_flag=True, help="Do not wait until all tas
 _quiet = option("-q", "--quiet", is_flag=True, help="Show no progress.")
 _replicas = option("--replicas", type=Between(0), help="Number of tasks.")
 _max_concurrent = option(
-    "--max-concurrent", type=Between(0), help="Tasks of a job to run at the same time; 0 for all."
+    "--max-concurrent",
+    type=Between(0),
+    help="Number of tasks of a job to run at the same time; 0 for all.",
 )
-_entrypoint = option("--entrypoint", help="Override the entrypoint of the image.")
 _registry_auth = option(
     "--with-registry-auth",
     is_flag=True,
@@ -58,24 +58,7 @@ _registry_auth = option(
 _no_resolve_image = option(
     "--no-resolve-image",
     is_flag=True,
-    help="Use the image that the swarm has, and do not look for a newer one of that tag.",
-)
-_security_opt = option(
-    "--security-opt",
-    metavar="NAME=VALUE",
-    multiple=True,
-    help="Security option: seccomp=FILE, apparmor=PROFILE, landlock=ro:/usr,rw:/tmp or "
-    "no-new-privileges=false.",
-    group=group_of("--security"),
-)
-_health_cmd = option(
-    "--health-cmd", help="Command that checks a task's health.", group=group_of("--health")
-)
-_no_healthcheck = option(
-    "--no-healthcheck",
-    is_flag=True,
-    help="Disable the image's health check.",
-    group=group_of("--health"),
+    help="Do not ask the registry for a newer image of the tag; use the one that the swarm has.",
 )
 
 
@@ -84,14 +67,10 @@ _no_healthcheck = option(
 @_replicas
 @_max_concurrent
 @option("--mode", default="replicated", help=f"Mode of the service: {', '.join(MODES)}.")
-@_entrypoint
 @listed_options
 @option("--env-file", "env_files", multiple=True, help="Read environment variables from a file.")
 @scalar_options
-@capability_options
-@_health_cmd
-@_security_opt
-@_no_healthcheck
+@other_options
 @_registry_auth
 @_no_resolve_image
 @_detach
@@ -108,11 +87,15 @@ def create(
     swarmlet service create --name web --replicas 3 --publish 8080:80 nginx
     """
     spec: dict[str, Any] = {"Name": options["name"], "Mode": _mode(options)}
+    if image.endswith(".wasm"):
+        from swarmlet.cli.modules import image_of
+
+        image = image_of(app, image)
     put(spec, f"{CONTAINER}.Image", image)
     if command:
         put(spec, f"{CONTAINER}.Args", list(command))
     if options["entrypoint"]:
-        put(spec, f"{CONTAINER}.Command", _words(options["entrypoint"]))
+        put(spec, f"{CONTAINER}.Command", _words("--entrypoint", options["entrypoint"]))
     if from_files := read_env_files(options["env_files"]):
         put(spec, f"{CONTAINER}.Env", from_files)
     apply_scalars(spec, _with_update_defaults(options))
@@ -128,11 +111,14 @@ def create(
         _watch(app, id_, options["name"], quiet=quiet)
 
 
-def _words(text: str) -> list[str]:
-    """As a shell splits them."""
+def _words(flag: str, text: str) -> list[str]:
+    """Split the value of *flag* into words, as a shell does."""
     import shlex
 
-    return shlex.split(text)
+    try:
+        return shlex.split(text)
+    except ValueError:
+        raise Misuse(f"{flag} {text!r} has an unclosed quote or ends in a backslash") from None
 
 
 def _id_of_file(app: App, kind: str, name: str) -> str:
@@ -192,13 +178,9 @@ def _with_update_defaults(options: dict[str, Any]) -> dict[str, Any]:
 @option("--args", help="New arguments of the command.")
 @_replicas
 @_max_concurrent
-@_entrypoint
 @change_options
 @scalar_options
-@capability_options
-@_health_cmd
-@_security_opt
-@_no_healthcheck
+@other_options
 @option("--force", is_flag=True, help="Replace all tasks even if nothing has changed.")
 @option("--rollback", is_flag=True, help="Undo the last update.")
 @_registry_auth
@@ -212,7 +194,7 @@ def update(app: App, service_: str, detach: bool, quiet: bool, **options: Any) -
     """Change a service. Its tasks are replaced step by step.
 
     swarmlet service update --image nginx:1.27 web
-    swarmlet service update --env-add MODE=test --publish-rm 8080 web
+    swarmlet service update --env-add MODE=test --publish-rm 80 web
     """
     current = app.client.get(f"/services/{service_}")
     spec = current["Spec"]
@@ -233,9 +215,9 @@ def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> None:
     if options["image"] is not None:
         put(spec, f"{CONTAINER}.Image", options["image"])
     if options["args"] is not None:
-        put(spec, f"{CONTAINER}.Args", _words(options["args"]))
+        put(spec, f"{CONTAINER}.Args", _words("--args", options["args"]))
     if options["entrypoint"] is not None:
-        put(spec, f"{CONTAINER}.Command", _words(options["entrypoint"]))
+        put(spec, f"{CONTAINER}.Command", _words("--entrypoint", options["entrypoint"]))
     if options["replicas"] is not None:
         _scale_spec(spec, options["replicas"])
     if options["max_concurrent"] is not None:
@@ -256,7 +238,7 @@ def _refuse_others_beside_rollback(options: dict[str, Any]) -> None:
     given = [k for k, v in options.items() if v not in (None, (), False) and k != "rollback"]
     if given:
         flag = given[0].replace("_", "-")
-        raise Misuse(f"--rollback takes the spec of before as it is; leave out --{flag}")
+        raise Misuse(f"--rollback restores the previous spec as it was; leave out --{flag}")
 
 
 def _scale_spec(spec: dict[str, Any], replicas: int) -> None:
@@ -323,7 +305,7 @@ def scale(app: App, targets: tuple[str, ...], detach: bool, quiet: bool) -> None
 
 def _parse_target(text: str) -> tuple[str, int]:
     name, separator, replicas = text.partition("=")
-    if not (name and separator and replicas.isascii() and replicas.isdigit()):
+    if not (name and separator and is_number(replicas)):
         raise Misuse(f"{text!r} is not SERVICE=REPLICAS, such as web=3")
     return name, int(replicas[:9])
 

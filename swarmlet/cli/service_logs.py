@@ -7,10 +7,10 @@ import sys
 from swarmlet.api.client import Refused
 from swarmlet.cli.app import App
 from swarmlet.cli.container import moment
-from swarmlet.cli.declare import argument, command, option, pass_app
+from swarmlet.cli.declare import Option, add_options, argument, command, pass_app
 from swarmlet.cli.following import read_log
-from swarmlet.cli.loglines import split_details
 from swarmlet.cli.tasks import place_of
+from swarmlet.docker.loglines import split_details
 from swarmlet.docker.multiplexing import STDERR
 
 TYPE_CHECKING = False
@@ -20,25 +20,48 @@ if TYPE_CHECKING:
 
 
 PREFIX = "com.docker.swarm."
+#: As in swarmlet/api/cluster/logs.py: which of a task's containers wrote a line.
+CONTAINER = "swarmlet.container"
 ID_CHARACTERS = 12
 
 
+#: What show_logs() takes.
+log_options = add_options(
+    Option("-f", "--follow", is_flag=True, help="Follow the log."),
+    Option(
+        "-n",
+        "--tail",
+        default="all",
+        help="Number of lines to show from the end of each task's log.",
+    ),
+    Option(
+        "--since",
+        default="",
+        help="Show what came after a time, such as 2026-01-02T13:23:37Z or 10m.",
+    ),
+    Option("-t", "--timestamps", is_flag=True, help="Show timestamps."),
+    Option(
+        "-c",
+        "--container",
+        "part",
+        default="",
+        metavar="NAME",
+        help="Only this container of each task.",
+    ),
+    Option("--details", is_flag=True, help="Show the ids of service, task and node."),
+    Option("--no-resolve", is_flag=True, help="Show ids instead of names."),
+    Option("--no-task-ids", is_flag=True, help="Do not show the ids of tasks."),
+    Option("--no-trunc", is_flag=True, help="Do not shorten ids."),
+    Option(
+        "--raw",
+        is_flag=True,
+        help="Show the lines as they were written, without the names of tasks.",
+    ),
+)
+
+
 @command()
-@option("-f", "--follow", is_flag=True, help="Follow the log.")
-@option(
-    "-n", "--tail", default="all", help="Number of lines to show from the end of each task's log."
-)
-@option(
-    "--since", default="", help="Show what came after a time, such as 2026-01-02T13:23:37Z or 10m."
-)
-@option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
-@option("--details", is_flag=True, help="Show the ids of service, task and node.")
-@option("--no-resolve", is_flag=True, help="Show ids instead of names.")
-@option("--no-task-ids", is_flag=True, help="Do not show the ids of tasks.")
-@option("--no-trunc", is_flag=True, help="Do not shorten ids.")
-@option(
-    "--raw", is_flag=True, help="Show the lines as they were written, without the names of tasks."
-)
+@log_options
 @argument("name", metavar="SERVICE|TASK")
 @pass_app
 def logs(app: App, name: str, **options: Any) -> None:
@@ -70,6 +93,7 @@ def show_logs(
     since: str,
     timestamps: bool,
     until: str = "",
+    part: str = "",
     **options: bool,
 ) -> None:
     """Show the logs at *path*, whose tasks are made from *template*."""
@@ -81,14 +105,11 @@ def show_logs(
         "since": moment(since),
         "until": moment(until),
         "details": True,
+        "container": part,
     }
-    if template.get("ContainerSpec", {}).get("TTY"):
-        for piece in app.client.stream("GET", path, query={**query, "timestamps": timestamps}):
-            sys.stdout.buffer.write(piece)
-            sys.stdout.buffer.flush()
-        return
+    terminal = bool(template.get("ContainerSpec", {}).get("TTY"))
     names = _Names(app, options)
-    for stream, line in read_log(app.client, path, query):
+    for stream, line in read_log(app.client, path, query, terminal=terminal):
         time_text, details, text = split_details(line, timestamps=True)
         head = "" if options.get("raw") else f"{names.of(details):<{names.width}} | "
         if options.get("details") and not options.get("raw"):
@@ -106,17 +127,18 @@ class _Names:
     def __init__(self, app: App, options: Mapping[str, bool]) -> None:
         self._app = app
         self._options = options
-        self._found: dict[str, str] = {}
+        self._found: dict[tuple[str, str], str] = {}
         self.width = 0
 
     def of(self, details: dict[str, str]) -> str:
-        task = details.get(f"{PREFIX}task.id", "")
-        if task not in self._found:
-            self._found[task] = self._resolve(task, details)
-            self.width = max(self.width, len(self._found[task]))
-        return self._found[task]
+        task, part = details.get(f"{PREFIX}task.id", ""), details.get(CONTAINER, "")
+        key = task, part
+        if key not in self._found:
+            self._found[key] = self._resolve(task, part, details)
+            self.width = max(self.width, len(self._found[key]))
+        return self._found[key]
 
-    def _resolve(self, task: str, details: dict[str, str]) -> str:
+    def _resolve(self, task: str, part: str, details: dict[str, str]) -> str:
         node = details.get(f"{PREFIX}node.id", "")
         service = details.get(f"{PREFIX}service.id", "")
         short = task if self._options.get("no_trunc") else task[:ID_CHARACTERS]
@@ -130,7 +152,7 @@ class _Names:
                 service = self._app.client.get(f"/services/{service}")["Spec"]["Name"]
             except Refused:
                 pass  # it is gone by now: its id is what is left
-        parts = [part for part in (service, slot) if part]
+        parts = [word for word in (service, slot, part) if word]
         if not self._options.get("no_task_ids") or not slot:
             parts.append(short)
         return f"{'.'.join(parts)}@{node}"

@@ -14,29 +14,30 @@ import os
 
 from swarmlet.cli.app import Misuse
 from swarmlet.cli.declare import Between, Choice, Parsed, option
+from swarmlet.cli.flags import COUNT, DURATION, SHARED, SIZE, before_equals, find, itself, put
 from swarmlet.cli.parsing import (
     complete_env,
+    device_text,
     parse_bandwidth,
     parse_cpus,
-    parse_duration,
     parse_env_file,
     parse_file,
     parse_host,
-    parse_mount,
     parse_network,
     parse_pair,
     parse_publish,
-    parse_size,
     parse_spread,
     parse_swap,
-    parse_ulimit,
 )
 from swarmlet.files.textfiles import decode
+from swarmlet.numerals import is_number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from typing import Any, TypeVar
+
+    from swarmlet.cli.flags import Shared
 
     F = TypeVar("F", bound=Callable[..., Any])
 
@@ -49,25 +50,54 @@ CONTAINER = "TaskTemplate.ContainerSpec"
 RESOURCES = "TaskTemplate.Resources"
 PLACEMENT = "TaskTemplate.Placement"
 RESTART = "TaskTemplate.RestartPolicy"
+READY = "Swarmlet.ReadyCheck"
 PORTS = "EndpointSpec.Ports"
 SECRETS, CONFIGS = f"{CONTAINER}.Secrets", f"{CONTAINER}.Configs"
 LOG_OPTIONS = "TaskTemplate.LogDriver.Options"
 CAPABILITIES_ADD, CAPABILITIES_DROP = f"{CONTAINER}.CapabilityAdd", f"{CONTAINER}.CapabilityDrop"
 
-DURATION = Parsed(parse_duration, "duration")
-SIZE = Parsed(parse_size, "size")
 CPUS = Parsed(parse_cpus, "cpus")
 BANDWIDTH = Parsed(parse_bandwidth, "bandwidth")
-COUNT = Between(0)
 RATIO = Between(0.0, 1.0)
 TEXT = str
+
+
+#: How --help groups them, by how a flag begins; the others are general.
+GROUPS = {
+    "Network options": (
+        "--publish", "--network", "--hostname", "--host", "--dns", "--endpoint", "--limit-network",
+    ),
+    "Storage options": ("--mount", "--read-only", "--secret", "--config"),
+    "Limits": ("--limit", "--memory", "--reserve", "--ulimit", "--oom"),
+    "Placement options": (
+        "--constraint", "--placement", "--replicas-max", "--offline", "--replace",
+    ),
+    "Security options": (
+        "--privileged","--user", "--group", "--cap", "--security", "--sysctl"),
+    "Health options": ("--health", "--no-health", "--ready"),
+    "Restart options": ("--restart",),
+    "Schedule of a job": ("--schedule",),
+    "Number of tasks": ("--autoscale",),
+    "Update options": ("--update",),
+    "Rollback options": ("--rollback-",),
+}  # fmt: skip
+
+
+def _shell_test(command: str) -> list[str]:
+    return ["CMD-SHELL", command] if command else []
+
+
+def group_of(flag: str) -> str:
+    found = (name for name, heads in GROUPS.items() if flag.startswith(heads))
+    return next(found, "")
 
 
 class _Named:
     """What both kinds of flags have. (Dataclasses would take longer to load than a command.)"""
 
-    def __init__(self, flag: str, path: str, text: str, short: str) -> None:
+    def __init__(self, flag: str, path: str, text: str, short: str, group: str | None) -> None:
         self.flag = flag
+        self.group = group_of(flag) if group is None else group
         self.path = path
         self.help = text
         self.short = short
@@ -76,9 +106,17 @@ class _Named:
 
 class Scalar(_Named):
     def __init__(
-        self, flag: str, path: str, kind: Any, text: str, short: str = "", *, is_flag: bool = False
+        self,
+        flag: str,
+        path: str,
+        kind: Any,
+        text: str,
+        short: str = "",
+        *,
+        is_flag: bool = False,
+        group: str | None = None,
     ) -> None:
-        super().__init__(flag, path, text, short)
+        super().__init__(flag, path, text, short, group)
         self.type = kind
         self.is_flag = is_flag
 
@@ -97,8 +135,9 @@ class Listed(_Named):
         rm_key: Callable[[str], Any] | None = None,
         *,
         is_map: bool = False,
+        group: str | None = None,
     ) -> None:
-        super().__init__(flag, path, text, short)
+        super().__init__(flag, path, text, short, group)
         self.parse = parse
         self.key = key
         self.rm_key = rm_key
@@ -109,12 +148,9 @@ def _one(parse: Callable[[str], Any]) -> Callable[[str], list[Any]]:
     return lambda text: [parse(text)]
 
 
-def _identity(item: Any) -> Any:
-    return item
-
-
-def _before_equals(text: str) -> str:
-    return text.partition("=")[0]
+def _short(shared: Shared) -> str:
+    """(`-h` is help here, as with Docker.)"""
+    return next((flag for flag in shared.short if flag != "-h"), "")
 
 
 def _update_scalars(prefix: str, path: str, verb: str) -> tuple[Scalar, ...]:
@@ -125,11 +161,11 @@ def _update_scalars(prefix: str, path: str, verb: str) -> tuple[Scalar, ...]:
         Scalar(f"--{prefix}-delay", f"{path}.Delay", DURATION,
                f"Time to wait between two {verb}s."),
         Scalar(f"--{prefix}-failure-action", f"{path}.FailureAction", Choice(*actions),
-               "What to do when a new task fails."),
+               "What to do when new tasks fail."),
         Scalar(f"--{prefix}-monitor", f"{path}.Monitor", DURATION,
-               "How long to watch each new task for failure."),
+               "Time to watch each new task for failure, such as 10s."),
         Scalar(f"--{prefix}-max-failure-ratio", f"{path}.MaxFailureRatio", RATIO,
-               "Share of tasks that may fail, 0 to 1."),
+               "Share of tasks that may fail before the failure action is taken, 0 to 1."),
         Scalar(f"--{prefix}-order", f"{path}.Order", Choice("start-first", "stop-first"),
                "Start the new task before or after the old one stops."),
     )  # fmt: skip
@@ -137,59 +173,38 @@ def _update_scalars(prefix: str, path: str, verb: str) -> tuple[Scalar, ...]:
 
 # fmt: off
 SCALARS: tuple[Scalar, ...] = (
-    Scalar("--hostname", f"{CONTAINER}.Hostname", TEXT, "Host name of the containers."),
-    Scalar("--workdir", f"{CONTAINER}.Dir", TEXT, "Working directory inside the container.", "-w"),
-    Scalar("--user", f"{CONTAINER}.User", TEXT, "User name or id, user[:group].", "-u"),
-    Scalar("--tty", f"{CONTAINER}.TTY", bool, "Allocate a pseudo-terminal.", "-t", is_flag=True),
-    Scalar("--read-only", f"{CONTAINER}.ReadOnly", bool,
-           "Mount the containers' root file system read-only.", is_flag=True),
-    Scalar("--init", f"{CONTAINER}.Init", bool,
-           "Run an init inside that forwards signals and reaps processes.", is_flag=True),
-    Scalar("--stop-signal", f"{CONTAINER}.StopSignal", TEXT, "Signal that stops the containers."),
+    *(Scalar(s.flag, s.service, s.kind, s.help, _short(s), is_flag=s.is_switch, group=s.group)
+      for s in SHARED if s.service and s.key is None),
     Scalar("--stop-grace-period", f"{CONTAINER}.StopGracePeriod", DURATION,
            "Time to wait for a container to stop before it is killed, such as 30s."),
-    Scalar("--oom-score-adj", f"{CONTAINER}.OomScoreAdj", Between(-1000, 1000),
-           "How soon it is killed when the host runs out of memory, -1000 to 1000."),
-    Scalar("--health-interval", f"{CONTAINER}.Healthcheck.Interval", DURATION,
-           "Time between two checks, such as 30s."),
-    Scalar("--health-timeout", f"{CONTAINER}.Healthcheck.Timeout", DURATION,
-           "Time after which a check has failed."),
-    Scalar("--health-retries", f"{CONTAINER}.Healthcheck.Retries", COUNT,
-           "Failures in a row until a task is unhealthy."),
-    Scalar("--health-start-period", f"{CONTAINER}.Healthcheck.StartPeriod", DURATION,
-           "Time to start up, in which failures do not count."),
-    Scalar("--health-start-interval", f"{CONTAINER}.Healthcheck.StartInterval", DURATION,
-           "Time between two checks while a task starts up."),
     Scalar("--limit-cpu", f"{RESOURCES}.Limits.NanoCPUs", CPUS,
            "Number of CPUs a task may use, such as 0.5."),
     Scalar("--limit-memory", f"{RESOURCES}.Limits.MemoryBytes", SIZE,
            "Memory limit of a task, such as 64m or 2g."),
     Scalar("--memory-swap", f"{RESOURCES}.SwapBytes", Parsed(parse_swap, "size"),
-           "Swap of a task besides its memory limit; -1 for unlimited, default as much as memory."),
+           "Swap of a task in addition to memory; -1 for no limit (default: as much)."),
     Scalar("--limit-pids", f"{RESOURCES}.Limits.Pids", COUNT,
-           "Limit of processes of a task; 0 for unlimited."),
+           "Maximum number of processes and threads of a task; 0 for no limit."),
     Scalar("--limit-network-in", "Swarmlet.NetworkIn", BANDWIDTH,
-           "Limit of received traffic on each interface, such as 10mbit; 0 for unlimited."),
+           "Maximum rate of received traffic on each interface, such as 10mbit; 0 for no limit."),
     Scalar("--limit-network-out", "Swarmlet.NetworkOut", BANDWIDTH,
-           "Limit of sent traffic on each interface, such as 10mbit; 0 for unlimited."),
+           "Maximum rate of sent traffic on each interface, such as 10mbit; 0 for no limit."),
     Scalar("--reserve-cpu", f"{RESOURCES}.Reservations.NanoCPUs", CPUS,
-           "CPUs that a node must have free for a task."),
+           "Number of CPUs that a node must have free for a task, such as 0.5."),
     Scalar("--reserve-memory", f"{RESOURCES}.Reservations.MemoryBytes", SIZE,
-           "Memory that a node must have free for a task."),
+           "Memory that a node must have free for a task, such as 128m."),
     Scalar("--restart-condition", f"{RESTART}.Condition", Choice("none", "on-failure", "any"),
            "When to restart a task: none, on-failure or any."),
     Scalar("--restart-delay", f"{RESTART}.Delay", DURATION,
            "Time to wait before a restart, such as 5s."),
     Scalar("--restart-max-attempts", f"{RESTART}.MaxAttempts", COUNT,
-           "Number of restarts before it is given up; 0 for no limit."),
+           "Number of restarts before a task is given up; 0 for no limit."),
     Scalar("--restart-window", f"{RESTART}.Window", DURATION,
-           "Time in which restarts count as attempts."),
+           "Time within which restarts count as attempts, such as 2m."),
     Scalar("--replicas-max-per-node", f"{PLACEMENT}.MaxReplicas", COUNT,
            "Maximum number of tasks on one node; 0 for no limit."),
     Scalar("--endpoint-mode", "EndpointSpec.Mode", Choice("vip", "dnsrr"),
-           "How its name resolves: one virtual IP (vip), or the tasks' own (dnsrr)."),
-    Scalar("--log-driver", "TaskTemplate.LogDriver.Name", TEXT,
-           "Logging driver of its tasks: json-file, local, journald, syslog, gelf or none."),
+           "Address of the service's name: one virtual IP (vip), or each task's (dnsrr)."),
     *_update_scalars("update", "UpdateConfig", "update"),
     *_update_scalars("rollback", "RollbackConfig", "rollback"),
     # What only swarmlet knows:
@@ -197,61 +212,79 @@ SCALARS: tuple[Scalar, ...] = (
            "When a node is lost: run its tasks elsewhere (keep), or wait for it (pin)."),
     Scalar("--replace-after", "Swarmlet.ReplaceAfter", DURATION,
            "How long a node must be lost before its tasks run elsewhere, such as 1m."),
+    Scalar("--drain-connections", "Swarmlet.DrainConnections", DURATION,
+           "Time that open connections get to end before a task is stopped, such as 30s."),
+    Scalar("--ready-cmd", f"{READY}.Test", Parsed(_shell_test, "text"),
+           "Command or URL that has to succeed for a task to get connections; '' for none."),
+    Scalar("--ready-interval", f"{READY}.Interval", DURATION,
+           "Time between two runs of --ready-cmd, such as 5s."),
+    Scalar("--ready-timeout", f"{READY}.Timeout", DURATION,
+           "Time after which a run of --ready-cmd counts as failed, such as 5s."),
+    Scalar("--ready-retries", f"{READY}.Retries", COUNT,
+           "Number of failed runs of --ready-cmd in a row after which connections stop."),
+    Scalar("--schedule", "Swarmlet.Schedule.Cron", TEXT,
+           "When to run a job, as in a crontab, such as '0 3 * * *' for every night at 3."),
+    Scalar("--schedule-time-zone", "Swarmlet.Schedule.TimeZone", TEXT,
+           "Time zone of --schedule, such as Europe/Berlin; default UTC."),
+    Scalar("--schedule-overlap", "Swarmlet.Schedule.Overlap", Choice("allow", "forbid", "replace"),
+           "What to do when a run is due and the last one has not ended."),
+    Scalar("--schedule-suspended", "Swarmlet.Schedule.Suspended", None,
+           "Start no runs until --no-schedule-suspended.", is_flag=True),
+    Scalar("--autoscale-max", "Swarmlet.Autoscale.Max", COUNT,
+           "Let the swarm choose the number of tasks, up to so many; 0 to choose it yourself."),
+    Scalar("--autoscale-min", "Swarmlet.Autoscale.Min", COUNT,
+           "Fewest tasks with --autoscale-max; default 1."),
+    Scalar("--autoscale-cpu", "Swarmlet.Autoscale.NanoCPUs", CPUS,
+           "CPUs that a task should use on average, such as 0.5."),
+    Scalar("--autoscale-memory", "Swarmlet.Autoscale.MemoryBytes", SIZE,
+           "Memory that a task should use on average, such as 200m."),
+    Scalar("--privileged", "Swarmlet.Privileged", None,
+           "Give it all capabilities and devices of its node.", is_flag=True),
     Scalar("--pull", "Swarmlet.PullPolicy", Choice("always", "missing", "never"),
-           "never: nodes get the image from each other, not from its registry."),
-    Scalar("--userns", "Swarmlet.Userns", Choice("private", "host"),
-           "User namespace of its tasks: private (users of their own) or host."),
-    Scalar("--runtime", "Swarmlet.Runtime", TEXT,
-           "OCI runtime to use on the nodes: crun, runc or a path."),
+           "With never, nodes get the image from each other only, and ask no registry."),
 )
 
 LISTED: tuple[Listed, ...] = (
-    Listed("--label", "Labels", _one(parse_pair), _identity,
-           "Set a label of the service, key=value.", "-l",
-           _before_equals, is_map=True),
-    Listed("--container-label", f"{CONTAINER}.Labels", _one(parse_pair), _identity,
-           "Set a label of its containers, key=value.", "", _before_equals, is_map=True),
+    *(Listed(s.flag, s.service, _one(getattr(s.kind, "read", s.kind)), s.key, s.help, _short(s),
+             s.rm_key, is_map=s.is_map, group=s.group)
+      for s in SHARED if s.service and s.key is not None),
+    Listed("--label", "Labels", _one(parse_pair), itself,
+           "Set a label of the service, such as team=web.", "-l",
+           before_equals, is_map=True),
+    Listed("--container-label", f"{CONTAINER}.Labels", _one(parse_pair), itself,
+           "Set a label of its containers, such as team=web.", "", before_equals, is_map=True),
     Listed("--env", f"{CONTAINER}.Env", lambda text: complete_env(text, dict(os.environ)),
-           _before_equals, "Set an environment variable, KEY=value.", "-e", _before_equals),
-    Listed("--group", f"{CONTAINER}.Groups", _one(str), _identity, "Add a group to join."),
-    Listed("--mount", f"{CONTAINER}.Mounts", _one(parse_mount), lambda mount: mount["Target"],
-           "Attach a file system, type=bind|volume|tmpfs,source=…,target=….", "", str),
+           before_equals, "Set an environment variable, such as MODE=test.", "-e", before_equals),
+    Listed("--group", f"{CONTAINER}.Groups", _one(str), itself,
+           "Add a group that the process belongs to."),
     Listed("--secret", SECRETS, _one(lambda text: parse_file(text, "Secret")),
            lambda secret: secret["SecretName"],
-           "Make a secret available as a file in /run/secrets.", "", str),
+           "Make a secret available in /run/secrets, as NAME or source=NAME,target=FILE.", "", str),
     Listed("--config", CONFIGS, _one(lambda text: parse_file(text, "Config")),
-           lambda config: config["ConfigName"], "Make a config available as a file.", "", str),
-    Listed("--host", f"{CONTAINER}.Hosts", _one(parse_host), _identity,
-           "Add a line to /etc/hosts, name:address."),
-    Listed("--dns", f"{CONTAINER}.DNSConfig.Nameservers", _one(str), _identity,
-           "Set a DNS server."),
-    Listed("--dns-search", f"{CONTAINER}.DNSConfig.Search", _one(str), _identity,
-           "Set a DNS search domain."),
-    Listed("--dns-option", f"{CONTAINER}.DNSConfig.Options", _one(str), _identity,
-           "Set a DNS option, as in resolv.conf."),
-    Listed("--sysctl", f"{CONTAINER}.Sysctls", _one(parse_pair), _identity,
-           "Set a kernel parameter, key=value.", "",
-           _before_equals, is_map=True),
-    Listed("--ulimit", f"{CONTAINER}.Ulimits", _one(parse_ulimit), lambda limit: limit["Name"],
-           "Set a ulimit, such as nofile=1024:2048.", "", _before_equals),
-    Listed("--constraint", f"{PLACEMENT}.Constraints", _one(str), _identity,
+           lambda config: config["ConfigName"],
+           "Make a config available as a file, as NAME or source=NAME,target=/PATH.", "", str),
+    Listed("--host", f"{CONTAINER}.Hosts", _one(parse_host), itself,
+           "Add a name to /etc/hosts, such as db:10.0.0.9."),
+    Listed("--constraint", f"{PLACEMENT}.Constraints", _one(str), itself,
            "Run only on nodes that match, such as node.role==worker."),
+    Listed("--device", "Swarmlet.Devices", _one(device_text),
+           lambda device: device.partition(":")[0],
+           "Give it a device of its node, as /dev/ttyUSB0[:/dev/name][:rwm], nvidia.com/gpu=all, "
+           "or gpu:2 for two that no other task has."),
     Listed("--placement-pref", f"{PLACEMENT}.Preferences", _one(parse_spread),
            lambda preference: preference["Spread"]["SpreadDescriptor"],
-           "Spread tasks over the values of a label, spread=node.labels.zone."),
+           "Spread tasks over the values of a label, such as spread=node.labels.zone."),
     Listed("--network", "TaskTemplate.Networks", _one(parse_network), lambda net: net["Target"],
-           "Connect to a network, NAME or name=NAME,alias=ALIAS."),
+           "Connect to a network, as NAME or name=NAME,alias=ALIAS."),
     Listed("--publish", PORTS, parse_publish, lambda port: (port["TargetPort"], port["Protocol"]),
-           "Publish a port, 8080:80 or published=8080,target=80,mode=host,ip=….", "-p"),
-    Listed("--log-opt", LOG_OPTIONS, _one(parse_pair), _identity,
-           "Option of the logging driver, such as max-size=1m.", is_map=True),
+           "Publish a port, as 8080:80 or published=8080,target=80,mode=host,ip=….", "-p"),
 )
 # fmt: on
 
 #: Docker's flags whose features are not there, and why.
 REFUSED = {
     "--credential-spec": "it exists on Windows only",
-    "--generic-resource": "generic resources are not built yet; use node labels and --constraint",
+    "--generic-resource": "write --device gpu:2 for two GPUs that no other task has",
     "--isolation": "it exists on Windows only",
 }
 #: The same features by the names that `service update` has for them.
@@ -260,32 +293,9 @@ REFUSED_CHANGES = {
 }
 
 
-#: How --help groups them, by how a flag begins; the others are general.
-GROUPS = {
-    "Network options": (
-        "--publish", "--network", "--hostname", "--host", "--dns", "--endpoint", "--limit-network",
-    ),
-    "Storage options": ("--mount", "--read-only", "--secret", "--config"),
-    "Limits": ("--limit", "--reserve", "--ulimit", "--oom"),
-    "Placement options": (
-        "--constraint", "--placement", "--replicas-max", "--offline", "--replace",
-    ),
-    "Security options": ("--user", "--group", "--cap", "--security", "--sysctl"),
-    "Health options": ("--health", "--no-health"),
-    "Restart options": ("--restart",),
-    "Update options": ("--update",),
-    "Rollback options": ("--rollback-",),
-}  # fmt: skip
-
-
-def group_of(flag: str) -> str:
-    found = (name for name, heads in GROUPS.items() if flag.startswith(heads))
-    return next(found, "")
-
-
 def scalar_options(function: F) -> F:
     for scalar in reversed(SCALARS):
-        more: dict[str, Any] = {"help": scalar.help, "group": group_of(scalar.flag)}
+        more: dict[str, Any] = {"help": scalar.help, "group": scalar.group}
         flags = [scalar.flag, scalar.short] if scalar.short else [scalar.flag]
         if scalar.is_flag:
             flags[0] = f"{scalar.flag}/--no-{scalar.flag.removeprefix('--')}"
@@ -302,7 +312,7 @@ def _listed_option(listed: Listed, *flags: str) -> Callable[[F], F]:
         type=Parsed(listed.parse, listed.name),
         multiple=True,
         help=listed.help,
-        group=group_of(listed.flag),
+        group=listed.group,
         metavar="KEY=VALUE" if listed.is_map else "VALUE",
     )
 
@@ -329,7 +339,7 @@ def change_options(function: F) -> F:
             f"{listed.flag}-rm",
             multiple=True,
             help=rm_help,
-            group=group_of(listed.flag),
+            group=listed.group,
             metavar="KEY",
         )
         flags = [f"{listed.flag}-add"]
@@ -360,13 +370,19 @@ def apply_list_changes(spec: dict[str, Any], options: Mapping[str, Any]) -> None
         _change(spec, listed, added, options.get(f"{listed.name}_rm") or ())
 
 
-def capability_options(function: F) -> F:
-    group = group_of("--cap")
-    add = option(
-        "--cap-add", multiple=True, help="Add a Linux capability, such as NET_ADMIN.", group=group
-    )
-    drop = option("--cap-drop", multiple=True, help="Drop a Linux capability, or ALL.", group=group)
-    return add(drop(function))
+def other_options(function: F) -> F:
+    """Those of both sides that are more than a field: apply_capabilities() and the others below."""
+    for shared in reversed(SHARED):
+        if not shared.service:
+            more: dict[str, Any] = {"is_flag": True} if shared.is_switch else {"type": shared.kind}
+            function = option(
+                shared.flag,
+                multiple=shared.key is not None,
+                help=shared.help,
+                group=shared.group,
+                **more,
+            )(function)
+    return function
 
 
 def apply_capabilities(
@@ -393,7 +409,7 @@ def apply_health(spec: dict[str, Any], command: str | None, none: bool) -> None:
     if none:
         put(spec, f"{CONTAINER}.Healthcheck", {"Test": ["NONE"]})
     elif command is not None:
-        put(spec, f"{CONTAINER}.Healthcheck.Test", ["CMD-SHELL", command] if command else [])
+        put(spec, f"{CONTAINER}.Healthcheck.Test", _shell_test(command))
 
 
 def apply_security(spec: dict[str, Any], given: tuple[str, ...]) -> None:
@@ -456,6 +472,11 @@ def finish(spec: dict[str, Any]) -> None:
     driver = find(spec, "TaskTemplate.LogDriver")
     if driver and not driver.get("Name"):
         driver["Name"] = "json-file"
+    if (ready := find(spec, READY)) is not None:
+        if "Test" not in ready:
+            raise Misuse("--ready-interval, --ready-timeout and --ready-retries need --ready-cmd")
+        if not ready["Test"]:
+            del spec["Swarmlet"]["ReadyCheck"]
     _split_ports(spec)
 
 
@@ -492,22 +513,6 @@ def _split_ports(spec: dict[str, Any]) -> None:
         put(spec, "Swarmlet.Ports", bindings)
 
 
-def find(spec: Mapping[str, Any], path: str) -> Any:
-    value: Any = spec
-    for name in path.split("."):
-        value = (value or {}).get(name)
-    return value
-
-
-def put(spec: dict[str, Any], path: str, value: Any) -> None:
-    *parents, last = path.split(".")
-    for name in parents:
-        if spec.get(name) is None:
-            spec[name] = {}
-        spec = spec[name]
-    spec[last] = value
-
-
 def _flat(groups: Any) -> list[Any]:
     return [item for group in groups or () for item in group]
 
@@ -538,7 +543,7 @@ def _is_gone(listed: Listed, item: Any, keys: set[Any]) -> bool:
 def _removed_keys(listed: Listed, text: str) -> list[Any]:
     if listed.rm_key is not None:
         return [listed.rm_key(text)]
-    if listed.path == PORTS and text.isdigit():
+    if listed.path == PORTS and is_number(text):
         return [(int(text), "")]
     try:
         return [listed.key(item) for item in listed.parse(text)]

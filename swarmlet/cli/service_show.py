@@ -18,6 +18,7 @@ from swarmlet.cli.base import (
 from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.output import (
     ago,
+    facts,
     human_memory,
     inspect_each,
     parse_time,
@@ -27,7 +28,7 @@ from swarmlet.cli.output import (
     short_image,
     show,
 )
-from swarmlet.cli.tasks import how_far, place_of
+from swarmlet.cli.tasks import place_of, remark_on
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -68,10 +69,10 @@ def ls(app: App, filters: Any, format_: str, quiet: bool, no_trunc: bool) -> Non
     swarmlet service ls
     """
     services = app.client.get("/services", status=True, filters=filters_query(filters))
-    show([_service_row(s, no_trunc) for s in services], LS_COLUMNS, format_, quiet=quiet)
+    show([service_row(s, no_trunc) for s in services], LS_COLUMNS, format_, quiet=quiet)
 
 
-def _service_row(service: Mapping[str, Any], no_trunc: bool) -> dict[str, str]:
+def service_row(service: Mapping[str, Any], no_trunc: bool) -> dict[str, str]:
     spec = service["Spec"]
     status = service.get("ServiceStatus") or {}
     limit = (spec["TaskTemplate"].get("Placement") or {}).get("MaxReplicas")
@@ -187,7 +188,7 @@ def _task_row(
         "Image": short_image(image, no_trunc),
         "Node": nodes.get(node, node),
         "DesiredState": task["DesiredState"].capitalize(),
-        "CurrentState": f"{state}, {fetching}" if (fetching := how_far(task)) else state,
+        "CurrentState": f"{state}, {remark}" if (remark := remark_on(task)) else state,
         "Error": short_error(status.get("Err", ""), no_trunc),
         "Ports": _ports_text(ports),
     }
@@ -226,6 +227,7 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
         ("Name", spec["Name"]),
         ("Labels", _pairs(spec.get("Labels"))),
         ("Mode", _mode_text(spec["Mode"])),
+        ("Schedule", _schedule_text(ours.get("Schedule") or {})),
         ("Error", service.get("Error", "")),
         *(("Warning", text) for text in service.get("Warnings") or ()),
         ("Update status", _update_text(service.get("UpdateStatus"))),
@@ -253,16 +255,24 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
         ("AppArmor", ours.get("AppArmor", "")),
         ("Landlock", " ".join(ours.get("Landlock") or ())),
     ]
-    return [f"{name + ':':<21}{value}" for name, value in rows if value]
+    return facts(rows)
 
 
 def _mode_text(mode: Mapping[str, Any]) -> str:
     match mode:
         case {"Replicated": {"Replicas": replicas}}:
-            return f"Replicated, {replicas} tasks"
+            return f"Replicated, {replicas} {'task' if replicas == 1 else 'tasks'}"
         case {"ReplicatedJob": {"TotalCompletions": total, "MaxConcurrent": concurrent}}:
-            return f"Replicated job, {total} tasks, {concurrent or 'all'} at a time"
+            tasks = "task" if total == 1 else "tasks"
+            return f"Replicated job, {total} {tasks}, {concurrent or 'all'} at a time"
     return "Global job" if "GlobalJob" in mode else "Global"
+
+
+def _schedule_text(schedule: Mapping[str, Any]) -> str:
+    if not schedule:
+        return ""
+    suspended = ", suspended" if schedule.get("Suspended") else ""
+    return f"{schedule['Cron']} {schedule.get('TimeZone', 'UTC')}{suspended}"
 
 
 def _pairs(labels: Mapping[str, str] | None) -> str:

@@ -40,7 +40,7 @@ ADVERTISE = option(
     "--advertise-addr",
     default="",
     metavar="ADDRESS|INTERFACE",
-    help="Address or interface by which other nodes reach this one (default: found out).",
+    help="Address, interface or domain by which other nodes reach this one (default: detected).",
 )
 LISTEN = option(
     "--listen-addr",
@@ -82,11 +82,16 @@ _daemon_grace = option(
     help="How long a node keeps its tasks while only its daemon is down (default 30s), "
     "as in a restart or an upgrade.",
 )
+_image_copies = option(
+    "--image-copies",
+    type=Between(1),
+    help="Number of nodes on which to keep an image that a service needs, at least (default 2).",
+)
 
 
 def _no_raft_settings(function: F) -> F:
     for flag in ("--max-snapshots", "--snapshot-interval"):
-        function = refused_option(flag, reason="the Raft log looks after itself here")(function)
+        function = refused_option(flag, reason="the Raft log is compacted automatically")(function)
     return function
 
 
@@ -104,7 +109,7 @@ def _no_raft_settings(function: F) -> F:
     "--default-addr-pool",
     "pools",
     multiple=True,
-    help="Address range from which networks get their subnets.",
+    help="Address range from which networks get their subnets, such as 10.128.0.0/9.",
 )
 @option(
     "--default-addr-pool-mask-length",
@@ -116,6 +121,7 @@ def _no_raft_settings(function: F) -> F:
 @_heartbeat
 @_task_history
 @_daemon_grace
+@_image_copies
 @_no_data_path
 @_autolock
 @refused_flag("--force-new-cluster", reason="a survivor goes on alone with `swarmlet recover`")
@@ -159,8 +165,9 @@ def _spec(options: dict[str, Any]) -> dict[str, Any]:
         spec["CAConfig"] = {"NodeCertExpiry": options["cert_expiry"]}
     if options["autolock"] is not None:
         spec["EncryptionConfig"] = {"AutoLockManagers": options["autolock"] == "true"}
-    if options["daemon_grace"] is not None:
-        spec["Swarmlet"] = {"DaemonGrace": options["daemon_grace"]}
+    for option_, field in (("daemon_grace", "DaemonGrace"), ("image_copies", "ImageCopies")):
+        if options[option_] is not None:
+            spec.setdefault("Swarmlet", {})[field] = options[option_]
     return spec
 
 
@@ -208,8 +215,7 @@ def join(app: App, addresses: tuple[str, ...], **options: Any) -> None:
     with Meter("Joining") as meter:
         meter.say(f"waiting for {' or '.join(addresses)} to let this node in")
         app.client.post("/swarm/join", body)
-    is_manager = app.client.get("/info")["Swarm"]["ControlAvailable"]
-    emit(f"This node joined a swarm as a {'manager' if is_manager else 'worker'}.")
+    emit(f"This node joined a swarm as a {'manager' if _is_manager(app) else 'worker'}.")
 
 
 @command()
@@ -217,7 +223,7 @@ def join(app: App, addresses: tuple[str, ...], **options: Any) -> None:
     "-f",
     "--force",
     is_flag=True,
-    help="Leave also if this node is a manager, or no manager can be reached.",
+    help="Leave even if this node is a manager, or if no manager can be reached.",
 )
 @pass_app
 def leave(app: App, force: bool) -> None:
@@ -225,12 +231,17 @@ def leave(app: App, force: bool) -> None:
 
     swarmlet leave
     """
-    if force or not app.client.get("/info")["Swarm"]["ControlAvailable"]:
+    if force or not _is_manager(app):
         _tell_patience(app)
     with Meter("Leaving") as meter:
         meter.say("telling the managers, and stopping what runs for the swarm")
         app.client.post("/swarm/leave", force=force or None)
     emit("Node left the swarm.")
+
+
+def _is_manager(app: App) -> bool:
+    """Asked of the host alone: for /info a worker asks the leader, which may be out of reach."""
+    return app.client.head("/_ping").get("swarm", "").endswith("/manager")
 
 
 def _tell_patience(app: App) -> None:
@@ -250,8 +261,9 @@ def _tell_patience(app: App) -> None:
 @_task_history
 @option(
     "--gossip-preset",
-    type=Choice("lan", "fast", "wan", "edge"),
-    help="How often nodes probe each other, and how patient they are.",
+    type=Choice("auto", "lan", "fast", "wan", "edge"),
+    help="Timings of gossip: how often nodes probe each other, and how patient they are. "
+    "auto: lan, or wan if round trips are long.",
 )
 @option(
     "--gossip-set",
@@ -262,6 +274,7 @@ def _tell_patience(app: App) -> None:
 )
 @option("--gossip-key-life", type=DURATION, help="Time between two changes of the gossip key.")
 @_daemon_grace
+@_image_copies
 @option("--rotate-gossip-key", is_flag=True, help="Change the gossip key now.")
 @option(
     "--rotate-log-key",

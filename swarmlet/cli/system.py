@@ -6,7 +6,7 @@ from swarmlet import VERSION
 from swarmlet.cli.app import App, emit
 from swarmlet.cli.base import document_format_option
 from swarmlet.cli.declare import command, pass_app
-from swarmlet.cli.output import human_memory, show_documents
+from swarmlet.cli.output import facts, human_memory, show_documents
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,7 +32,8 @@ def version(app: App, format_: str) -> None:
     emit(f"Daemon: swarmlet {server['Version']}")
     emit(f"  API:    {server['ApiVersion']} (Docker Engine API, from {server['MinAPIVersion']})")
     emit(f"  System: {server['Os']}/{server['Arch']}, kernel {server['KernelVersion']}")
-    details = server["Components"][0]["Details"]
+    # A daemon of version 0.1 has all its details in one component.
+    details = server["Components"][-1]["Details"]
     emit(f"  Python: {details['Python']}")
 
 
@@ -48,8 +49,8 @@ def info(app: App, format_: str) -> None:
     if format_:
         show_documents([document], format_)
         return
-    for name, value in _info_rows(document):
-        emit(f"{name + ':':<16}{value}")
+    for line in facts(_info_rows(document)):
+        emit(line)
 
 
 @command()
@@ -72,7 +73,7 @@ def _info_rows(document: Mapping[str, Any]) -> list[tuple[str, str]]:
     is_in = swarm["LocalNodeState"] != "inactive"
     managers = ", ".join(manager["Addr"] for manager in swarm.get("RemoteManagers") or ())
     counts = f"{swarm['Nodes']} ({swarm['Managers']} managers)" if swarm.get("Nodes") else ""
-    rows = [
+    return [
         ("Name", document["Name"]),
         ("Version", document["ServerVersion"]),
         ("Swarm", swarm["LocalNodeState"]),
@@ -92,4 +93,3 @@ def _info_rows(document: Mapping[str, Any]) -> list[tuple[str, str]]:
         ("State folder", document["DockerRootDir"]),
         *(("Warning", text.removeprefix("WARNING: ")) for text in document.get("Warnings") or ()),
     ]
-    return [(name, value) for name, value in rows if value]

@@ -74,7 +74,12 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         **_INIT,
         "node": ("", "Manage the nodes of the swarm"),
         "service": ("", "Manage services: containers that the swarm keeps running"),
+        "stack": ("", "Manage stacks: the services of a Compose file"),
+        "function": ("", "Manage functions: services with as many tasks as their calls need"),
+        "ingress": ("", "Serve many services at one port, by host and path"),
+        "apply": ("apply:apply", "Create services from manifests of Kubernetes"),
         "network": ("", "Manage networks"),
+        "net": ("", "Check the networks, and what the world can reach"),
         "secret": ("", "Manage secrets"),
         "config": ("", "Manage configs: files for containers"),
         "token": ("", "Manage the tokens with which nodes join"),
@@ -87,11 +92,16 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "monitor": (f"{_MEMBERS}:monitor", "Follow the news of gossip: nodes that come and go"),
         "broadcast": (f"{_MEMBERS}:broadcast", "Send an event to every node's monitor"),
     },
-    "Containers of this node": VERBS,
+    "Containers of this node": {
+        **VERBS,
+        "compose": ("compose:compose", "Run Docker's Compose with the containers of this node"),
+    },
     "Images and volumes of this node": {
         "build": ("build:build", "Build an image from a Dockerfile"),
         "pull": _IMAGES["pull"],
         "push": _IMAGES["push"],
+        "search": ("searching:search", "Search a registry for images"),
+        "manifest": ("", "Show images at registries, and make lists for several platforms"),
         "images": _IMAGES["ls"],
         "image": ("", "Manage images"),
         "volume": ("", "Manage volumes"),
@@ -103,6 +113,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "install": ("install:install", "Install and start the daemon as a systemd service"),
         "uninstall": ("install:uninstall", "Remove the service, and with --purge all data"),
         "daemon": ("daemon:daemon", "Run the daemon in the foreground"),
+        "cri": ("cri:cri", "Serve Kubernetes' container runtime interface"),
         "audit": ("audit:audit", "Check how well containers are isolated on this machine"),
         "info": (f"{_SYSTEM}:info", "Show this node and its swarm"),
         "version": (f"{_SYSTEM}:version", "Show the versions of client and daemon"),
@@ -186,6 +197,36 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "rm": ("service:rm", "Remove services"),
         },
     ),
+    "stack": (
+        "Manage stacks: the services of a Compose file.",
+        {
+            "deploy": ("stack:deploy", "Create or update the services of a Compose file"),
+            "diff": ("stack:diff", "Show what deploy would change"),
+            "config": ("stack:config", "Check Compose files, and show them as one"),
+            "ls": ("stack_show:ls", "List stacks"),
+            "services": ("stack_show:services", "List the services of a stack"),
+            "ps": ("stack_show:ps", "List the tasks of a stack"),
+            "logs": ("stack_show:logs", "Show the logs of a stack"),
+            "rm": ("stack_show:rm", "Remove stacks"),
+        },
+    ),
+    "ingress": (
+        "Serve many services at one port, by host and path.",
+        {
+            "serve": ("ingress:serve", "Hand requests to services by host and path"),
+        },
+    ),
+    "function": (
+        "Manage functions: services that run when they are called. `faas-cli` works as well.",
+        {
+            "serve": ("function:serve", "Serve functions over HTTP, as OpenFaaS does"),
+            "deploy": ("function:deploy", "Create or replace a function"),
+            "ls": ("function:ls", "List functions"),
+            "invoke": ("function:invoke", "Call a function"),
+            "logs": ("function:logs", "Show the logs of a function"),
+            "rm": ("function:rm", "Remove functions"),
+        },
+    ),
     "network": (
         "Manage networks.",
         {
@@ -198,16 +239,40 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "prune": (f"{_PRUNE}:prune_networks", "Remove unused networks"),
         },
     ),
+    "net": (
+        "Check the networks, and what the world can reach.",
+        {
+            "check": ("net:check", "Check whether all nodes and containers reach each other"),
+            "exposed": ("net:exposed", "List the ports that the world can reach"),
+        },
+    ),
     "image": (
         "Manage the images of this node. Other nodes fetch them from here when they need them.",
         {
             "build": ("build:build", "Build an image from a Dockerfile"),
             **_IMAGES,
+            "bundle": (
+                "bundling:bundle",
+                "Create or load a file with all images that a site needs",
+            ),
+            "sbom": ("contents:sbom", "List the packages of an image (SPDX, CycloneDX)"),
+            "scan": ("contents:scan", "Look up known vulnerabilities of an image's packages"),
+            "diff": ("contents:diff", "Compare two images"),
             "prune": (f"{_PRUNE}:prune_images", "Remove unused images"),
         },
     ),
+    "manifest": (
+        "Show images as their registry has them, and make lists for several platforms.",
+        {
+            "inspect": ("manifest:inspect", "Show the manifest of an image at its registry"),
+            "create": ("manifest:create", "Make a list of images for several platforms"),
+            "annotate": ("manifest:annotate", "Say what an image of a list is for"),
+            "push": ("manifest:push", "Upload a list"),
+            "rm": ("manifest:rm", "Remove lists that are not needed any more"),
+        },
+    ),
     "builder": (
-        "Manage what builds remember.",
+        "Manage the build cache.",
         {
             "build": ("build:build", "Build an image from a Dockerfile"),
             "prune": (f"{_PRUNE}:prune_builds", "Remove build cache"),
@@ -252,7 +317,7 @@ PLACES = sorted(
     }
 )
 #: Docker's other names of verbs.
-ALIASES = {"list": "ls", "remove": "rm"}
+ALIASES = {"list": "ls", "remove": "rm", "up": "deploy", "down": "rm"}
 
 
 def find(words: Sequence[str]) -> tuple[str, str, int]:

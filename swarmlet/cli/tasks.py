@@ -21,3 +21,9 @@ def how_far(task: Mapping[str, Any]) -> str:
     message = str(status.get("Message", ""))
     is_fetching = status["State"] == "preparing" and message.startswith("fetching")
     return message if is_fetching else ""
+
+
+def remark_on(task: Mapping[str, Any]) -> str:
+    """What there is to say of a task beside its state: how far it is, or what is amiss."""
+    _, _, amiss = str(task["Status"].get("Message", "")).partition("started; ")
+    return how_far(task) or amiss

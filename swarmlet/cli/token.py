@@ -81,7 +81,7 @@ def _tell(app: App, role: str, made: str, quiet: bool, *, rotated: bool = False)
         return
     command = join_command(app, role, made)
     if rotated:
-        emit(f"Successfully rotated {role} join token; the old one admits nobody any more.\n")
+        emit(f"Successfully rotated {role} join token; the old one no longer works.\n")
         tell_open(app)
     emit(f"To add a {role} to this swarm, run on that machine:\n")
     emit(f"    {command}\n")
@@ -134,7 +134,7 @@ def rm(app: App, tokens: tuple[str, ...]) -> None:
         if name in ("worker", "manager"):
             raise Failure(
                 f"there is always a {name} token: `swarmlet token {name} --rotate` makes another "
-                "one, and this one void"
+                "one, and this one no longer works"
             )
         id_ = _id_of(name)
         app.client.delete(f"/swarmlet/tokens/{id_}")
@@ -173,7 +173,7 @@ def _id_of(name: str) -> str:
     "labels",
     type=Parsed(parse_pair, "key=value"),
     multiple=True,
-    help="Set a label on the nodes that join with it, key=value.",
+    help="Set a label on the nodes that join with it, such as zone=north.",
 )
 @_quiet
 @pass_app

@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 
 COLUMNS = (("DRIVER", "Driver"), ("VOLUME NAME", "Name"))
+#: Fields that Docker's list has for cluster volumes, and for `system df`.
+NOT_LISTED = dict.fromkeys(("Availability", "Group", "Links", "Size", "Status"), "N/A")
 
 
 CLUSTER_VOLUMES = "cluster volumes are not built; for one that all nodes share use --opt type=nfs"
@@ -59,7 +61,7 @@ def _refuse_cluster_volumes(function: F) -> F:
 @option(
     "-o", "--opt", "options", multiple=True, help="Set an option of the driver, such as type=nfs."
 )
-@option("--label", "labels", multiple=True, help="Set a label, key=value.")
+@option("--label", "labels", multiple=True, help="Set a label, such as zone=north.")
 @option("--name", "named", default="", hidden=True)
 @_refuse_cluster_volumes
 @argument("name", metavar="[NAME]", default="")
@@ -108,6 +110,7 @@ def ls(app: App, filters: Any, format_: str, quiet: bool) -> None:
             "Mountpoint": row["Mountpoint"],
             "Scope": row["Scope"],
             **label_fields(row["Labels"]),
+            **NOT_LISTED,
         }
         for row in found
     ]

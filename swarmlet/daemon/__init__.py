@@ -9,7 +9,7 @@ The life of a daemon
     2. main.py makes the folders and the log, and says to systemd when all is up.
     3. daemon.py opens what every host has: images, the runtime, the API's socket.
     4. If the host is in a cluster, or comes into one (joining.py), a Node begins: the transport and
-       gossip (neighbours.py) outside, the agent in them, and on a manager Raft and the store
+       gossip (gossip.py) outside, the agent in them, and on a manager Raft and the store
        (manager.py). While that leads, the loops of swarmlet.manager run inside of it.
     5. A change of role, `leave` and `recover` end the Node, or the manager in it, and begin
        another.
@@ -33,7 +33,7 @@ def run(**options: str | int | Sequence[str]) -> NoReturn:
     """Become the daemon with the options of `swarmlet daemon`: `python -m swarmlet.daemon`.
 
     The process stays and its program is another, because what the command line has loaded would
-    stay in memory for as long as the daemon lives: 1.7 MB. -P: whoever starts the daemon may be
+    stay in memory for as long as the daemon lives: 1.7 MB. -P: the daemon may be started
     in a folder with modules that are not ours.
     """
     texts = {k: v if isinstance(v, str | int) else ",".join(v) for k, v in options.items()}

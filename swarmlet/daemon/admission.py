@@ -5,7 +5,7 @@
                                            and roles, since keys may have changed since
     worker                                 what its agent was told last: names and roles
 
-So whoever was removed or demoted is so for every node that has heard of it, whatever its
+So a node that was removed or demoted is so for every node that has heard of it, whatever its
 certificate says.
 """
 
@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
 
 from swarmlet.identity import (
     Admitted,
@@ -29,8 +30,10 @@ from swarmlet.model import NodeId, Table
 from swarmlet.model import Role as NodeRole
 from swarmlet.session import NodeView
 from swarmlet.state import ClusterState
-from swarmlet.store import Store
 from swarmlet.transport import Transport
+
+if TYPE_CHECKING:
+    from swarmlet.store import Store
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -77,12 +80,12 @@ class NodeAdmission:
                 trust=own.trust,
                 cluster=own.cluster,
             )
-        if self._told().find(own.node) is None:  # nor anybody else: it has just joined, or left
+        if self._told().find(own.node) is None:  # an old list: this node has just joined, or left
             raise not_caught_up(certificate.node)
         return self._gate.admit(certificate)
 
     def floor_for(self, certificate: NodeCertificate) -> float:
-        """Return the time before which the certificate of who answers us must not have ended."""
+        """Return the time before which an answering node's certificate must not have ended."""
         known = self._find(certificate.node)
         own_role = self._credentials().role
         if own_role is Role.MANAGER and known == KnownNode(role=Role.MANAGER):
@@ -112,14 +115,14 @@ def who_may(nodes: Iterable[NodeView]) -> dict[NodeId, NodeRole]:
 
 
 async def recheck_forever(store: Store, transport: Transport) -> None:
-    """On a manager: cut off at once who was removed or demoted."""
+    """On a manager: cut off at once nodes that were removed or demoted."""
     state, rights = store.state, _rights_in(store.state)
     while True:
         await store.wait_beyond(state.index)
         before, state = state, store.state
         if state.rows(Table.NODE) is before.rows(Table.NODE):
             continue
-        # Only who has lost something: a look at every certificate for each node that comes
+        # Only nodes that lost something: a look at every certificate for each node that comes
         # or changes its facts would cost the square of the cluster.
         older, rights = rights, _rights_in(state)
         if any(rights.get(node) != right for node, right in older.items()):

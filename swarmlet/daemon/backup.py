@@ -1,6 +1,6 @@
 """A backup of the swarm: all that its managers agreed on, and the identity of one of them.
 
-Whoever restores it makes that manager anew, on this machine or another one: the same node, with the
+`swarmlet restore` makes that manager of it, on this machine or another one: the same node, with the
 state as it was. Nodes that live on know it, and come back to it. It holds the keys of the cluster
 and all secrets, so a passphrase seals it.
 
@@ -15,7 +15,6 @@ import base64
 import json
 import os
 import time
-from dataclasses import dataclass
 
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
@@ -25,6 +24,7 @@ from swarmlet.identity.keys import BadKey
 from swarmlet.identity.sealing import BadSeal, open_untrusted, seal
 from swarmlet.manager.errors import BadRequest
 from swarmlet.model import NodeId
+from swarmlet.quickclass import dataclass
 from swarmlet.state import (
     ClusterState,
     decode_snapshot_untrusted,

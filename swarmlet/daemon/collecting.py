@@ -1,14 +1,18 @@
-"""Images that nobody needs any more go, once an hour."""
+"""Images that are not needed any more are removed: once an hour, and sooner if the disk is full."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection
+from pathlib import Path
 
 import trio
 
+from swarmlet.api.calls.exchange import ApiError
 from swarmlet.boundary import Boundary
+from swarmlet.daemon.registry import NodeRegistry
 from swarmlet.images.errors import ImageError
+from swarmlet.images.pressure import is_nearly_full, relieve
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 
@@ -16,18 +20,35 @@ logger = logging.getLogger(__name__)
 
 #: Seconds between two looks. Writes only when there is one to remove.
 COLLECT_INTERVAL = 3600.0
+#: Seconds between two looks at how full the disk is.
+LOOK_INTERVAL = 60.0
 
 
 async def collect_images(
-    store: ImageStore, needed: Callable[[], Collection[Digest] | None], boundary: Boundary
+    store: ImageStore,
+    root: Path,
+    needed: Callable[[], Collection[Digest] | None],
+    registry: NodeRegistry,
+    boundary: Boundary,
 ) -> None:
-    """Remove images that nobody named here and that are not *needed*; None: nobody knows now."""
+    """Remove images that no user named here and that are not *needed*; None: not known now.
+
+    *root* is the folder that *store* is in.
+    """
+    collected_at = trio.current_time()
     while True:
-        await trio.sleep(COLLECT_INTERVAL)
+        await trio.sleep(LOOK_INTERVAL)
         try:
+            is_full = await is_nearly_full(root)
+            if not is_full and trio.current_time() - collected_at < COLLECT_INTERVAL:
+                continue
             if (pins := needed()) is not None:
+                collected_at = trio.current_time()
+                if is_full:
+                    await relieve(store, root, pins)
+                await store.shelf.collect(pins, registry.swarm, await registry.current())
                 await store.collect(pins)
-        except (ImageError, OSError) as exc:
+        except (ImageError, ApiError, OSError) as exc:
             logger.warning("images not collected reason=%s", exc)
         except Exception as exc:
             boundary.explain("images", exc)

@@ -10,14 +10,21 @@ import json
 import os
 import socket
 import struct
-from dataclasses import asdict, dataclass, field, replace
+from collections.abc import Iterator
+from dataclasses import asdict, field, replace
 from pathlib import Path
 
+from swarmlet.agent.cards import is_own
 from swarmlet.files.durable import write_atomically
+from swarmlet.numerals import is_number
+from swarmlet.quickclass import dataclass
+from swarmlet.streams.addresses import format_address
 
 FORMAT = 1
+#: What a host in a cluster has in its state folder, beside Membership.
+IDENTITY_FOLDER, RAFT_FOLDER, JOURNAL = "identity", "raft", "agent.db"
 DEFAULT_PORT = 7947
-#: Docker's. Who types it means the default.
+#: Docker's default, so typing it means the same as not typing it.
 DOCKER_PORT = 2377
 ANY_ADDRESS = "0.0.0.0"
 #: How the interfaces begin that we make ourselves (overlay.naming).
@@ -43,13 +50,17 @@ class Settings:
     name: str = ""
     log_level: str = "info"
     gateway_subnet: str = GATEWAY_SUBNET
+    address_pools: tuple[str, ...] = ()  # SUBNET:LENGTH, for networks of this host alone
     insecure_registries: tuple[str, ...] = ()
     registry_mirrors: tuple[str, ...] = ()  # "[REGISTRY=]HOST"
     runtimes: tuple[str, ...] = ()  # NAME=PATH
+    wasmtime: str = ""  # the path of that program; "": the package, or what is on the PATH
     listen_api: str = ""  # tcp://ADDRESS:PORT
     tlscacert: str = ""
     tlscert: str = ""
     tlskey: str = ""
+    registry_port: int = 5000  # on 127.0.0.1; 0: none
+    keep_images: str = "whole"  # or "unpacked", of those that other nodes have
 
     @property
     def programs(self) -> dict[str, str]:
@@ -78,14 +89,14 @@ class Settings:
         """
         reach = reach_of(listen or self.listen, advertise or self.advertise, toward)
         host, port = parse_address(reach.listen)
-        if advertise and host not in (ANY_ADDRESS, reach.advertise):
+        if advertise and host not in (ANY_ADDRESS, reach.advertise) and is_own(reach.advertise):
             if listen:
                 raise ValueError(
                     f"a node that listens at {host} only cannot be reached at {reach.advertise}: "
                     f"give both the same address, or listen at {ANY_ADDRESS}"
                 )
             # The daemon was started for another address than the one chosen now.
-            reach = replace(reach, listen=f"{reach.advertise}:{port}")
+            reach = replace(reach, listen=format_address((reach.advertise, port)))
         check_apart(self.gateway_subnet, reach.advertise)
         return reach
 
@@ -145,6 +156,13 @@ class Membership:
             os.unlink(cls.path(state_dir))
 
 
+def was_in_cluster(state_dir: Path) -> bool:
+    """Whether this host belongs to a cluster, or has anything left of coming into one or out."""
+    folder = state_dir / IDENTITY_FOLDER
+    files = Membership.path(state_dir), state_dir / JOURNAL, state_dir / RAFT_FOLDER
+    return any(path.exists() for path in files) or (folder.is_dir() and any(folder.iterdir()))
+
+
 def parse_address(text: str, port: int = DEFAULT_PORT) -> tuple[str, int]:
     """Return the host and port in "host", "host:port" or "[v6]:port". Raises ValueError."""
     host, colon, digits = text.rpartition(":")
@@ -160,7 +178,7 @@ def parse_address(text: str, port: int = DEFAULT_PORT) -> tuple[str, int]:
         raise ValueError(f"{text!r} names no host")
     if not digits:
         return host, port
-    if not digits.isdigit() or not 0 < int(digits) <= 65_535:
+    if not is_number(digits) or not 0 < int(digits) <= 65_535:
         raise ValueError(f"{text!r}: {digits!r} is not a port")
     return host, int(digits)
 
@@ -179,15 +197,13 @@ def own_address(toward: str | None = None) -> str:
     Raises:
         OSError: the host has no route: it must be told with --advertise.
     """
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            # No packet is sent: connect(2) on UDP only looks up the route.
-            probe.connect((toward or "192.0.2.1", 9))
-            address = str(probe.getsockname()[0])
-        except OSError:
-            address = ""
+    address = _source_toward(toward or "192.0.2.1")  # RFC 5737
     if not address or ipaddress.ip_address(address).is_loopback:
         candidates = [a for a in _own_addresses() if not ipaddress.ip_address(a).is_loopback]
+        if of_ipv4 := [a for a in candidates if ":" not in a]:
+            candidates = of_ipv4  # a LAN without a router has no IPv6 for its nodes to share
+        elif address := _source_toward("2001:db8::1"):  # RFC 3849
+            return address
         if len(candidates) == 1:
             return candidates[0]
         found = ", ".join(candidates) or "none"
@@ -198,28 +214,64 @@ def own_address(toward: str | None = None) -> str:
     return address
 
 
+def _source_toward(host: str) -> str:
+    """The address of this host that packets to *host* have, of IPv4 if *host* has it, too.
+
+    "" without a route.
+    """
+    with contextlib.suppress(OSError):
+        found = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)
+        for family, kind, _, _, where in sorted(found, key=lambda one: one[0] != socket.AF_INET):
+            with socket.socket(family, kind) as probe, contextlib.suppress(OSError):
+                probe.connect(where)  # of UDP no packet is sent: it only looks up the route
+                return str(probe.getsockname()[0])
+    return ""
+
+
 def address_on(interface: str) -> str:
-    """Return the IPv4 address of *interface* (SIOCGIFADDR, netdevice(7)).
+    """Return the address of *interface*: of IPv4 if it has one (SIOCGIFADDR, netdevice(7)).
 
     Raises:
         OSError: there is no such interface, or it has none.
     """
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         request = struct.pack("16s24x", interface.encode()[:15])
-        return socket.inet_ntoa(fcntl.ioctl(probe.fileno(), 0x8915, request)[20:24])
+        try:
+            return socket.inet_ntoa(fcntl.ioctl(probe.fileno(), 0x8915, request)[20:24])
+        except OSError:
+            if found := [address for name, address in _ipv6_addresses() if name == interface]:
+                return found[0]
+            raise
+
+
+def present_address(name: str, toward: str | None = None) -> str:
+    """Return this host's address on the interface *name*, or that the domain *name* has.
+
+    Without a name own_address(). Raises OSError: there is none just now.
+    """
+    if not name:
+        return own_address(toward)
+    try:
+        return address_on(name)
+    except OSError:
+        if "." not in name:
+            raise
+    found = [where[0] for *_, where in socket.getaddrinfo(name, None, type=socket.SOCK_DGRAM)]
+    return str(min(found, key=lambda address: ":" in str(address)))  # of IPv4 if it has one
 
 
 def reach_of(listen: str, advertise: str, toward: str | None) -> Reach:
     """Return how this host is reached: at *advertise*, or where *toward* finds it if that is "".
 
-    Both may name an interface instead of an address, as Docker's flags; it is then followed.
+    Both may name an interface instead of an address, as Docker's flags, and *advertise* a domain,
+    as of a line whose address changes; they are then followed.
 
     Raises:
         ValueError, OSError: others cannot reach this host so; the text says why.
     """
     host, port = parse_address(listen)
     if host != ANY_ADDRESS:
-        listen = f"{_given(host)[0]}:{port}"
+        listen = format_address((_given(host)[0], port))
     if not advertise:
         return Reach(listen=listen, advertise=own_address(toward), follows_address=True)
     host, advertised_port = parse_address(advertise, port)
@@ -228,10 +280,24 @@ def reach_of(listen: str, advertise: str, toward: str | None) -> Reach:
             f"{advertise}: nodes are reached at the port that they listen on, here {port}; "
             "leave it out, or choose another with --listen-addr"
         )
+    if _is_public(host) and not is_own(host):
+        return Reach(listen=listen, advertise=host)  # something on the way translates it
     address, interface = _given(host)
     return Reach(
         listen=listen, advertise=address, follows_address=bool(interface), interface=interface
     )
+
+
+def _is_public(text: str) -> bool:
+    """Of the internet: clouds give hosts such addresses that their cards do not have.
+
+    One of a LAN that the host lacks is a mistake in typing.
+    """
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return address.is_global and not address.is_multicast
 
 
 def check_apart(gateway_subnet: str, address: str) -> None:
@@ -244,31 +310,32 @@ def check_apart(gateway_subnet: str, address: str) -> None:
 
 
 def _given(text: str) -> tuple[str, str]:
-    """Return the address of this host that *text* names, and the interface if it names one."""
+    """Return the address of this host that *text* names, and *text* if it is a name for one."""
     found = f"it has {', '.join(_own_addresses()) or 'none'}"
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
-        try:
-            return address_on(text), text
-        except OSError:
-            raise ValueError(
-                f"{text} is neither an address of this host nor an interface with one; {found}"
-            ) from None
-    if address.version != 4:
-        raise ValueError(f"{text}: nodes reach each other by IPv4 only; {found}")
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.bind((text, 0))
-        except OSError:
-            address = ipaddress.IPv4Address(0)
-    if address.is_unspecified or address.is_multicast:
+        return _named(text, found), text
+    if address.is_unspecified or address.is_multicast or not is_own(text):
         raise ValueError(f"{text} is not an address of this host; {found}")
     return text, ""
 
 
+def _named(text: str, found: str) -> str:
+    try:
+        named = present_address(text)
+    except OSError:
+        raise ValueError(
+            f"{text} is neither an address of this host nor an interface with one, nor a name "
+            f"that is known; {found}"
+        ) from None
+    if not (is_own(named) or _is_public(named)):
+        raise ValueError(f"{text} is {named}, which is not an address of this host; {found}")
+    return named
+
+
 def _own_addresses() -> list[str]:
-    """Every IPv4 address of this host but our bridges' (SIOCGIFCONF, netdevice(7))."""
+    """Every address of this host but our bridges' (SIOCGIFCONF, netdevice(7))."""
     buffer = array.array("B", bytes(40 * 256))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         request = struct.pack("iL", len(buffer), buffer.buffer_info()[0])
@@ -278,7 +345,16 @@ def _own_addresses() -> list[str]:
         socket.inet_ntoa(buffer[start + 20 : start + 24].tobytes())
         for start in range(0, length, 40)
         if not buffer[start : start + 16].tobytes().startswith(OWN_BRIDGES)
-    ]
+    ] + [a for name, a in _ipv6_addresses() if not name.encode().startswith(OWN_BRIDGES)]
+
+
+def _ipv6_addresses() -> Iterator[tuple[str, str]]:
+    """Each interface with an address of IPv6 that means something beyond its link."""
+    with contextlib.suppress(OSError), open("/proc/net/if_inet6") as file:
+        for line in file:
+            digits, _, _, scope, _, name = line.split()
+            if scope == "00":
+                yield name, str(ipaddress.IPv6Address(int(digits, 16)))
 
 
 def memory_bytes() -> int:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import errno
 import socket
-from dataclasses import dataclass
 
 import trio
 
+from swarmlet.quickclass import dataclass
 from swarmlet.transport import open_listeners
+
+EVERY_ADDRESS = "0.0.0.0"
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,10 +19,16 @@ class Doors:
     datagrams: trio.socket.SocketType
 
 
-async def open_doors(host: str, port: int) -> Doors:
-    """Raises OSError, with what to do if another program has the port."""
-    listeners = await open_listeners("" if host == "0.0.0.0" else host, port)
-    datagrams = trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+async def open_doors(host: str, port: int, *, ipv6: bool = False) -> Doors:
+    """Open them at *host*, 0.0.0.0 for every address. With *ipv6* other nodes use that.
+
+    Raises OSError, with what to do if another program has the port.
+    """
+    listeners = await open_listeners("" if host == EVERY_ADDRESS else host, port)
+    if ipv6 and host == EVERY_ADDRESS:
+        host = "::"
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    datagrams = trio.socket.socket(family, socket.SOCK_DGRAM)
     try:
         await _bind(datagrams, host, port)
     except OSError:

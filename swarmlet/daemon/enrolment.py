@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from swarmlet.codec import BadMessage
+from swarmlet.fields.errors import SpecError
 from swarmlet.identity import (
     Grant,
     Issued,
@@ -30,16 +31,18 @@ from swarmlet.identity import (
 )
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.identity.certificates import digest_of
-from swarmlet.manager.allocator import refuse_on_ingress
+from swarmlet.manager.allocator import refuse_on_ingress, refuse_other_family
 from swarmlet.manager.assignments import managers_of
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.levels import refuse_as_manager
 from swarmlet.manager.rootrotation import authority_of, trust_of
 from swarmlet.model import Availability, Cluster, Node, NodeFacts, NodeId, NodeSpec, NodeState, Role
-from swarmlet.model.validation import SpecError, usable_facts
+from swarmlet.model.facts import usable_facts
+from swarmlet.numerals import is_number
 from swarmlet.state import Draft
 from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown, Store
+from swarmlet.streams.addresses import format_address
 from swarmlet.transport import (
     EndOfStream,
     EnrolmentRefused,
@@ -58,7 +61,7 @@ class ManagerEnrolment:
     """swarmlet.transport.Enrolment on a manager; *leadership* is None while it does not lead.
 
     A joiner has one address and need not know which manager leads, so its request is handed on. A
-    renewal is not: it counts by the certificate of who asks, and a node knows all managers.
+    renewal is not: it counts by the caller's certificate, and a node knows all managers.
     """
 
     def __init__(
@@ -102,6 +105,7 @@ class ManagerEnrolment:
                 node = _new_node(node_id, public_key, request.facts, grant, leadership)
                 try:
                     refuse_on_ingress(state, node.facts.address)
+                    refuse_other_family(state, node.facts.address)
                     if node.spec.role is Role.MANAGER:
                         refuse_as_manager(state, node)
                 except (SpecError, ControlError) as exc:
@@ -181,7 +185,7 @@ class ManagerEnrolment:
             # A node that knows only an older root finds the way from this one over the crosses.
             chain=(certificate, *trust.crosses),
             bundle=trust,
-            managers=tuple(f"{m.address}:{m.port}" for m in managers),
+            managers=tuple(format_address((m.address, m.port)) for m in managers),
             clock=now,
         )
 
@@ -201,7 +205,7 @@ class ManagerEnrolment:
 
 
 async def _commit(leadership: Leadership, draft: Draft) -> bool:
-    """Write *draft*; False if somebody else wrote first. Raises EnrolmentUnavailable."""
+    """Write *draft*; False if another change came first. Raises EnrolmentUnavailable."""
     try:
         await leadership.commit(draft)
     except ChangeConflict:
@@ -225,6 +229,7 @@ def _new_node(
     schema = facts.facts.get("schema", "")[:9]
     return Node(
         id=id_,
+        settled_after=0,
         spec=NodeSpec(
             role=Role(grant.role.value),
             labels=dict(grant.labels),
@@ -234,9 +239,9 @@ def _new_node(
             NodeFacts(
                 hostname=facts.name,
                 address=host,
-                port=int(port) if port.isdigit() else 0,
+                port=int(port) if is_number(port) else 0,
                 engine_version=facts.version,
-                schema=int(schema) if schema.isdecimal() else 1,
+                schema=int(schema) if is_number(schema) else 1,
             )
         ),
         public_keys=(public_key,),

@@ -1,4 +1,4 @@
-"""Events: what `docker events` shows of this host, to whoever listens."""
+"""Events: what `docker events` shows of this host, to each listener."""
 
 from __future__ import annotations
 
@@ -6,20 +6,21 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 import trio
 
 from swarmlet.agent.building import MARK
+from swarmlet.agent.container import TASK_NAME
 from swarmlet.api.backend import Event
-from swarmlet.api.convert.containers import TASK_NAME
 from swarmlet.boundary import Boundary
-from swarmlet.daemon.happenings import between
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.state import ClusterState
-from swarmlet.store import Store
 from swarmlet.waiting import wait_any
+
+if TYPE_CHECKING:
+    from swarmlet.state import ClusterState
+    from swarmlet.store import Store
 
 #: Events that wait for one listener; a slower one misses the next.
 WAITING_MAX = 256
@@ -34,7 +35,7 @@ _ACTIONS = {
 }
 
 
-#: Containers of tasks that were told of: how they were, and what was said of them.
+#: Containers of tasks with events so far: their last status and attributes.
 Known: TypeAlias = dict[str, tuple[Status, Mapping[str, str]]]
 
 
@@ -87,6 +88,8 @@ class EventBus:
         await wait_any([over.wait, follow])
 
     def _tell_changes(self, before: ClusterState, after: ClusterState) -> None:
+        from swarmlet.daemon.happenings import between  # with a swarm
+
         for h in between(before, after):
             event = Event(
                 type=h.kind,
@@ -103,7 +106,7 @@ class EventBus:
     ) -> None:
         """Publish what happens to the containers of tasks, until cancelled.
 
-        Those run by hand are told of by who runs them (agent/local). *describe* gives name and
+        Those run by hand are published by agent/standalone. *describe* gives name and
         image of a task's container.
         """
         known: Known = {}
@@ -128,7 +131,9 @@ class EventBus:
             return
         if MARK in state.spec.annotations or state.status is before:
             return
-        attributes = _attributes(state, describe(container) or attributes)
+        # As it was called first: by its end the service may be gone, and its name with it.
+        name = {"name": attributes["name"]} if attributes else {}
+        attributes = _attributes(state, {**(describe(container) or attributes), **name})
         known[container] = state.status, attributes
         for action in _actions(before, state):
             more = {"exitCode": str(state.exit.code)} if state.exit is not None else {}

@@ -5,10 +5,9 @@ Pure. Fields are appended only: an older node reads those that it knows, a newer
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from swarmlet import VERSION
 from swarmlet.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.quickclass import dataclass
 from swarmlet.session import PROTOCOL
 
 FORMAT = 1

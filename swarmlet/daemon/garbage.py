@@ -1,8 +1,8 @@
 """When Python looks for garbage that reference counts do not find.
 
-Everybody waits meanwhile, the longer the more there is: for 50 ms with the modules alone, for 100
-beside 600 containers. So each look is at what is new since the one before, and only once an hour at
-everything: what has become garbage since it was looked at is found then.
+The whole process waits meanwhile, the longer the more there is: for 50 ms with the modules alone,
+for 100 beside 600 containers. So each look is at what is new since the one before, and only once an
+hour at everything: what has become garbage since it was looked at is found then.
 """
 
 from __future__ import annotations
@@ -19,9 +19,13 @@ LOOK_AT_ALL = 3600.0
 
 
 def look_at_what_is_new() -> None:
-    """Leave out what is there now, and from now on what each whole look has found in use."""
+    """Leave out what is there now, and from now on what each whole look has found in use.
+
+    __main__.py has put off all looks until then: they would find modules, which stay.
+    """
     gc.collect()
     gc.freeze()
+    gc.enable()
     gc.callbacks.append(_leave_out)
 
 

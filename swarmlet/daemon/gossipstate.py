@@ -12,7 +12,7 @@ import trio
 
 from swarmlet.api.gossipstate import Member, MemberNews, Setting, UserNews
 from swarmlet.daemon.facts import read_facts
-from swarmlet.daemon.neighbours import News
+from swarmlet.daemon.gossip import News
 from swarmlet.daemon.node import Node
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
@@ -32,11 +32,11 @@ class NodeGossipState:
         node = self._node
         if node is None:
             return ()
-        statistics = node.neighbours.statistics
+        statistics = node.gossip.statistics
         conflicts = {c.member: c for c in statistics.conflicts} if statistics is not None else {}
         health = {node.id: statistics.health} if statistics is not None else {}
         found = []
-        for id_, view in sorted(node.neighbours.members.items()):
+        for id_, view in sorted(node.gossip.members.items()):
             if not view.alive and not node.name_of(id_):
                 continue  # `node rm` removed it; gossip remembers it, lest old rumours revive it
             member = self._member(id_, view, conflicts.get(id_))
@@ -66,14 +66,14 @@ class NodeGossipState:
     def settings(self) -> Sequence[Setting]:
         if self._node is None:
             return ()
-        settings = self._node.neighbours.settings
+        settings = self._node.gossip.settings
         return [
             Setting(knob, write_knob(knob, getattr(settings.config, knob)), settings.origin(knob))
             for knob in BOUNDS
         ]
 
     def counters(self) -> Mapping[str, Any]:
-        statistics = self._node.neighbours.statistics if self._node is not None else None
+        statistics = self._node.gossip.statistics if self._node is not None else None
         if statistics is None:
             return {}
         plain: dict[str, Any] = {}
@@ -102,7 +102,7 @@ class NodeGossipState:
         if self._node is None:
             raise Unavailable("this node is not part of a swarm: there is no gossip to watch")
         send, receive = trio.open_memory_channel[MemberNews | UserNews](0)
-        async with self._node.neighbours.watch() as stream, trio.open_nursery() as nursery:
+        async with self._node.gossip.watch() as stream, trio.open_nursery() as nursery:
 
             async def translate() -> None:
                 with send:
@@ -134,7 +134,7 @@ class NodeGossipState:
         )
 
     def broadcast(self, name: str, payload: bytes) -> None:
-        if self._node is None or not self._node.neighbours.broadcast(name, payload):
+        if self._node is None or not self._node.gossip.broadcast(name, payload):
             raise Unavailable("this node does not gossip yet: it is joining, or in no swarm")
 
     def _name(self, id_: str) -> str:
@@ -143,7 +143,7 @@ class NodeGossipState:
 
     def _name_of_short(self, short: ShortId) -> str:
         assert self._node is not None
-        for id_ in self._node.neighbours.members:
+        for id_ in self._node.gossip.members:
             if short_id(id_) == short:
                 return self._name(id_)
         return short.hex()

@@ -13,7 +13,7 @@ from swarmlet.runtime.host import HostError, permitted_capabilities
 logger = logging.getLogger(__name__)
 
 CAP_MKNOD = 27  # linux/capability.h
-#: Of the host's init -> what of a unit's settings gives a service its own.
+#: Namespaces of the host's init, each with the unit settings that give a service its own.
 NAMESPACES = {
     "mnt": (syscalls.CLONE_NEWNS, "such as ProtectHome, ProtectSystem, PrivateTmp"),
     "net": (syscalls.CLONE_NEWNET, "PrivateNetwork"),

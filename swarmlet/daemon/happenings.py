@@ -6,10 +6,10 @@ Pure.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from swarmlet.model import Node, Replicated, Service, Table
+from swarmlet.quickclass import dataclass
 from swarmlet.state import ClusterState
 
 #: The tables whose changes are told, and how Docker calls what is in them.
@@ -54,7 +54,7 @@ def _name(row: Any) -> str:
 
 
 def _changes(was: Any, now: Any) -> dict[str, str]:
-    """Of what is asked for most often, the new value and the old one."""
+    """The new and the old value of the fields that are asked for most often."""
     old, new = _watched(was), _watched(now)
     changed = [name for name in new if new[name] != old[name]]
     return {f"{n}.new": new[n] for n in changed} | {f"{n}.old": old[n] for n in changed}

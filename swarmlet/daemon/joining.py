@@ -9,84 +9,48 @@ from __future__ import annotations
 import dataclasses
 import logging
 import shutil
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
+from pathlib import Path
 
 import trio
 
-from raft.replica import Replica
 from swarmlet import VERSION
 from swarmlet.agent.container import TASK_ID
-from swarmlet.api.backend import InitRequest, JoinRequest
-from swarmlet.daemon.config import Membership, Reach, Settings, parse_address
-from swarmlet.daemon.logkeys import keys_for_raft
-from swarmlet.daemon.manager import RAFT_FOLDER, Founding, cluster_bytes
-from swarmlet.daemon.node import JOURNAL
+from swarmlet.agent.journal import Journal
+from swarmlet.api.backend import JoinRequest
+from swarmlet.daemon.config import JOURNAL, RAFT_FOLDER, Membership, Reach, Settings, parse_address
 from swarmlet.identity import (
-    CertificateAuthority,
     Credentials,
     Issued,
     JoinFacts,
     KeyPair,
     MistypedToken,
     Role,
+    Seal,
     TrustBundle,
     Vault,
-    new_cluster_id,
-    node_id_of,
+    derive_key,
     parse_token,
 )
-from swarmlet.manager.control import settle_gossip
 from swarmlet.manager.errors import BadRequest, Unavailable
-from swarmlet.model import ClusterSpec, NodeId, NodeSpec
-from swarmlet.model import Role as NodeRole
-from swarmlet.model.validation import check_cluster
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.state import SCHEMA
-from swarmlet.swim.knobs import read_settings
+from swarmlet.streams.addresses import format_address
 from swarmlet.transport import ConnectFailed, EnrolmentRefused, enrol
 
 logger = logging.getLogger(__name__)
 
+JOURNAL_KEY_PURPOSE = b"agent journal"
 
-async def found_cluster(
-    request: InitRequest, settings: Settings, vault: Vault
-) -> tuple[Membership, Credentials, Founding]:
-    """Make a cluster's CA, and the identity and the log of its first manager."""
-    check_cluster(request.spec)
-    spec = settle_gossip(request.spec, ClusterSpec(), read_settings)
-    reach = await find_reach(settings, request.listen, request.advertise, None)
-    now = time.time()
-    cluster = new_cluster_id()
-    authority = CertificateAuthority.create(cluster, now=now)
-    key = await trio.to_thread.run_sync(vault.pending_key)
-    node = NodeId(node_id_of(key.public_key))
-    leaf = authority.issue(
-        key.public_key,
-        node=node,
-        role=Role.MANAGER,
-        now=now,
-        lifetime=spec.certificate_life,
-    )
-    trust = TrustBundle(roots=(authority.certificate,))
-    credentials = await _adopt_identity(vault, (leaf,), trust)
-    keys, folder = keys_for_raft(vault), settings.state_dir / RAFT_FOLDER
-    await trio.to_thread.run_sync(Replica.bootstrap, folder, keys, cluster_bytes(cluster))
-    founding = Founding(
-        spec=spec,
-        ca_certificate=authority.certificate,
-        ca_key=authority.key.pem,
-        node=node,
-        node_spec=NodeSpec(role=NodeRole.MANAGER, availability=request.availability),
-        public_key=key.public_key,
-        data_path_port=request.data_path_port or settings.data_path_port,
-    )
-    membership = Membership(cluster=cluster, node=node, settings=settings.where, **asdict(reach))
-    return membership, credentials, founding
+
+def open_journal(state_dir: Path, vault: Vault) -> Journal:
+    """The node's journal, which only the node's own identity opens."""
+    key = derive_key(vault.storage_key(), JOURNAL_KEY_PURPOSE)
+    return Journal(state_dir / JOURNAL, Seal(key))
 
 
 async def join_cluster(
@@ -101,20 +65,21 @@ async def join_cluster(
     if not managers:
         raise BadRequest("name the address of a manager to join: HOST:PORT")
     reach = await find_reach(settings, request.listen, request.advertise, managers[0][0])
+    vault.begin()
     key = await trio.to_thread.run_sync(vault.pending_key)
     facts = JoinFacts(
         name=settings.host_name,
-        address=f"{reach.advertise}:{reach.port}",
+        address=format_address((reach.advertise, reach.port)),
         version=VERSION,
         facts={"availability": request.availability.value, "schema": str(SCHEMA)},
     )
     issued = await _enrol(managers, token, key, facts)
-    credentials = await _adopt_identity(vault, issued.chain, issued.bundle)
+    credentials = await adopt_identity(vault, issued.chain, issued.bundle)
     if credentials.role is Role.MANAGER:
-        keys, folder = keys_for_raft(vault), settings.state_dir / RAFT_FOLDER
-        cluster = cluster_bytes(credentials.cluster)
-        await trio.to_thread.run_sync(Replica.create, folder, keys, cluster)
-    asked = [f"{host}:{port}" for host, port in managers]
+        from swarmlet.daemon.founding import make_log
+
+        await make_log(vault, settings.state_dir, credentials.cluster)
+    asked = list(map(format_address, managers))
     membership = Membership(
         cluster=credentials.cluster,
         node=credentials.node,
@@ -129,8 +94,8 @@ async def join_cluster(
 async def follow_settings(membership: Membership, settings: Settings) -> Membership:
     """Return where this node is reached now: elsewhere if *settings* say so since it joined.
 
-    What `init` and `join` were given holds until then. Where nobody could reach it a node does not
-    go: it stays, since its tasks must run, and says so in the log.
+    What `init` and `join` were given holds until then. A node does not move to an address where the
+    others cannot reach it: its tasks must run, so it stays, and says so in the log.
     """
     if membership.settings == settings.where:
         return membership
@@ -141,23 +106,23 @@ async def follow_settings(membership: Membership, settings: Settings) -> Members
             reach = await find_reach(settings, "", "", toward)
         except BadRequest as exc:
             logger.warning(
-                "settings not followed listen=%s advertise=%s: still reached at %s reason=%s",
+                "node settings not applied listen=%s advertise=%s: still reached at %s reason=%s",
                 *settings.where,
                 membership.advertise,
                 exc,
             )
             return membership
-        logger.info("settings followed listen=%s advertise=%s", reach.listen, reach.advertise)
+        logger.info("node settings applied listen=%s advertise=%s", reach.listen, reach.advertise)
         changed = dataclasses.replace(changed, **asdict(reach))
     try:
         await trio.to_thread.run_sync(changed.store, settings.state_dir)
     except OSError as exc:  # a full disk: the next start finds it out again
-        logger.warning("membership not stored reason=%s", exc)
+        logger.warning("list of managers not stored reason=%s", exc)
     return changed
 
 
 async def end_tasks(supervisor: Supervisor) -> None:
-    """End and remove what is left of tasks: of a node that could not start, nobody else does."""
+    """End and remove what is left of tasks: a node that could not start has no agent to do it."""
 
     async def end(state: ContainerState) -> None:
         try:
@@ -165,7 +130,7 @@ async def end_tasks(supervisor: Supervisor) -> None:
                 await supervisor.stop(state.id)
             await supervisor.remove(state.id, force=True)
         except (RuntimeFailure, OSError) as exc:
-            logger.warning("container of a task stays id=%s reason=%s", state.id, exc)
+            logger.warning("container of a task not removed id=%s reason=%s", state.id, exc)
 
     async with trio.open_nursery() as nursery:
         for state in supervisor.containers.values():
@@ -214,11 +179,12 @@ async def find_reach(settings: Settings, listen: str, advertise: str, toward: st
         raise BadRequest(str(exc)) from exc
 
 
-async def _adopt_identity(
-    vault: Vault, chain: tuple[bytes, ...], trust: TrustBundle
-) -> Credentials:
+async def adopt_identity(vault: Vault, chain: tuple[bytes, ...], trust: TrustBundle) -> Credentials:
     def adopt() -> Credentials:
         vault.store_pending(chain, trust)
-        return vault.promote_pending()
+        credentials = vault.promote_pending()
+        vault.storage_key()  # made now, to be synced with the rest
+        vault.settle()
+        return credentials
 
     return await trio.to_thread.run_sync(adopt)

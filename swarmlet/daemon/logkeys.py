@@ -39,7 +39,7 @@ class LogKeyKeeper:
 
     @property
     def number(self) -> int:
-        """Of the key that seals what is written now."""
+        """The number of the key that seals what is written now."""
         return self._held.number
 
     @property
@@ -66,7 +66,7 @@ class LogKeyKeeper:
             self._held = await trio.to_thread.run_sync(renew, cluster.log_key)
         if not self.changing:
             return
-        # Asked for just now, or begun in an earlier life.
+        # Asked for just now, or begun before a restart.
         logger.info("log key changing number=%d", self.number)
         await replica.change_key(self._held.keys[0])
         await trio.to_thread.run_sync(self._vault.forget_older_log_keys)

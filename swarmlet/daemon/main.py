@@ -26,6 +26,9 @@ logger = logging.getLogger(__name__)
 
 #: Seconds that everything gets to finish after SIGTERM.
 GRACE = 10.0
+#: Seconds of silence after which the loop counts as hanging. What takes it a tenth of a second
+#: took a small board whose disk was busy half a minute, and it was killed again and again.
+HANGS_AFTER = 300.0
 LOCK = "lock"
 
 
@@ -50,7 +53,7 @@ def main(settings: Settings) -> None:
 
 
 def make_private(folder: Path) -> None:
-    """Let nobody but this user look into *folder*, also if it was there before.
+    """Let only this user look into *folder*, also if it was there before.
 
     Volumes and images hold what containers put there, programs with the set-user-ID bit too: any
     user of the host who reached one could run it as root.
@@ -104,7 +107,7 @@ async def _serve(settings: Settings, boundary: Boundary) -> None:
     daemon = Daemon(settle_gateway(settings), boundary)
     async with trio.open_nursery() as nursery:
         await nursery.start(_wait_for_signal, daemon, systemd, nursery.cancel_scope)
-        nursery.start_soon(systemd.feed_watchdog)
+        nursery.start_soon(systemd.feed_watchdog, HANGS_AFTER)
         nursery.start_soon(look_at_all_seldom)
         await nursery.start(daemon.run)
         systemd.ready()

@@ -12,9 +12,10 @@ import logging
 import random
 import secrets
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -24,6 +25,8 @@ from raft.messages import ServerId
 from raft.replica import Replica
 from swarmlet.boundary import Boundary
 from swarmlet.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.daemon.autoscaling import Autoscaler, Dial
+from swarmlet.daemon.config import RAFT_FOLDER
 from swarmlet.daemon.faults import ManagerFault, explain
 from swarmlet.daemon.logkeys import LogKeyKeeper, keys_for_raft
 from swarmlet.daemon.raftlink import RaftLink
@@ -40,11 +43,9 @@ from swarmlet.manager.rebirth import is_reborn, rebirth, without_retired
 from swarmlet.model import (
     Cluster,
     ClusterId,
-    ClusterSpec,
     Node,
     NodeFacts,
     NodeId,
-    NodeSpec,
     NodeState,
     Role,
 )
@@ -56,9 +57,11 @@ from swarmlet.swim.knobs import read_settings
 from swarmlet.transport import FrameStream, Transport
 from swarmlet.waiting import leaf_of, wait_any
 
+if TYPE_CHECKING:
+    from swarmlet.daemon.founding import Founding
+
 logger = logging.getLogger(__name__)
 
-RAFT_FOLDER = "raft"
 EPOCH_BITS = 62
 #: Seconds that a change of Raft's membership may take.
 MEMBERSHIP_PATIENCE = 30.0
@@ -66,19 +69,6 @@ MEMBERSHIP_PATIENCE = 30.0
 MEMBERSHIP_RETRY = 2.0
 #: Seconds for a new leader to have its own entry committed and applied.
 CATCH_UP_PATIENCE = 10.0
-
-
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Founding:
-    """What the first manager writes into the empty store."""
-
-    spec: ClusterSpec
-    ca_certificate: bytes
-    ca_key: bytes
-    node: NodeId
-    node_spec: NodeSpec
-    public_key: bytes
-    data_path_port: int
 
 
 class Term:
@@ -103,8 +93,10 @@ class Manager:
         whereabouts: Callable[[Iterable[ManagerView]], list[ManagerView]],
         facts: Callable[[], NodeFacts],
         reach: ReachNode,
+        round_trips: Callable[[], Collection[float]],
         report_copy: ReportCopy,
         pin_image: PinImage,
+        dial_api: Dial,
         boundary: Boundary,
         rng: random.Random,
     ) -> None:
@@ -113,8 +105,10 @@ class Manager:
         self._cluster = cluster
         self._facts = facts
         self._reach = reach
+        self._round_trips = round_trips
         self._report_copy = report_copy
         self._pin_image = pin_image
+        self._dial_api = dial_api
         self._boundary = boundary
         self._rng = rng
         self.link = RaftLink(
@@ -160,7 +154,7 @@ class Manager:
         except* ManagerFault as faults:
             self.fault = str(leaf_of(faults))
         started, self._started = self._started, False
-        logger.error("manager takes no part reason=%s", self.fault)
+        logger.error("manager does not take part reason=%s", self.fault)
         if not started:
             task_status.started()
         await trio.sleep_forever()
@@ -193,7 +187,7 @@ class Manager:
                     await self._found(self.founding, status.term)
                 await self._be_reborn(status)
             except (ReadTimedOut, StoreNotLeader, OutcomeUnknown, ChangeConflict) as exc:
-                logger.warning("leadership not begun term=%d reason=%s", status.term, exc)
+                logger.warning("leadership not started term=%d reason=%s", status.term, exc)
                 await trio.sleep(1.0)
                 nursery.cancel_scope.cancel()
                 return
@@ -204,6 +198,7 @@ class Manager:
                 term=status.term,
                 rng=self._rng,
                 boundary=self._boundary,
+                round_trips=self._round_trips,
             )
             control = Control(
                 leadership,
@@ -224,6 +219,7 @@ class Manager:
             logger.info("leadership began term=%d index=%d", status.term, self.store.state.index)
             try:
                 nursery.start_soon(leadership.run_roles)
+                nursery.start_soon(Autoscaler(leadership, self._dial_api, self._boundary).run)
                 await self._keep_membership(leadership)
             finally:
                 self.term = None
@@ -267,6 +263,7 @@ class Manager:
         draft.put(
             Node(
                 id=founding.node,
+                settled_after=0,
                 spec=founding.node_spec,
                 facts=facts,
                 public_keys=(founding.public_key,),
@@ -340,7 +337,7 @@ class Manager:
                         await self.replica.change_membership(
                             Change((step,)), timeout=MEMBERSHIP_PATIENCE
                         )
-                        logger.info("manager votes no more server=%x", server)
+                        logger.info("manager no longer votes server=%x", server)
                     case Remove(server):
                         await self.replica.remove(ServerId(server), timeout=MEMBERSHIP_PATIENCE)
                         logger.info("manager removed server=%x", server)

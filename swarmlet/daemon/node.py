@@ -8,21 +8,18 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-import os
-import platform
 import random
 import time
 from collections.abc import Callable, Collection, Mapping
-from functools import cached_property
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet import VERSION
 from swarmlet.agent.agent import Agent
 from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.cards import way_to
+from swarmlet.agent.detours import elsewhere
 from swarmlet.agent.imaging import serve_blob
-from swarmlet.agent.journal import Journal
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.api.calls.exchange import Peer as ApiPeer
@@ -33,29 +30,27 @@ from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever,
 from swarmlet.daemon.config import (
     Membership,
     Settings,
-    address_on,
-    memory_bytes,
-    own_address,
     parse_address,
+    present_address,
 )
 from swarmlet.daemon.doors import Doors, open_doors
-from swarmlet.daemon.enrolment import ManagerEnrolment
-from swarmlet.daemon.manager import Founding, Manager
-from swarmlet.daemon.neighbours import Neighbours
+from swarmlet.daemon.gossip import NodeGossip
+from swarmlet.daemon.joining import open_journal
+from swarmlet.daemon.machine import machine_facts
 from swarmlet.daemon.quorum import why_no_leader
 from swarmlet.daemon.raftlog import see_to_log
 from swarmlet.daemon.removal import give_up_if_removed
 from swarmlet.daemon.roots import RootFollower
-from swarmlet.identity import ClusterClock, Credentials, Reason, Seal, Vault, derive_key
+from swarmlet.identity import ClusterClock, Credentials, Reason, Vault
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.images.store import ImageStore
-from swarmlet.manager.control import PinImage
 from swarmlet.manager.errors import Unavailable
-from swarmlet.manager.leadership import Leadership
-from swarmlet.model import ARCHITECTURES, NodeFacts, NodeId, Role
+from swarmlet.model import NodeFacts, NodeId, Role
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import BlobRequest, ManagerView, NodeView, Welcome
-from swarmlet.state import SCHEMA, ClusterState
+from swarmlet.state import ClusterState
+from swarmlet.streams.addresses import format_address
+from swarmlet.streams.tls import TlsStream
 from swarmlet.swim.messages import Ping, SyncDigest
 from swarmlet.swim.sealing import Keyring
 from swarmlet.transport import (
@@ -71,28 +66,25 @@ from swarmlet.transport import (
     Renewer,
     Transport,
 )
-from swarmlet.transport.tls import TlsStream
+
+if TYPE_CHECKING:
+    from swarmlet.daemon.founding import Founding
+    from swarmlet.daemon.manager import Manager
+    from swarmlet.daemon.pinning import ImagePinner
+    from swarmlet.manager.leadership import Leadership
 
 logger = logging.getLogger(__name__)
 
-JOURNAL_KEY_PURPOSE = b"agent journal"
-JOURNAL = "agent.db"
 #: Seconds to tell the others that this node leaves for good.
 FAREWELL_WITHIN = 10.0
-#: Seconds for a stream to another node of which somebody waits.
+#: Seconds for a stream to another node that a caller waits for.
 DIAL_WITHIN = 5.0
 #: How often the floor of time is written, at most: an idle disk stays idle.
 FLOOR_INTERVAL = 86_400.0
 #: Seconds between two tries to have the port, and between two looks at the host's address.
-LISTEN_RETRY, ADDRESS_LOOK = 1.0, 1.0
+LISTEN_RETRY, ADDRESS_LOOK, DOMAIN_LOOK = 1.0, 1.0, 20.0
 
-LOCKED = "it is locked since it was started: run `swarmlet unlock` on it"
-
-
-def open_journal(state_dir: Path, vault: Vault) -> Journal:
-    """The node's journal, which only the node's own identity opens."""
-    key = derive_key(vault.storage_key(), JOURNAL_KEY_PURPOSE)
-    return Journal(state_dir / JOURNAL, Seal(key))
+LOCKED = "it has been locked since its start: run `swarmlet unlock` on it"
 
 
 class Node:
@@ -111,10 +103,10 @@ class Node:
         network: HostNetwork,
         boundary: Boundary,
         respond: Respond,
-        pin_image: PinImage,
         rng: random.Random,
     ) -> None:
         self._settings = settings
+        self._network = network
         self._boundary = boundary
         self._membership = membership
         self._storing = trio.Lock()
@@ -143,7 +135,7 @@ class Node:
         )
         self._may: Mapping[NodeId, Role] = {}  # who belongs to the cluster, as this node was told
         self.on_role: Callable[[], None] | None = None  # the certificate is for another role now
-        self.neighbours = Neighbours(
+        self.gossip = NodeGossip(
             node=self.id,
             address=lambda: (self.address, self.port),
             is_manager=self.role is Role.MANAGER,
@@ -156,7 +148,8 @@ class Node:
             rng=rng,
         )
         self._nursery: trio.Nursery | None = None
-        self._pin_image = pin_image
+        self._images = images
+        self.pinner: ImagePinner | None = None  # on a manager
         self.renewer = Renewer(
             vault,
             self.transport,
@@ -188,8 +181,8 @@ class Node:
             other_managers=self._other_managers,
             connect=self._connect_session,
             dial_sync=self._dial_sync,
-            distance=self.neighbours.distance,
-            reach=self.neighbours.reach,
+            distance=self.gossip.distance,
+            reach=self.gossip.reach,
             assigned=self._assigned,
             welcomed=self._welcomed,
             hear_time=self._hear_time,
@@ -205,7 +198,8 @@ class Node:
 
     @property
     def address(self) -> str:
-        return self._membership.advertise
+        """Where other nodes reach this one."""
+        return self._network.detour.own_address or self._membership.advertise
 
     @property
     def port(self) -> int:
@@ -270,7 +264,7 @@ class Node:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             if must_listen:
-                doors = await open_doors(*self._listen)
+                doors = await open_doors(*self._listen, ipv6=":" in self.address)
                 await nursery.start(self._serve, doors)
             else:
                 nursery.start_soon(self._serve_when_possible)
@@ -294,14 +288,14 @@ class Node:
         with doors.datagrams:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self.transport.serve, doors.listeners, self._handlers())
-                nursery.start_soon(self.neighbours.run, doors.datagrams)
+                nursery.start_soon(self.gossip.run, doors.datagrams)
                 task_status.started()
 
     async def _serve_when_possible(self) -> None:
         complained = False
         while True:
             try:
-                doors = await open_doors(*self._listen)
+                doors = await open_doors(*self._listen, ipv6=":" in self.address)
             except OSError as exc:
                 if not complained:
                     logger.warning("not listening, tried again every second reason=%s", exc)
@@ -312,32 +306,35 @@ class Node:
             await self._serve(doors)
 
     async def _follow_address(self) -> None:
-        """Notice another address from the DHCP server, and tell everybody."""
+        """Notice another address from the DHCP server, and tell the other nodes."""
         while True:
-            await trio.sleep(ADDRESS_LOOK)
-            interface = self._membership.interface
+            name, toward = self._membership.interface, elsewhere(self.agent.nodes(), self.id)
+            is_domain = "." in name  # or an interface for a VLAN
+            await trio.sleep(DOMAIN_LOOK if is_domain else ADDRESS_LOOK)
             try:
-                address = address_on(interface) if interface else own_address(self._toward())
+                if is_domain:
+                    address = await trio.to_thread.run_sync(present_address, name, toward)
+                else:
+                    address = present_address(name, toward)
             except OSError:
                 continue  # no route just now: the old address is the best guess
-            if address != self.address:
+            if address != self._membership.advertise:
                 await self._move(address)
 
-    def _toward(self) -> str | None:
-        """An address on the network that the other nodes are on."""
-        others = [node.address for node in self.agent.nodes().values() if node.id != self.id]
-        return next((address for address in others if address), None)
-
     async def _move(self, address: str) -> None:
-        logger.info("own address changed before=%s now=%s", self.address, address)
+        logger.info("own address changed before=%s now=%s", self._membership.advertise, address)
         self._membership = dataclasses.replace(self._membership, advertise=address)
-        self.__dict__.pop("_fixed_facts", None)
-        self.neighbours.moved()
-        self.agent.network.poke()
+        self._tell_address()
         self.agent.link.moved()
+        await self._store_membership()
+
+    def _tell_address(self) -> None:
+        """Others reach this node at another address."""
+        self.gossip.moved()
+        self._network.poke()
+        self.agent.link.poke()
         if self.manager is not None:
             self.manager.link.moved()
-        await self._store_membership()
 
     async def store_membership(self) -> None:
         """One write after the other, each of what holds then. Raises OSError."""
@@ -348,7 +345,7 @@ class Node:
         try:
             await self.store_membership()
         except OSError as exc:  # a full disk: the next start finds it out again
-            logger.warning("membership not stored reason=%s", exc)
+            logger.warning("list of managers not stored reason=%s", exc)
 
     async def stop(self, *, back_in: float) -> None:
         """End in order: leadership goes to another, the leader learns how long we are away."""
@@ -363,7 +360,7 @@ class Node:
         The tasks have others in their places elsewhere, however long they take to end here.
         """
         with trio.move_on_after(FAREWELL_WITHIN):
-            await self.neighbours.leave()
+            await self.gossip.leave()
             await self.agent.link.farewell(0.0)
         await self.agent.worker.stop_all()
 
@@ -377,6 +374,8 @@ class Node:
             Protocol.SYNC: Framed(self._serve_sync),
         }
         if self.manager is not None:
+            from swarmlet.daemon.enrolment import ManagerEnrolment
+
             enrolment = ManagerEnrolment(self.manager.store, self._leadership, self._dial_leader_ca)
             authority = CertificateAuthorityService(enrolment)
             handlers[Protocol.RAFT] = Framed(self.manager.link.serve)
@@ -389,6 +388,11 @@ class Node:
         return term.leadership if term is not None else None
 
     def _make_manager(self) -> Manager:
+        # Workers need nothing of them.
+        from swarmlet.daemon.manager import Manager
+        from swarmlet.daemon.pinning import ImagePinner
+
+        self.pinner = ImagePinner(self._images, self._leadership)
         return Manager(
             state_dir=self._settings.state_dir,
             vault=self._vault,
@@ -396,44 +400,39 @@ class Node:
             node=self.id,
             transport=self.transport,
             address=lambda: (self.address, self.port),
-            whereabouts=self.neighbours.whereabouts,
+            whereabouts=self.gossip.whereabouts,
             facts=self._facts,
-            reach=self.neighbours.reach,
-            report_copy=self.neighbours.report_copy,
-            pin_image=self._pin_image,
+            reach=self.gossip.reach,
+            round_trips=self.gossip.round_trips,
+            report_copy=self.gossip.report_copy,
+            pin_image=self.pinner.pin,
+            dial_api=self.dial_api,
             boundary=self._boundary,
             rng=self._rng,
         )
 
     # Facts.
 
-    @cached_property
-    def _fixed_facts(self) -> NodeFacts:
-        return NodeFacts(
-            hostname=self._settings.host_name,
-            os="linux",
-            architecture=ARCHITECTURES.get(platform.machine(), platform.machine()),
-            nano_cpus=len(os.sched_getaffinity(0)) * 10**9,
-            memory_bytes=memory_bytes(),
-            engine_version=VERSION,
-            schema=SCHEMA,
-            address=self.address,
-            port=self.port,
-        )
-
     def _facts(self) -> NodeFacts:
-        # Until it is measured, the MTU is what it was: a restart writes nothing to the log.
+        # Until they are known, these are what they were: a restart writes nothing to the log.
         own = self.agent.find_node(self.id)
+        detour_address, detour_key = self._network.detour.facts
         server, fault = 0, self.lock
         if self.manager is not None:
             server, fault = self.manager.replica.server, self.manager.fault
         elif self.lock:  # it keeps its place among the managers
             server = next((m.raft_server for m in self.managers() if m.node == self.id), 0)
         return dataclasses.replace(
-            self._fixed_facts,
+            machine_facts(),
+            hostname=self._settings.host_name,
+            address=self.address,
+            port=self.port,
             raft_server=server,
             raft_fault=fault,
             underlay_mtu=self.agent.network.underlay_mtu or (own.underlay_mtu if own else 0),
+            tunnel_keys=self.agent.network.tunnel_keys or (own.tunnel_keys if own else ()),
+            detour_address=detour_address,
+            detour_key=detour_key,
         )
 
     # What the assignment says.
@@ -443,17 +442,17 @@ class Node:
         cluster = self.agent.cluster()
         if cluster is None:
             return
-        managers = sorted(f"{m.address}:{m.port}" for m in cluster.managers)
+        managers = sorted(format_address((m.address, m.port)) for m in cluster.managers)
         if managers and managers != self._membership.managers and self._nursery is not None:
-            # Where to begin, should the journal be lost: those of the join may be long gone.
+            # The managers to ask first if the journal is lost: those of the join may be gone.
             self._membership = dataclasses.replace(self._membership, managers=managers)
             self._nursery.start_soon(self._store_membership)
         keys = {key.epoch: key.key for key in cluster.gossip_keys}
         if cluster.gossip_epoch in keys:
             keyring = Keyring(self.cluster_id.encode(), keys, cluster.gossip_epoch)
-            self.neighbours.configure(keyring, cluster.gossip_preset, cluster.gossip_knobs)
+            self.gossip.configure(keyring, cluster.gossip_preset, cluster.gossip_knobs)
         nodes = self.agent.nodes().values()
-        self.neighbours.set_known(nodes)
+        self.gossip.set_known(nodes)
         before, self._may = self._may, who_may(nodes)
         if any(self._may.get(node) != role for node, role in before.items()):
             self.transport.recheck()
@@ -469,7 +468,11 @@ class Node:
     def _welcomed(self, welcome: Welcome, peer: Peer) -> None:
         if peer.node is not None:
             # After a cut we may be dead for each other, and it tells the others.
-            self.neighbours.look_at(NodeId(peer.node))
+            self.gossip.look_at(NodeId(peer.node))
+        is_found = self._membership.follows_address and not self._membership.interface
+        if is_found and self._network.detour.hear(welcome.seen, self._membership.advertise):
+            logger.info("reached from elsewhere address=%s seen=%s", self.address, welcome.seen)
+            self._tell_address()
         if peer.certificate is not None:
             self.clock.learn(welcome.now, peer.certificate)
             self.clock.follow(welcome.now, peer.certificate)
@@ -479,10 +482,10 @@ class Node:
     def _hear_time(self, now: float, leader: Peer) -> None:
         if leader.certificate is not None:
             self.clock.follow(now, leader.certificate)
-        # Of a leader whose certificate has ended others do not take the time: it renews first.
+        # Nodes ignore the time of a leader whose certificate has ended: it renews first.
         latest = now if leader.node == self.id else self.clock.now()
         if self._credentials.certificate.not_after < latest:
-            self.renewer.hear_ended()  # somebody has set the clocks right
+            self.renewer.hear_ended()  # the clocks have been set right
 
     def _write_floor(self) -> None:
         if int(self.clock.floor) > int(self._floor_written):
@@ -491,7 +494,7 @@ class Node:
 
     def _other_managers(self) -> list[ManagerView]:
         """Where managers may be that no assignment names, or that have moved since it did."""
-        found = self.neighbours.whereabouts(self.managers())
+        found = self.gossip.whereabouts(self.managers())
         if self.manager is not None:
             found.append(ManagerView(node=self.id, address=self.address, port=self.port))
             if self.manager.leader is not None:
@@ -518,7 +521,7 @@ class Node:
     # Streams to and from other nodes.
 
     async def _connect_session(self, manager: ManagerView) -> FrameStream:
-        where = (manager.address, manager.port)
+        where = (way_to(manager.address, self.address), manager.port)
         try:
             return await self.transport.connect(
                 where, Protocol.SESSION, node=manager.node or None, within=DIAL_WITHIN
@@ -552,7 +555,7 @@ class Node:
         """Open an sl-api/1 stream to *node*, or to the leader (None). Raises Unavailable."""
         target = node or self.leader
         if target is None:
-            raise Unavailable(why_no_leader(self.manager, self.neighbours.alive))
+            raise Unavailable(why_no_leader(self.manager, self.gossip.alive))
         view = self.agent.find_node(target)
         state = self._state()
         if state is not None and target in state.nodes:
@@ -586,6 +589,6 @@ class Node:
             case BlobRequest():
                 await serve_blob(self.agent.images.store, stream, first)
             case Ping() | SyncDigest():
-                await self.neighbours.serve_sync(stream, first)
+                await self.gossip.serve_sync(stream, first)
             case _:
                 raise BadMessage(f"{type(first).__name__} does not begin a sync stream")

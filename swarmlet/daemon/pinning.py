@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import (
     BadReference,
@@ -21,13 +23,16 @@ from swarmlet.images.reference import NO_REGISTRY, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.control import Pinned
 from swarmlet.manager.errors import ControlError
-from swarmlet.manager.leadership import Leadership
-from swarmlet.model import Role
-from swarmlet.model.validation import SpecError
+from swarmlet.model import Role, Table
+
+if TYPE_CHECKING:
+    from swarmlet.manager.leadership import Leadership
 
 logger = logging.getLogger(__name__)
 
 IMAGE_PATH = "task_template.container_spec.image"
+#: Docker's word for none, of a service that has names and no tasks.
+NO_IMAGE = "scratch:latest"
 #: Characters of a digest that are shown: `sha256:` and twelve digits.
 SHORT_DIGEST = 19
 
@@ -49,7 +54,7 @@ class ImagePinner:
 
         Raises:
             SpecError: it is not the name of an image.
-            ControlError: nobody has it; the text says what to do.
+            ControlError: neither a registry nor a node has it; the text says what to do.
         """
         try:
             reference = parse_reference(image)
@@ -58,6 +63,8 @@ class ImagePinner:
         if reference.digest is not None:
             return Pinned(reference.familiar)
         name = reference.tagged.familiar
+        if name == NO_IMAGE:
+            return Pinned(image)
         own = self._own(image)
         is_id = own is not None and name not in own.references
         known = self._newest_here(own, name)
@@ -88,15 +95,17 @@ class ImagePinner:
         )
 
     def known(self, name: str) -> set[str]:
-        """What *name* means in the swarm; several digests if nobody can say which."""
+        """What *name* means in the swarm; several digests if it is not known which."""
         return self._newest_here(self._own(name), name)
 
     def _newest_here(self, own: ImageRecord | None, name: str) -> set[str]:
         """The digest that got the name last, on a manager or by a service; several if unknown.
 
-        A worker's names count only where there is no other: whoever has a worker may call anything
+        A worker's names count only where there is no other: a user of a worker may call anything
         by any name, and it would run wherever the service does.
         """
+        if pushed := self._pushed(name):
+            return {pushed}
         found = [*self._named_by(Role.MANAGER, name), *self._used_by_services(name)]
         if own is not None:
             found.append((own.tagged_at, own.digest))
@@ -104,6 +113,12 @@ class ImagePinner:
         last = max((at for at, _ in found), default=0.0)
         newest = {digest for at, digest in found if at == last}
         return {own.digest} if own is not None and own.digest in newest else newest
+
+    def _pushed(self, name: str) -> str:
+        """What the swarm's own registry says that *name* is; "" if it does not say that."""
+        leadership, tag = self._leadership(), self._store.shelf.tag_in(parse_reference(name))
+        row = leadership.store.state.find(Table.IMAGE_TAG, tag) if leadership and tag else None
+        return str(row.digest) if row is not None else ""
 
     def _own(self, image: str) -> ImageRecord | None:
         """What this node's store has, where *image* may also be an id."""

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING
 
 from swarmlet.api.raftstate import RaftPeer
-from swarmlet.daemon.manager import Manager
 from swarmlet.model import NodeId
 
-#: Entries that a manager may be behind and be called up to date.
+if TYPE_CHECKING:
+    from swarmlet.daemon.manager import Manager
+
+#: Entries that a manager may be behind and still count as caught up.
 CAUGHT_UP = 1000
 
 
 def raft_peers(manager: Manager | None) -> dict[int, RaftPeer]:
-    """What this leader knows of the other managers, by their servers; nothing if it leads not."""
+    """What this leader knows of the other managers, by their servers; none if it does not lead."""
     status = manager.status if manager is not None else None
     if status is None:
         return {}
@@ -43,7 +46,7 @@ def why_no_leader(manager: Manager | None, alive: Callable[[], Collection[NodeId
 
 
 def missing_quorum(manager: Manager | None, alive: Callable[[], Collection[NodeId]]) -> str:
-    """Say who must come back before anybody can lead; "" if that is not the reason, or one does."""
+    """Say which managers must be back before one can lead; "" if one does, or that is not why."""
     status = manager.status if manager is not None else None
     if manager is None or status is None or status.leader is not None:
         return ""

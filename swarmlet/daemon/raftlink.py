@@ -1,7 +1,7 @@
 """Raft's messages between managers, over sl-raft/1: one stream a direction.
 
 A shell. A stream begins with RaftHello, which says which server speaks; the certificate says which
-node that is, and the store which server the node has, so nobody speaks for another. Messages to a
+node that is, and the store which server the node has, so none speaks for another. Messages to a
 server that cannot be reached are dropped and reported: Raft repeats what matters.
 """
 
@@ -160,7 +160,7 @@ class RaftLink:
         try:
             await stream.send(hello)
         except BaseException:
-            await stream.aclose()  # nobody else has it yet
+            await stream.aclose()  # no caller has it yet
             raise
         return stream
 
@@ -168,7 +168,7 @@ class RaftLink:
         assert self._replica is not None
         had_stream = False
         while True:
-            # A stream that broke is made anew at once, or a follower, which only ever answers,
+            # A stream that broke is made again at once, or a follower, which only ever answers,
             # would not find out that its leader is gone.
             try:
                 stream = await self._connect(to)
@@ -233,7 +233,7 @@ class RaftLink:
         heard = ManagerView(node=node, address=hello.address, port=hello.port, raft_server=server)
         before, self._heard[server] = self._heard.get(server), heard
         if before not in (None, heard) and server in self._peers:
-            self._peers[server].scope.cancel()  # it moved: nobody is where we speak to
+            self._peers[server].scope.cancel()  # it moved: our stream goes to its old address
         if hello.snapshot:
             await snapshotstream.receive_snapshot(stream, hello, server, replica)
             return

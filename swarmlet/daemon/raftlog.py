@@ -9,12 +9,7 @@ from pathlib import Path
 
 import trio
 
-from raft.disk import DirectoryLocked
-from raft.replica import Replica
-from raft.scan import LogDamaged
-from raft.walframes import WrongKey
-from swarmlet.daemon.logkeys import keys_for_raft
-from swarmlet.daemon.manager import RAFT_FOLDER, cluster_bytes
+from swarmlet.daemon.config import RAFT_FOLDER
 from swarmlet.identity import Credentials, Role, Vault
 from swarmlet.session import ManagerView
 
@@ -37,9 +32,14 @@ async def see_to_log(
     servers: dict[str, int] = {m.node: m.raft_server for m in managers}
     if not servers or servers.get(credentials.node) or vault.locked:
         return
-    keys, cluster = keys_for_raft(vault), cluster_bytes(credentials.cluster)
+    # A worker loads nothing of Raft.
+    from raft.disk import DirectoryLocked
+    from raft.scan import LogDamaged
+    from raft.walframes import WrongKey
+    from swarmlet.daemon.founding import make_log
+
     try:
-        await trio.to_thread.run_sync(Replica.create, folder, keys, cluster)
+        await make_log(vault, state_dir, credentials.cluster)
     except FileExistsError:
         return  # it has one
     except (OSError, LogDamaged, WrongKey, DirectoryLocked) as exc:

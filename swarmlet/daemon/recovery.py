@@ -26,6 +26,7 @@ from swarmlet.daemon.removal import removed_text
 from swarmlet.manager.errors import Conflicting, ControlError, Unavailable
 from swarmlet.model import NodeId, Role
 from swarmlet.session import ManagerView
+from swarmlet.streams.addresses import format_address
 
 logger = logging.getLogger(__name__)
 
@@ -119,14 +120,20 @@ class NodeRecovery:
         """Id, name and address of the other managers, as the state has them, or the agent."""
         rows = manager.store.state.nodes.values()
         found = {
-            row.id: (row.id, row.facts.hostname, f"{row.facts.address}:{row.facts.port}")
+            row.id: (
+                row.id,
+                row.facts.hostname,
+                format_address((row.facts.address, row.facts.port)),
+            )
             for row in rows
             if Role.MANAGER in (row.role, row.spec.role)
         }
         names = {row.id: row.name for row in node.agent.nodes().values()}
         for view in node.managers():
             name = names.get(view.node, view.node)
-            found.setdefault(view.node, (view.node, name, f"{view.address}:{view.port}"))
+            found.setdefault(
+                view.node, (view.node, name, format_address((view.address, view.port)))
+            )
         return [view for id_, view in found.items() if id_ != node.id]
 
     async def _ask(

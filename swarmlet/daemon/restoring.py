@@ -15,11 +15,10 @@ import trio
 from raft.repair import begin_from_backup
 from swarmlet.codec import pack
 from swarmlet.daemon.backup import BOOTS_SINCE, ENTRIES_SINCE, Backup
-from swarmlet.daemon.config import Membership, Settings
-from swarmlet.daemon.joining import find_reach
+from swarmlet.daemon.config import RAFT_FOLDER, Membership, Settings
+from swarmlet.daemon.joining import find_reach, open_journal
 from swarmlet.daemon.logkeys import keys_for_raft
-from swarmlet.daemon.manager import RAFT_FOLDER, cluster_bytes, new_epoch
-from swarmlet.daemon.node import open_journal
+from swarmlet.daemon.manager import cluster_bytes, new_epoch
 from swarmlet.identity import Credentials, Role, Vault
 from swarmlet.manager.rootrotation import authority_of, trust_of
 from swarmlet.session import ManagerView

@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 
 class RootFollower:
-    """*recheck* cuts off who has lost its rights, *renew* asks for another certificate."""
+    """*recheck* cuts off nodes that lost their rights, *renew* asks for another certificate."""
 
     def __init__(
         self,

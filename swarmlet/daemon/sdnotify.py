@@ -1,4 +1,4 @@
-"""Talk to systemd, or to whoever else set NOTIFY_SOCKET: ready, alive, stopping.
+"""Talk to systemd, or to another supervisor that set NOTIFY_SOCKET: ready, alive, stopping.
 
 sd_notify(3) is one datagram to one socket, so it needs no library. Without a supervisor every
 call is a no-op that returns False: the daemon calls them always.
@@ -16,9 +16,10 @@ import logging
 import os
 import socket
 from collections.abc import MutableMapping
-from dataclasses import dataclass
 
 import trio
+
+from swarmlet.quickclass import dataclass
 
 logger = logging.getLogger(__name__)
 
@@ -60,7 +61,7 @@ class Supervisor:
         return self.notify("WATCHDOG=1")
 
     def notify(self, *assignments: str) -> bool:
-        """Send *assignments*; whether there was somebody to send to. Never blocks, never raises.
+        """Send *assignments*; whether a supervisor is there for them. Never blocks, never raises.
 
         A supervisor that does not listen is its own problem: the daemon goes on without it.
         """
@@ -72,20 +73,24 @@ class Supervisor:
             try:
                 datagrams.sendto("\n".join(assignments).encode(), address)
             except OSError as error:
-                logger.warning("supervisor not notified reason=%s", error)
+                logger.warning("systemd not notified reason=%s", error)
                 return False
         return True
 
-    async def feed_watchdog(self) -> None:
+    async def feed_watchdog(self, at_least: float = 0.0) -> None:
         """Say "alive" as often as the watchdog wants; return at once if there is none.
 
-        Run it in the loop that must not hang: then its silence tells that the loop does.
+        Run it in the loop that must not hang: then its silence tells that the loop does. A watchdog
+        that would bite after less than *at_least* seconds is asked to wait for so long.
         """
         if self.watchdog_seconds is None:
             return
+        seconds = max(self.watchdog_seconds, at_least)
+        if seconds > self.watchdog_seconds:
+            self.notify(f"WATCHDOG_USEC={int(seconds * 1e6)}")
         while True:
             self.alive()
-            await trio.sleep(self.watchdog_seconds * WATCHDOG_SHARE)
+            await trio.sleep(seconds * WATCHDOG_SHARE)
 
 
 def _status(status: str) -> list[str]:

@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Collection
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 import trio
 
 from swarmlet.api.calls.upstream import Broken, fetch
 from swarmlet.api.sharing import Shared, read_shared_untrusted
-from swarmlet.daemon.node import Node
-from swarmlet.daemon.pinning import ImagePinner
 from swarmlet.images.errors import BadReference
-from swarmlet.images.reference import Digest, parse_reference
-from swarmlet.manager.assignments import node_view
+from swarmlet.images.reference import parse_reference
 from swarmlet.manager.errors import ControlError
-from swarmlet.manager.leadership import Leadership
+from swarmlet.model import Table
+from swarmlet.session import NodeView
+
+if TYPE_CHECKING:
+    from swarmlet.daemon.node import Node
+    from swarmlet.daemon.pinning import ImagePinner
+    from swarmlet.manager.leadership import Leadership
 
 logger = logging.getLogger(__name__)
 
-#: For the leader to say who has an image; without its answer the registry is asked.
+#: For the leader to say which nodes have an image; without its answer the registry is asked.
 LOOKUP_SECONDS = 5.0
 LOOKUP_BYTES_MAX = 256 * 1024
 
@@ -29,40 +34,56 @@ class NodeSharing:
 
     Args:
         node: None while this host belongs to no cluster.
-        leadership: None while another one leads.
+        leadership: None while another one leads; *pinner* knows its images.
     """
 
     def __init__(
-        self, node: Node | None, pinner: ImagePinner, leadership: Leadership | None
+        self,
+        node: Node | None = None,
+        pinner: ImagePinner | None = None,
+        leadership: Leadership | None = None,
     ) -> None:
         self._node = node
         self._pinner = pinner
         self._leadership = leadership
 
     def find(self, name: str) -> Shared | None:
-        if self._leadership is None:
+        if self._leadership is None or self._pinner is None:
             return None
+        if pinned := parse_reference(name).digest:
+            return Shared(pinned, self.holders([pinned]))
         known = self._pinner.known(name)
         if len(known) != 1:
             return None
         (digest,) = known
-        nodes = self._leadership.store.state.nodes
-        holders = set(self._leadership.observations.holders.get(digest, ()))
-        if self._node is not None and self._node.agent.images.store.is_complete(Digest(digest)):
-            holders.add(self._node.id)  # the word of it may still be on its way
-        return Shared(digest, tuple(node_view(nodes[id_]) for id_ in holders if id_ in nodes))
+        return Shared(digest, self.holders(known))
 
-    async def bring(self, name: str) -> bool:
+    def holders(self, digests: Collection[str]) -> tuple[NodeView, ...]:
+        if self._leadership is None:
+            return ()
+        from swarmlet.manager.rowviews import node_view  # with a swarm
+
+        state, known = self._leadership.store.state, self._leadership.observations.holders
+        found = {node for digest in digests for node in known.get(digest, ())}
+        # The word of what was pushed just now may still be on its way.
+        found |= {tag.node for tag in state.rows(Table.IMAGE_TAG).values() if tag.digest in digests}
+        if self._node is not None and any(self._node.agent.images.has(d) for d in digests):
+            found.add(self._node.id)
+        return tuple(node_view(state.nodes[id_]) for id_ in sorted(found) if id_ in state.nodes)
+
+    async def bring(self, name: str, *, runs: bool = False) -> bool:
         try:
             reference = parse_reference(name)
         except BadReference:
             return False
         node = self._node
-        if node is None or reference.digest is not None:
+        if node is None:
             return False
-        name = reference.tagged.familiar
+        name = (reference if reference.digest else reference.tagged).familiar
         found = self.find(name) if self._leadership else await self._ask_leader(node, name)
-        if found is None or not await node.agent.images.bring(name, found.digest, found.nodes):
+        if found is None:
+            return False
+        if not await node.agent.images.bring(name, found.digest, found.nodes, runs=runs):
             return False
         logger.info("image taken from another node name=%s digest=%s", name, found.digest)
         return True

@@ -31,7 +31,7 @@ from swarmlet.transport import EndOfStream, FrameStream
 #: First byte of a frame.
 CHUNK, END, FROM = b"c", b"e", b"f"
 POSITION_BYTES: Final = 4
-#: Seconds after which a follower is taken for one that says nothing before its receipt.
+#: Seconds without SnapshotHeld after which a follower counts as an older release.
 HELD_PATIENCE: Final = 5.0
 
 

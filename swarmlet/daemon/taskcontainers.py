@@ -3,41 +3,122 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 
+from swarmlet.agent.container import TASK_NAME, limits_of, part_of
 from swarmlet.agent.entry import Entry
-from swarmlet.agent.health import Health
+from swarmlet.agent.standalone.records import (
+    DEFAULT_NETWORK,
+    Attachment,
+    ContainerConfig,
+    PublishedPort,
+)
 from swarmlet.api.backend import TaskContainer
-from swarmlet.api.cluster.history import row_id
-from swarmlet.model import TaskId
-from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.model import HOST_NETWORK, TaskId
+from swarmlet.model.identifiers import row_id
+from swarmlet.model.subnets import ipv6_beside, length_of
+from swarmlet.session import NetworkView, TaskAssignment
 
 
 def containers_of(
-    entry: Entry, supervisor: Supervisor, name_of: Callable[[str], str]
+    entry: Entry, find_network: Callable[[str], NetworkView | None]
 ) -> Iterator[tuple[TaskId, TaskContainer]]:
-    """Return each container by the id of its row. *name_of* names a network by its id."""
-    if entry.task is None:
+    """Return each container by the id of its row."""
+    task, made_from = entry.task, entry.config
+    if task is None or made_from is None:
         return
-    image, limits = entry.task.template.container.image, entry.task.template.limits
+    config = replace(made_from, image=task.template.container.image)
+    # As it was made: when its service is removed, the task no longer knows how that was called.
+    own_name = made_from.labels.get(TASK_NAME, task.name)
     for end in entry.ends:
         row = row_id(end.container)
-        name = f"{entry.task.name.removesuffix(entry.id)}{row}"
-        yield row, TaskContainer(container=end.container, name=name, image=image)
+        name = f"{own_name.removesuffix(entry.id)}{row}"
+        yield row, TaskContainer(container=end.container, name=name, config=config)
+    yield from _companions_of(entry, task, find_network)
     if not entry.container:
         return
-    state = supervisor.state_of(entry.container)
     yield (
         entry.id,
         TaskContainer(
             container=entry.container,
-            name=entry.task.name,
-            image=image,
-            labels=state.spec.annotations if state is not None else {},
-            networks={name_of(e.network): e.address for e in entry.task.endpoints},
-            macs={name_of(e.network): e.mac for e in entry.task.endpoints},
-            health="" if entry.health is Health.NONE else entry.health.value,
-            restarts=entry.local.attempt,
-            network_limits=(limits.network_in, limits.network_out),
-            ports=entry.task.ports,
+            name=own_name,
+            config=_as_it_is_now(config, task, find_network),
+            health=entry.health,
+            restarts=entry.progress.attempt,
+            ports=tuple(
+                PublishedPort(
+                    target=port.target,
+                    protocol=str(port.protocol),
+                    address=port.ip,
+                    port=port.published,
+                )
+                for port in task.ports
+                if task.template.network_mode != HOST_NETWORK
+            ),
         ),
+    )
+
+
+def _companions_of(
+    entry: Entry, task: TaskAssignment, find_network: Callable[[str], NetworkView | None]
+) -> Iterator[tuple[TaskId, TaskContainer]]:
+    for companion in task.template.companions:
+        part = entry.parts.get(companion.name)
+        if part is None or part.config is None:
+            continue
+        view = part_of(task, companion, "host")
+        made_from = replace(part.config, image=companion.container.image)
+        config = _as_it_is_now(made_from, view, find_network)
+        yield (
+            row_id(part.container),
+            TaskContainer(
+                container=part.container,
+                name=part.config.labels.get(TASK_NAME, view.name),
+                config=config,
+                health=part.health,
+                restarts=part.restarts,
+            ),
+        )
+
+
+def _ipv6_of(network: NetworkView | None, address: str) -> str:
+    """With the length of the prefix, as the address itself."""
+    if network is None or not network.subnet_ipv6:
+        return ""
+    own = ipv6_beside(address, network.subnet, network.subnet_ipv6)
+    return f"{own}/{network.subnet_ipv6.partition('/')[2]}"
+
+
+def _as_it_is_now(
+    config: ContainerConfig,
+    task: TaskAssignment,
+    find_network: Callable[[str], NetworkView | None],
+) -> ContainerConfig:
+    """Return *config* with what may change while the container runs, and its addresses."""
+    if mode := task.template.network_mode:
+        return replace(
+            config, limits=limits_of(task.template), attachments=(Attachment(network=mode),)
+        )
+    attachments = []
+    for endpoint in task.endpoints:
+        network = find_network(endpoint.network)
+        length = 32
+        if network is not None:
+            length = length_of(endpoint.address, network.subnet, *network.more_subnets)
+        attachment = Attachment(
+            network=endpoint.network,
+            name=network.name if network is not None else endpoint.network,
+            asked_address=endpoint.address,
+            address=f"{endpoint.address}/{length}",
+            mac=endpoint.mac,
+            address_ipv6=_ipv6_of(network, endpoint.address),
+        )
+        attachments.append(attachment)
+    if not attachments:  # the host's bridge is its way out, and all that it has
+        attachments = [Attachment(network=DEFAULT_NETWORK, name=DEFAULT_NETWORK)]
+    return replace(
+        config,
+        limits=limits_of(task.template),
+        network=attachments[0].name,
+        attachments=tuple(attachments),
     )

@@ -1,4 +1,4 @@
-"""Who this user is at which registry.
+"""This user's logins at registries.
 
 Kept where Docker's client keeps it, $DOCKER_CONFIG/config.json or ~/.docker/config.json, so that
 one login serves both: in clear under "auths", or with a program (credsStore, credHelpers) that is
@@ -10,7 +10,6 @@ from __future__ import annotations
 import base64
 import json
 import os
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -49,7 +48,9 @@ class Logins:
         folder = os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker"
         self.path = path or Path(folder, "config.json")
         try:
-            self._document: dict[str, Any] = json.loads(decode(self.path.read_bytes()))
+            self._document: dict[str, Any] = json.loads(
+                decode(self.path.read_bytes()).strip() or "{}"
+            )
             if not isinstance(self._document, dict):
                 raise ValueError("it does not hold a JSON object")
         except FileNotFoundError:
@@ -134,10 +135,17 @@ def credentials(user: str, password: str, server: str) -> dict[str, str]:
 
 def _ask(helper: str, verb: str, given: str) -> str | None:
     """Return what *helper* says, None if it knows no such login. Raises LoginError."""
+    import subprocess  # few users have such a program
+
     try:
         done = subprocess.run(  # noqa: TID251 (only the command line calls it)
             [helper, verb], input=given, capture_output=True, text=True, timeout=HELPER_SECONDS
         )
+    except FileNotFoundError:
+        raise LoginError(
+            f"{helper}, which keeps the logins, is not installed; install it, or take credsStore"
+            " and credHelpers out of Docker's config.json"
+        ) from None
     except (OSError, subprocess.TimeoutExpired) as exc:
         raise LoginError(f"{helper}, which keeps the logins, cannot be asked: {exc}") from None
     if done.returncode == 0:

@@ -23,6 +23,35 @@ class BadFrame(Exception):
     """Bytes that are not frames."""
 
 
+#: Heads of shorter frames are kept: most lines of a log are such, and it has millions.
+KEPT_BYTES = 512
+
+
+class _Heads(dict[int, bytes]):
+    """What stands before the data of one *stream*, by its length."""
+
+    def __init__(self, stream: int) -> None:
+        super().__init__()
+        self._stream = stream
+
+    def __missing__(self, length: int) -> bytes:
+        head = HEADER.pack(self._stream, length)
+        if length < KEPT_BYTES:
+            self[length] = head
+        return head
+
+
+_HEADS = {stream: _Heads(stream) for stream in (STDOUT, STDERR)}
+
+
+def encode_frames(stream: int, lines: list[bytes]) -> bytes:
+    """Return a frame of STDOUT or STDERR for each of *lines*."""
+    pieces = [b""] * (2 * len(lines))
+    pieces[::2] = map(_HEADS[stream].__getitem__, map(len, lines))
+    pieces[1::2] = lines
+    return b"".join(pieces)
+
+
 def encode_frame(stream: int, data: bytes) -> bytes:
     return HEADER.pack(stream, len(data)) + data
 
@@ -56,7 +85,7 @@ def content_type(version: tuple[int, int], *, terminal: bool) -> str:
 
 
 class LogPlace:
-    """How far somebody has read a log, to go on there with another request.
+    """How far a client has read a log, to go on there with another request.
 
     Times alone do not tell: lines that were written together share one.
     """

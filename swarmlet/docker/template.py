@@ -23,8 +23,9 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any, TypeAlias
+
+from swarmlet.quickclass import dataclass
 
 
 class TemplateError(Exception):
@@ -77,7 +78,7 @@ SETS = re.compile(r"\s*\$(\w+)(?:\s*,\s*\$(\w+))?\s*:=")
 ESCAPES = {"t": "\t", "n": "\n", "r": "\r"}
 #: What a document has only if there is something to say: `{{if .State.Health}}` asks whether.
 SOMETIMES = frozenset(("Health", "Healthcheck", "Mounts", "Shell", "StopSignal", "StopTimeout"))
-#: Deeper than anybody nests by hand.
+#: Deeper than templates are nested by hand.
 DEPTH_MAX = 20
 
 
@@ -309,8 +310,10 @@ def _field(value: Any, name: str) -> Any:
             return value[name]
         if name in SOMETIMES:
             return None
-        if name == "ID" and "Id" in value:  # Docker's client takes both
-            return value["Id"]
+        # Docker's client takes the names of Go's fields as well: ID, NanoCPUs, DNS, APIVersion.
+        alike = [key for key in value if key.lower() == name.lower()]
+        if name[0].isupper() and len(alike) == 1:
+            return value[alike[0]]
         raise TemplateError(f"there is no field {name!r}; there are {', '.join(sorted(value))}")
     if value is None:
         return None

@@ -1,11 +1,11 @@
-"""Files that survive a power cut, and trees of files that somebody else made.
+"""Files that survive a power cut, and trees of files that other programs made.
 
 Nodes run on SD cards and lose their power without a warning, and images and containers hold files
-that nobody here has chosen. Both need care that is easily forgotten at one place of fifty, so it is
+that cannot be trusted. Both need care that is easily forgotten at one place of fifty, so it is
 written once.
 
 The life of a file. Its new text is written beside it, synced, put in its place by a rename, and the
-folder is synced. Whoever reads it finds the old text or the new one, whole. A tree is removed
+folder is synced. A reader finds the old text or the new one, whole. A tree is removed
 without following a link, however deep it is and whatever its modes are.
 
 All of it is synchronous and waits for the disk: call it in a worker thread. Standard library alone.

@@ -40,7 +40,16 @@ def write_atomically(path: Path, contents: bytes, *, sync: bool = True) -> None:
 
 def sync_folder(folder: Path) -> None:
     """Make the names in *folder* durable: a rename is not before its folder is (fsync(2))."""
-    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    _sync(folder, os.O_DIRECTORY)
+
+
+def sync_file(path: Path) -> None:
+    """Make durable what was written to the file without a sync."""
+    _sync(path, 0)
+
+
+def _sync(path: Path, flags: int) -> None:
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | flags)
     try:
         os.fsync(fd)
     finally:

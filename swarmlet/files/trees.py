@@ -1,4 +1,4 @@
-"""Trees of files that somebody else made: an image's author, or a container.
+"""Trees of files that come from an image's author or from a container.
 
 Sync: call it in a worker thread. The standard library alone.
 """
@@ -9,14 +9,18 @@ import _thread
 import errno
 import itertools
 import os
-from collections.abc import Iterator
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 
 FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 #: Folders in one another that are open at once.
 DEPTH_MAX = 8
 #: Folders of one tree that are open until all is removed; a container has six.
 KEPT_MAX = 16
-#: Removed folders that are still open, and how many may be: who outruns the disk waits for it.
+#: Removed folders that are still open, and how many may be: then callers wait for the disk.
 late: list[int] = []
 LATE_MAX = 100
 #: Held while a thread closes them.
@@ -34,9 +38,9 @@ def remove_tree(path: str | os.PathLike[str]) -> None:
     the tree is gone through until nothing is left.
 
     Some file systems (ext4 with "discard" and no journal) wait for the disk, a millisecond or ten
-    for each folder, when they give back its blocks: for one that nobody has open rmdir(2) does so,
-    and keeps everybody out of the parent meanwhile. So all are open until they are removed, and a
-    thread closes them.
+    for each folder, when they give back its blocks: for one that no process has open rmdir(2) does
+    so, and locks the parent meanwhile. So all are open until they are removed, and a thread closes
+    them.
 
     Raises OSError: a second call goes on with what this one left.
     """
@@ -44,7 +48,7 @@ def remove_tree(path: str | os.PathLike[str]) -> None:
         top = os.open(path, FOLDER)
     except FileNotFoundError:
         return
-    # A name that nobody can have taken: no earlier call that was cut off, and no container.
+    # A name that neither an earlier call that was cut off nor a container can have taken.
     token = os.urandom(8).hex()
     names = (f".removing-{token}-{serial}" for serial in itertools.count())
     removed = [top]
@@ -75,7 +79,7 @@ def _empty(folder: int, top: int, names: Iterator[str], removed: list[int], *, d
             os.unlink(name, dir_fd=folder)
             continue
         except FileNotFoundError:
-            continue  # somebody else was faster
+            continue  # another program removed it
         except IsADirectoryError:
             pass
         if depth == DEPTH_MAX:
@@ -107,7 +111,7 @@ def _let_go(folders: list[int]) -> None:
 
 def close_late() -> None:
     """Close what is late, unless another thread does."""
-    # Who adds more while the lock is held starts no thread, so look again after the release.
+    # A caller that adds more while the lock is held starts no thread, so look again after it.
     while late and closing.acquire(blocking=False):
         try:
             while late:

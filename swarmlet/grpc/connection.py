@@ -54,7 +54,9 @@ class Code(enum.IntEnum):
     CANCELLED = 1
     UNKNOWN = 2
     INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
     NOT_FOUND = 5
+    ALREADY_EXISTS = 6
     UNIMPLEMENTED = 12
     INTERNAL = 13
     UNAVAILABLE = 14
@@ -206,7 +208,8 @@ class Connection:
             }
         )
         self._wire.increment_flow_control_window(CONNECTION_BYTES)
-        await self._flush()
+        with suppress(*GONE):  # _listen() ends it then, as at any later moment
+            await self._flush()
 
     async def _listen(self) -> None:
         try:

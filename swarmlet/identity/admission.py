@@ -4,7 +4,7 @@ Pure. TLS has verified the chain and that the peer holds the key, and it has not
 clock: time is policy. A box that boots in 1970, or was off for two years, reaches the managers
 and renews by itself; what it may do until then is decided here.
 
-    about who calls                         certificate and list of nodes together decide
+    about callers                           certificate and list of nodes together decide
       not in the list, key not the node's   refused
       ended before now - skew               may renew, and a manager may vote
       signed by a retired root              the same
@@ -24,10 +24,10 @@ rises, so the answer "this has ended" stays true whatever the local clock says.
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
 
 from swarmlet.identity.certificates import NodeCertificate, Role, lesser
 from swarmlet.identity.trust import TrustBundle
+from swarmlet.quickclass import dataclass
 
 #: Clocks of one cluster may differ by this much before a date counts.
 SKEW = 600.0
@@ -36,7 +36,7 @@ SKEW = 600.0
 class Rights(enum.Enum):
     FULL = "full"
     RENEW_ONLY = "renew-only"  # and, as a manager, vote
-    VOTE_ONLY = "vote-only"  # of a manager that ours, which has no leader, has not heard of
+    VOTE_ONLY = "vote-only"  # for a manager that this one, which has no leader, has not heard of
 
 
 class Reason(enum.StrEnum):
@@ -145,7 +145,7 @@ def admit_unheard_of(
 ) -> Admitted:
     """Return what a manager may do at one that has no leader and has not heard of it.
 
-    Its copy of the list may be from before that manager came, and then nobody else could send it
+    Its copy of the list may be from before that manager came, and then no other node could send it
     a newer one. The certificate alone decides, so dates count.
 
     Raises:

@@ -1,14 +1,14 @@
 """The cluster's certificate authority: makes roots, signs nodes, signs its own successor.
 
-Sync, and about a third of a millisecond a signature. Whoever holds the private key of a root
-is the cluster: it lies in the sealed log, and never in a plain file.
+Sync, and about a third of a millisecond a signature. The holder of a root's private key controls
+the cluster: the key lies in the sealed log, and never in a plain file.
 """
 
 from __future__ import annotations
 
 import datetime
 import secrets
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -17,6 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from swarmlet.identity.certificates import Role, digest_of, load_untrusted
 from swarmlet.identity.keys import ID_BYTES, KeyPair, base32, public_key_untrusted
+from swarmlet.quickclass import dataclass
 
 DAY = 86400.0
 #: A root that ends takes the cluster with it; rotation, not its end, is what replaces one.
@@ -102,7 +103,7 @@ class CertificateAuthority:
         )
 
     def cross_sign(self, root: bytes, *, now: float) -> bytes:
-        """Return *root*'s name and key under our signature: who trusts us may trust it.
+        """Return *root*'s name and key under our signature, for those who trust us.
 
         The cross certificate ends with *root*, so that it never outlives its meaning.
         """

@@ -9,22 +9,21 @@ from __future__ import annotations
 import enum
 import hashlib
 import warnings
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import field
 from functools import cached_property
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
-from cryptography.utils import CryptographyDeprecationWarning
 from cryptography.x509.oid import NameOID
 
 from swarmlet.identity.keys import ID_LENGTH, UNREADABLE
+from swarmlet.quickclass import dataclass
 
-# cryptography only warns of serial numbers that RFC 5280 forbids. A stranger must not be able to
-# write to our stderr, and none of our certificates has one: for us it is a fault.
-warnings.filterwarnings(
-    "error", message="Parsed a serial number", category=CryptographyDeprecationWarning
-)
+# cryptography only warns of serial numbers and lengths of names that RFC 5280 forbids. A stranger
+# must not be able to write to our stderr, and none of our certificates has one: for us it is a
+# fault. The first has two wordings, by the library's version.
+warnings.filterwarnings("error", message="Parsed a .*serial number|Attribute's length must be")
 
 #: Ours are about 620 bytes.
 CERTIFICATE_BYTES_MAX = 16 * 1024
@@ -98,24 +97,29 @@ class NodeCertificate:
             ).checked()
         except BadCertificate:
             raise
-        except (*UNREADABLE, UnsupportedAlgorithm) as exc:
+        except UNREADABLE as exc:
             raise BadCertificate(f"not a node's certificate: {exc}") from exc
 
     def checked(self) -> NodeCertificate:
         for name, value in (("cluster", self.cluster), ("node", self.node)):
             if len(value) != ID_LENGTH or not (value.isascii() and value.isalnum()):
-                raise BadCertificate(f"not a node's certificate: {value!r:.60} is no {name} id")
+                raise BadCertificate(f"not a node's certificate: {value!r:.60} is not a {name} id")
         return self
 
 
-def load_untrusted(der: bytes) -> x509.Certificate:
-    """Return *der* as a certificate of any kind, or raise BadCertificate."""
-    if len(der) > CERTIFICATE_BYTES_MAX:
-        raise BadCertificate(f"{len(der)} bytes; at most {CERTIFICATE_BYTES_MAX} are read")
+def load_untrusted(
+    data: bytes, load: Callable[[bytes], x509.Certificate] = x509.load_der_x509_certificate
+) -> x509.Certificate:
+    """Return *data* as a certificate of any kind, or raise BadCertificate."""
+    if len(data) > CERTIFICATE_BYTES_MAX:
+        raise BadCertificate(f"{len(data)} bytes; at most {CERTIFICATE_BYTES_MAX} are read")
     try:
-        return x509.load_der_x509_certificate(der)
-    except (*UNREADABLE, x509.InvalidVersion, CryptographyDeprecationWarning) as exc:
+        certificate = load(data)
+        # These are parsed at their first use, which would be the caller's error.
+        _ = certificate.subject, certificate.public_key()
+    except (*UNREADABLE, Warning) as exc:
         raise BadCertificate(f"not a certificate: {exc}") from exc
+    return certificate
 
 
 def _attribute(name: x509.Name, oid: x509.ObjectIdentifier) -> str:

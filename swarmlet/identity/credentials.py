@@ -11,11 +11,13 @@ import os
 import ssl
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from swarmlet.files.memory import memory_file
 from swarmlet.identity.certificates import BadCertificate, NodeCertificate, Role
 from swarmlet.identity.keys import KeyPair
 from swarmlet.identity.trust import TrustBundle, pem_of
+from swarmlet.quickclass import dataclass
 
 #: X509_V_FLAG_NO_CHECK_TIME (openssl/x509_vfy.h); the ssl module has no name for it.
 NO_CHECK_TIME = 0x200000
@@ -120,7 +122,7 @@ def _context(kind: int) -> ssl.SSLContext:
 @contextmanager
 def _memory_file(text: bytes) -> Iterator[str]:
     """Yield a path to *text* that is never on a disk: the ssl module loads keys only by path."""
-    fd = os.memfd_create("swarmlet-identity", os.MFD_CLOEXEC)
+    fd = memory_file("swarmlet-identity")
     try:
         os.write(fd, text)
         yield f"/proc/self/fd/{fd}"

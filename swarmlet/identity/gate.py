@@ -6,18 +6,18 @@ Pure: the wall clock is an argument.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from swarmlet.identity.admission import SKEW, Admitted, KnownNode, admit
 from swarmlet.identity.certificates import NodeCertificate
 from swarmlet.identity.credentials import Credentials
+from swarmlet.quickclass import dataclass
 
 
 class ClusterClock:
     """The time of the cluster as far as this node knows it.
 
     *floor* is the highest time that a manager ever told; keep it on disk with other writes. What
-    the leader told last goes on at the pace of *steady*, a clock that nobody sets.
+    the leader told last goes on at the pace of *steady*, a clock that is never set.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class Gate:
         )
 
     def floor_for(self, certificate: NodeCertificate) -> float:
-        """Return the time before which the certificate of who answers us must not have ended.
+        """Return the time before which an answering node's certificate must not have ended.
 
         0, any time: the list has this very key, so it is not an old one that was stolen.
         """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -13,12 +13,14 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import NameOID
 
+from swarmlet.quickclass import dataclass
+
 #: A request of ours is about 230 bytes; a key of another kind stays below this too.
 CSR_BYTES_MAX = 4096
 ID_BYTES = 16
 ID_LENGTH = 26  # 128 bits in base32
 #: What cryptography raises for bytes that it cannot make sense of; KeyError before its version 50.
-UNREADABLE = (ValueError, TypeError, KeyError)
+UNREADABLE = (ValueError, TypeError, KeyError, UnsupportedAlgorithm, x509.InvalidVersion)
 
 
 class BadKey(ValueError):
@@ -29,7 +31,7 @@ class BadRequest(ValueError):
     """The bytes are not a certificate request that a node of ours would send."""
 
 
-#: What is typed ends with so many letters that tell typing errors.
+#: Check letters at the end of what people type: they reveal typing errors.
 CHECK_LENGTH = 4
 
 
@@ -62,11 +64,11 @@ class KeyPair:
         """Return the key pair in *pem* (PKCS #8).
 
         Raises:
-            BadKey: it is none, or not of P-256.
+            BadKey: it is not one, or not of P-256.
         """
         try:
             key = serialization.load_pem_private_key(pem, password=None)
-        except (*UNREADABLE, UnsupportedAlgorithm) as exc:
+        except UNREADABLE as exc:
             raise BadKey(f"not a private key: {exc}") from exc
         if not isinstance(key, ec.EllipticCurvePrivateKey) or key.curve.name != "secp256r1":
             raise BadKey("a private key, but not an ECDSA key of P-256")
@@ -93,7 +95,7 @@ class KeyPair:
     def request(self) -> bytes:
         """Return a certificate request (DER), signed: the proof that the key is ours.
 
-        Its subject is only a courtesy to who reads it: the CA decides every field.
+        Its subject is only a courtesy to readers: the CA decides every field.
         """
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, self.node_id)])
         builder = x509.CertificateSigningRequestBuilder().subject_name(name)
@@ -120,7 +122,7 @@ def public_key_untrusted(spki: bytes) -> ec.EllipticCurvePublicKey | ed25519.Ed2
     """
     try:
         key = serialization.load_der_public_key(spki)
-    except (*UNREADABLE, UnsupportedAlgorithm) as exc:
+    except UNREADABLE as exc:
         raise BadRequest(f"not a public key: {exc}") from exc
     return _accepted(key)
 
@@ -147,7 +149,7 @@ def check_request_untrusted(csr: bytes) -> bytes:
         valid = request.is_signature_valid
     except BadRequest:
         raise
-    except (*UNREADABLE, UnsupportedAlgorithm, x509.InvalidVersion) as exc:
+    except UNREADABLE as exc:
         raise BadRequest(f"not a certificate request: {exc}") from exc
     if not valid:
         raise BadRequest("the request is not signed with the key that it asks for")

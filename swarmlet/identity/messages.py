@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from swarmlet.identity.trust import TrustBundle
+from swarmlet.quickclass import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,7 +90,7 @@ class JoinPending:
 
 class JoinFault(enum.StrEnum):
     TOKEN = "token"
-    REQUEST = "request"  # the CSR or a fact is no good
+    REQUEST = "request"  # the CSR or a fact is invalid
     RIGHTS = "rights"  # renewal without a certificate, or of a node that was removed
     BUSY = "busy"  # too many just now: try again
     UNAVAILABLE = "unavailable"  # no leader, or not a manager any more: try another manager

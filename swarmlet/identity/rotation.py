@@ -4,14 +4,14 @@ Pure. The state lies in the store; the leader asks advance() now and then what f
 
     stable      one root signs
     distribute  the new root and its cross go out with the sessions; the old one still signs
-    reissue     the new root signs, and chains carry the cross: whoever knows only the old root
-                verifies over it. Nodes renew, each after a pause of its own
+    reissue     the new root signs, and chains carry the cross: nodes that know only the old root
+                verify over it. Nodes renew, each after a pause of its own
     retire      all connected nodes have moved; the old root vouches for the rest until they have
                 moved too or the grace is over, then for renewals only (a node back after years
                 renews by that)
 
 With *compromised* the older roots are gone as soon as the connected nodes have moved, after ten
-minutes at the latest, and leave neither cross nor retired root: whoever has a key of theirs can
+minutes at the latest, and leave neither cross nor retired root: the thief of a key of theirs can
 sign anything. Nodes that were away then need a new token. A stolen key does not wait: such a
 rotation takes the place of one that is under way.
 """
@@ -21,10 +21,11 @@ from __future__ import annotations
 import enum
 import random
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from swarmlet.identity.certificates import digest_of
 from swarmlet.identity.trust import TrustBundle
+from swarmlet.quickclass import dataclass
 
 #: Seconds after which a connected node that has not taken the new bundle is not waited for.
 PATIENCE = 600.0
@@ -80,7 +81,7 @@ def begin(
     if rotation.phase in (Phase.DISTRIBUTE, Phase.REISSUE) and not compromised:
         raise RotationRefused(
             f"a rotation is under way (phase {rotation.phase}): `swarmlet ca` shows how far it is; "
-            "if somebody has a key, --compromised begins another one at once"
+            "if a key was stolen, --compromised begins another one at once"
         )
     if rotation.phase is Phase.RETIRE and not compromised:
         rotation = _stable(rotation, now)

@@ -19,12 +19,13 @@ import hashlib
 import hmac
 import os
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from swarmlet.identity.keys import CHECK_LENGTH, KeyPair, base32, check_letters
+from swarmlet.quickclass import dataclass
 
 MAGIC = b"SLS\x01"
 KEY_BYTES = 32
@@ -93,7 +94,7 @@ def parse_unlock_key(text: str) -> bytes:
     """Return the key in *text*.
 
     Raises:
-        MistypedKey: it is none; the text says why.
+        MistypedKey: it is not one; the text says why.
     """
     compact = "".join(text[:256].split())
     head, _, tail = compact.rpartition("-")
@@ -145,7 +146,7 @@ class WrappedKey:
         if self.locked:
             if unlock is None:
                 raise Locked(
-                    "this manager is locked since it was started: run `swarmlet unlock` on it, "
+                    "this manager has been locked since its start: run `swarmlet unlock` on it, "
                     "with the key that `swarmlet unlock-key` shows on another manager"
                 )
             raise Locked(
@@ -161,7 +162,7 @@ class WrappedKey:
     def added(
         self, storage_key: bytes, *, node: KeyPair | None = None, unlock: bytes | None = None
     ) -> WrappedKey:
-        """Return it with a copy for the keys given; who could open it before still can."""
+        """Return it with a copy for the keys given; keys that could open it before still can."""
         new = tuple(
             Wrap(opener, seal(key, storage_key, _CONTEXT)) for opener, key in _keys(node, unlock)
         )

@@ -20,11 +20,12 @@ import hashlib
 import hmac
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Protocol
 
 from swarmlet.identity.certificates import Role
 from swarmlet.identity.keys import CHECK_LENGTH, base32, check_letters
+from swarmlet.quickclass import dataclass
 
 PREFIX = "SWL1"
 SECRET_BYTES = 16
@@ -47,7 +48,7 @@ class MistypedToken(ValueError):
 
 
 class TokenFault(enum.StrEnum):
-    """Why a well-formed token does not let anybody in. Its value travels: only add to it."""
+    """Why a well-formed token lets no node in. Its value travels: only add to it."""
 
     OLD_GENERATION = "old-generation"
     UNKNOWN = "unknown"
@@ -134,7 +135,7 @@ def parse_token(text: str) -> Token:
     """Return the token that a person typed or pasted.
 
     Raises:
-        MistypedToken: it is none; the text says where it went wrong.
+        MistypedToken: it is not one; the text says where it went wrong.
     """
     compact = "".join(text[:TOKEN_LENGTH_MAX].split())
     if compact.upper().startswith("SWMTKN-"):

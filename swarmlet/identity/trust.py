@@ -8,7 +8,7 @@ may come back and renew, nothing else).
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import lru_cache
 
 from cryptography import x509
@@ -16,12 +16,14 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from swarmlet.identity.certificates import BadCertificate, digest_of, load_untrusted
+from swarmlet.identity.keys import UNREADABLE
+from swarmlet.quickclass import dataclass
 
 CERTIFICATES_MAX = 32
-#: A rotation leaves one cross and one retired root behind. Of those before the last twelve nodes
-#: that were away all the time need a new token.
+#: A rotation leaves one cross and one retired root behind. Nodes that were away for more than
+#: twelve rotations need a new token.
 RETIRED_MAX = 12
-#: Answers about signatures that are remembered: 0.3 ms each to find out, about 1 KB to keep.
+#: Results of signature checks that are cached: 0.3 ms each to find out, about 1 KB to keep.
 SIGNATURES_MAX = 512
 
 
@@ -63,7 +65,7 @@ class TrustBundle:
         """Return the bundle in which *root* is retired: its nodes may come back and renew."""
         roots = tuple(other for other in self.roots if other != root)
         assert root in self.roots
-        assert roots, "somebody has to vouch"
+        assert roots, "a bundle needs a root"
         retired = (*self.retired, root)
         gone = retired[:-RETIRED_MAX]
         return TrustBundle(
@@ -76,8 +78,8 @@ class TrustBundle:
     def newest_alone(self) -> TrustBundle:
         """Return the bundle in which only the newest root is left.
 
-        Whoever has the key of an older one could have signed anything, crosses too; and without
-        those nobody who knows only the roots before it would find the way to the newest.
+        The thief of an older root's key could have signed anything, crosses too. Without crosses no
+        node that knows only older roots finds the way to the newest.
         """
         return TrustBundle(roots=self.roots[-1:], version=self.version + 1)
 
@@ -87,7 +89,7 @@ def pinned_untrusted(bundle: TrustBundle, pin: str) -> TrustBundle:
 
     A root is accepted if it is the pinned one or if a cross certificate, signed by an accepted
     root, carries its key. What else is offered is left out: a newer root vouches for no older one,
-    and who joins by the newer one hears of the older ones from the cluster itself.
+    and a node that joins by the newer one hears of the older ones from the cluster itself.
 
     Raises:
         UntrustedBundle: it does not lead back to the pin.
@@ -151,7 +153,7 @@ def _signed_by(certificate: bytes, roots: tuple[bytes, ...]) -> bool:
 def _verifies(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature):  # other name, other kind of key, other key
+    except (*UNREADABLE, InvalidSignature):  # other name, other kind of key, other key
         return False
     return True
 
@@ -212,7 +214,4 @@ def pem_of(der: bytes) -> bytes:
 
 def der_of(pem: bytes) -> bytes:
     """Return the DER of the one certificate in *pem*, or raise BadCertificate."""
-    try:
-        return x509.load_pem_x509_certificate(pem).public_bytes(Encoding.DER)
-    except (ValueError, x509.InvalidVersion) as exc:
-        raise BadCertificate(f"not a certificate: {exc}") from exc
+    return load_untrusted(pem, x509.load_pem_x509_certificate).public_bytes(Encoding.DER)

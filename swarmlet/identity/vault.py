@@ -31,15 +31,16 @@ import os
 import re
 import threading
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 
-from swarmlet.files.durable import sync_folder, write_atomically
+from swarmlet.files.durable import sync_file, sync_folder, write_atomically
 from swarmlet.identity.certificates import BadCertificate
 from swarmlet.identity.credentials import Credentials
 from swarmlet.identity.keys import BadKey, KeyPair
 from swarmlet.identity.sealing import BadSeal, Locked, WrappedKey, derive_key, new_key
 from swarmlet.identity.trust import TrustBundle, der_of, from_pem_untrusted, pem_of, to_pem
+from swarmlet.quickclass import dataclass
 
 VERSION = 1
 #: Nothing longer is read: 32 roots and a chain are about 30 KB.
@@ -66,6 +67,22 @@ class Vault:
         # log's key come in threads of their own.
         self._wrapping = threading.RLock()
         self._unlock: bytes | None = None  # never on this disk
+        self._is_beginning = False
+
+    def begin(self) -> None:
+        """Leave all syncs to settle(), for a host that becomes a node: an SD card takes its time.
+
+        A host that is cut off before it is one forgets at its next start what is here.
+        """
+        self._is_beginning = True
+
+    def settle(self) -> None:
+        """Make durable what was written since begin()."""
+        self._is_beginning = False
+        for name in sorted(os.listdir(self.folder)):
+            sync_file(self.folder / name)
+        self._sync_folder()
+        sync_folder(self.folder.parent)
 
     def load(self) -> Credentials | None:
         """Return the credentials in use, None if this node has none yet.
@@ -227,6 +244,7 @@ class Vault:
 
     def erase(self) -> None:
         """Forget who this node is: what was sealed with its storage key stays shut for ever."""
+        self._is_beginning = False
         self._remove([*self._wrapped_names(), PENDING, CURRENT, TRUST])
         self._unlock = None
 
@@ -299,7 +317,7 @@ class Vault:
         text += f"sha256 {hashlib.sha256(text).hexdigest()}\n".encode()
         assert len(text) <= FILE_BYTES_MAX
         self._make_folder()
-        write_atomically(self.folder / name, text)
+        write_atomically(self.folder / name, text, sync=not self._is_beginning)
 
     def _remove(self, names: Iterable[str]) -> None:
         there = [name for name in names if (self.folder / name).exists()]
@@ -311,10 +329,12 @@ class Vault:
     def _make_folder(self) -> None:
         if not self.folder.is_dir():
             self.folder.mkdir(parents=True, mode=0o700)
-            sync_folder(self.folder.parent)
+            if not self._is_beginning:
+                sync_folder(self.folder.parent)
 
     def _sync_folder(self) -> None:
-        sync_folder(self.folder)
+        if not self._is_beginning:
+            sync_folder(self.folder)
 
     def _damaged(self, name: str, why: object) -> DamagedIdentity:
         return DamagedIdentity(

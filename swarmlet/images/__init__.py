@@ -14,7 +14,8 @@ The life of an image
     blobs.py     each blob is summed while it is written, fsynced, and only then has its name
     records.py   the manifest is read, the host's platform chosen, the configuration checked
     catalog.py   the image gets into the catalog, with its names; index.json is written
-    layers.py    the first container needs it: each layer is unpacked once, by chain id
+    layers.py    the first container needs it: each layer is unpacked once, by chain id; while it
+                 comes, if a container waits for it (following.py)
     store.py     peers read its blobs; pins keep it; without pin and tag it is collected
 
 A tag is resolved once, where the service is created; what travels in specs is the digest of the
@@ -24,12 +25,13 @@ Docker calls the image's id is the digest of the configuration.
 Invariants
 ----------
 
-1. A file in blobs/ was what its name says when it got there, and is on the disk for good.
+1. A file in blobs/ matched its digest when it was stored, and is durable.
 2. An image in the catalog was whole when it came. When the disk loses a blob later, the image is
-   incomplete (is_complete), never wrong, and fetching it again brings just that blob.
+   incomplete (is_complete), never wrong, and fetching it again brings just that blob. The
+   same holds of one whose layers were unpacked straight from a peer and never stored (whole.py).
 3. A layer that is half unpacked is never used: not after a crash (rename at the end), not after a
    power cut (the marker `settled`, see layers.py).
-4. Nothing is removed that a pin, a tag, or somebody's open operation needs.
+4. Nothing is removed that a pin, a tag, or an open operation needs.
 5. No byte of a stranger's tar is followed outside of its layer (placing.py), and none costs more
    than its bound: documents 4 MiB, headers 1 MiB, entries, bytes, depth, and a reserve of the disk.
 6. Memory does not grow with an image: about 2 MiB for each transfer or unpacking under way.
@@ -39,9 +41,10 @@ Files
 
 Pure: reference.py (names), document.py (strangers' JSON), manifest.py, config.py, changes.py
 (`--change`), words.py, catalog.py, table.py (index.json), tarstream.py, compression.py.
-Sync, in worker threads: files.py, blobs.py, placing.py, unpack.py, layers.py, records.py,
-archive.py.
-Trio: transfer.py, intake.py, store.py; registry.py and http.py, imported when a registry is needed.
+Sync, in worker threads: files.py, blobs.py, following.py, placing.py, unpack.py, layers.py,
+records.py, archive.py.
+Trio: transfer.py, intake.py, unpacking.py, store.py, whole.py; registry.py and http.py, imported
+when a registry is needed.
 
 Where we differ
 ---------------

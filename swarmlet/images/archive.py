@@ -4,9 +4,10 @@ Sync: call it in a worker thread. One tar may hold both layouts, and ours does:
 
     oci-layout, index.json, blobs/sha256/…      OCI image layout (docker save since 25)
     manifest.json, and the files it names       Docker's own (docker load of every version)
+    repositories                                names and their last layers, for scripts that look
 
 Loading is one pass, whatever the order of the members: each file goes into the blob store as it
-comes, and what the JSON at the end does not speak of goes again. The compressed form of an
+comes, and files that the JSON at the end does not name are deleted. The compressed form of an
 archive is found out by its first bytes.
 """
 
@@ -16,24 +17,22 @@ import contextlib
 import io
 import json
 import posixpath
-import zlib
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from typing import BinaryIO
 
 from swarmlet.images.blobs import BLOCK_BYTES, Blobs, BlobWriter
+from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.compression import (
     CHUNK_BYTES,
-    GZIP_LEVEL,
-    GZIP_WBITS,
     MAGIC_BYTES,
     OF_LAYERS,
+    Gzip,
     Pushback,
     decompress,
     sniff,
 )
 from swarmlet.images.config import decode_config_untrusted
-from swarmlet.images.document import DOCUMENT_BYTES_MAX, Field, read_document
+from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, read_json
 from swarmlet.images.errors import BadArchive, BadLayer, BadManifest, BadReference
 from swarmlet.images.manifest import (
     INDEXES,
@@ -52,6 +51,7 @@ from swarmlet.images.reference import Digest, Reference, digest_of, is_digest, p
 from swarmlet.images.table import FULL_NAME, LAYOUT, SHORT_NAME, encode_table
 from swarmlet.images.tarstream import BLOCK, Blocks, Entry, Kind, TarReader
 from swarmlet.images.unpack import LayerFacts, Readable, check_layer
+from swarmlet.quickclass import dataclass
 
 #: Files in an archive, and images that it may name.
 FILES_MAX = 50_000
@@ -79,7 +79,7 @@ def load_archive(
     does not take, it discards.
 
     Raises:
-        BadArchive: It is none, or something that it promises is missing.
+        BadArchive: It is not one, or something that it promises is missing.
     """
     contents = _Contents(blobs, hold, pulse)
     try:
@@ -164,7 +164,7 @@ class _Contents:
 def _read_oci(contents: _Contents) -> list[Loaded]:
     document = read_document(contents.document("index.json"), what="index.json")
     images: dict[Digest, Loaded] = {}
-    for entry in document["manifests"].items(most=IMAGES_MAX):
+    for entry in document["manifests"].required().items(most=IMAGES_MAX):
         target = read_descriptor(entry)
         if target.media_type not in MANIFESTS | INDEXES or is_attestation(target):
             continue
@@ -188,17 +188,14 @@ def _oci_names(target: Descriptor) -> Iterator[Reference]:
 
 
 def _read_docker(contents: _Contents, blobs: Blobs, hold: Callable[[Digest], bool]) -> list[Loaded]:
-    data = contents.document("manifest.json")
-    try:
-        images = Field(json.loads(data), "manifest.json")
-    except (ValueError, RecursionError) as error:
-        raise BadArchive(f"manifest.json is no JSON: {error}") from None
+    name = "manifest.json"
+    images = read_json(contents.document(name), what=name, path=name)
     found = []
     for image in images.items(most=IMAGES_MAX):
         config, config_size = contents.require(image["Config"].text())
         decoded = decode_config_untrusted(blobs.read(config, DOCUMENT_BYTES_MAX))
         layers = []
-        for layer in image["Layers"].items(most=len(decoded.diff_ids)):
+        for layer in image["Layers"].required().items(most=len(decoded.diff_ids)):
             digest, size = contents.require(layer.text())
             kind = sniff(contents.head(digest))
             named = f"{OCI_LAYER}+{kind}" if kind in OF_LAYERS else OCI_LAYER
@@ -208,7 +205,7 @@ def _read_docker(contents: _Contents, blobs: Blobs, hold: Callable[[Digest], boo
         )
         hold(digest_of(manifest))
         target = blobs.put(manifest)
-        names = tuple(_name(tag.text()) for tag in _optional_items(image["RepoTags"]))
+        names = tuple(_name(tag.text()) for tag in image["RepoTags"].items(most=IMAGES_MAX))
         found.append(Loaded(Descriptor(target, len(manifest), OCI_MANIFEST), names))
     return found
 
@@ -245,12 +242,12 @@ def import_layer(
 
 
 class _Stored:
-    """A file whose bytes are stored while somebody else reads them."""
+    """A file whose bytes are stored while the caller reads them."""
 
     def __init__(self, source: Pushback, writer: BlobWriter, *, plain: bool) -> None:
         self._source = source
         self._writer = writer
-        self._compressor = zlib.compressobj(GZIP_LEVEL, wbits=GZIP_WBITS) if plain else None
+        self._compressor = Gzip() if plain else None
 
     def read(self, count: int, /) -> bytes:
         data = self._source.read(count)
@@ -263,38 +260,62 @@ class _Stored:
             self._writer.write(self._compressor.flush())
 
 
-def save_archive(
-    images: Sequence[tuple[Descriptor, Manifest, Sequence[Reference]]], blobs: Blobs
-) -> Iterator[bytes]:
-    """Yield an archive of *images*: for each its manifest, what that holds, and its names.
+@dataclass(frozen=True, slots=True)
+class Saved:
+    """An image on its way into an archive: its manifest or index, what belongs to that, and its
+    names. *manifest* is for readers that know no indexes."""
+
+    target: Descriptor
+    content: tuple[Descriptor, ...]
+    manifest: Manifest
+    names: Sequence[Reference]
+
+
+def save_archive(images: Sequence[Saved], blobs: Blobs) -> Iterator[bytes]:
+    """Yield an archive of *images*.
 
     The same images give the same bytes. Raises BlobNotFound when a blob went away meanwhile.
     """
     yield from _member("oci-layout", [LAYOUT], len(LAYOUT))
     written: set[Digest] = set()
-    for target, manifest, _ in images:
-        for blob in (target, manifest.config, *manifest.layers):
+    for image in images:
+        for blob in image.content:
             if blob.digest not in written:
                 written.add(blob.digest)
                 with blobs.open(blob.digest) as file:
                     yield from _member(_blob_path(blob), _blocks(file), blob.size)
-    index = encode_table((target, names) for target, _, names in images)
+    index = encode_table((image.target, image.names) for image in images)
     yield from _member("index.json", [index], len(index))
     listed = [
         {
-            "Config": _blob_path(manifest.config),
-            "RepoTags": [name.familiar for name in names if name.tag] or None,
-            "Layers": [_blob_path(layer) for layer in manifest.layers],
+            "Config": _blob_path(image.manifest.config),
+            "RepoTags": [name.familiar for name in image.names if name.tag] or None,
+            "Layers": [_blob_path(layer) for layer in image.manifest.layers],
         }
-        for _, manifest, names in images
+        for image in images
     ]
-    docker = json.dumps(listed, separators=(",", ":")).encode()
+    docker = json.dumps(listed, separators=(",", ":")).encode() + b"\n"
     yield from _member("manifest.json", [docker], len(docker))
+    if repositories := _write_repositories(images):
+        names = json.dumps(repositories, separators=(",", ":")).encode() + b"\n"
+        yield from _member("repositories", [names], len(names))
     yield bytes(2 * BLOCK)
 
 
+def _write_repositories(images: Sequence[Saved]) -> dict[str, dict[str, str]]:
+    """Names and tags with the digests of their last layers, as `docker save` has them since 25."""
+    found: dict[str, dict[str, str]] = {}
+    for image in images:
+        last = next(reversed(image.manifest.layers), None)
+        for name in image.names:
+            if name.tag and last:
+                digest = last.digest.removeprefix("sha256:")
+                found.setdefault(name.familiar_name, {})[name.tag] = digest
+    return found
+
+
 def _member(name: str, chunks: Iterable[bytes], size: int) -> Iterator[bytes]:
-    import tarfile  # only who saves an image needs it
+    import tarfile  # only needed to save an image
 
     header = tarfile.TarInfo(name)
     header.size, header.mode = size, 0o644
@@ -316,10 +337,6 @@ def _plain(target: Descriptor) -> Descriptor:
     return Descriptor(target.digest, target.size, target.media_type)
 
 
-def _optional_items(entry: Field) -> Iterator[Field]:
-    return entry.items(most=IMAGES_MAX) if entry.exists else iter(())
-
-
 def _name(text: str) -> Reference:
     try:
         return parse_reference(text)
@@ -335,7 +352,7 @@ def _decode(raw: bytes) -> str:
     try:
         return raw.decode()
     except UnicodeDecodeError:
-        raise BadArchive("the archive has a file name that is no UTF-8") from None
+        raise BadArchive("the archive has a file name that is not UTF-8") from None
 
 
 def rechunk(parts: Iterable[bytes | memoryview]) -> Generator[bytes, None, None]:
@@ -348,3 +365,13 @@ def rechunk(parts: Iterable[bytes | memoryview]) -> Generator[bytes, None, None]
             buffer = io.BytesIO()
     if buffer.tell():
         yield buffer.getvalue()
+
+
+def saved_of(image: ImageRecord, names: Sequence[Reference], *, whole: bool) -> Saved:
+    """How *image* goes into an archive; docker's older releases know no indexes."""
+    if whole:
+        return Saved(image.target, image.content, image.manifest, names)
+    manifest = image.manifest
+    size = next((blob.size for blob in image.content if blob.digest == image.manifest_digest), 0)
+    target = Descriptor(image.manifest_digest, size, manifest.media_type)
+    return Saved(target, (target, manifest.config, *manifest.layers), manifest, names)

@@ -19,16 +19,18 @@ import errno
 import hashlib
 import itertools
 import logging
+import math
 import os
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Generator, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
 from swarmlet.files.durable import sync_folder
 from swarmlet.images.errors import BlobNotFound, DigestMismatch, NoSpace
+from swarmlet.images.files import WRITE_BYTES, start_writing
 from swarmlet.images.manifest import BLOB_BYTES_MAX
 from swarmlet.images.reference import Digest, digest_of, is_digest, parse_digest
 
@@ -38,7 +40,11 @@ logger = logging.getLogger(__name__)
 BLOCK_BYTES = 1024 * 1024
 #: Bytes that are given to a peer at once.
 SEND_BYTES = 256 * 1024
-#: A beginning that nobody went on with for so long is given up (seconds).
+#: The same where a thread gives all of it. Larger blocks cost page faults at each use.
+POUR_BYTES = 64 * 1024
+#: Seconds for which a blob is believed after it was summed.
+PROVEN_SECONDS = 3600.0
+#: A partial blob that no transfer has resumed for so long is given up (seconds).
 PARTIAL_AGE_MAX = 24 * 3600.0
 
 
@@ -50,6 +56,7 @@ class Blobs:
         self._lock = threading.Lock()
         self._sizes: dict[Digest, int] = {}
         self._held: Counter[Digest] = Counter()
+        self._proven: dict[Digest, float] = {}  # when a blob was known to be what its name says
         self._names = itertools.count()
 
     def recover(self) -> None:
@@ -84,8 +91,15 @@ class Blobs:
         if digest in self._sizes:
             with contextlib.suppress(FileNotFoundError):
                 return open(self._path(digest), "rb", buffering=0)
-            self._sizes.pop(digest, None)  # somebody else removed it
+            self._sizes.pop(digest, None)  # another program removed it
         raise BlobNotFound(f"{digest} is not on this node")
+
+    def open_coming(self, digest: Digest) -> BinaryIO | None:
+        """Return a blob that is here or on its way as a file, which may grow; None before that."""
+        for path in (self._partial(digest), self._path(digest)):
+            with contextlib.suppress(FileNotFoundError):
+                return open(path, "rb", buffering=0)
+        return None
 
     def read(self, digest: Digest, bytes_max: int) -> bytes:
         """Return a small blob, verified. Raises BlobNotFound when it is rotten, as when absent."""
@@ -118,6 +132,34 @@ class Blobs:
         if last:
             yield last
 
+    def pour(self, digest: Digest, offset: int, take: Callable[[memoryview], None]) -> None:
+        """Give *take* what read_blocks() yields, in buffers that are used again.
+
+        What was verified, or written, a short time ago is not summed again: the one who gets it
+        does so, too.
+        """
+        total = None if offset or self._is_proven(digest) else hashlib.sha256()
+        waiting, free = memoryview(bytearray(POUR_BYTES)), memoryview(bytearray(POUR_BYTES))
+        last = waiting[:0]
+        with self.open(digest) as file:
+            file.seek(offset)
+            while count := file.readinto(free):  # type: ignore[attr-defined]
+                if total:
+                    total.update(free[:count])
+                if last:
+                    take(last)
+                last, waiting, free = free[:count], free, waiting
+        if total:
+            if f"sha256:{total.hexdigest()}" != digest:
+                self.quarantine(digest)
+                raise DigestMismatch(f"{digest} is damaged on this node's disk")
+            self._proven[digest] = time.monotonic()
+        if last:
+            take(last)
+
+    def _is_proven(self, digest: Digest) -> bool:
+        return time.monotonic() - self._proven.get(digest, -math.inf) < PROVEN_SECONDS
+
     def verify(self, digest: Digest) -> bool:
         """Read the whole blob and say whether its name is still true; if not, it is gone."""
         total = hashlib.sha256()
@@ -134,6 +176,7 @@ class Blobs:
         logger.warning("image blob damaged digest=%s action=removed", digest)
         with self._lock:
             self._sizes.pop(digest, None)
+            self._proven.pop(digest, None)
             self._path(digest).unlink(missing_ok=True)
 
     # Writing.
@@ -149,7 +192,7 @@ class Blobs:
     ) -> BlobWriter:
         """Begin a blob, or go on with *expected*, whose beginning may be here.
 
-        Who cannot go on begins *afresh*, in a file of its own: others may bring the same blob.
+        A sender that cannot go on begins *afresh*, in its own file: others may bring the same blob.
 
         Raises:
             NoSpace: The disk has no room for *size* bytes more beside its reserve.
@@ -180,8 +223,9 @@ class Blobs:
         disk = os.statvfs(self._ingest)
         free = disk.f_bavail * disk.f_frsize
         if free - wanted < self._free_bytes_min:
+            what = f"{wanted >> 20} MiB do not fit" if wanted >> 20 > 0 else "the disk is full"
             raise NoSpace(
-                f"{max(wanted, 0) >> 20} MiB do not fit: {free >> 20} MiB are free on the disk of"
+                f"{what}: {free >> 20} MiB are free on the disk of"
                 f" {self._folder.parent.parent}, of which {self._free_bytes_min >> 20} MiB are kept"
                 " free; remove images (`image prune`) or data"
             )
@@ -194,6 +238,7 @@ class Blobs:
         with self._lock:
             os.replace(temporary, self._path(digest))
             self._sizes[digest] = size
+            self._proven[digest] = time.monotonic()
 
     # Keeping and removing.
     def hold(self, digest: Digest) -> bool:
@@ -208,7 +253,7 @@ class Blobs:
             self._held = +self._held
 
     def discard(self, unwanted: Collection[Digest]) -> tuple[list[Path], int]:
-        """Take those that nobody holds out of use; return what is left to unlink, and its bytes.
+        """Take those that are not held out of use; return what is left to unlink, and its bytes.
 
         Renaming is fast and done under the lock; the unlinking of gigabytes is the caller's.
         """
@@ -218,6 +263,7 @@ class Blobs:
                 if digest in self._held or digest not in self._sizes:
                     continue
                 freed += self._sizes.pop(digest)
+                self._proven.pop(digest, None)
                 path = self._ingest / self._name("old")
                 with contextlib.suppress(FileNotFoundError):
                     os.rename(self._path(digest), path)
@@ -235,7 +281,7 @@ class Blobs:
         return found
 
     def discard_partials(self) -> None:
-        """Give up the beginnings that are old and that nobody goes on with."""
+        """Give up partial blobs that are old and that no transfer resumes."""
         oldest = time.time() - PARTIAL_AGE_MAX
         for path in self._ingest.iterdir():
             if path.name.startswith(("new-", "old-")):
@@ -275,11 +321,12 @@ class BlobWriter:
         self._sum = hashlib.sha256()
         self._done = False
         self._file = open(temporary, "ab+", buffering=0, opener=_private)  # noqa: SIM115
-        self.offset = 0
+        self.offset = self._begun = 0
         self._file.seek(0)
         while block := self._file.read(BLOCK_BYTES):
             self._sum.update(block)
             self.offset += len(block)
+        self._begun = self.offset
         if size is not None and self.offset > size:
             self.restart()
 
@@ -287,6 +334,9 @@ class BlobWriter:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
         self._file.close()
         if not (self._done or self._keeps):
             self._temporary.unlink(missing_ok=True)
@@ -295,7 +345,7 @@ class BlobWriter:
         """Forget the beginning: the source cannot go on in the middle."""
         self._file.truncate(0)
         self._sum = hashlib.sha256()
-        self.offset = 0
+        self.offset = self._begun = 0
 
     def write(self, data: bytes | memoryview) -> None:
         """Append *data*. Raises DigestMismatch when there is more of it than was announced."""
@@ -309,6 +359,9 @@ class BlobWriter:
         with self._full_disk_is_no_space():
             while view:
                 view = view[self._file.write(view) :]
+        if (waiting := self.offset - self._begun) >= WRITE_BYTES:
+            start_writing(self._file.fileno(), self._begun, waiting)
+            self._begun = self.offset
 
     @property
     def digest(self) -> Digest:
@@ -353,8 +406,8 @@ def _private(path: str, flags: int) -> int:
 
 
 @contextlib.contextmanager
-def holding(blobs: Blobs) -> Iterator[Callable[[Digest], bool]]:
-    """Give a `hold` whose blobs are all released at the end."""
+def holding(blobs: Blobs, digests: Iterable[Digest] = ()) -> Iterator[Callable[[Digest], bool]]:
+    """Hold *digests*, and give a `hold` for more; all are released at the end."""
     held: list[Digest] = []
 
     def hold(digest: Digest) -> bool:
@@ -362,6 +415,8 @@ def holding(blobs: Blobs) -> Iterator[Callable[[Digest], bool]]:
         return blobs.hold(digest)
 
     try:
+        for digest in digests:
+            hold(digest)
         yield hold
     finally:
         blobs.release(held)

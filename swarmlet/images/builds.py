@@ -1,7 +1,7 @@
 """What builds have in a store beside whole images: drafts, and the layers of steps that were done.
 
-A draft is an image that is not finished: containers are made of it by its digest, and nobody else
-sees it. A step is found again by a key of all that it depends on, so that it is not done twice; its
+A draft is an image that is not finished: containers are made of it by its digest, and no list shows
+it. A step is found again by a key of all that it depends on, so that it is not done twice; its
 layer is kept until it was not used for long, or until the steps take too much of the disk.
 
 Sync, in memory but for load() and save().
@@ -14,8 +14,8 @@ import os
 import time
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -36,13 +36,14 @@ from swarmlet.images.manifest import (
     read_descriptor,
 )
 from swarmlet.images.reference import Digest, digest_of
+from swarmlet.quickclass import dataclass
 
 logger = logging.getLogger(__name__)
 
 FILE = "steps.json"
-#: Steps that are remembered, those used last.
-STEPS_MAX = 1000
-#: Seconds for which a step that nobody asks for is remembered.
+#: Keys of steps that are remembered, those used last. A step has one or two.
+STEPS_MAX = 2000
+#: Seconds for which an unused step is remembered.
 AGE_MAX = 14 * 24 * 3600.0
 #: The part of the disk that layers may take which are there for the steps alone.
 SHARE = 10
@@ -78,12 +79,7 @@ class Builds:
         self, layers: Sequence[Descriptor], diff_ids: Sequence[Digest], architecture: str
     ) -> Iterator[Digest]:
         """Within the block there is an image of *layers*, bottom first, that says nothing more."""
-        config = ImageConfig(architecture, diff_ids=tuple(diff_ids))
-        written = encode_config(config)
-        described = Descriptor(digest_of(written), len(written), OCI_CONFIG)
-        manifest = Manifest(described, tuple(layers))
-        target = Descriptor(described.digest, 0, OCI_MANIFEST)
-        draft = ImageRecord(target, target.digest, manifest, config, tuple(layers))
+        draft = draft_of(layers, diff_ids, architecture)
         self._drafts[draft.digest] = draft
         self._uses[draft.digest] += 1
         try:
@@ -108,6 +104,12 @@ class Builds:
 
     def remember(self, key: str, done: Done) -> None:
         self._steps[key] = replace(done, used_at=time.time())
+
+    def take_tree(self, tree: Path, chain: Digest, size: int, entries: int) -> None:
+        """Have what a step left as its unpacked layer, so that it need not be unpacked. Blocks."""
+        if self._layers.find(chain) is None:
+            with suppress(OSError):  # it is unpacked when it is needed
+                self._layers.adopt(tree, chain, size, entries)
 
     def blobs(self) -> set[Digest]:
         """What must stay for drafts and steps."""
@@ -159,14 +161,14 @@ class Builds:
         """Steps that cannot be read are done again."""
         try:
             document = read_document(self._path.read_bytes(), what="the steps of builds")
-            for entry in document["steps"].items(most=STEPS_MAX):
-                has_layer = entry["layer"].exists
+            for entry in document["steps"].required().items(most=STEPS_MAX):
+                has_layer = entry["layer"].is_given
                 self._steps[entry["key"].text()] = Done(
                     read_descriptor(entry["layer"]) if has_layer else None,
                     Digest(entry["diff_id"].text()) if has_layer else None,
-                    Digest(entry["chain"].text()) if entry["chain"].exists else None,
+                    Digest(entry["chain"].text()) if entry["chain"].is_given else None,
                     entry["created"].text(),
-                    float(entry["used_at"].number()),
+                    float(entry["used_at"].integer(least=0)),
                 )
         except FileNotFoundError:
             pass
@@ -183,6 +185,18 @@ class Builds:
                 row |= {"layer": describe(done.layer), "diff_id": done.diff_id}
             rows.append(row)
         write_atomically(self._path, write_document({"steps": rows[-STEPS_MAX:]}))
+
+
+def draft_of(
+    layers: Sequence[Descriptor], diff_ids: Sequence[Digest], architecture: str
+) -> ImageRecord:
+    """Return an image of *layers*, bottom first, that says nothing more and is in no store."""
+    config = ImageConfig(architecture, diff_ids=tuple(diff_ids))
+    written = encode_config(config)
+    described = Descriptor(digest_of(written), len(written), OCI_CONFIG)
+    target = Descriptor(described.digest, 0, OCI_MANIFEST)
+    manifest = Manifest(described, tuple(layers))
+    return ImageRecord(target, target.digest, manifest, config, tuple(layers))
 
 
 def chain_of(diff_ids: Sequence[Digest]) -> Digest | None:

@@ -8,12 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from swarmlet.images.config import ImageConfig
-from swarmlet.images.errors import AmbiguousImage, BadReference, ImageNotFound
-from swarmlet.images.manifest import Descriptor, Manifest, chain_ids
+from swarmlet.images.errors import (
+    AmbiguousImage,
+    BadReference,
+    ImageInUse,
+    ImageNotFound,
+    NoPlatform,
+)
+from swarmlet.images.manifest import Descriptor, Manifest, Platform, chain_ids, rank
 from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
+from swarmlet.quickclass import dataclass
 
 #: Hex digits of an id that are shown, as Docker does, and the shortest that is taken for one.
 SHORT_ID = 12
@@ -32,7 +39,9 @@ class ImageRecord:
         manifest_digest: The manifest for this host; the same as the target's without an index.
         content: All blobs that belong to it, the target first.
         names: Canonical; a name with a digest instead of a tag came with a pinned image.
-        tagged_at: When somebody gave it a tag last, in seconds since 1970; 0.0 if unknown.
+        tagged_at: When it was tagged last, in seconds since 1970; 0.0 if unknown.
+        variants: Of an index, the image for each platform that is here whole.
+        lacks_own: The index has an image for this host, but that is not here.
     """
 
     target: Descriptor
@@ -42,6 +51,8 @@ class ImageRecord:
     content: tuple[Descriptor, ...]
     names: tuple[Reference, ...] = ()
     tagged_at: float = 0.0
+    variants: tuple[ImageRecord, ...] = ()
+    lacks_own: bool = False
 
     @property
     def digest(self) -> Digest:
@@ -66,6 +77,33 @@ class ImageRecord:
     def chain(self) -> tuple[Digest, ...]:
         """The chain ids of its layers, bottom first."""
         return chain_ids(self.config.diff_ids)
+
+    @property
+    def platform(self) -> Platform:
+        """What it is for: an index knows better than configurations, which builders copy."""
+        return self.target.platform or self.config.platform
+
+    def name_in(self, text: str) -> Reference | None:
+        """Return the name of the image that *text* is; None when it is an id or a digest."""
+        with suppress(BadReference):
+            name = parse_reference(text)
+            if name in self.names:
+                return name
+        return None
+
+    def on(self, platform: Platform) -> ImageRecord:
+        """Return the image as hosts with *platform* use it. Raises NoPlatform: it is not here."""
+        variants = self.variants or (self,)
+        ranked = [(rank(platform, variant.platform), variant) for variant in variants]
+        found = [(place, variant) for place, variant in ranked if place is not None]
+        if not found:
+            here = ", ".join(sorted(str(variant.platform) for variant in variants))
+            raise NoPlatform(
+                f"{self.references[0] if self.references else self.digest} is not here for "
+                f"{platform}, only for {here}; `swarmlet pull --platform {platform}` brings it"
+            )
+        best = min(found, key=lambda item: item[0])[1]
+        return replace(best, names=self.names, tagged_at=self.tagged_at)
 
     def answers_to(self, digest: str) -> bool:
         return digest in (self.digest, self.manifest_digest, self.id)
@@ -152,7 +190,7 @@ class Catalog:
 
     # Changing.
     def with_image(self, image: ImageRecord) -> Catalog:
-        """Add *image*; its names move here from whoever had them, and it keeps those it had."""
+        """Add *image*; its names move here from other images, and it keeps those it had."""
         known = self.images.get(image.digest)
         kept = known.names if known else ()
         names = tuple(dict.fromkeys((*kept, *image.names)))
@@ -205,3 +243,40 @@ def _is_prefix(text: str) -> bool:
 
 def _begins(image: ImageRecord, prefix: str) -> bool:
     return _is_prefix(prefix) and image.id.startswith(f"sha256:{prefix}")
+
+
+def plan_removal(
+    image: ImageRecord,
+    text: str,
+    pins: Collection[Digest],
+    running: Collection[Digest],
+    *,
+    force: bool,
+) -> tuple[tuple[Reference, ...], bool]:
+    """Return the names that `image rm` of *text* takes from *image*, and whether that goes too.
+
+    Raises:
+        ImageInUse: With Docker's words.
+    """
+    name = image.name_in(text)
+    gone = (name,) if name else image.names
+    stays = any(kept.tag and kept not in gone for kept in image.names)
+    if name is None and len(image.references) > 1 and not force:
+        raise ImageInUse(
+            f"conflict: unable to delete {text} (must be forced): the image is referenced"
+            f" in multiple repositories, as {', '.join(image.references)};"
+            " remove those, or use force to remove all"
+        )
+    if name is None and is_pinned(image, running):
+        raise ImageInUse(
+            f"conflict: unable to delete {text} (cannot be forced): a running container"
+            " uses the image; stop it first, or remove single names"
+        )
+    pinned = is_pinned(image, pins)
+    if pinned and not stays and not force:
+        raise ImageInUse(
+            f"conflict: unable to remove {text} (must be forced): it is needed by a"
+            " container, or by a service's current or previous version; remove those"
+            " first, or use force to take the name away only"
+        )
+    return gone, not (stays or pinned)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 import posixpath
 import re
+import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeAlias
@@ -28,7 +29,13 @@ PORTS_MAX = 1024
 PORT_MAX = 65535
 
 _PORT = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?", re.IGNORECASE)
-_SIGNAL = re.compile(r"(?:SIG)?[A-Z][A-Z0-9+-]*|[0-9]{1,2}", re.IGNORECASE)
+_SIGNALS = "|".join(one.name.removeprefix("SIG") for one in signal.Signals)
+_SIGNAL = re.compile(
+    rf"(?:SIG)?(?:{_SIGNALS}|RTMIN\+[0-9]{{1,2}}|RTMAX-[0-9]{{1,2}})|[1-9]|[1-5][0-9]|6[0-4]",
+    re.IGNORECASE,
+)
+#: The name in `NAME=VALUE`, which may be in quotes and have blanks then.
+_NAME = re.compile(r"""(?:"(?:\\.|[^"\\])*"|'[^']*'|\\.|[^\s="'\\])+""")
 _DURATION = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ns|us|µs|ms|s|m|h)")
 _UNIT_NS = {
     "ns": 1,
@@ -148,10 +155,10 @@ def _shell(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
 
 
 def _stopsignal(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
-    signal = _one(rest, words)
-    if not _SIGNAL.fullmatch(signal):
-        raise BadChange(f"{signal!r} is not a signal")
-    return replace(config, stop_signal=signal)
+    name = _one(rest, words)
+    if not _SIGNAL.fullmatch(name):
+        raise BadChange(f"{name!r} is not a signal")
+    return replace(config, stop_signal=name)
 
 
 def _user(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
@@ -222,11 +229,17 @@ def _one(rest: str, words: Words) -> str:
     return found[0]
 
 
+def is_old_pair(rest: str) -> bool:
+    """Whether ENV or LABEL has one name, a blank, and the value behind it."""
+    name = _NAME.match(rest)
+    return name is not None and rest[name.end() : name.end() + 1].isspace()
+
+
 def _pairs(rest: str, words: Words) -> Iterator[tuple[str, str]]:
     """`a=1 b="x y"`, or the older `a 1 and all the rest`."""
-    first = re.split(r"[\s=]", rest, maxsplit=1)
-    if len(first) == 2 and rest[len(first[0])] != "=":
-        yield first[0], words.whole(first[1].strip())
+    if is_old_pair(rest):
+        key, value = rest.split(None, 1)
+        yield key, words.whole(value.strip())
         return
     for word in words.split(rest):
         key, equals, value = word.partition("=")

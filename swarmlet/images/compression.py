@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import importlib
 import re
+import struct
 import sys
 import zlib
 from collections.abc import Callable, Generator
@@ -23,18 +24,87 @@ XZ_MAGIC = b"\xfd7zXZ\0"
 #: bzip2's first four bytes are letters, as the name of a file in a tar could be; a block follows.
 BZIP2_MAGIC = re.compile(rb"BZh[1-9](1AY&SY|\x17rE8P\x90)")
 MAGIC_BYTES = 10
-#: What a layer may be by OCI's media types; the rest is compressed anew when it is taken in.
+#: What a layer may be by OCI's media types; the rest is compressed again when it is taken in.
 OF_LAYERS = frozenset({"gzip", "zstd"})
 #: Bytes that are read from a stream and given on at once.
-CHUNK_BYTES = 256 * 1024
+CHUNK_BYTES = 64 * 1024
 #: A frame may ask its reader for a window of up to 2 GiB; `zstd -19` uses 8 MiB, `--long` 128.
 ZSTD_WINDOW_LOG_MAX = 27
 #: `xz -9` wants 65 MiB.
 XZ_BYTES_MAX = 128 * 1024 * 1024
-#: zlib for gzip's framing. Level 1 gives 1.07 times the size of level 6 in 0.4 of the time
-#: (199 MB of /usr: 98.5 MB in 3.0 s, 92.4 MB in 7.7 s).
+#: zlib for gzip's framing.
 GZIP_WBITS = 31
+#: Level 1 gives 1.07 times the size of level 6 in 0.4 of the time
+#: (199 MB of /usr: 98.5 MB in 3.0 s, 92.4 MB in 7.7 s).
 GZIP_LEVEL = 1
+#: Of so many bytes the first few tell whether the rest is worth compressing: photos, jars and
+#: archives are not, and cost a second for each 30 MB.
+GZIP_BLOCK, GZIP_SAMPLE = 256 * 1024, 8 * 1024
+#: The same behind a block that was not: to look costs as much as to sum a third of the block.
+GZIP_GLANCE = 2 * 1024
+#: What is not goes into blocks as they are (RFC 1951, 3.2.4), of at most 65,535 bytes. Each has its
+#: length before it, and the same inverted. zlib makes them at a third of the speed.
+STORED_BYTES = 32 * 1024
+STORED_HEAD = struct.pack("<BHH", 0, STORED_BYTES, STORED_BYTES ^ 0xFFFF)
+GZIP_HEAD = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"  # RFC 1952, of no time and no system
+#: zlib for blocks without a frame of their own.
+RAW = -zlib.MAX_WBITS
+
+
+class Gzip:
+    """Compresses as zlib's own objects do; what would not get smaller is stored as it is.
+
+    The same bytes give the same result, however they come.
+    """
+
+    def __init__(self) -> None:
+        self._waiting = bytearray()
+        self._sum = self._size = 0
+        self._blocks = zlib.compressobj(GZIP_LEVEL, wbits=RAW)
+        self._is_storing = False
+
+    def compress(self, data: bytes) -> bytes:
+        if len(data) == GZIP_BLOCK and not self._waiting:
+            return self._take(data)
+        self._waiting += data
+        out = []
+        while len(self._waiting) >= GZIP_BLOCK:
+            out.append(self._take(take_off(self._waiting, GZIP_BLOCK)))
+        return b"".join(out)
+
+    def flush(self) -> bytes:
+        """Return the rest, and the end."""
+        last = self._take(bytes(self._waiting)) + self._blocks.flush()
+        return last + struct.pack("<II", self._sum, self._size & 0xFFFFFFFF)
+
+    def _take(self, block: bytes) -> bytes:
+        """Only the last *block* is shorter than GZIP_BLOCK."""
+        out: list[bytes | memoryview] = [] if self._size else [GZIP_HEAD]
+        sample = block[: GZIP_GLANCE if self._is_storing else GZIP_SAMPLE]
+        is_dense = len(zlib.compress(sample, GZIP_LEVEL)) > 0.95 * len(sample)
+        self._sum = zlib.crc32(block, self._sum)
+        self._size += len(block)
+        if is_dense and len(block) == GZIP_BLOCK:
+            if not self._is_storing:
+                # A whole number of bytes, after which other blocks may follow.
+                out.append(self._blocks.flush(zlib.Z_FULL_FLUSH))
+                self._is_storing = True
+            view = memoryview(block)
+            for start in range(0, GZIP_BLOCK, STORED_BYTES):
+                out += (STORED_HEAD, view[start : start + STORED_BYTES])
+        else:
+            if self._is_storing:
+                self._blocks, self._is_storing = zlib.compressobj(GZIP_LEVEL, wbits=RAW), False
+            out.append(self._blocks.compress(block))
+        return b"".join(out)
+
+
+def take_off(waiting: bytearray, count: int) -> bytes:
+    """Return the first *count* bytes of *waiting*, which loses them."""
+    with memoryview(waiting) as view:
+        found = bytes(view[:count])
+    del waiting[:count]
+    return found
 
 
 def sniff(head: bytes) -> str:

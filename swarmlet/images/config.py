@@ -7,14 +7,18 @@ written again; encode_config is for images that are made here.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime
 from typing import Any
 
-from swarmlet.images.document import Field, read_document, write_document
+from swarmlet.fields.reader import Field
+from swarmlet.images.document import read_document, write_document
 from swarmlet.images.manifest import LAYERS_MAX, Platform
 from swarmlet.images.reference import Digest, is_digest
+from swarmlet.quickclass import dataclass
 
+#: The file that the module of an OCI artifact for WebAssembly becomes.
+WASM_FILE = "module.wasm"
 #: Entries of the history: one an instruction, with and without a layer.
 HISTORY_MAX = 5_000
 
@@ -79,90 +83,116 @@ class ImageConfig:
 
     @property
     def created_at(self) -> float:
-        """Seconds since 1970; 0.0 where the maker gave no time, or none that can be read."""
-        try:
-            return datetime.fromisoformat(self.created).timestamp()
-        except (ValueError, OverflowError, OSError):
-            return 0.0
+        return moment_of(self.created)
+
+
+def moment_of(created: str) -> float:
+    """Seconds since 1970; 0.0 where the maker gave no time, or none that can be read."""
+    try:
+        return datetime.fromisoformat(created).timestamp()
+    except (ValueError, OverflowError, OSError):
+        return 0.0
 
 
 def decode_config_untrusted(data: bytes) -> ImageConfig:
     """Return the configuration that *data* is, or raise BadManifest with the path."""
     document = read_document(data, what="an image's configuration")
+    if document["layerDigests"].is_given:
+        return _read_module_config(document)
     inner = document["config"]
-    if not inner.exists:
-        inner = Field({}, "config")
     health = inner["Healthcheck"]
     return ImageConfig(
-        architecture=document["architecture"].text_or(),
-        os=document["os"].text_or("linux"),
-        variant=document["variant"].text_or(),
-        created=document["created"].text_or(),
-        author=document["author"].text_or(),
-        user=inner["User"].text_or(),
+        architecture=document["architecture"].text(""),
+        os=document["os"].text("linux"),
+        variant=document["variant"].text(""),
+        created=document["created"].text(""),
+        author=document["author"].text(""),
+        user=inner["User"].text(""),
         env=_read_env(inner["Env"]),
-        entrypoint=inner["Entrypoint"].texts_or_none(),
-        cmd=inner["Cmd"].texts_or_none(),
-        working_dir=inner["WorkingDir"].text_or(),
+        entrypoint=_texts_or_none(inner["Entrypoint"]),
+        cmd=_texts_or_none(inner["Cmd"]),
+        working_dir=inner["WorkingDir"].text(""),
         labels=inner["Labels"].text_map(),
-        exposed_ports=inner["ExposedPorts"].keys(),
-        volumes=inner["Volumes"].keys(),
-        stop_signal=inner["StopSignal"].text_or(),
-        healthcheck=_read_healthcheck(health) if health.exists else None,
+        exposed_ports=tuple(sorted(inner["ExposedPorts"].members())),
+        volumes=tuple(sorted(inner["Volumes"].members())),
+        stop_signal=inner["StopSignal"].text(""),
+        healthcheck=_read_healthcheck(health) if health.is_given else None,
         on_build=inner["OnBuild"].texts(),
-        shell=inner["Shell"].texts_or_none(),
-        diff_ids=_read_diff_ids(document["rootfs"]),
+        shell=_texts_or_none(inner["Shell"]),
+        diff_ids=_read_diff_ids(document["rootfs"].required()),
         history=_read_history(document["history"]),
     )
 
 
+def _read_module_config(document: Field) -> ImageConfig:
+    """Read the configuration of an OCI artifact whose one layer is a WebAssembly module."""
+    return ImageConfig(
+        architecture="wasm",
+        os=document["os"].text("wasip1"),
+        created=document["created"].text(""),
+        author=document["author"].text(""),
+        entrypoint=(f"/{WASM_FILE}",),
+        diff_ids=_read_digests(document["layerDigests"]),
+    )
+
+
+def _texts_or_none(entry: Field) -> tuple[str, ...] | None:
+    """None and the empty list differ: an empty `Cmd` clears, an absent one inherits."""
+    return entry.texts() if entry.is_given else None
+
+
 def _read_env(entry: Field) -> tuple[str, ...]:
-    for variable in entry.items() if entry.exists else ():
-        if variable.text().startswith("="):
-            raise variable.fail("a variable without a name")
+    for variable in entry.items():
+        if variable.text("").startswith("="):
+            variable.refuse("a variable without a name")
     return entry.texts()
 
 
 def _read_healthcheck(entry: Field) -> Healthcheck:
     return Healthcheck(
         entry["Test"].texts(),
-        entry["Interval"].number_or(),
-        entry["Timeout"].number_or(),
-        entry["StartPeriod"].number_or(),
-        entry["StartInterval"].number_or(),
-        entry["Retries"].number_or(),
+        entry["Interval"].integer(0, least=0),
+        entry["Timeout"].integer(0, least=0),
+        entry["StartPeriod"].integer(0, least=0),
+        entry["StartInterval"].integer(0, least=0),
+        entry["Retries"].integer(0, least=0),
     )
 
 
 def _read_diff_ids(rootfs: Field) -> tuple[Digest, ...]:
-    kind = rootfs["type"].text_or("layers")
+    kind = rootfs["type"].text("layers")
     if kind != "layers":
-        raise rootfs["type"].fail(f"{kind!r} is not made of layers")
+        rootfs["type"].refuse(f"{kind!r} is not made of layers")
+    return _read_digests(rootfs["diff_ids"])
+
+
+def _read_digests(entries: Field) -> tuple[Digest, ...]:
     found = []
-    for entry in rootfs["diff_ids"].items(most=LAYERS_MAX) if rootfs["diff_ids"].exists else ():
+    for entry in entries.items(most=LAYERS_MAX):
         if not is_digest(entry.text()):
-            raise entry.fail(f"{entry.text()[:80]!r} is no SHA-256 digest")
+            entry.refuse(f"{entry.text()[:80]!r} is not a SHA-256 digest")
         found.append(Digest(entry.text()))
     return tuple(found)
 
 
 def _read_history(history: Field) -> tuple[History, ...]:
-    if not history.exists:
-        return ()
     return tuple(
         History(
-            entry["created"].text_or(),
-            entry["created_by"].text_or(),
-            entry["author"].text_or(),
-            entry["comment"].text_or(),
+            entry["created"].text(""),
+            entry["created_by"].text(""),
+            entry["author"].text(""),
+            entry["comment"].text(""),
             entry["empty_layer"].value is True,
         )
         for entry in history.items(most=HISTORY_MAX)
     )
 
 
-def encode_config(config: ImageConfig) -> bytes:
-    """Return the document of *config*, without what was not said; decoding gives it back."""
+def encode_config(config: ImageConfig, extras: Mapping[str, str] | None = None) -> bytes:
+    """Return the document of *config*, without what was not said; decoding gives it back.
+
+    *extras* are members of other programs, which are not read here.
+    """
     health = config.healthcheck
     process: dict[str, Any] = {
         "User": config.user,
@@ -190,7 +220,7 @@ def encode_config(config: ImageConfig) -> bytes:
     }
     # The architecture, the system and the layers must stand there even when they are empty.
     required = {key: document[key] for key in ("architecture", "os", "config", "rootfs")}
-    return write_document(_said(document) | required)
+    return write_document(_said(document) | required | dict(extras or {}))
 
 
 def _write_healthcheck(health: Healthcheck) -> dict[str, Any]:

@@ -38,6 +38,14 @@ class BlobNotFound(ImageError):
     """This node, peer or registry has no such blob. Another one may have it."""
 
 
+class BlobComing(BlobNotFound):
+    """A node has not got it yet; *arrived* bytes of it are there."""
+
+    def __init__(self, message: str, arrived: int) -> None:
+        super().__init__(message)
+        self.arrived = arrived
+
+
 class ImageNotFound(ImageError):
     """No image here answers to the name, the id or the digest."""
 
@@ -64,6 +72,10 @@ class RegistryError(ImageError):
 
 class RegistryUnavailable(RegistryError):
     """The registry could not be reached, or was busy for too long. Trying later may help."""
+
+
+class WithoutTls(RegistryUnavailable):
+    """What answers there does not speak TLS. Trying again does not help."""
 
 
 class RegistryDenied(RegistryError):

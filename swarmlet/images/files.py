@@ -1,4 +1,4 @@
-"""What the file system and the kernel are asked besides. Sync: call it in a worker thread."""
+"""Other calls of the file system and the kernel. Sync: call it in a worker thread."""
 
 from __future__ import annotations
 
@@ -7,6 +7,10 @@ import os
 from pathlib import Path
 
 _libc = ctypes.CDLL(None, use_errno=True)
+#: linux/fs.h
+SYNC_FILE_RANGE_WRITE = 2
+#: Bytes of a large file after which start_writing() is worth a call.
+WRITE_BYTES = 8 * 1024 * 1024
 
 
 def sync_file_system(path: Path) -> None:
@@ -22,6 +26,17 @@ def sync_file_system(path: Path) -> None:
             raise OSError(number, os.strerror(number), str(path))
     finally:
         os.close(handle)
+
+
+def start_writing(file: int, offset: int, count: int) -> None:
+    """Have the kernel begin to write a part of *file* to the disk; do not wait for it.
+
+    Left alone it keeps half a gigabyte in memory, and the sync at the end waits for all of it. No
+    promise comes of it, so an error, as of a file system that cannot do it, means nothing.
+    """
+    _libc.sync_file_range(
+        file, ctypes.c_int64(offset), ctypes.c_int64(count), SYNC_FILE_RANGE_WRITE
+    )
 
 
 def boot_id() -> str:

@@ -10,17 +10,22 @@ from __future__ import annotations
 
 import os
 import re
+import select
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from functools import partial
 from urllib.parse import urljoin, urlsplit
 
 import h11
 import trio
 
-from swarmlet.images.errors import RegistryError, RegistryUnavailable
+from swarmlet.h11stream import FAULTS, ClientStream
+from swarmlet.images.errors import RegistryError, RegistryUnavailable, WithoutTls
 from swarmlet.images.proxies import Proxy, find_proxy
+from swarmlet.images.transfer import Take, wait_for_file
+from swarmlet.numerals import is_number
+from swarmlet.quickclass import dataclass
 from swarmlet.waiting import leaf_of
 
 #: Seconds for a connection with its TLS handshake, and for each next piece of an answer.
@@ -34,15 +39,14 @@ REDIRECTS_MAX = 5
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 #: Connections that wait for another request, in all.
 IDLE_MAX = 4
-RECEIVE_BYTES = 64 * 1024
-#: Bytes of an answer's head. Redirects to object stores carry signatures of some KiB.
-HEAD_BYTES_MAX = 64 * 1024
+
+#: Bytes of a body from which on a thread reads it for less than another connection costs.
+POUR_MIN = 1 << 20
+#: Bytes that the thread reads at once: they stay in the processor's cache while they are summed.
+POUR_BYTES = 128 << 10
 
 #: Headers that may come several times and mean one list then (RFC 9110, 5.3).
 LISTS = frozenset({"www-authenticate"})
-
-#: What the world may do to a connection.
-FAULTS = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.RemoteProtocolError)
 
 
 _HOST = re.compile(r"[A-Za-z0-9._:-]+")
@@ -79,12 +83,18 @@ def split_url(url: str) -> tuple[Origin, str]:
 
 @dataclass(slots=True)
 class Response:
-    """An answer whose body is still to be read."""
+    """An answer whose body is still to be read.
+
+    A worker thread can *pour* a large one: it gives the body to a function until that breaks off,
+    with *poured* bytes. The chunks are over then.
+    """
 
     status: int
     headers: Mapping[str, str]
     url: str
     chunks: AsyncGenerator[bytes, None]
+    pour: Callable[[Take], None] | None = None
+    poured: int = 0
 
     async def read(self, bytes_max: int) -> bytes:
         """Return the whole body. Raises RegistryError when it is longer than *bytes_max*."""
@@ -104,16 +114,15 @@ class Upload:
     opened: Callable[[], AbstractAsyncContextManager[AsyncIterator[bytes]]]
 
 
-@dataclass(slots=True)
-class _Connection:
-    origin: Origin
-    stream: trio.abc.Stream
-    #: The proxy that passes on each request; one that passes on bytes is no matter of ours.
-    proxy: Proxy | None = None
-    is_used: bool = False
-    protocol: h11.Connection = field(
-        default_factory=lambda: h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
-    )
+class _Connection(ClientStream):
+    """*proxy* passes on each request; one that only passes on bytes is not named here."""
+
+    def __init__(self, origin: Origin, stream: trio.abc.Stream, proxy: Proxy | None = None) -> None:
+        super().__init__(stream)
+        self.origin = origin
+        self.proxy = proxy
+        self.is_used = False
+        self.is_poured = False
 
 
 class HttpClient:
@@ -207,6 +216,10 @@ class HttpClient:
                     f"the certificate of {origin} does not hold: {error.__cause__.verify_message};"
                     f" {self._advice}"
                 ) from error
+            if type(error.__cause__) is ssl.SSLError:  # and no subclass: it did not just close
+                raise WithoutTls(
+                    f"{origin} does not speak TLS; name it in insecure-registries if it has none"
+                ) from error
             through = f" through the {proxy}" if proxy else ""
             raise RegistryUnavailable(
                 f"{origin} cannot be reached{through}: {_why(error)}{self._way_out}"
@@ -232,7 +245,7 @@ class HttpClient:
         finally:
             protocol = connection.protocol
             if protocol.their_state is h11.SEND_BODY and protocol.our_state is h11.DONE:
-                # The answer to HEAD is over, but nobody asked for its end.
+                # The answer to HEAD is complete, but its end was not read yet.
                 with suppress(h11.RemoteProtocolError):
                     protocol.next_event()
             if protocol.our_state is protocol.their_state is h11.DONE and (
@@ -249,12 +262,12 @@ async def _tunnel(stream: trio.abc.Stream, proxy: Proxy, origin: Origin) -> None
     """Have *proxy* pass on all bytes to *origin* from now on."""
     host = f"[{origin.host}]" if ":" in origin.host else origin.host
     target = f"{host}:{origin.port}"
-    protocol = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
+    connection = ClientStream(stream)
     headers = list({"host": target, "user-agent": "swarmlet", **proxy.headers}.items())
     try:
         request = h11.Request(method="CONNECT", target=target, headers=headers)
-        await stream.send_all(protocol.send(request) or b"")
-        event = await _next_event(_Connection(origin, stream, protocol=protocol))
+        await connection.send(request)
+        event = await connection.receive_event()
         if not isinstance(event, h11.Response) or event.status_code // 100 != 2:
             status = getattr(event, "status_code", "nothing")
             raise RegistryError(f"the {proxy} does not let through to {target}: it says {status}")
@@ -279,17 +292,16 @@ async def _exchange(
         sent |= connection.proxy.headers
     if method not in ("GET", "HEAD"):
         sent["content-length"] = str(len(body) if isinstance(body, bytes) else body.size)
-    protocol, stream = connection.protocol, connection.stream
-    request = h11.Request(method=method, target=target, headers=list(sent.items()))
-    data = protocol.send(request) or b""
+    events: list[h11.Event] = [
+        h11.Request(method=method, target=target, headers=list(sent.items()))
+    ]
     if isinstance(body, bytes):
-        if body:
-            data += protocol.send(h11.Data(body)) or b""
-        data += protocol.send(h11.EndOfMessage()) or b""
+        events += [h11.Data(body)] if body else []
+        events.append(h11.EndOfMessage())
     with trio.fail_after(READ_TIMEOUT):
-        await stream.send_all(data)
+        await connection.send(*events)
         if isinstance(body, bytes):
-            event = await _next_answer(connection)
+            event = await connection.receive_head()
     if isinstance(body, Upload):
         event = await _send_upload(connection, body)
     received: dict[str, str] = {}
@@ -298,28 +310,69 @@ async def _exchange(
         if name in LISTS and name in received:
             text = f"{received[name]}, {text}"
         received[name] = text
-    return Response(event.status_code, received, url, _body(connection))
+    response = Response(event.status_code, received, url, _body(connection))
+    length = received.get("content-length", "")
+    is_plain = (
+        isinstance(connection.stream, trio.SocketStream) and "transfer-encoding" not in received
+    )
+    if is_plain and is_number(length) and int(length) >= POUR_MIN and method == "GET":
+        response.pour = partial(_pour, connection, response, int(length))
+    return response
 
 
-async def _send_upload(connection: _Connection, body: Upload) -> h11.Response:
-    """Send *body* and return the answer, for which nobody has to wait until the end of a body.
+def _pour(connection: _Connection, response: Response, size: int, take: Take) -> None:
+    """Give *take* the *size* bytes of the body as far as they come, and no others.
 
-    Who refuses it (too large, not allowed) says so early, and closes the connection.
+    A turn of the loop for each piece, and the copies on the way through h11, cost four times as
+    much as the bytes themselves.
     """
-    answers: list[h11.Response] = []
+    connection.is_poured = True
+    assert isinstance(connection.stream, trio.SocketStream)
+    file, buffer = connection.stream.socket.fileno(), memoryview(bytearray(POUR_BYTES))
+    early, _ = connection.protocol.trailing_data  # what came with the head
+    piece = memoryview(early)[:size]
+    while True:
+        take(piece)
+        response.poured += len(piece)
+        if response.poured == size:
+            return
+        try:
+            count = _read_into(file, buffer[: size - response.poured])
+        except OSError:
+            return
+        if not count:
+            return
+        piece = buffer[:count]
+
+
+def _read_into(file: int, buffer: memoryview) -> int:
+    while True:
+        try:
+            return os.readv(file, [buffer])
+        except BlockingIOError:
+            wait_for_file(file, select.POLLIN)
+
+
+async def _send_upload(
+    connection: _Connection, body: Upload
+) -> h11.Response | h11.InformationalResponse:
+    """Send *body* and return the answer, which may come before the end of *body*.
+
+    A server that refuses it (too large, not allowed) says so early, and closes the connection.
+    """
+    answers: list[h11.Response | h11.InformationalResponse] = []
     failures: list[Exception] = []
-    protocol, stream = connection.protocol, connection.stream
 
     async def listen() -> None:
         try:
-            answers.append(await _next_answer(connection))
+            answers.append(await connection.receive_head())
         except FAULTS as error:
             failures.append(error)
         nursery.cancel_scope.cancel()
 
     async def send(event: h11.Data | h11.EndOfMessage) -> None:
         with trio.fail_after(READ_TIMEOUT):
-            await stream.send_all(protocol.send(event) or b"")
+            await connection.send(event)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(listen)
@@ -341,41 +394,24 @@ async def _send_upload(connection: _Connection, body: Upload) -> h11.Response:
     raise failures[0]
 
 
-async def _next_answer(connection: _Connection) -> h11.Response:
-    event = await _next_event(connection)
-    while isinstance(event, h11.InformationalResponse):
-        event = await _next_event(connection)
-    if not isinstance(event, h11.Response):
-        raise h11.RemoteProtocolError("it closed the connection")
-    return event
-
-
 async def _body(connection: _Connection) -> AsyncGenerator[bytes, None]:
+    if connection.is_poured:
+        raise RegistryUnavailable(f"{connection.origin} broke off")
     while True:
         try:
             with trio.fail_after(READ_TIMEOUT):
-                event = await _next_event(connection)
+                data = await connection.receive_data()
         except (*FAULTS, trio.TooSlowError) as error:
             raise RegistryUnavailable(f"{connection.origin} broke off: {_why(error)}") from error
-        if isinstance(event, h11.Data):
-            yield bytes(event.data)
-        elif isinstance(event, h11.EndOfMessage):
+        if not data:
             return
-        else:
-            raise RegistryUnavailable(f"{connection.origin} broke off")
-
-
-async def _next_event(connection: _Connection) -> object:
-    while (event := connection.protocol.next_event()) is h11.NEED_DATA:
-        data = await connection.stream.receive_some(RECEIVE_BYTES)
-        if not data and connection.protocol.their_state is h11.SEND_RESPONSE:
-            raise h11.RemoteProtocolError("it closed the connection")
-        connection.protocol.receive_data(bytes(data))
-    return event
+        yield data
 
 
 def _why(error: BaseException) -> str:
     if isinstance(error, trio.TooSlowError):
         return "it took too long"
     cause = leaf_of(error.__cause__ or error)
-    return getattr(cause, "strerror", None) or str(cause) or type(error).__name__
+    text = getattr(cause, "strerror", None) or str(cause) or type(error).__name__
+    # Trio's: "Error connecting to ('10.0.0.2', 5000): Connection refused".
+    return text.rpartition(": ")[2] if text.startswith("Error connecting to ") else text

@@ -1,14 +1,16 @@
 """Images on their way in: from a root file system, from an archive, from sources of blobs.
 
-Trio. Each way ends with records whose blobs are all here and held; the store then names them.
+Trio. Each way ends with records whose blobs are held, and all here unless they were bypassed; the
+store then names them.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+import threading
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
@@ -28,6 +30,7 @@ from swarmlet.images.manifest import (
     Manifest,
     Platform,
     decode_manifest_untrusted,
+    encode_index,
     encode_manifest,
     select_platform,
 )
@@ -35,11 +38,19 @@ from swarmlet.images.placing import Limits
 from swarmlet.images.records import missing_blobs, read_image
 from swarmlet.images.reference import Digest, Reference, digest_of
 from swarmlet.images.transfer import BlobSource, Fetcher, Tar, Workers
+from swarmlet.quickclass import dataclass
+from swarmlet.waiting import for_each
 
 logger = logging.getLogger(__name__)
 
 Hold = Callable[[Digest], bool]
-"""Blobs.hold, with somebody who releases: True says that the blob is here."""
+"""Blobs.hold, where the caller releases the blob: True says that it is here."""
+
+Follow = Callable[[ImageRecord, Callable[[], bool]], Awaitable[None]]
+"""Unpacks an image while it comes, until that has ended."""
+
+Bypass = Callable[[ImageRecord, list[BlobSource]], Awaitable[bool]]
+"""Unpacks an image straight from its sources; False if its layers have to be stored after all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +67,11 @@ class Intake:
         names: Sequence[Reference],
         changes: Sequence[str],
         message: str,
+        platform: Platform | None,
         hold: Hold,
     ) -> ImageRecord:
-        plain = ImageConfig(self.platform.architecture, variant=self.platform.variant)
+        made_for = platform or self.platform
+        plain = ImageConfig(made_for.architecture, os=made_for.os, variant=made_for.variant)
         config = apply_changes(plain, changes)
         layer, facts = await self.workers.run_with_tar(
             tar, lambda source, pulse: import_layer(source, self.blobs, hold, self.limits, pulse)
@@ -74,10 +87,11 @@ class Intake:
         layers: Sequence[Descriptor],
         names: Sequence[Reference],
         hold: Hold,
+        extras: Mapping[str, str] | None = None,
     ) -> ImageRecord:
         """Make an image of *layers* that are here, bottom first."""
         return await self.workers.run(
-            partial(self._put_image, encode_config(config), layers, names, hold)
+            partial(self._put_image, encode_config(config, extras), layers, names, hold)
         )
 
     def _put_image(
@@ -88,6 +102,25 @@ class Intake:
         manifest = encode_manifest(Manifest(described, tuple(layers)))
         hold(digest_of(manifest))
         return read_image(self.blobs, self.blobs.put(manifest), names, self.platform)
+
+    async def join(
+        self, images: Sequence[ImageRecord], names: Sequence[Reference], hold: Hold
+    ) -> ImageRecord:
+        """Make an index of *images*."""
+        entries = tuple(
+            replace(image.target, platform=image.config.platform, annotations={})
+            for image in images
+        )
+        for image in images:
+            for blob in image.content:
+                hold(blob.digest)
+        data = encode_index(Index(entries))
+        hold(digest_of(data))
+
+        def put() -> ImageRecord:
+            return read_image(self.blobs, self.blobs.put(data), names, self.platform)
+
+        return await self.workers.run(put)
 
     async def load(self, tar: Tar, hold: Hold) -> list[ImageRecord]:
         loaded = await self.workers.run_with_tar(
@@ -116,8 +149,11 @@ class Intake:
         names: Sequence[Reference],
         hold: Hold,
         name: str,
+        follow: Follow | None = None,
+        bypass: Bypass | None = None,
     ) -> ImageRecord:
-        """*name* is what it is called in Arrivals."""
+        """*name* is what it is called in Arrivals. *follow* gets it while its layers come, unless
+        *bypass* has done without them."""
         asked = list(sources)
         manifest = await self._fetch_manifest(digest, asked, hold)
         content = {blob.digest: blob for blob in (manifest.config, *manifest.layers)}
@@ -125,17 +161,50 @@ class Intake:
         wanted = sum(blob.size for blob in missing)
         await self.workers.run(partial(self.blobs.check_space, wanted))
         self.fetcher.arrivals.expect(name, missing)
-        for blob in missing:
-            await self.fetcher.fetch(blob, asked)
-        image = await self.workers.run(
-            partial(read_image, self.blobs, digest, names, self.platform)
-        )
+        read = partial(read_image, self.blobs, digest, names, self.platform)
+
+        async def bring(blobs: Sequence[Descriptor]) -> None:
+            for blob in blobs:
+                await self.fetcher.fetch(blob, asked)
+
+        if follow is None:
+            await bring(missing)
+        else:
+            await bring([blob for blob in missing if blob == manifest.config])
+            ended, coming = threading.Event(), await self.workers.run(read)
+            if bypass is not None and await bypass(coming, asked):
+                logger.info("image fetched unpacked digest=%s", digest)
+                return coming
+
+            async def bring_layers() -> None:
+                await bring(missing)
+                ended.set()
+
+            works: list[Callable[[], Awaitable[None]]] = [bring_layers]
+            works.append(partial(follow, coming, ended.is_set))
+            await for_each(works, lambda work: work(), at_once=len(works))
+        image = await self.workers.run(read)
         if absent := missing_blobs(self.blobs, image):
             raise BadManifest(
                 f"{absent[0].digest} has not the {absent[0].size} bytes that the manifest gives it"
             )
         logger.info("image fetched digest=%s blobs=%d bytes=%d", digest, len(missing), wanted)
         return image
+
+    async def read(
+        self, digest: Digest, names: Sequence[Reference], platform: Platform
+    ) -> ImageRecord:
+        """Return *digest* as this host sees it, once it has come for *platform*.
+
+        Raises NoPlatform: it is for another one.
+        """
+        image = await self.workers.run(
+            partial(read_image, self.blobs, digest, names, self.platform)
+        )
+        with suppress(NoPlatform):
+            image.on(platform)
+            return image
+        raise NoPlatform(f"the image is made for {image.platform}, and not for {platform}")
 
     async def _fetch_manifest(
         self,

@@ -24,7 +24,6 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +34,7 @@ from swarmlet.images.files import boot_id, sync_file_system
 from swarmlet.images.placing import Limits
 from swarmlet.images.reference import Digest, is_digest
 from swarmlet.images.unpack import Readable, unpack_layer
+from swarmlet.quickclass import dataclass
 
 logger = logging.getLogger(__name__)
 
@@ -106,19 +106,7 @@ class Layers:
                 raise DigestMismatch(
                     f"a layer unpacks to {facts.diff_id}, but its image promised {diff_id}"
                 )
-            layer = Layer(chain_id, self._path(chain_id) / "fs", facts.size, facts.entries)
-            document: dict[str, Any] = {
-                "version": FORMAT,
-                "chain_id": chain_id,
-                "size": facts.size,
-                "entries": facts.entries,
-                "boot": self._boot,
-            }
-            (work / "layer.json").write_text(json.dumps(document))
-            with self._lock:
-                os.rename(work, self._path(chain_id))
-                self._layers[chain_id] = layer
-                self._unsettled.add(chain_id)
+            layer = self._take(work, chain_id, facts.size, facts.entries)
         except BaseException:
             remove_tree(work)
             raise
@@ -129,6 +117,41 @@ class Layers:
             facts.size,
             facts.left_out,
         )
+        return layer
+
+    def adopt(self, tree: Path, chain_id: Digest, size: int, entries: int) -> None:
+        """Move the folder *tree*, which is what that layer unpacks to, to the others. An unpacked
+        one that is here already stays.
+
+        Raises:
+            OSError: It cannot be moved, for example from another file system.
+        """
+        work = self._folder / f"new-{os.getpid()}-{next(self._names)}"
+        work.mkdir(mode=0o755)
+        try:
+            os.rename(tree, work / "fs")
+            os.chown(work / "fs", 0, 0)  # a layer says nothing of the root itself
+            os.chmod(work / "fs", 0o755)
+            self._take(work, chain_id, size, entries)
+        except BaseException:
+            remove_tree(work)
+            raise
+
+    def _take(self, work: Path, chain_id: Digest, size: int, entries: int) -> Layer:
+        """Give the layer in *work* its name."""
+        layer = Layer(chain_id, self._path(chain_id) / "fs", size, entries)
+        document: dict[str, Any] = {
+            "version": FORMAT,
+            "chain_id": chain_id,
+            "size": size,
+            "entries": entries,
+            "boot": self._boot,
+        }
+        (work / "layer.json").write_text(json.dumps(document))
+        with self._lock:
+            os.rename(work, self._path(chain_id))
+            self._layers[chain_id] = layer
+            self._unsettled.add(chain_id)
         return layer
 
     @property
@@ -175,11 +198,11 @@ def _read_layer(folder: Path) -> tuple[Layer | None, str]:
     """Return the layer in *folder* and its boot; None when there is none to rely on."""
     try:
         document = read_document((folder / "layer.json").read_bytes(), what="a layer's record")
-        document["version"].number(least=FORMAT, most=FORMAT)
+        document["version"].integer(least=FORMAT, most=FORMAT)
         chain_id = document["chain_id"].text()
         if not is_digest(chain_id) or chain_id[7:][:NAME_LENGTH] != folder.name:
             return None, ""
-        size, entries = document["size"].number(), document["entries"].number()
+        size, entries = document["size"].integer(least=0), document["entries"].integer(least=0)
         return Layer(Digest(chain_id), folder / "fs", size, entries), document["boot"].text()
     except (OSError, BadManifest):
         return None, ""

@@ -10,12 +10,14 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
-from swarmlet.images.document import DOCUMENT_BYTES_MAX, Field, read_document, write_document
+from swarmlet.fields.reader import Field
+from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, write_document
 from swarmlet.images.errors import BadManifest, NoPlatform
 from swarmlet.images.reference import Digest, is_digest
+from swarmlet.quickclass import dataclass
 
 OCI_INDEX = "application/vnd.oci.image.index.v1+json"
 OCI_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
@@ -30,13 +32,15 @@ DOCKER_FOREIGN_LAYER = "application/vnd.docker.image.rootfs.foreign.diff.tar"
 
 INDEXES = frozenset({OCI_INDEX, DOCKER_INDEX})
 MANIFESTS = frozenset({OCI_MANIFEST, DOCKER_MANIFEST})
-CONFIGS = frozenset({OCI_CONFIG, DOCKER_CONFIG})
+#: The OCI artifact for WebAssembly modules.
+WASM_CONFIG, WASM_LAYER = "application/vnd.wasm.config.v0+json", "application/wasm"
+CONFIGS = frozenset({OCI_CONFIG, DOCKER_CONFIG, WASM_CONFIG})
 LAYERS = frozenset(
     {OCI_LAYER, f"{OCI_LAYER}+gzip", f"{OCI_LAYER}+zstd"}
     | {DOCKER_LAYER, f"{DOCKER_LAYER}.gzip", f"{DOCKER_LAYER}.zstd"}
     # Layers that only their maker may give away; registries in a plant keep them nevertheless.
     | {FOREIGN_LAYER, f"{FOREIGN_LAYER}+gzip", f"{FOREIGN_LAYER}+zstd"}
-    | {DOCKER_FOREIGN_LAYER, f"{DOCKER_FOREIGN_LAYER}.gzip"}
+    | {DOCKER_FOREIGN_LAYER, f"{DOCKER_FOREIGN_LAYER}.gzip", WASM_LAYER}
 )
 SCHEMA_1 = "application/vnd.docker.distribution.manifest.v1"
 
@@ -57,6 +61,8 @@ class Platform:
     os: str
     architecture: str
     variant: str = ""
+    version: str = ""  # of the system, which Windows asks for
+    features: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         parts = (self.os, self.architecture, self.variant)
@@ -72,6 +78,8 @@ class Descriptor:
     media_type: str
     platform: Platform | None = None
     annotations: Mapping[str, str] = field(default_factory=dict)
+    #: Where a layer is that its registry may not give out.
+    urls: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,8 +112,8 @@ def decode_manifest_untrusted(data: bytes, media_type: str | None = None) -> Man
         BadManifest: With the path of what is wrong.
     """
     document = read_document(data, what="a manifest")
-    inner = document["mediaType"].text_or()
-    version = document["schemaVersion"].number(least=1, most=2)
+    inner = document["mediaType"].text("")
+    version = document["schemaVersion"].integer(least=1, most=2)
     if inner.startswith(SCHEMA_1) or version == 1:
         raise BadManifest(
             "the manifest is of Docker's schema 1, which no longer proves its content;"
@@ -113,8 +121,8 @@ def decode_manifest_untrusted(data: bytes, media_type: str | None = None) -> Man
         )
     if inner and media_type and inner != media_type:
         raise BadManifest(f"mediaType: {inner} was announced as {media_type}")
-    has_manifests, has_layers = document["manifests"].exists, document["layers"].exists
-    if has_manifests and (has_layers or document["config"].exists):
+    has_manifests, has_layers = document["manifests"].is_given, document["layers"].is_given
+    if has_manifests and (has_layers or document["config"].is_given):
         raise BadManifest("the document is both an index and a manifest")
     kind = inner or media_type or (OCI_INDEX if has_manifests else OCI_MANIFEST)
     if kind in INDEXES:
@@ -125,7 +133,7 @@ def decode_manifest_untrusted(data: bytes, media_type: str | None = None) -> Man
 
 
 def _read_index(document: Field, kind: str) -> Index:
-    entries = document["manifests"].items(most=PLATFORMS_MAX)
+    entries = document["manifests"].required().items(most=PLATFORMS_MAX)
     descriptors = tuple(read_descriptor(entry) for entry in entries)
     return Index(descriptors, kind, document["annotations"].text_map())
 
@@ -133,16 +141,16 @@ def _read_index(document: Field, kind: str) -> Index:
 def _read_manifest(document: Field, kind: str) -> Manifest:
     config = read_descriptor(document["config"])
     if config.media_type not in CONFIGS:
-        raise document["config"].fail(
+        document["config"].refuse(
             f"{config.media_type} belongs to no container image (a chart, a signature?)"
         )
     if config.size > DOCUMENT_BYTES_MAX:
-        raise document["config"].fail(f"{config.size} bytes; {DOCUMENT_BYTES_MAX} are allowed")
+        document["config"].refuse(f"{config.size} bytes; {DOCUMENT_BYTES_MAX} are allowed")
     layers = []
-    for entry in document["layers"].items(most=LAYERS_MAX):
+    for entry in document["layers"].required().items(most=LAYERS_MAX):
         layer = read_descriptor(entry)
         if layer.media_type not in LAYERS:
-            raise entry.fail(f"{layer.media_type} is not a layer that Linux can use")
+            entry.refuse(f"{layer.media_type} is not a layer that Linux can use")
         layers.append(layer)
     return Manifest(config, tuple(layers), kind, document["annotations"].text_map())
 
@@ -150,19 +158,24 @@ def _read_manifest(document: Field, kind: str) -> Manifest:
 def read_descriptor(entry: Field) -> Descriptor:
     text = entry["digest"].text()
     if not is_digest(text):
-        raise entry["digest"].fail(f"{text[:80]!r} is no SHA-256 digest")
+        entry["digest"].refuse(f"{text[:80]!r} is not a SHA-256 digest")
     return Descriptor(
         Digest(text),
-        entry["size"].number(most=BLOB_BYTES_MAX),
+        entry["size"].integer(least=0, most=BLOB_BYTES_MAX),
         entry["mediaType"].text(),
-        _read_platform(entry["platform"]) if entry["platform"].exists else None,
+        _read_platform(entry["platform"]) if entry["platform"].is_given else None,
         entry["annotations"].text_map(),
+        entry["urls"].texts(),
     )
 
 
 def _read_platform(entry: Field) -> Platform:
     return Platform(
-        entry["os"].text_or(), entry["architecture"].text_or(), entry["variant"].text_or()
+        entry["os"].text(""),
+        entry["architecture"].text(""),
+        entry["variant"].text(""),
+        entry["os.version"].text(""),
+        entry["os.features"].texts(),
     )
 
 
@@ -179,6 +192,17 @@ def encode_manifest(manifest: Manifest) -> bytes:
     )
 
 
+def encode_index(index: Index) -> bytes:
+    return write_document(
+        {
+            "schemaVersion": 2,
+            "mediaType": index.media_type,
+            "manifests": [describe(entry) for entry in index.manifests],
+            **_annotations(index.annotations),
+        }
+    )
+
+
 def describe(descriptor: Descriptor) -> dict[str, Any]:
     """Return *descriptor* as it stands in a document."""
     document: dict[str, Any] = {
@@ -190,9 +214,13 @@ def describe(descriptor: Descriptor) -> dict[str, Any]:
         platform = {
             "architecture": descriptor.platform.architecture,
             "os": descriptor.platform.os,
+            "os.version": descriptor.platform.version,
+            "os.features": list(descriptor.platform.features),
             "variant": descriptor.platform.variant,
         }
         document["platform"] = {key: value for key, value in platform.items() if value}
+    if descriptor.urls:
+        document["urls"] = list(descriptor.urls)
     return document | _annotations(descriptor.annotations)
 
 
@@ -216,6 +244,11 @@ MACHINES: dict[str, tuple[str, str]] = {
     "s390x": ("s390x", ""),
     "loongarch64": ("loong64", ""),
 }
+#: The systems and the processors of WebAssembly, which every node has an engine for.
+WASI = frozenset({"wasi", "wasip1", "wasip2"})
+WASM = frozenset({"wasm", "wasm32"})
+#: After all that the processor runs itself.
+OF_ENGINE = 100
 #: ARM's variants, best first; each processor runs its own and all that follow.
 _ARM = ("v8", "v7", "v6", "v5")
 
@@ -226,12 +259,49 @@ def host_platform(machine: str) -> Platform:
     return Platform("linux", architecture, variant)
 
 
+def read_platform(text: str, host: Platform) -> Platform:
+    """Read `linux/arm/v7`, `arm64` or `linux`, which is the *host* as it is.
+
+    Raises:
+        ValueError: With what is wrong with it.
+    """
+    system, _, rest = text.lower().partition("/")
+    if system != "linux" and not rest:
+        system, rest = "linux", system
+    machine, _, variant = rest.partition("/")
+    if system != "linux" or "/" in variant:
+        raise ValueError(f"{text!r} is not a platform such as linux/arm64")
+    architecture, _ = MACHINES.get(machine, (machine, ""))
+    if not rest or (architecture == host.architecture and variant in ("", host.variant)):
+        return host
+    if architecture not in {known for known, _ in MACHINES.values()}:
+        raise ValueError(f"{text!r}: this processor is not known here")
+    if architecture == "arm":
+        variant = variant or "v7"
+    return plain_platform(Platform(system, architecture, variant))
+
+
+def plain_platform(platform: Platform) -> Platform:
+    """Return it as BuildKit writes it: 64-bit ARM has no variant."""
+    if (platform.architecture, platform.variant) == ("arm64", "v8"):
+        return Platform(platform.os, platform.architecture)
+    return platform
+
+
+def read_platforms(text: str, host: Platform) -> tuple[Platform, ...]:
+    """Read a list with commas; nothing for an empty one. Raises ValueError."""
+    found = [read_platform(one.strip(), host) for one in text.split(",") if one.strip()]
+    return tuple(dict.fromkeys(found))
+
+
 def rank(host: Platform, offered: Platform) -> int | None:
     """Say how well *host* runs *offered*: 0 is best, None is not at all.
 
     An index that gives no variant for ARM means v7 mostly (containerd reads it so), which an
     older processor would find out the hard way; it is the last choice there.
     """
+    if offered.os in WASI or offered.architecture in WASM:
+        return OF_ENGINE
     wanted = _runnable(host)
     variant = offered.variant
     if offered.architecture == "arm64":

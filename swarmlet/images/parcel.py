@@ -8,15 +8,14 @@ are compressed on the way, which gives the image a manifest and a digest of its 
 from __future__ import annotations
 
 import hashlib
-import zlib
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import trio
 
 from swarmlet.images.catalog import ImageRecord
-from swarmlet.images.compression import GZIP_LEVEL, GZIP_WBITS, MAGIC_BYTES, sniff
+from swarmlet.images.compression import MAGIC_BYTES, Gzip, sniff
 from swarmlet.images.errors import BadManifest
 from swarmlet.images.manifest import (
     DEPTH_MAX,
@@ -31,6 +30,7 @@ from swarmlet.images.manifest import (
 )
 from swarmlet.images.reference import Digest, digest_of
 from swarmlet.images.store import ImageStore
+from swarmlet.quickclass import dataclass
 from swarmlet.waiting import for_each
 
 #: Layers that are compressed at a time: the host has containers to run.
@@ -81,7 +81,7 @@ async def pack(store: ImageStore, image: ImageRecord) -> Parcel:
     """Raises BlobNotFound if something of *image* is missing."""
     whole = await _collect(store, image.target)
     if whole is None or len(whole) == 1:
-        data = await _read(store, image.manifest_digest)
+        data = await store.read_document(image.manifest_digest)
         manifest = image.manifest
         layers = {piece.stored: piece for piece in _as_stored(list(manifest.layers))}
 
@@ -112,7 +112,7 @@ async def _collect(
     """Return the documents that *target* is and leads to; None if something of it is missing."""
     if not store.has(target.digest) or depth > DEPTH_MAX:
         return None
-    data = await _read(store, target.digest)
+    data = await store.read_document(target.digest)
     try:
         decoded = decode_manifest_untrusted(data, target.media_type)
     except BadManifest:
@@ -128,11 +128,6 @@ async def _collect(
             return None
         found += inner
     return [*found, (document, None)]
-
-
-async def _read(store: ImageStore, digest: Digest) -> bytes:
-    async with store.open_blob(digest) as stream:
-        return b"".join([chunk async for chunk in stream.chunks])
 
 
 async def _pack_layer(store: ImageStore, layer: Descriptor) -> Piece:
@@ -152,7 +147,9 @@ async def _pack_layer(store: ImageStore, layer: Descriptor) -> Piece:
             total.update(chunk)
             size += len(chunk)
     digest = Digest(f"sha256:{total.hexdigest()}")
-    packed = replace(layer, digest=digest, size=size, media_type=COMPRESSED[layer.media_type])
+    packed = replace(
+        layer, digest=digest, size=size, media_type=COMPRESSED[layer.media_type], urls=()
+    )
     store.packed = {stored: it for stored, it in store.packed.items() if store.has(stored)}
     store.packed[layer.digest] = packed
     return Piece(packed, layer.digest)
@@ -186,7 +183,7 @@ async def _compressed(store: ImageStore, digest: Digest) -> AsyncIterator[AsyncI
     """The same layer gives the same bytes each time."""
 
     async def compress(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
-        compressor = zlib.compressobj(GZIP_LEVEL, wbits=GZIP_WBITS)
+        compressor = Gzip()
         async for chunk in chunks:
             if data := await trio.to_thread.run_sync(compressor.compress, chunk):
                 yield data

@@ -12,8 +12,7 @@ What OCI's layer format means, in the terms of overlayfs (Documentation/filesyst
 
 Kept: owners, setuid bits, times to the nanosecond, hard links, fifos, file capabilities and user
 xattrs. Left out: device nodes (a container's devices come from its spec, and a node of the host's
-disk needs nobody's help to be dangerous) and all other xattrs (trusted.overlay.* could redirect a
-directory).
+disk is dangerous by itself) and all other xattrs (trusted.overlay.* could redirect a directory).
 """
 
 from __future__ import annotations
@@ -24,12 +23,12 @@ import os
 import shutil
 import stat
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
 from swarmlet.images.errors import BadLayer, NoSpace
-from swarmlet.images.tarstream import DEPTH_MAX, Entry, Kind, Parts, show, split_path
+from swarmlet.images.tarstream import DEPTH_MAX, UNKNOWN, Entry, Kind, Parts, show, split_path
+from swarmlet.quickclass import dataclass
 
 WHITEOUT = b".wh."
 OPAQUE = b".wh..wh..opq"
@@ -41,7 +40,7 @@ OPAQUE_XATTRS = ("trusted.overlay.opaque", "user.overlay.opaque")
 LINKS_MAX = 40
 #: Directories that stay open from entry to entry; a tar goes through few at a time.
 OPEN_DIRECTORIES_MAX = 16
-#: Entries between two looks at the free space and at whether anybody still wants the layer.
+#: Entries between two looks at the free space and at whether the layer is still wanted.
 PULSE_ENTRIES = 64
 PULSE_BYTES = 16 * 1024 * 1024
 
@@ -185,14 +184,17 @@ class Placer:
         handle = self._replace(
             parent, entry.path, lambda: os.open(name, flags, 0o600, dir_fd=parent)
         )
+        size = 0
         try:
             for part in content:
+                size += len(part)
                 self._unpulsed_bytes += len(part)
                 if self._unpulsed_bytes >= PULSE_BYTES:
                     self._look_up()
                 write_part(handle, part)
-            os.ftruncate(handle, entry.size)
-            self.content_bytes += entry.size
+            size = size if entry.size == UNKNOWN else entry.size
+            os.ftruncate(handle, size)
+            self.content_bytes += size
             self._dress(handle, entry)
             os.utime(handle, ns=(entry.mtime_ns, entry.mtime_ns))
         finally:

@@ -1,14 +1,15 @@
-"""What this host says about registries. Apart from registry.py, which brings TLS and HTTP."""
+"""This host's settings for registries. Apart from registry.py, which loads TLS and HTTP."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 from swarmlet.images.reference import DEFAULT_REGISTRY
+from swarmlet.quickclass import dataclass
 
 CERTIFICATES = Path("/etc/docker/certs.d")
 

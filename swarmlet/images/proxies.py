@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from ipaddress import ip_address, ip_network
 from urllib.parse import unquote, urlsplit
 
 from swarmlet.images.errors import RegistryError
+from swarmlet.numerals import is_number
+from swarmlet.quickclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +64,7 @@ def _goes_without(host: str, port: int, without: str) -> bool:
         except ValueError:
             pass  # a name, perhaps with a port
         name, colon, wanted = entry.rpartition(":")
-        if colon and wanted.isdecimal():
+        if colon and is_number(wanted):
             if int(wanted) != port:
                 continue
             entry = name.strip("[]")

@@ -2,7 +2,7 @@
 
 Trio. Loaded when an image is pushed. What the registry has is not sent, what another of its
 repositories has is mounted from there, and the rest goes up in streams, a few at a time. The
-manifest comes last, so that nobody pulls half an image.
+manifest comes last, so that no client pulls half an image.
 """
 
 from __future__ import annotations
@@ -10,10 +10,19 @@ from __future__ import annotations
 import logging
 import random
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import aclosing, asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
+from typing import TypeAlias
 from urllib.parse import urlencode, urljoin
 
 from swarmlet.images.errors import (
@@ -23,11 +32,13 @@ from swarmlet.images.errors import (
     RegistryUnavailable,
 )
 from swarmlet.images.http import Response, Upload, split_url
-from swarmlet.images.manifest import Descriptor
+from swarmlet.images.manifest import Descriptor, Platform
 from swarmlet.images.parcel import Document, Parcel, Piece, open_piece, pack
+from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import NO_REGISTRY, Digest, Reference, parse_reference
 from swarmlet.images.registry import Credentials, Registry, read_refusal
 from swarmlet.images.store import ImageStore
+from swarmlet.quickclass import dataclass
 from swarmlet.waiting import for_each
 
 logger = logging.getLogger(__name__)
@@ -41,6 +52,7 @@ TRIES_MAX = 4
 SOURCES_MAX = 8
 MOUNTS_MAX = 3
 
+Bring: TypeAlias = Callable[[Descriptor], Awaitable[None]]
 #: Answers to uploads that the registry knows nothing of, or other bytes than we do.
 LOST = frozenset({404, 416})
 #: Docker's words for a refusal without any.
@@ -83,7 +95,7 @@ class Pushed:
 
 @dataclass(slots=True)
 class Departures:
-    """How far the layers of a push are, by their digests here; whoever shows it looks here."""
+    """The progress of a push: its layers by their digests on this node."""
 
     layers: dict[Digest, Departure] = field(default_factory=dict)
 
@@ -121,11 +133,14 @@ async def push(
     credentials: Credentials | None = None,
     departures: Departures | None = None,
     rng: random.Random | None = None,
+    platform: Platform | None = None,
 ) -> Pushed:
     """Send the image *name* to the registry that its name says, under its tag.
 
+    With *platform* it is the image for that one alone.
+
     Raises:
-        ImageNotFound: It is not here.
+        ImageNotFound, NoPlatform: It is not here.
         RegistryDenied, RegistryUnavailable, RegistryError: As the registry says.
         BlobNotFound, DigestMismatch: A part of it is damaged here.
     """
@@ -136,6 +151,8 @@ async def push(
             f" {NO_REGISTRY}:5000/{name.repository}"
         )
     image = store.resolve(str(name))
+    if platform:
+        image = image.on(platform)
     with store.holding() as hold:
         for blob in image.content:
             hold(blob.digest)
@@ -143,26 +160,49 @@ async def push(
         departures.expect(image.manifest.layers)
         parcel = await pack(store, image)
         departures.expect(piece.blob for piece in parcel.layers if not piece.is_packed)
-
-        async def send(mounts: Mapping[Digest, Sequence[str]]) -> None:
-            others = sorted({other for found in mounts.values() for other in found})
-            scopes = [f"repository:{name.repository}:pull,push"]
-            scopes += [f"repository:{other}:pull" for other in others]
-            async with Registry(
-                name, credentials=credentials, policy=store.registries, rng=rng, scopes=scopes
-            ) as registry:
-                await _Push(store, name, registry, mounts, departures).send(parcel)
-
-        mounts = find_mounts(store, name)
-        try:
-            await send(mounts)
-        except RegistryDenied:
-            if not mounts:
-                raise
-            await send({})  # it may be the other repositories that we have no right to
+        await send_parcel(
+            store, name, parcel, credentials=credentials, departures=departures, rng=rng
+        )
     document = parcel.documents[-1]
     logger.info("image pushed reference=%s digest=%s", name.familiar, document.digest)
     return Pushed(name.tag or "", document.digest, len(document.data))
+
+
+async def send_parcel(
+    store: ImageStore,
+    name: Reference,
+    parcel: Parcel,
+    *,
+    credentials: Credentials | None,
+    departures: Departures | None = None,
+    rng: random.Random | None = None,
+    bring: Bring | None = None,
+    policy: RegistryPolicy | None = None,
+    mounts: Mapping[Digest, Sequence[str]] | None = None,
+) -> None:
+    """Send what *parcel* has, of which the caller holds what is here. Raises as push().
+
+    *bring* is asked for a layer that neither the registry nor this node has. *mounts* says of blobs
+    in which other repositories of the registry they are, if the caller knows it.
+    """
+
+    async def send(mounts: Mapping[Digest, Sequence[str]]) -> None:
+        others = sorted({other for found in mounts.values() for other in found})
+        scopes = [f"repository:{name.repository}:pull,push"]
+        scopes += [f"repository:{other}:pull" for other in others]
+        async with Registry(
+            name, credentials=credentials, policy=policy or store.registries, rng=rng, scopes=scopes
+        ) as registry:
+            push = _Push(store, name, registry, mounts, departures or Departures(), bring)
+            await push.send(parcel)
+
+    known = find_mounts(store, name) if mounts is None else mounts
+    try:
+        await send(known)
+    except RegistryDenied:
+        if not known:
+            raise
+        await send({})  # it may be the other repositories that we have no right to
 
 
 def find_mounts(store: ImageStore, name: Reference) -> dict[Digest, list[str]]:
@@ -190,6 +230,7 @@ class _Push:
     registry: Registry
     mounts: Mapping[Digest, Sequence[str]]
     departures: Departures
+    bring: Bring | None = None
 
     async def send(self, parcel: Parcel) -> None:
         # The small ones first and by themselves: they find out what the registry wants.
@@ -206,6 +247,8 @@ class _Push:
         place = await self._mount(piece) or await self._begin()
         if place == MOUNTED:
             return
+        if self.bring is not None and not self.store.has(piece.stored):
+            await self.bring(piece.blob)
         failures, reached = 0, 0
         while True:
             try:
@@ -326,7 +369,7 @@ class _Push:
         host = self.name.registry
         if response.status in (401, 403):
             raise RegistryDenied(
-                f"{text}; log in with `swarmlet login {host}` as somebody who may push to"
+                f"{text}; log in with `swarmlet login {host}` as a user who may push to"
                 f" {self.name.familiar_name}"
             )
         raise RegistryError(f"{text} ({host} answered {response.status})")

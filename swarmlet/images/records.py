@@ -33,7 +33,7 @@ from swarmlet.images.table import LAYOUT, decode_table, encode_table
 
 logger = logging.getLogger(__name__)
 
-#: Behind every platform that the host can run.
+#: A rank behind every platform that the host can run.
 LAST = 1_000
 
 
@@ -88,8 +88,25 @@ def _read_index(
         (_, lacks), entry, manifest, _ = item
         if item is best or not lacks:
             content += [entry, manifest.config, *manifest.layers]
-    _, entry, manifest, config = best
-    return ImageRecord(target, entry.digest, manifest, config, _unique(content), tuple(names))
+    whole = tuple(
+        ImageRecord(
+            entry, entry.digest, manifest, config, (entry, manifest.config, *manifest.layers)
+        )
+        for (_, lacks), entry, manifest, config in found
+        if not lacks
+    )
+    (place, _), entry, manifest, config = best
+    offered = [entry.platform for entry in index.manifests if entry.platform is not None]
+    return ImageRecord(
+        target,
+        entry.digest,
+        manifest,
+        config,
+        _unique(content),
+        tuple(names),
+        variants=whole,
+        lacks_own=place == LAST and any(rank(host, one) is not None for one in offered),
+    )
 
 
 def _entries(blobs: Blobs, index: Index, seen: set[Digest], depth: int = 0) -> Iterator[Descriptor]:

@@ -11,16 +11,17 @@ from __future__ import annotations
 
 import hashlib
 import re
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import NewType
 
 from swarmlet.images.errors import BadReference
+from swarmlet.quickclass import dataclass
 
 Digest = NewType("Digest", str)
 """`sha256:` and 64 lower-case hex digits. Made by parse_digest or digest_of alone."""
 
 DEFAULT_REGISTRY = "docker.io"
-#: As podman names what was built on a host. There is no registry of that name without a port.
+#: Podman's name for images built on a host. No registry has that name without a port.
 NO_REGISTRY = "localhost"
 DEFAULT_TAG = "latest"
 #: The older name of Docker Hub, still in many files.
@@ -115,7 +116,7 @@ def parse_reference(text: str) -> Reference:
         )
     registry, repository = _split_registry(name, text)
     if len(registry) + 1 + len(repository) > NAME_LENGTH_MAX:
-        raise BadReference(f"{text[:40]!r}… has a name longer than {NAME_LENGTH_MAX} characters")
+        raise BadReference(f"image name {text[:40]!r}… is longer than {NAME_LENGTH_MAX} characters")
     if tag is None and digest is None:
         tag = DEFAULT_TAG
     return Reference(registry, repository, tag, digest)

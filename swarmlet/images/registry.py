@@ -12,6 +12,7 @@ asked for, every byte is verified, and what broke off goes on.
 from __future__ import annotations
 
 import base64
+import json
 import logging
 import math
 import random
@@ -19,7 +20,7 @@ import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import field
 from email.utils import parsedate_to_datetime
 from ipaddress import ip_address
 from urllib.parse import urlencode
@@ -36,9 +37,16 @@ from swarmlet.images.errors import (
     RegistryDenied,
     RegistryError,
     RegistryUnavailable,
+    WithoutTls,
 )
 from swarmlet.images.http import CONNECT_TIMEOUT, HttpClient, Response, Upload, split_url
-from swarmlet.images.manifest import INDEXES, MANIFESTS, Descriptor, decode_manifest_untrusted
+from swarmlet.images.manifest import (
+    INDEXES,
+    MANIFESTS,
+    Descriptor,
+    Platform,
+    decode_manifest_untrusted,
+)
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import (
     DEFAULT_REGISTRY,
@@ -52,6 +60,7 @@ from swarmlet.images.reference import (
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import BlobStream
 from swarmlet.images.trust import Trust
+from swarmlet.quickclass import dataclass
 
 logger = logging.getLogger(__name__)
 
@@ -77,10 +86,15 @@ LOAD_IT = "; `swarmlet image load` takes the image from an archive that `docker 
 WORDS_MAX = 300
 #: Bytes of a token's or an error's document.
 ANSWER_BYTES_MAX = 64 * 1024
-#: Of a number in a header: more than any size has.
+#: Digits of a number in a header: more than any size has.
 DIGITS_MAX = 18
 #: Seconds that a token is believed to live when its maker does not say.
 TOKEN_LIFE = 60
+#: Tags of a repository that are fetched at most, and where the next page of a list of them is.
+TAGS_MAX = 1000
+#: Repositories of a registry that are looked at for a name.
+REPOSITORIES_MAX = 100_000
+NEXT_PAGE = re.compile(r'<([^>]+)>; *rel="?next"?')
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,10 +118,10 @@ def decode_credentials_untrusted(header: str) -> Credentials | None:
         data = base64.b64decode(text, validate=True)
         document = read_document(data or b"{}", what="X-Registry-Auth")
         found = Credentials(
-            document["username"].text_or(),
-            document["password"].text_or(),
-            document["identitytoken"].text_or(),
-            document["registrytoken"].text_or(),
+            document["username"].text(""),
+            document["password"].text(""),
+            document["identitytoken"].text(""),
+            document["registrytoken"].text(""),
         )
     except (ValueError, BadManifest) as error:
         raise RegistryDenied(f"the registry's credentials cannot be read: {error}") from None
@@ -147,7 +161,7 @@ class Registry:
             Trust(self._policy, self._host, checks=not self._insecure).context,
             advice=f"put the certificate of its CA into {self._policy.certificates / self._host}/"
             "ca.crt on each node that uses it, or name the registry in insecure-registries",
-            way_out="" if scopes else LOAD_IT,
+            way_out=LOAD_IT if reference.repository and not scopes else "",
             connect_timeout=MIRROR_PATIENCE if host else CONNECT_TIMEOUT,
         )
         self._authorization = ""
@@ -160,7 +174,7 @@ class Registry:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        with trio.CancelScope(shield=True):  # closing forcefully waits for nobody
+        with trio.CancelScope(shield=True):  # closing forcefully does not wait
             await self._client.aclose()
 
     async def resolve(self) -> Descriptor:
@@ -188,12 +202,22 @@ class Registry:
         try:
             kind = decode_manifest_untrusted(data).media_type
         except BadManifest as error:
+            if data.lstrip()[:1] == b"<":
+                raise RegistryError(
+                    f"{self._host} answers with a web page: it is not a registry, or a proxy or a "
+                    "login page of the network stands before it"
+                ) from error
             raise RegistryError(f"{self._host} answers {wanted} with no image: {error}") from error
         return Descriptor(digest_of(data), len(data), kind)
 
     @asynccontextmanager
     async def open_blob(
-        self, digest: Digest, *, offset: int = 0, media_type: str | None = None
+        self,
+        digest: Digest,
+        *,
+        offset: int = 0,
+        media_type: str | None = None,
+        urls: Sequence[str] = (),
     ) -> AsyncIterator[BlobStream]:
         """See BlobSource. What breaks off is asked for again from there, some times."""
         is_document = media_type is None or media_type in MANIFESTS | INDEXES
@@ -202,19 +226,33 @@ class Registry:
         headers = {"accept": ACCEPT} if is_document else {}
         if offset and not is_document:
             headers["range"] = f"bytes={offset}-"
-        async with self.ask("GET", path, headers) as response:
+        async with AsyncExitStack() as stack:
+            response = await stack.enter_async_context(self.ask("GET", path, headers))
+            for url in urls:
+                if response.status != 404:
+                    break
+                await stack.aclose()
+                path = self._elsewhere(url)
+                response = await stack.enter_async_context(self.ask("GET", path, headers))
             await self._check(response, digest)
             start = offset if response.status == 206 else 0
             length = response.headers.get("content-length", "")
             left = _count(length)
             size = None if left is None else start + left
             async with aclosing(self._going_on(response, path, start, size)) as chunks:
-                yield BlobStream(size, start, chunks)
+                yield BlobStream(size, start, chunks, response.pour)
+
+    def _elsewhere(self, url: str) -> str:
+        """Return *url*, which an image names for a layer of its own."""
+        if not url.lower().startswith("https://") and not self._insecure:
+            raise RegistryError(f"{self._host} names {url[:200]!r} for a layer, which has no TLS")
+        return url
 
     async def _going_on(
         self, first: Response, path: str, at: int, size: int | None
     ) -> AsyncGenerator[bytes, None]:
         """Yield the body of *first*, and when it breaks off that of further answers."""
+        at += first.poured
         failures = 0
         async with AsyncExitStack() as stack:
             response = first
@@ -236,6 +274,29 @@ class Registry:
                 response = await stack.enter_async_context(again)
                 if response.status != 206:
                     raise RegistryUnavailable(f"{self._host} cannot go on in the middle of a blob")
+
+    async def tags(self) -> list[str]:
+        """Return the tags that the repository has now. Raises as resolve()."""
+        return await self._list(f"{self._reference.repository}/tags/list", "tags", TAGS_MAX)
+
+    async def repositories(self) -> list[str]:
+        """Return the names of all that the registry has. Raises RegistryError."""
+        return await self._list("_catalog", "repositories", REPOSITORIES_MAX)
+
+    async def _list(self, path: str, what: str, most: int) -> list[str]:
+        """Return the texts below *what* on the pages from *path* on."""
+        found: list[str] = []
+        while path and len(found) < most:
+            async with self.ask("GET", path, {}) as response:
+                await self._check(response, what)
+                data = await response.read(DOCUMENT_BYTES_MAX)
+                onward = NEXT_PAGE.search(response.headers.get("link", ""))
+            try:
+                found += [str(text) for text in json.loads(data)[what] or ()]
+            except (ValueError, LookupError, TypeError) as error:
+                raise RegistryError(f"{self._host} answers with no list of {what}") from error
+            path = onward[1].removeprefix("/v2/") if onward else ""
+        return found[:most]
 
     async def check_login(self) -> None:
         """Return if the registry takes the credentials, whatever they are good for there.
@@ -302,8 +363,8 @@ class Registry:
                     if response.status == TOO_MANY if wait is None else wait > WAIT_MAX:
                         break
                     await stack.aclose()
-                except RegistryUnavailable:
-                    if attempt >= min(attempts, self._connects):
+                except RegistryUnavailable as error:
+                    if attempt >= min(attempts, self._connects) or isinstance(error, WithoutTls):
                         raise
                 await self.pause(attempt, wait)
             if response.status in BUSY:
@@ -327,13 +388,15 @@ class Registry:
             try:
                 request = self._client.request(method, url, sent, body)
                 response = await stack.enter_async_context(request)
-            except RegistryUnavailable:
+            except RegistryUnavailable as error:
                 if not self._insecure or self._scheme == "http" or "://" in path:
                     raise
                 # An insecure registry may speak without TLS; the one that answers is remembered.
                 url = f"http://{self._host}/v2/{path}"
                 request = self._client.request(method, url, sent, body)
                 response = await stack.enter_async_context(request)
+                if response.status == 400:  # it does speak TLS, and was not reached by it
+                    raise error
                 self._scheme = "http"
             yield response
 
@@ -355,7 +418,7 @@ class Registry:
             self._use(self._basic(), float("inf"))
 
     async def _take_token(self, challenge: Mapping[str, str]) -> None:
-        """Exchange the credentials, or nobody's, for a token (the distribution project's spec)."""
+        """Get a token, for the credentials or anonymous (the distribution project's spec)."""
         realm = challenge.get("realm", "")
         if not realm.lower().startswith("https://") and not self._insecure:
             raise RegistryError(f"{self._host} wants its credentials sent without TLS to {realm!r}")
@@ -389,8 +452,8 @@ class Registry:
                 raise RegistryUnavailable(f"{realm} gave no token ({response.status})")
         try:
             document = read_document(data, what="the token")
-            token = document["token"].text_or() or document["access_token"].text()
-            life = document["expires_in"].number_or(TOKEN_LIFE)
+            token = document["token"].text("") or document["access_token"].text()
+            life = document["expires_in"].integer(TOKEN_LIFE, least=0)
         except BadManifest as error:
             raise RegistryError(f"{realm} gave no token: {error}") from None
         self._use(f"Bearer {token}", trio.current_time() + 0.9 * max(life, TOKEN_LIFE))
@@ -442,12 +505,18 @@ def check_registry(reference: Reference) -> None:
 
 
 async def resolve_by_first(sources: list[Registry]) -> Descriptor:
-    """Return what the first of *sources* that knows the reference says, or raise as the last."""
+    """Return what the first of *sources* that knows the reference says, or raise as the last.
+
+    One that fails is taken out of *sources*, so that no later request waits for it.
+    """
     for source in sources[:-1]:
         try:
             with trio.fail_after(MIRROR_PATIENCE):
                 return await source.resolve()
-        except (ImageNotFound, BlobNotFound, RegistryError, trio.TooSlowError) as error:
+        except (ImageNotFound, BlobNotFound) as error:
+            logger.info("mirror skipped source=%s reason=%s", source, error)
+        except (RegistryError, trio.TooSlowError) as error:
+            sources.remove(source)
             reason = str(error) or f"no answer in {MIRROR_PATIENCE:g} s"
             logger.info("mirror skipped source=%s reason=%s", source, reason)
     return await sources[-1].resolve()
@@ -459,8 +528,11 @@ async def pull(
     *,
     credentials: Credentials | None = None,
     rng: random.Random | None = None,
+    platform: Platform | None = None,
 ) -> ImageRecord:
     """Bring *reference* from its registry, or from a mirror of that, and give it its name.
+
+    It is for this host, or for those with *platform*.
 
     Raises:
         ImageNotFound, RegistryDenied, RegistryUnavailable, RegistryError: As the registry says.
@@ -471,7 +543,9 @@ async def pull(
         reference, store.registries, credentials=credentials, rng=rng
     ) as sources:
         pinned = await resolve_by_first(sources)
-        image = await store.fetch(pinned.digest, *sources, reference=str(reference))
+        image = await store.fetch(
+            pinned.digest, *sources, reference=str(reference), platform=platform
+        )
         if reference.tag:
             await store.tag(pinned.digest, str(reference.tagged))
     return store.find(image.digest)
@@ -482,8 +556,7 @@ async def read_refusal(response: Response) -> tuple[str, str]:
     try:
         data = await response.read(ANSWER_BYTES_MAX)
         errors = read_document(data, what="the answer")["errors"]
-        first = next(errors.items(), None) if errors.exists else None
-        said = (first["code"].text_or(), first["message"].text_or()) if first else ("", "")
+        said = next(((e["code"].text(""), e["message"].text("")) for e in errors.items()), ("", ""))
     except (RegistryError, BadManifest):
         return "", ""
     code, message = (
@@ -518,5 +591,5 @@ def _is_loopback(host: str) -> bool:
 
 
 def _count(text: str) -> int | None:
-    """The number in a header of a registry; None if it holds none that can be meant."""
+    """The number in a header of a registry; None if it holds no valid one."""
     return int(text) if text.isdecimal() and len(text) <= DIGITS_MAX else None

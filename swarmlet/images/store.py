@@ -12,28 +12,33 @@ from __future__ import annotations
 import logging
 import os
 import time
-from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Generator, Iterator, Sequence
-from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
-from dataclasses import dataclass, replace
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Generator,
+    Iterator,
+    Sequence,
+)
+from contextlib import ExitStack, aclosing, asynccontextmanager, contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 import trio
 
 from swarmlet.files.trees import remove_tree
-from swarmlet.images.archive import rechunk, save_archive
+from swarmlet.images.archive import Saved, rechunk, save_archive, saved_of
 from swarmlet.images.blobs import Blobs, holding
 from swarmlet.images.builds import Builds
-from swarmlet.images.catalog import Catalog, ImageRecord, is_pinned
+from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import (
-    BadLayer,
     BadReference,
     BlobNotFound,
-    DigestMismatch,
     ImageError,
-    ImageInUse,
     ImageNotFound,
 )
 from swarmlet.images.intake import Hold, Intake
@@ -42,53 +47,21 @@ from swarmlet.images.manifest import Descriptor, Platform, host_platform
 from swarmlet.images.placing import Limits
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.records import missing_blobs, read_catalog, write_catalog
-from swarmlet.images.reference import Digest, Reference, parse_reference
+from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
+from swarmlet.images.shelf import Shelf
+from swarmlet.images.sizes import Sizes
+from swarmlet.images.summaries import DiskUsage, ImageSummary, Removal
 from swarmlet.images.table import ENTRIES_MAX
 from swarmlet.images.tags import Tags
-from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Turns, Workers
+from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Workers
+from swarmlet.images.unpacking import Unpacking
+from swarmlet.images.uploads import Uploads
+from swarmlet.waiting import Bell
 
 logger = logging.getLogger(__name__)
 
-#: Seconds after an unpacking until the disk is asked to settle it: several layers at once, and the
-#: container that waits for them is up by then.
-SETTLE_DELAY = 5.0
-#: The same after the disk has refused, as a full one does.
-SETTLE_AGAIN = 300.0
 #: Seconds for which the blobs of a fetch that broke off wait for the next one.
 ORPHAN_AGE = 3600.0
-#: Seconds that settling may take when the daemon stops.
-SETTLE_GRACE = 10.0
-
-
-@dataclass(frozen=True, slots=True)
-class ImageSummary:
-    """A row of `image ls`. *unpacked_size* is None before the first container of the image."""
-
-    id: Digest
-    digest: Digest
-    references: tuple[str, ...]
-    size: int
-    unpacked_size: int | None
-    created_at: float
-    labels: dict[str, str]
-    platform: Platform
-    repositories: tuple[str, ...] = ()  # of all names, those that came with a digest as well
-    tagged_at: float = 0.0  # 0.0 if unknown
-
-
-@dataclass(frozen=True, slots=True)
-class Removal:
-    """What a removal did: names that went, ids of images that went, bytes that came free."""
-
-    untagged: tuple[str, ...] = ()
-    deleted: tuple[Digest, ...] = ()
-    freed_bytes: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class DiskUsage:
-    blob_bytes: int
-    layer_bytes: int
 
 
 class ImageStore:
@@ -102,11 +75,15 @@ class ImageStore:
         limits: Limits | None = None,
         boot: str | None = None,
         registries: RegistryPolicy | None = None,
+        is_lean: bool = False,
     ) -> None:
-        """Of a host with *platform* (this one's), in the kernel's *boot* (the one that runs).
+        """The images of a host with *platform* (this one's), in the kernel's *boot* (the present
+        one).
 
-        *registries* is what that host says about those that images come from.
+        *registries* are that host's settings for registries. One that *is_lean* keeps what other
+        nodes have only unpacked.
         """
+        self.is_lean = is_lean
         limits = limits or Limits()
         self.registries = registries or RegistryPolicy()
         self.tags = Tags(self.registries)
@@ -114,56 +91,36 @@ class ImageStore:
         self.packed: dict[Digest, Descriptor] = {}
         self.platform = platform or host_platform(os.uname().machine)
         self._root = root
+        #: Rung when images or names came or went.
+        self.changed = Bell()
         self._limits = limits
         self._blobs = Blobs(root, free_bytes_min=limits.free_bytes_min)
         self._layers = Layers(root, limits, boot=boot)
+        self._sizes = Sizes(self._blobs, self._layers)
         self.builds = Builds(root, self._blobs, self._layers)
-        self._workers = Workers()
-        self._fetcher = Fetcher(self._blobs, self._workers)
+        self.workers = Workers()
+        self._fetcher = Fetcher(self._blobs, self.workers)
         self.arrivals = self._fetcher.arrivals
-        self._intake = Intake(self._blobs, self._workers, self._fetcher, self.platform, limits)
-        self._unpacking = Turns()
-        self._held_chains: Counter[Digest] = Counter()
+        self._intake = Intake(self._blobs, self.workers, self._fetcher, self.platform, limits)
+        #: What this node's registry was given.
+        self.shelf = Shelf(root, self._blobs, self.workers, self.changed)
+        self.uploads = Uploads(self._blobs, self.workers)
+        self._unpacking = Unpacking(self._blobs, self._layers, self.workers, self._fetcher)
+        #: Has other nodes give an image by its name; False if none does. The daemon sets it.
+        self.ask_others: Callable[[str], Awaitable[bool]] = _ask_nobody
         self._catalog = Catalog()
-        #: Whoever changes the catalog has this, from reading it to having written it.
+        #: Held during a change of the catalog, from reading it to having written it.
         self._changing = trio.Lock()
-        self._unsettled: trio.Event | None = None
 
     # Life.
     async def open(self) -> None:
         """Make or find the folders, remove what a crash left, and read the table."""
-        await self._workers.run(self._open)
+        await self.workers.run(self._open)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Open the store, and until cancelled make durable what gets unpacked.
-
-        With this running unpack() returns before the disk has everything, so that a container's
-        first start does not wait for an SD card.
-        """
+        """Open the store, and until cancelled make durable what gets unpacked (unpacking.py)."""
         await self.open()
-        self._unsettled = trio.Event()
-        pause = SETTLE_DELAY
-        task_status.started()
-        try:
-            while True:
-                if self._layers.is_settled:
-                    await self._unsettled.wait()
-                self._unsettled = trio.Event()
-                await trio.sleep(pause)
-                pause = SETTLE_DELAY if await self._settle() else SETTLE_AGAIN
-        finally:
-            self._unsettled = None
-            with trio.move_on_after(SETTLE_GRACE, shield=True):
-                await self._settle()
-
-    async def _settle(self) -> bool:
-        """Make durable what was unpacked; False if the disk refuses, which is worth a retry."""
-        try:
-            await trio.to_thread.run_sync(self._layers.settle, abandon_on_cancel=True)
-        except Exception as exc:
-            logger.warning("image layers not settled reason=%r", exc)
-            return False
-        return True
+        await self._unpacking.run(task_status=task_status)
 
     def _open(self) -> None:
         self._root.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -171,6 +128,7 @@ class ImageStore:
         self._layers.recover()
         self._catalog = read_catalog(self._root, self._blobs, self.platform)
         self.builds.load()
+        self.shelf.load()
         logger.info("image store opened images=%d", len(self._catalog.images))
 
     # Asking.
@@ -178,18 +136,21 @@ class ImageStore:
         return tuple(self.summary(image) for image in self._catalog)
 
     def summary(self, image: ImageRecord) -> ImageSummary:
-        layers = [self._layers.find(chain_id) for chain_id in image.chain]
+        unpacked = [self._layers.find(chain_id) for chain_id in image.chain]
+        layers = self._sizes.of(image)
         return ImageSummary(
             image.id,
             image.digest,
             image.references,
-            image.size,
-            sum(layer.size for layer in layers if layer) if all(layers) else None,
+            sum(layers.values()),
+            sum(layer.size for layer in unpacked if layer) if all(unpacked) else None,
             image.config.created_at,
             dict(image.config.labels),
             image.config.platform,
             tuple(sorted({name.familiar_name for name in image.names})),
             image.tagged_at,
+            layers,
+            self._sizes.parts(image),
         )
 
     def resolve(self, text: str) -> ImageRecord:
@@ -199,6 +160,10 @@ class ImageStore:
             ImageNotFound, AmbiguousImage, BadReference: With what to do.
         """
         return self.builds.find_draft(text) or self._catalog.resolve(text)
+
+    def named(self, text: str) -> list[ImageRecord]:
+        """As resolve(), but a name without a tag means all of its tags."""
+        return [image for image, _ in self._catalog.named(text)]
 
     def find(self, digest: Digest) -> ImageRecord:
         """Return the image with this target, manifest or id. Raises ImageNotFound."""
@@ -218,10 +183,25 @@ class ImageStore:
         """Whether the blob *digest* is here."""
         return self._blobs.size(digest) is not None
 
+    def arrived(self, digest: Digest) -> int:
+        """How many bytes of a blob are here that is being fetched."""
+        return self._blobs.partial_size(digest)
+
     def is_complete(self, digest: Digest) -> bool:
-        """Whether the image *digest* is here with all that this host needs to run it."""
+        """Whether the image *digest* is here whole, for this host or for others."""
         image = self._catalog.by_digest(digest)
         return image is not None and not missing_blobs(self._blobs, image)
+
+    def is_ready(self, digest: Digest) -> bool:
+        """Whether the image *digest* is here with all that this host needs to run it."""
+        return self.is_complete(digest) and not self.find(digest).lacks_own
+
+    def is_unpacked(self, digest: Digest) -> bool:
+        """Whether this host can run the image *digest*, with or without its blobs."""
+        image = self._catalog.by_digest(digest)
+        return (
+            image is not None and not image.lacks_own and all(map(self._layers.find, image.chain))
+        )
 
     def layers(self, digest: Digest) -> tuple[Path, ...]:
         """Return the lower directories of an image, topmost first.
@@ -246,6 +226,7 @@ class ImageStore:
         reference: str | None,
         changes: Sequence[str] = (),
         message: str = "",
+        platform: Platform | None = None,
     ) -> ImageSummary:
         """Make an image of one layer from a root file system's tar, as `docker import` does.
 
@@ -255,16 +236,23 @@ class ImageStore:
         """
         names = (_taggable(reference),) if reference else ()
         async with self._incoming() as hold:
-            image = await self._intake.import_rootfs(tar, names, changes, message, hold)
+            image = await self._intake.import_rootfs(tar, names, changes, message, platform, hold)
             await self._add([image])
         return self.summary(self.find(image.digest))
 
     async def make(
-        self, config: ImageConfig, layers: Sequence[Descriptor], names: Sequence[Reference] = ()
+        self,
+        config: ImageConfig,
+        layers: Sequence[Descriptor],
+        names: Sequence[Reference] = (),
+        extras: dict[str, str] | None = None,
     ) -> ImageRecord:
-        """Make an image of *layers* that are here, bottom first. Raises NoSpace."""
+        """Make an image of *layers* that are here, bottom first. Raises NoSpace.
+
+        *extras* are further members of its configuration.
+        """
         async with self._incoming() as hold:
-            image = await self._intake.make(config, layers, names, hold)
+            image = await self._intake.make(config, layers, names, hold, extras)
             await self._add([image])
         return self.find(image.digest)
 
@@ -282,28 +270,71 @@ class ImageStore:
         return tuple(text for image in images for text in (image.references or (image.id,)))
 
     async def fetch(
-        self, digest: Digest, *sources: BlobSource, reference: str | None = None
+        self,
+        digest: Digest,
+        *sources: BlobSource,
+        reference: str | None = None,
+        unpacks: bool = False,
+        is_kept: bool = True,
+        platform: Platform | None = None,
     ) -> ImageRecord:
         """Bring the image *digest* from the first of *sources* that has it, blob by blob.
 
-        What is here already is not asked for, and a transfer that broke off goes on, now or later
-        and from any source. *reference* is the name it is known by in the cluster; it is stored
-        with the digest and moves no tag.
+        A transfer that broke off goes on, now or later and from any source. *reference* is the name
+        it is known by in the cluster; it is stored with the digest and moves no tag. An image that
+        shall run *unpacks* while it comes; unless it *is_kept*, its layers are not stored besides.
+        One for other nodes is brought for their *platform*.
 
         Raises:
             BlobNotFound: No source has all of it; says why for each.
             NoSpace: It does not fit beside the disk's reserve.
-            BadManifest, NoPlatform: It is not an image, or none for this host.
+            BadManifest, NoPlatform: It is not an image, or none for such hosts.
         """
+        intake = replace(self._intake, platform=platform) if platform else self._intake
         names = (replace(parse_reference(reference), tag=None, digest=digest),) if reference else ()
         name = reference or digest
+        follow = self._unpacking.follow if unpacks else None
         try:
-            with holding(self._blobs) as hold:
-                image = await self._intake.fetch(digest, sources, names, hold, name)
+            with holding(self._blobs) as hold, ExitStack() as kept:
+                bypass = None if is_kept else partial(self._unpacking.bypass, kept)
+                image = await intake.fetch(digest, sources, names, hold, name, follow, bypass)
+                if platform:
+                    image = await self._intake.read(digest, names, platform)
                 await self._add([image])
         finally:
             self.arrivals.forget(name)
         return self.find(digest)
+
+    async def fetch_for(
+        self, platform: Platform, digest: Digest, *sources: BlobSource
+    ) -> ImageRecord:
+        """Bring the image *digest* as hosts with *platform* use it. It gets into no list: hold its
+        blobs. Raises as fetch()."""
+        intake = replace(self._intake, platform=platform)
+        with holding(self._blobs) as hold:
+            return await intake.fetch(digest, sources, (), hold, digest)
+
+    async def join(self, images: Sequence[ImageRecord], names: Sequence[Reference]) -> ImageRecord:
+        """Make one image of those for several platforms, which have no names of their own."""
+        async with self._incoming() as hold:
+            joined = await self._intake.join(images, names, hold)
+            await self._add([joined])
+        async with self._changing:
+            gone = {image.digest for image in images if not self.find(image.digest).references}
+            await self._commit(self._catalog.without(gone))
+        return self.find(joined.digest)
+
+    async def fetch_blob(self, blob: Descriptor, sources: Sequence[BlobSource]) -> None:
+        """Bring one blob, unless it is here. Raises BlobNotFound, NoSpace."""
+        await self._fetcher.fetch(blob, list(sources))
+
+    async def read_document(self, digest: Digest, sources: Sequence[BlobSource] = ()) -> bytes:
+        """Return a manifest, or whatever small a digest means; it is brought if it is not here.
+
+        Raises:
+            BlobNotFound: No source has it.
+        """
+        return await self._fetcher.fetch_document(digest, None, list(sources))
 
     async def ingest(self, digest: Digest, size: int, chunks: AsyncIterator[bytes]) -> None:
         """Store one blob. Raises DigestMismatch, NoSpace."""
@@ -317,7 +348,12 @@ class ImageStore:
     # Giving out.
     @asynccontextmanager
     async def open_blob(
-        self, digest: Digest, *, offset: int = 0, media_type: str | None = None
+        self,
+        digest: Digest,
+        *,
+        offset: int = 0,
+        media_type: str | None = None,
+        urls: Sequence[str] = (),
     ) -> AsyncIterator[BlobStream]:
         """Open a blob for a peer: a store is a BlobSource.
 
@@ -328,42 +364,49 @@ class ImageStore:
         if size is None:
             raise BlobNotFound(f"{digest} is not on this node")
         offset = min(offset, size)
-        with self._held([digest]):
+        with holding(self._blobs, [digest]):
             blocks = self._blobs.read_blocks(digest, offset)
             async with aclosing(self._stream(blocks)) as chunks:
-                yield BlobStream(size, offset, chunks)
+                pour = partial(self._blobs.pour, digest, offset)
+                yield BlobStream(size, offset, chunks, pour)
 
-    def save(self, texts: Sequence[str]) -> AsyncGenerator[bytes, None]:
+    def save(
+        self,
+        texts: Sequence[str],
+        *,
+        whole: bool = False,
+        names: Sequence[Reference] = (),
+        platform: Platform | None = None,
+    ) -> AsyncGenerator[bytes, None]:
         """Return an archive of the images *texts*, for `docker load`, skopeo and load().
 
         One that is asked for by a name with a tag carries that name alone; a name without a tag
         means all of its tags; one that is asked for by its id carries none.
 
+        With *whole* an image keeps its digest, by which services name it, and has all platforms
+        that are here. *names* are given to all of them there. Otherwise it is as hosts with
+        *platform* use it, or this one.
+
         Raises:
-            ImageNotFound: At once, before the first byte.
+            ImageNotFound, NoPlatform: At once, before the first byte.
         """
         chosen: dict[Digest, tuple[ImageRecord, list[Reference]]] = {}
         for text in texts:
-            for image, name in self._catalog.named(text):
-                _, names = chosen.setdefault(image.digest, (image, []))
-                if name and name not in names:
-                    names.append(name)
-        return self._save(list(chosen.values()))
+            for found, name in self._catalog.named(text):
+                image = found.on(platform) if platform else found
+                _, carried = chosen.setdefault(image.digest, (image, [*names]))
+                if whole and name is None and not is_digest(text):
+                    name = parse_reference(text).tagged
+                if name and name not in carried:
+                    carried.append(name)
+        return self._save([saved_of(*one, whole=whole) for one in chosen.values()])
 
-    async def _save(
-        self, chosen: Sequence[tuple[ImageRecord, Sequence[Reference]]]
-    ) -> AsyncGenerator[bytes, None]:
-        images = []
-        for image, names in chosen:
-            size = self._blobs.size(image.manifest_digest) or 0
-            target = Descriptor(image.manifest_digest, size, image.manifest.media_type)
-            images.append((target, image.manifest, names))
-        with self._held([blob.digest for image, _ in chosen for blob in image.content]):
+    async def _save(self, images: Sequence[Saved]) -> AsyncGenerator[bytes, None]:
+        with holding(self._blobs, [blob.digest for image in images for blob in image.content]):
             async with aclosing(self._stream(rechunk(save_archive(images, self._blobs)))) as blocks:
                 async for block in blocks:
                     yield block
 
-    # Unpacking.
     async def unpack(self, digest: Digest) -> tuple[Path, ...]:
         """Have every layer of an image unpacked; return the lower directories, topmost first.
 
@@ -371,43 +414,7 @@ class ImageStore:
             BlobNotFound: A layer is missing or was rotten: fetch the image again.
             BadLayer, DigestMismatch, NoSpace: The image cannot be unpacked here.
         """
-        image = self.find(digest)
-        chain = image.chain
-        self._held_chains.update(chain)
-        try:
-            with self._held([layer.digest for layer in image.manifest.layers]):
-                parents: list[Path] = []
-                for place, chain_id in enumerate(chain):
-                    async with self._unpacking.take(chain_id):
-                        if self._layers.find(chain_id) is None:
-                            await self._workers.run(
-                                partial(self._unpack, image, place, chain_id, tuple(parents))
-                            )
-                    layer = self._layers.find(chain_id)
-                    assert layer is not None, chain_id
-                    parents.insert(0, layer.path)
-            if self._unsettled is not None:
-                self._unsettled.set()
-            else:
-                await self._workers.run(self._layers.settle)
-            return tuple(parents)
-        finally:
-            self._held_chains.subtract(chain)
-            self._held_chains = +self._held_chains
-
-    def _unpack(
-        self, image: ImageRecord, place: int, chain_id: Digest, parents: Sequence[Path]
-    ) -> None:
-        blob = image.manifest.layers[place].digest
-        diff_id = image.config.diff_ids[place]
-        pulse = trio.from_thread.check_cancelled
-        try:
-            with self._blobs.open(blob) as source:
-                self._layers.unpack(source, chain_id, diff_id, parents, pulse)
-        except (BadLayer, DigestMismatch):
-            if not self._blobs.verify(blob):
-                raise BlobNotFound(f"{blob} was damaged on this node's disk and is gone") from None
-            raise
+        return await self._unpacking.unpack(self.find(digest))
 
     # Naming and removing.
     async def tag(self, source: str, target: str) -> None:
@@ -419,39 +426,32 @@ class ImageStore:
         logger.info("image tagged reference=%s digest=%s", name.familiar, image.digest)
 
     async def remove(
-        self, text: str, *, force: bool = False, pins: Collection[Digest] = ()
+        self,
+        text: str,
+        *,
+        force: bool = False,
+        pins: Collection[Digest] = (),
+        running: Collection[Digest] = (),
     ) -> Removal:
         """Take a name away, and with its last name the image, as `docker image rm` does.
 
         *pins* are the images that something on this node or in the cluster's specs needs. With
-        *force* a pinned image loses its names only, and an id may stand for all of its names.
+        *force* a pinned image loses its names only, and an id may stand for all of its names; not
+        for those of an image that is *running*, as in Docker.
 
         Raises:
             ImageNotFound, ImageInUse: Nothing was done.
         """
         async with self._changing:
             image = self.resolve(text)
-            name = _name_in(text, image)
-            gone = (name,) if name else image.names
-            stays = any(kept.tag and kept not in gone for kept in image.names)
-            if name is None and len(image.references) > 1 and not force:
-                raise ImageInUse(
-                    f"{text} has the names {', '.join(image.references)};"
-                    " remove those, or use force to remove all"
-                )
-            pinned = is_pinned(image, pins)
-            if pinned and not stays and not force:
-                raise ImageInUse(
-                    f"{text} is needed by a container, or by a service's current or previous"
-                    " version; remove those first, or use force to take the name away only"
-                )
+            gone, is_deleted = plan_removal(image, text, pins, running, force=force)
             catalog = self._catalog.without_names(gone)
-            deleted = () if stays or pinned else (image,)
+            deleted = (image,) if is_deleted else ()
             catalog = catalog.without([item.digest for item in deleted])
             await self._commit(catalog)
             freed = await self._discard({blob.digest for item in deleted for blob in item.content})
-        untagged = tuple(item.familiar for item in gone)
-        return Removal(untagged, tuple(item.id for item in deleted), freed)
+        owners = {item.familiar: image.id for item in gone}
+        return Removal(tuple(owners), tuple(item.id for item in deleted), freed, owners)
 
     async def collect(self, pins: Collection[Digest], *, tagged_too: bool = False) -> Removal:
         """Remove the images that no pin needs and that have no tag, and all that belongs to none.
@@ -469,19 +469,26 @@ class ImageStore:
                 await self._commit(self._catalog.without(unwanted))
             gone = {blob.digest for image in images for blob in image.content}
             orphans = set(self._blobs.digests()) - self._needed() - gone
-            aged = await self._workers.run(partial(self._blobs.older, orphans, ORPHAN_AGE))
+            aged = await self.workers.run(partial(self._blobs.older, orphans, ORPHAN_AGE))
             freed = await self._discard(gone | set(aged))
-            await self._workers.run(self._blobs.discard_partials)
-        untagged = tuple(text for image in images for text in image.references)
+            await self.workers.run(self._blobs.discard_partials)
+        owners = {text: image.id for image in images for text in image.references}
         if images or freed:
             logger.info("images collected images=%d bytes=%d", len(images), freed)
-        return Removal(untagged, tuple(image.id for image in images), freed)
+        return Removal(tuple(owners), tuple(image.id for image in images), freed, owners)
+
+    def idle_bytes(self, pins: Collection[Digest]) -> int:
+        """Return what collect() would free with *tagged_too*, without what broke off."""
+        left = self._catalog.without(self._catalog.unwanted(pins, tagged_too=True))
+        blobs = self._catalog.blobs() - left.blobs() - self.builds.blobs() - self.shelf.blobs()
+        chains = self._catalog.chains() - left.chains() - self.builds.chains()
+        return self._sizes.total(blobs, chains)
 
     async def _discard(self, candidates: Collection[Digest]) -> int:
         """Drop those blobs, and all layers, that no image of the catalog needs."""
         needed = self._needed()
         files, blob_bytes = self._blobs.discard([d for d in candidates if d not in needed])
-        chains = self._catalog.chains() | self.builds.chains() | set(self._held_chains)
+        chains = self._catalog.chains() | self.builds.chains() | self._unpacking.held_chains
         folders, layer_bytes = self._layers.discard(chains)
 
         def remove() -> None:
@@ -490,11 +497,11 @@ class ImageStore:
             for folder in folders:
                 remove_tree(folder)
 
-        await self._workers.run(remove)
+        await self.workers.run(remove)
         return blob_bytes + layer_bytes
 
     def _needed(self) -> set[Digest]:
-        return self._catalog.blobs() | self.builds.blobs()
+        return self._catalog.blobs() | self.builds.blobs() | self.shelf.blobs()
 
     # Builds.
     @property
@@ -506,7 +513,7 @@ class ImageStore:
         """Forget what builds did that long ago, in seconds; return the bytes that came free."""
         async with self._changing:
             gone = self.builds.forget(older_than=older_than, besides=self._catalog.blobs())
-            await self._workers.run(self.builds.save)
+            await self.workers.run(self.builds.save)
             return await self._discard(gone)
 
     @contextmanager
@@ -521,19 +528,12 @@ class ImageStore:
 
     async def take_layer(self, file: Path, digest: Digest) -> None:
         """Take a whole layer that is on the disk for good. Hold it before."""
-        await self._workers.run(partial(self._blobs.adopt, file, digest))
-
-    @contextmanager
-    def _held(self, digests: Collection[Digest]) -> Iterator[None]:
-        with holding(self._blobs) as hold:
-            for digest in digests:
-                hold(digest)
-            yield
+        await self.workers.run(partial(self._blobs.adopt, file, digest))
 
     async def _stream(self, blocks: Generator[bytes, None, None]) -> AsyncGenerator[bytes, None]:
         """Take *blocks*, which read the disk, one by one in a thread."""
         try:
-            while block := await self._workers.run(partial(next, blocks, b"")):
+            while block := await self.workers.run(partial(next, blocks, b"")):
                 yield block
         finally:
             blocks.close()
@@ -570,8 +570,13 @@ class ImageStore:
         entries = sum(max(1, len(image.names)) for image in catalog)
         if entries > ENTRIES_MAX:
             raise ImageError(f"the store would have {entries} names; {ENTRIES_MAX} are allowed")
-        await self._workers.run(partial(write_catalog, self._root, self._blobs, catalog))
+        await self.workers.run(partial(write_catalog, self._root, self._blobs, catalog))
         self._catalog = catalog
+        self.changed.ring()
+
+
+async def _ask_nobody(_: str) -> bool:
+    return False
 
 
 def _taggable(text: str) -> Reference:
@@ -579,12 +584,3 @@ def _taggable(text: str) -> Reference:
     if name.digest:
         raise BadReference(f"{text!r}: a name that is given to an image has no digest")
     return name
-
-
-def _name_in(text: str, image: ImageRecord) -> Reference | None:
-    """Return the name of *image* that *text* is; None when *text* is an id or a digest."""
-    with suppress(BadReference):
-        name = parse_reference(text)
-        if name in image.names:
-            return name
-    return None

@@ -20,7 +20,7 @@ LAYOUT = b'{"imageLayoutVersion":"1.0.0"}'
 #: containerd's annotation: the whole name. OCI's: what `oci:DIRECTORY:NAME` is looked up by.
 FULL_NAME = "io.containerd.image.name"
 SHORT_NAME = "org.opencontainers.image.ref.name"
-#: Ours: when somebody gave the image a tag last, in seconds since 1970.
+#: Ours: when the image was tagged last, in seconds since 1970.
 TAGGED_AT = "io.swarmlet.image.tagged-at"
 #: Entries, so that the document stays below its bound (an entry has about 400 bytes).
 ENTRIES_MAX = 8_000
@@ -51,7 +51,7 @@ def decode_table(data: bytes) -> dict[Digest, tuple[tuple[Reference, ...], float
     """Return each image's names, and when it was tagged last. Raises BadManifest, BadReference."""
     document = read_document(data, what="the table of images")
     table: dict[Digest, tuple[tuple[Reference, ...], float]] = {}
-    for entry in document["manifests"].items(most=ENTRIES_MAX):
+    for entry in document["manifests"].required().items(most=ENTRIES_MAX):
         descriptor = read_descriptor(entry)
         names, tagged_at = table.get(descriptor.digest, ((), 0.0))
         if name := descriptor.annotations.get(FULL_NAME):

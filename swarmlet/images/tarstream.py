@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import Enum
 from typing import TypeAlias
 
 from swarmlet.images.errors import BadLayer
+from swarmlet.quickclass import dataclass
 
 BLOCK = 512
 #: Bytes of one extended header. Go's archive/tar has the same bound; an xattr has up to 64 KiB.
@@ -55,6 +56,9 @@ _KINDS = {
     b"6": Kind.FIFO,
 }
 
+#: The size of a file that is as long as its content.
+UNKNOWN = -1
+
 Parts: TypeAlias = tuple[bytes, ...]
 """A path inside of an archive: components, none of them empty, "." or ".."; () is the root."""
 
@@ -75,7 +79,7 @@ class Entry:
 
     @property
     def name(self) -> str:
-        """For people."""
+        """The path as messages show it."""
         return show(self.path)
 
 
@@ -100,6 +104,13 @@ class Blocks:
             parts.append(part)
             count -= len(part)
         return b"".join(parts)
+
+    def starts_with(self, text: bytes) -> bool:
+        """Whether the block that is read next does; nothing is taken."""
+        if self._at == len(self._block):
+            self._block = memoryview(self._refill())
+            self._at = 0
+        return self._block[self._at : self._at + len(text)] == text
 
     def some(self, most: int) -> memoryview:
         """Return up to *most* bytes that are at hand; nothing only at the end."""
@@ -145,8 +156,7 @@ class TarReader:
             for _ in self.content():
                 pass
         if self._padding:
-            if len(self._blocks.take(self._padding)) != self._padding:
-                raise BadLayer("the archive ends in the middle of a file")
+            self._blocks.take(self._padding)  # less at an end as docker's client writes it
             self._padding = 0
         header = self._blocks.take(BLOCK)
         if header == _ZERO:

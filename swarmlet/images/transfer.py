@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import io
 import logging
+import select
+import time
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
@@ -18,20 +20,28 @@ from collections.abc import (
     Iterator,
     Sequence,
 )
-from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, contextmanager
-from dataclasses import dataclass
+from contextlib import (
+    AbstractAsyncContextManager,
+    aclosing,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+)
 from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeAlias, TypeVar
 
 import trio
 
-from swarmlet.images.blobs import BLOCK_BYTES, Blobs
+from swarmlet.images.blobs import BLOCK_BYTES, Blobs, BlobWriter
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import BlobNotFound, DigestMismatch, ImageError, NoSpace
+from swarmlet.images.following import Pipe
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest, digest_of
 from swarmlet.images.unpack import Readable
+from swarmlet.quickclass import dataclass
+from swarmlet.waiting import for_each
 
 logger = logging.getLogger(__name__)
 
@@ -41,10 +51,16 @@ Tar: TypeAlias = Path | AsyncIterable[bytes]
 
 #: Seconds without a byte after which a source is given up.
 STALL = 30.0
+#: Seconds between two looks at whether a transfer in a thread is still wanted.
+LOOK_EVERY = 0.5
 #: Worker threads of all image work together; the daemon has other work for its threads.
 WORKERS_MAX = 4
+#: Threads that each wait for one blob of a peer's, or of ours that a peer takes.
+POURING_MAX = 8
+#: Threads that each unpack an image while it comes, which may take long.
+FOLLOWING_MAX = 2
 
-#: What a source may do to us. Everything else is a bug of ours.
+#: How a source may fail. Everything else is a bug of ours.
 SOURCE_FAULTS = (
     OSError,
     EOFError,
@@ -55,24 +71,50 @@ SOURCE_FAULTS = (
 )
 
 
+Take: TypeAlias = Callable[[memoryview], None]
+Sink: TypeAlias = BlobWriter | Pipe
+
+
 @dataclass(frozen=True, slots=True)
 class BlobStream:
-    """A blob that is coming: its whole *size* if that is known, and its bytes from *offset* on."""
+    """A blob that is coming: its whole *size* if that is known, and its bytes from *offset* on.
+
+    They come as *chunks*, or if there is a *pour* from that: called in a worker thread, it gives
+    them to a function, in a buffer that is used again. If it returns early, the chunks go on there.
+    """
 
     size: int | None
     offset: int
     chunks: AsyncIterator[bytes]
+    pour: Callable[[Take], None] | None = None
+
+
+def wait_for_file(file: int, event: int) -> None:
+    """Wait in a worker thread until *file* is ready, and give up a peer that stalls."""
+    poll = select.poll()
+    poll.register(file, event)
+    deadline = time.monotonic() + STALL
+    while not poll.poll(LOOK_EVERY * 1000):
+        trio.from_thread.check_cancelled()
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"nothing came or went for {STALL:g} s")
 
 
 class BlobSource(Protocol):
     """Where blobs can come from: an ImageStore, a peer, a registry."""
 
     def open_blob(
-        self, digest: Digest, *, offset: int = 0, media_type: str | None = None
+        self,
+        digest: Digest,
+        *,
+        offset: int = 0,
+        media_type: str | None = None,
+        urls: Sequence[str] = (),
     ) -> AbstractAsyncContextManager[BlobStream]:
         """Open a blob at *offset*, or at 0 when the source can do no better.
 
-        *media_type* is what the manifest says; registries keep manifests apart from blobs.
+        *media_type* is what the manifest says; registries keep manifests apart from blobs. So are
+        *urls*: where else a layer may be that a registry must not give out.
         Raises BlobNotFound when another source may have it, and what SOURCE_FAULTS lists when
         this source is of no more use, plainly and not in a group.
         """
@@ -84,9 +126,27 @@ class Workers:
 
     def __init__(self) -> None:
         self._limiter = trio.CapacityLimiter(WORKERS_MAX)
+        self._pouring = trio.CapacityLimiter(POURING_MAX)
+        self._following = trio.CapacityLimiter(FOLLOWING_MAX)
 
     async def run(self, function: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(function, limiter=self._limiter)
+
+    @property
+    def can_pour(self) -> bool:
+        """A thread is free for a whole blob. If not, it can come in chunks."""
+        return self._pouring.available_tokens > 0
+
+    async def pour(self, function: Callable[[], None]) -> None:
+        await trio.to_thread.run_sync(function, limiter=self._pouring)
+
+    @property
+    def can_follow(self) -> bool:
+        """A thread is free to unpack an image while it comes."""
+        return self._following.available_tokens > 0
+
+    async def follow(self, function: Callable[[], None]) -> None:
+        await trio.to_thread.run_sync(function, limiter=self._following)
 
     async def run_with_tar(
         self, tar: Tar, function: Callable[[Readable, Callable[[], None]], T]
@@ -131,7 +191,7 @@ class Feed:
 
 
 class Turns:
-    """One at a time for each key. Nobody keeps a lock that no one waits for."""
+    """One at a time for each key. A lock that no task waits for is dropped."""
 
     def __init__(self) -> None:
         self._locks: dict[str, trio.Lock] = {}
@@ -149,7 +209,7 @@ class Turns:
 
 
 class Arrivals:
-    """How far the images are that are being fetched; whoever shows it looks here."""
+    """The progress of the images that are being fetched."""
 
     def __init__(self) -> None:
         self._images: dict[str, Sequence[Descriptor]] = {}  # by the name they were asked for
@@ -196,6 +256,7 @@ class Fetcher:
         self._blobs = blobs
         self._workers = workers
         self._turns = Turns()
+        self._passing = trio.Semaphore(FOLLOWING_MAX)
 
     async def fetch(self, blob: Descriptor, sources: list[BlobSource]) -> None:
         """Store *blob*, unless it is here, from the first of *sources* that gives it.
@@ -207,7 +268,9 @@ class Fetcher:
 
         def ask(source: BlobSource) -> Awaitable[None]:
             def opened(offset: int) -> AbstractAsyncContextManager[BlobStream]:
-                return source.open_blob(blob.digest, offset=offset, media_type=blob.media_type)
+                return source.open_blob(
+                    blob.digest, offset=offset, media_type=blob.media_type, urls=blob.urls
+                )
 
             return self.ingest(blob.digest, blob.size, opened)
 
@@ -217,7 +280,7 @@ class Fetcher:
     async def fetch_document(
         self, digest: Digest, media_type: str | None, sources: list[BlobSource]
     ) -> bytes:
-        """Return a manifest or an index whose size nobody knows yet, and store it."""
+        """Return a manifest or an index whose size is not known yet, and store it."""
         if self._blobs.size(digest) is None:
             await self._ask_each(digest, sources, partial(self._read_document, digest, media_type))
         return await self._workers.run(partial(self._blobs.read, digest, DOCUMENT_BYTES_MAX))
@@ -251,11 +314,77 @@ class Fetcher:
                         raise DigestMismatch(f"{digest} has {size} bytes, not {stream.size}")
                     if stream.offset != writer.offset:
                         writer.restart()
-                    async with aclosing(_blocks(stream.chunks)) as blocks:
-                        async for block in blocks:
-                            await self._workers.run(partial(writer.write, block))
-                            self.arrivals.note(digest, writer.offset)
+                    await self._receive(writer, digest, size, stream)
                 await self._workers.run(writer.commit)
+
+    async def pass_on(
+        self, blob: Descriptor, sources: list[BlobSource], use: Callable[[Readable], None]
+    ) -> None:
+        """Have *use*, in a thread, read *blob* while it comes. Nothing stores or verifies it.
+
+        Raises:
+            BlobNotFound: No source gave what *use* would take; each has begun at the start.
+            NoSpace: As *use* does.
+        """
+
+        async def ask(source: BlobSource) -> None:
+            async with source.open_blob(blob.digest, media_type=blob.media_type) as stream:
+                with closing(Pipe(blob.size)) as pipe:
+
+                    async def feed() -> None:
+                        with pipe.into:
+                            await self._receive(pipe, blob.digest, blob.size, stream)
+
+                    async def read() -> None:
+                        with pipe.out:
+                            await trio.to_thread.run_sync(use, pipe.out)
+
+                    await for_each((read, feed), lambda work: work(), at_once=2)
+
+        async with self._passing:
+            await self._ask_each(blob.digest, sources, ask)
+
+    async def _receive(self, writer: Sink, digest: Digest, size: int, stream: BlobStream) -> None:
+        if stream.pour is not None and self._workers.can_pour:
+            await self._workers.pour(partial(self._take_in, writer, digest, stream.pour))
+        if writer.offset < size:
+            async with aclosing(in_blocks(stream.chunks)) as blocks:
+                await self._write_down(writer, digest, blocks)
+
+    async def _write_down(self, writer: Sink, digest: Digest, blocks: AsyncIterator[bytes]) -> None:
+        """Write each of *blocks* while the next one comes; all of them before a failure ends it."""
+        given, taken = trio.open_memory_channel[bytes](0)
+        failures: list[Exception] = []
+
+        async def receive() -> None:
+            async with given:
+                try:
+                    async for block in blocks:
+                        await given.send(block)
+                except Exception as error:
+                    failures.append(error)
+
+        async def write() -> None:
+            async for block in taken:
+                await self._workers.run(partial(writer.write, block))
+                self.arrivals.note(digest, writer.offset)
+
+        await for_each((receive, write), lambda work: work(), at_once=2)
+        if failures:
+            raise failures[0]
+
+    def _take_in(self, writer: Sink, digest: Digest, pour: Callable[[Take], None]) -> None:
+        told = writer.offset
+
+        def take(piece: memoryview) -> None:
+            nonlocal told
+            writer.write(piece)
+            if writer.offset - told >= BLOCK_BYTES:
+                told = writer.offset
+                trio.from_thread.check_cancelled()
+                trio.from_thread.run_sync(self.arrivals.note, digest, told)
+
+        pour(take)
 
     async def _read_document(
         self, digest: Digest, media_type: str | None, source: BlobSource
@@ -263,7 +392,7 @@ class Fetcher:
         data = b""
         async with (
             source.open_blob(digest, media_type=media_type) as stream,
-            aclosing(_blocks(stream.chunks)) as blocks,
+            aclosing(in_blocks(stream.chunks)) as blocks,
         ):
             async for block in blocks:
                 data += block
@@ -297,11 +426,11 @@ class Fetcher:
                 reasons.append(str(error) or type(error).__name__)
                 sources.remove(source)
                 logger.warning("image source failed digest=%s reason=%s", digest, reasons[-1])
-        why = "; ".join(reasons) or "there is nobody (left) to ask"
+        why = "; ".join(reasons) or "no node or registry is left to ask"
         raise BlobNotFound(f"{digest} could not be had: {why}") from last
 
 
-async def _blocks(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+async def in_blocks(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
     """Join chunks to blocks that are worth a thread; give up on a stream that stalls.
 
     What came before a failure comes out before the failure does.

@@ -1,4 +1,4 @@
-"""Whom a registry's client believes, and as whom it comes: certs.d and the insecure registries.
+"""Which certificates a registry's client trusts and presents: certs.d, insecure registries.
 
 Loaded with registry.py only: TLS costs megabytes.
 """
@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from swarmlet.files.keys import load_pair
 from swarmlet.files.textfiles import certificates
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.http import Origin
@@ -54,7 +55,7 @@ class Trust:
                         " a CA's certificate has to end in .crt"
                     )
                 with _named(file):
-                    context.load_cert_chain(file, key, _no_password)
+                    load_pair(context, file, key)
         if not self._checks:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
@@ -69,11 +70,6 @@ def _named(file: Path) -> Iterator[None]:
     except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
         reason = "it is not a certificate" if isinstance(error, ssl.SSLError) else str(error)
         raise RegistryError(f"{file} cannot be used: {reason}") from error
-
-
-def _no_password() -> str:
-    """OpenSSL would ask for it on the daemon's terminal."""
-    return ""
 
 
 def _folders(certificates: Path, hosts: set[str]) -> Iterator[Path]:

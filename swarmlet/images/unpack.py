@@ -9,19 +9,24 @@ from __future__ import annotations
 import contextlib
 import hashlib
 from collections.abc import Callable, Generator, Iterator, Sequence
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
 from swarmlet.images.compression import decompress
+from swarmlet.images.config import WASM_FILE
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import PULSE_ENTRIES, Limits, Placer
 from swarmlet.images.reference import Digest
-from swarmlet.images.tarstream import Blocks, Kind, TarReader
+from swarmlet.images.tarstream import UNKNOWN, Blocks, Entry, Kind, TarReader
+from swarmlet.quickclass import dataclass
+
+#: What a WebAssembly module begins with.
+WASM_MAGIC = b"\0asm"
 
 
 class Readable(Protocol):
-    """As much of a file as is needed here."""
+    """The part of a file's interface that is needed here."""
 
     def read(self, count: int, /) -> bytes: ...
 
@@ -56,6 +61,10 @@ def unpack_layer(
         _plain_stream(source, limits) as stream,
         contextlib.closing(Placer(target, parents, limits, pulse)) as unpacker,
     ):
+        if stream.blocks.starts_with(WASM_MAGIC):
+            # A layer of an OCI artifact for WebAssembly is the module itself.
+            module = Entry((WASM_FILE.encode(),), Kind.FILE, UNKNOWN, 0o755, 0, 0, 0)
+            unpacker.place(module, iter(partial(stream.blocks.some, 1 << 20), b""))
         reader = TarReader(stream.blocks, entries_max=limits.entries_max)
         for entry in reader:
             unpacker.place(entry, reader.content())

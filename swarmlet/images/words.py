@@ -21,6 +21,7 @@ EXPANDED_MAX = 1 << 20
 REPLACED_MAX = 4096
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*|[0-9]+")
+_OWN = re.compile(r"[0-9]+|[@*#?$!-]")
 
 
 @dataclass(slots=True)
@@ -95,7 +96,9 @@ class Words:
         if match is None:
             if braced:
                 raise BadChange("${ needs the name of a variable behind it")
-            return "$", at
+            # A shell's own parameters, such as $$ and $1, have no value here.
+            own = _OWN.match(text, at)
+            return ("", own.end()) if own else ("$", at)
         name = match[0]
         self.used.add(name)
         value = self.variables.get(name)

@@ -1,13 +1,13 @@
 """What the managers decide: which tasks there are, where they run, and who is still there.
 
-The problem. Users say what they want; nodes come, go, fill up and fall silent. Somebody has to turn
-the one into work for the others, again and again, and must not be confused by a leader that was
-replaced in the middle of a sentence.
+The problem. Users say what they want; nodes come, go, fill up and fall silent. The leader has to
+turn the wishes into work for the nodes, again and again, also when it takes over from another
+leader in the middle of a change.
 
 The life of a task
     1. orchestrator.py sees a service with a slot that no task fills, and decides NewTask.
-    2. scheduler.py finds a node for it: placement.py says who may, the least loaded of them is it;
-       or it says in words why nobody can, which `service ps` shows.
+    2. scheduler.py finds a node for it: the least loaded of those that placement.py allows; or
+       it says in words why there is none, which `service ps` shows.
     3. changes.py makes a guarded change of each decision; allocator.py gives the task its addresses
        in the same change. Raft agrees on it.
     4. assignments.py works out what that means for each node, and dispatcher.py tells the nodes
@@ -20,7 +20,7 @@ The life of a task
 
 The life of a node's death
     Its session breaks, or gossip suspects it: liveness.py asks for a confirmation. The leader and
-    three other nodes try to reach it. If nobody can, it is DOWN about four seconds after it went,
+    three other nodes try to reach it. If none can, it is DOWN about four seconds after it went,
     and the orchestrator starts replacements; the old tasks stay wanted until those are ready, so a
     node that comes back in time keeps them.
 
@@ -46,7 +46,7 @@ configs), which refuses in words (errors.py); writing.py makes each change once,
 asked for. Long changes of the cluster's own record go in steps that wait for the nodes
 (recordsteps.py): gossip's keys (gossipkeys.py) and the root certificate (rootrotation.py).
 membership.py says which managers vote; levels.py what all of them know, amid an upgrade;
-rebirth.py begins anew after a lost quorum.
+rebirth.py begins again after a lost quorum.
 
 Where we differ from swarmkit
     - Agents start what ends again by themselves, so a crash loop costs no traffic and no log.

@@ -1,4 +1,4 @@
-"""Allocator: subnets, VNIs, addresses and published ports that nobody else has.
+"""Allocator: subnets, VNIs, addresses and published ports that are not taken yet.
 
 Pure but for the chance that it is given (MAC addresses). What is taken is read from the state;
 an address goes to the task in the change that creates the task. All of it runs on the leader,
@@ -14,8 +14,12 @@ from __future__ import annotations
 import ipaddress
 import itertools
 import random
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import cached_property, lru_cache
+from ipaddress import IPv4Address, IPv6Address
+from typing import TypeAlias
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.hosts import Used, swarm_ports, used_addresses
 from swarmlet.model import (
@@ -32,13 +36,15 @@ from swarmlet.model import (
     PublishMode,
     Service,
     ServiceSpec,
+    Table,
     Task,
     VirtualAddress,
 )
-from swarmlet.model.subnets import free_subnet, hides
-from swarmlet.model.validation import SpecError
+from swarmlet.model.subnets import IPNetwork, free_subnet, hides
 from swarmlet.session import HostView
 from swarmlet.state import ClusterState
+
+IPAddress: TypeAlias = IPv4Address | IPv6Address
 
 VNI_MIN, VNI_MAX = 4097, (1 << 24) - 1
 PORT_CHOICE = range(30_000, 32_768)
@@ -72,6 +78,18 @@ def refuse_on_ingress(state: ClusterState, address: str) -> None:
         )
 
 
+def refuse_other_family(state: ClusterState, address: str) -> None:
+    """Raises SpecError: the others reach each other by IPv4 and not by IPv6, or the reverse."""
+    others = {node.facts.address for node in state.nodes.values() if node.facts.address}
+    versions = {ipaddress.ip_address(other).version for other in others}
+    if address and versions and ipaddress.ip_address(address).version not in versions:
+        raise SpecError(
+            "address",
+            f"{address}: the nodes of this swarm reach each other by IPv{min(versions)}. Give an "
+            "address of that with --advertise-addr",
+        )
+
+
 class Allocator:
     """One allocation after the other against *state*; what it gave it does not give again.
 
@@ -88,7 +106,7 @@ class Allocator:
         self._rng = rng
         self._hosts = hosts or {}
         self._addresses: dict[NetworkId, set[str]] = {}
-        self._cursor: dict[NetworkId, int] = {}
+        self._cursor: dict[NetworkId, IPAddress] = {}  # given last
         self._macs: set[str] | None = None
         self._ports = {
             (port.published, port.protocol): service.spec.name
@@ -115,26 +133,46 @@ class Allocator:
     def endpoint(self, network: NetworkId) -> Endpoint:
         return Endpoint(network=network, address=self.address(network), mac=self._mac())
 
+    def endpoint_as_asked(self, network: Network, asked: Endpoint) -> Endpoint:
+        """An endpoint with the address and the MAC of *asked*, or with free ones where it has none.
+
+        Raises:
+            SpecError: the address is taken, or is none of *network*.
+        """
+        address, subnets = asked.address, [_subnet(one.subnet) for one in network.subnets]
+        if address:
+            parsed = ipaddress.ip_address(address)
+            if not any(parsed in subnet and parsed not in _ends(subnet) for subnet in subnets):
+                known = " or ".join(map(str, subnets))
+                raise SpecError("IPv4Address", f"{address} is not in {known}: give one that is")
+            if address in self._taken(network):
+                name = network.spec.name
+                raise SpecError(
+                    "IPv4Address", f"{address} is taken on network {name}: ask for another"
+                )
+            self._taken(network).add(address)
+        return Endpoint(
+            network=network.id,
+            address=address or self.address(network.id),
+            mac=asked.mac or self._mac(),
+        )
+
     def address(self, network: NetworkId) -> str:
         """Raises Exhausted."""
         row = self._state.networks.get(network)
         if row is None:
             raise Exhausted(f"network {network} was removed")
         taken = self._taken(row)
-        subnet = ipaddress.ip_network(row.subnet)
-        size = subnet.num_addresses
-        for step in range(1, size):
-            offset = (self._cursor[network] + step) % size
-            if offset in (0, size - 1):  # the network's own address, and broadcast
-                continue
-            address = str(subnet[offset])
+        pools = [_subnet(one.ip_range or one.subnet) for one in row.subnets]
+        for parsed in _next_fit(pools, self._cursor[network]):
+            address = str(parsed)
             if address not in taken:
                 taken.add(address)
-                self._cursor[network] = offset
+                self._cursor[network] = parsed
                 return address
         name = row.spec.name
         raise Exhausted(
-            f"network {name} ({row.subnet}) has no free address; "
+            f"network {name} ({', '.join(map(str, pools))}) has no free address; "
             "remove tasks from it or make a network with a larger --subnet"
         )
 
@@ -220,28 +258,34 @@ class Allocator:
             SpecError: the subnet that was asked for overlaps another network's, or a host's own.
             Exhausted: the pools are used up.
         """
-        taken = [(ipaddress.ip_network(n.subnet), n.spec.name) for n in self._networks]
+        if not spec.has_ipv4:
+            chosen = ipaddress.ip_network(self.subnet_ipv6(spec.subnet))
+            return str(chosen), spec.gateway or str(chosen[1])
+        taken = [
+            (ipaddress.ip_network(one.subnet), network.spec.name)
+            for network in self._networks
+            for one in network.subnets
+        ]
         used = list(used_addresses(self._state, self._hosts))
         used += [
             Used(ipaddress.ip_network(node.facts.address), node, "its own address", is_link=True)
             for node in self._state.nodes.values()
             if node.facts.address
         ]
-        if spec.subnet:
-            wanted = ipaddress.ip_network(spec.subnet)
+        for position, asked in enumerate(spec.subnets):
+            wanted, path = ipaddress.ip_network(asked.subnet), f"ipam.config[{position}].subnet"
             for one in used:
                 if hides(wanted, one.subnet, is_link=one.is_link):
                     raise SpecError(
-                        "ipam.config[0].subnet",
+                        path,
                         f"{wanted} is in use outside of the swarm: {one}. Tasks would not reach "
                         "the hosts there; choose another",
                     )
             for other, name in taken:
                 if wanted.version == other.version and wanted.overlaps(other):
-                    raise SpecError(
-                        "ipam.config[0].subnet", f"{wanted} overlaps {other} of network {name}"
-                    )
-            return str(wanted), spec.gateway or str(wanted[1])
+                    raise SpecError(path, f"{wanted} overlaps {other} of network {name}")
+        if spec.subnet:
+            return spec.subnet, spec.gateway or first_of(spec.subnet)
         pools = cluster.spec.pools
         if pools == ClusterSpec().pools:
             pools += SPARE_POOLS  # a VPN may lead to all of the usual one
@@ -255,6 +299,24 @@ class Allocator:
             f"the address pools ({', '.join(pools)}) have no free subnet; give the network one "
             "with --subnet that no node's host uses itself"
         )
+
+    def subnet_ipv6(self, asked: str) -> str:
+        """The subnet of IPv6 that was asked for, or one that nobody else has (RFC 4193).
+
+        Raises SpecError: it overlaps another network's.
+        """
+        if not asked:
+            chosen = 0xFD << 120 | self._rng.randrange(1 << 40) << 80
+            return str(ipaddress.IPv6Network((chosen, 64)))
+        wanted = ipaddress.IPv6Network(asked)
+        for other in self._networks:
+            theirs = other.subnet_ipv6 or other.subnet
+            if ":" in theirs and wanted.overlaps(ipaddress.IPv6Network(theirs)):
+                raise SpecError(
+                    "ipam.config[1].subnet",
+                    f"{wanted} overlaps {theirs} of network {other.spec.name}",
+                )
+        return str(wanted)
 
     def vni(self) -> int:
         taken = {network.vni for network in self._networks}
@@ -275,29 +337,49 @@ class Allocator:
             },
         )
 
+    @cached_property
+    def _given(self) -> dict[NetworkId, list[tuple[float, Endpoint, bool]]]:
+        """Every endpoint that the state holds, with its object's age, and whether that is alive."""
+        found: dict[NetworkId, list[tuple[float, Endpoint, bool]]] = {}
+        for task in self._state.tasks.values():
+            for endpoint in task.endpoints:
+                given = task.created_at, endpoint, task.outcome is None
+                found.setdefault(endpoint.network, []).append(given)
+        for row in self._state.rows(Table.CONTAINER_ENDPOINT).values():
+            given = row.created_at, row.endpoint, True
+            found.setdefault(row.endpoint.network, []).append(given)
+        for node in self._state.nodes.values():
+            if node.ingress is not None:
+                given = node.created_at, node.ingress, True
+                found.setdefault(node.ingress.network, []).append(given)
+        return found
+
     def _taken(self, network: Network) -> set[str]:
         taken = self._addresses.get(network.id)
         if taken is not None:
             return taken
-        taken = {network.gateway}
-        newest: tuple[float, int] = (0.0, 0)
-        for created_at, endpoint, live in _endpoints(self._state):
-            if endpoint.network == network.id:
-                if live:
-                    taken.add(endpoint.address)
-                newest = max(newest, (created_at, int(ipaddress.ip_address(endpoint.address))))
+        given = self._given.get(network.id, [])
+        taken = {endpoint.address for _, endpoint, live in given if live}
+        for one in network.subnets:
+            taken |= {one.gateway, *map(str, _ends(_subnet(one.subnet)))}
+        taken.update(_beside(network, address) for address in network.spec.reserved.values())
+        newest_at = max([created_at for created_at, _, _ in given], default=0.0)
+        newest = [
+            ipaddress.ip_address(endpoint.address)
+            for created_at, endpoint, _ in given
+            if created_at == newest_at
+        ]
         for service in self._state.services.values():
             taken |= {v.address for v in service.virtual_addresses if v.network == network.id}
-        subnet = ipaddress.ip_network(network.subnet)
-        first = int(subnet.network_address)
-        cursor = max(0, newest[1] - first)
         self._addresses[network.id] = taken
-        self._cursor[network.id] = cursor
+        subnets = [_subnet(one.subnet) for one in network.subnets]
+        in_order = [a for subnet in subnets for a in sorted(newest, key=int) if a in subnet]
+        self._cursor[network.id] = in_order[-1] if in_order else subnets[0].network_address
         return taken
 
     def _mac(self) -> str:
         if self._macs is None:
-            self._macs = {endpoint.mac for _, endpoint, _ in _endpoints(self._state)}
+            self._macs = {e.mac for given in self._given.values() for _, e, _ in given}
         while True:
             # Locally administered, unicast: x2, x6, xA or xE in the first octet.
             mac = "02:" + ":".join(f"{self._rng.randrange(256):02x}" for _ in range(5))
@@ -306,14 +388,44 @@ class Allocator:
                 return mac
 
 
-def _endpoints(state: ClusterState) -> Iterable[tuple[float, Endpoint, bool]]:
-    """Every endpoint that the state holds: its object's age, and whether that is alive."""
-    for task in state.tasks.values():
-        for endpoint in task.endpoints:
-            yield task.created_at, endpoint, task.outcome is None
-    for node in state.nodes.values():
-        if node.ingress is not None:
-            yield node.created_at, node.ingress, True
+def _beside(network: Network, reserved: str) -> str:
+    """Return what has the place of *reserved* among the addresses that are given out: for one of
+    IPv6 that of IPv4, if there is any."""
+    if ":" not in reserved or not network.subnet_ipv6:
+        return reserved
+    ipv6, first = _subnet(network.subnet_ipv6), _subnet(network.subnet).network_address
+    place = int(ipaddress.ip_address(reserved)) - int(ipv6.network_address)
+    # What comes before the first subnet has its place counted from the end (ipv6_beside).
+    found = (int(first) + place) % ipv6.num_addresses
+    return str(IPv4Address(found)) if found < 1 << first.max_prefixlen else reserved
+
+
+#: To parse one takes as long as all else that an address costs.
+_subnet = lru_cache(256)(ipaddress.ip_network)
+
+
+def first_of(subnet: str) -> str:
+    """Return the address that the gateway of *subnet* has if nobody chose another."""
+    return str(_subnet(subnet)[1])
+
+
+def _ends(subnet: IPNetwork) -> tuple[IPAddress, IPAddress]:
+    """The subnet's own address, and broadcast: nobody has them."""
+    return subnet.network_address, subnet.broadcast_address
+
+
+def _next_fit(pools: Sequence[IPNetwork], last: IPAddress) -> Iterator[IPAddress]:
+    """Return every address of *pools*, those after *last* first."""
+    at = next((position for position, pool in enumerate(pools) if last in pool), None)
+    if at is None:
+        return itertools.chain.from_iterable(pools)
+    place = int(last) - int(pools[at].network_address) + 1
+    return itertools.chain(
+        (pools[at][n] for n in range(place, pools[at].num_addresses)),
+        *pools[at + 1 :],
+        *pools[:at],
+        (pools[at][n] for n in range(place)),
+    )
 
 
 def _taken(position: int, published: int, port: PortConfig, owner: str | None) -> SpecError:

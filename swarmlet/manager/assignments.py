@@ -1,6 +1,6 @@
 """Assignments: all that one node needs to know, as items (swarmlet/session.py).
 
-Pure. A node is told of its own tasks, of the networks that they are on, of everybody else on those
+Pure. A node is told of its own tasks, of the networks that they are on, of all else on those
 networks, of the services found there, and of every published port, which it accepts too. Every
 item is packed once for all nodes, and what nodes on the same networks share is compared once for
 all of them: else each change would cost the square of the cluster.
@@ -9,34 +9,45 @@ all of them: else each change would cost the square of the cluster.
 from __future__ import annotations
 
 from bisect import bisect
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
-from functools import partial
+from collections.abc import Callable, Iterator, Mapping
+from functools import cached_property, partial
 from operator import is_
+from types import MappingProxyType
 from typing import Any, TypeAlias, TypeVar
 
 from swarmlet.codec import pack
+from swarmlet.manager.copies import find_keepers
 from swarmlet.manager.decisions import Attempt, straight
+from swarmlet.manager.encrypting import can_encrypt
+from swarmlet.manager.gossippreset import preset_of
 from swarmlet.manager.rootrotation import trust_view
+from swarmlet.manager.rowviews import (
+    container_endpoint_view,
+    network_view,
+    node_view,
+    of_mode,
+    service_view,
+)
 from swarmlet.manager.view import View
 from swarmlet.model import (
+    ContainerEndpoint,
     ContainerTemplate,
     Desired,
     Network,
     NetworkId,
-    Node,
     NodeId,
     Object,
     PortConfig,
     PublishMode,
     Role,
-    Service,
     ServiceId,
     Table,
     Task,
+    TaskId,
     TaskState,
+    endpoint_id,
 )
-from swarmlet.model.validation import MTU_OPTION
+from swarmlet.quickclass import dataclass
 from swarmlet.session import (
     ClusterView,
     EndpointView,
@@ -44,11 +55,7 @@ from swarmlet.session import (
     ItemKey,
     Kind,
     ManagerView,
-    NetworkView,
-    NodeView,
     PayloadView,
-    ServiceNetwork,
-    ServiceView,
     TaskAssignment,
 )
 from swarmlet.state import ClusterState
@@ -95,7 +102,7 @@ class Plan:
 NOTHING = Plan({}, {})
 #: Tasks of a job that have ended and whose containers a node keeps.
 JOB_TASKS_KEPT = 10
-#: Nodes that one is told of to fetch an image from.
+#: Nodes that a node is told of as sources of an image.
 SOURCES_MAX = 5
 
 
@@ -112,22 +119,32 @@ class Assignments:
         holders: Mapping[str, frozenset[NodeId]],
         attempt: Attempt = straight,
         before: Assignments | None = None,
+        leaving: Mapping[TaskId, bool] = MappingProxyType({}),
     ) -> None:
+        """*leaving*: tasks that are to stop; False: its node is not told yet (draining.py)."""
         self._attempt = attempt
+        self._leaving = leaving
         self._view = view
         self._state = view.state
         self._holders = holders
         self._rings: dict[str, list[NodeId]] = {}  # the nodes that have an image, in order
+        self._readers: dict[tuple[str, str], NodeId] = {}  # by image and processor
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
         self._made: _Made = _Made(before._made if before is not None else None)
         #: What the items of tasks are made from, beside the tasks.
         tables = (Table.SERVICE, Table.REVISION, Table.SECRET, Table.CONFIG)
         self._sources = (holders, *(view.state.tables.get(table) for table in tables))
-        #: By the ids of both; the older one is kept, so that no other object gets its id.
+        #: By the ids of the old and the new part; the old one is kept, so that its id stays taken.
         self._part_news: dict[tuple[int, int], tuple[Items, News]] = {}
         self._tasks: dict[NodeId, list[Task]] = {}
         self._on_network: dict[NetworkId, list[Task]] = {}
+        self._containers: dict[NetworkId, list[ContainerEndpoint]] = {}  # run by hand
+        self._networks_of_containers: dict[NodeId, set[NetworkId]] = {}
+        for row in self._state.rows(Table.CONTAINER_ENDPOINT).values():
+            network = row.endpoint.network
+            self._containers.setdefault(network, []).append(row)
+            self._networks_of_containers.setdefault(row.node, set()).add(network)
         for task in _kept_for_their_logs(self._state):
             self._tasks.setdefault(task.node, []).append(task)
         for task in self._state.tasks.values():
@@ -140,21 +157,64 @@ class Assignments:
     def prepare(self) -> Iterator[None]:
         """Work out what nodes share, one part at a step: else the first node waits for all."""
         self._part("", self._common)
-        for network in self._on_network:
+        for network in dict.fromkeys((*self._on_network, *self._containers)):
             yield
             self._part(network, partial(self._of_network, network))
 
     def of(self, node: NodeId) -> Plan:
         """Everything that *node* needs."""
         tasks = self._tasks.get(node, [])
-        own = self._made.find(node, (*self._sources, *tasks), partial(self._own, tasks, node))
+        leaving = [task.id for task in tasks if task.id in self._leaving] if self._leaving else []
+        source = *self._sources, *tasks, *leaving, *map(self._leaving.get, leaving)
+        own = self._made.find(node, source, partial(self._own, tasks, node))
         networks = {e.network for task in tasks if task.outcome is None for e in task.endpoints}
-        if self._state.ingress is not None:
-            networks.add(self._state.ingress.id)
+        networks |= self._networks_of_containers.get(node, set())
+        networks |= self._ingress
+        if self._encrypted and not can_encrypt(self._state.nodes.get(node)):
+            networks -= self._encrypted
         shared = {"": self._part("", self._common)}
         for network in networks:
-            shared[network] = self._part(network, partial(self._of_network, network))
+            part = self._parts.get(network)
+            shared[network] = part or self._part(network, partial(self._of_network, network))
+        if copies := self._keepers.get(node):
+            name = f"copies of {node}"
+            shared[name] = self._part(name, partial(self._copy_items, copies, node))
         return Plan(shared, own)
+
+    @cached_property
+    def _encrypted(self) -> set[NetworkId]:
+        return {network.id for network in self._state.networks.values() if network.spec.encrypted}
+
+    @cached_property
+    def _ingress(self) -> set[NetworkId]:
+        """The network that all nodes are on, if there is one."""
+        ingress = self._state.ingress
+        return {ingress.id} if ingress is not None else set()
+
+    @cached_property
+    def _keepers(self) -> Mapping[NodeId, list[str]]:
+        """The images that nodes shall have for others."""
+        tables = (Table.CLUSTER, Table.NODE, Table.SERVICE, Table.REVISION)
+        source = (self._holders, *(self._state.tables.get(table) for table in tables))
+        return self._made.find(
+            "keepers",
+            source,
+            lambda: (find_keepers(self._state, _images_of(self._state), self._holders), True),
+        )
+
+    def _copy_items(self, digests: list[str], node: NodeId) -> Items:
+        names = _images_of(self._state)
+        return {
+            ItemKey(Kind.IMAGE, f"copy of {digest}"): pack(
+                ImageView(
+                    digest=digest,
+                    nodes=self._places_of(digest, node),
+                    name=names[digest],
+                    is_copy=True,
+                )
+            )
+            for digest in digests
+        }
 
     def _own(self, tasks: list[Task], node: NodeId) -> tuple[Items, bool]:
         """The tasks of *node* with what is theirs, and whether none of them failed."""
@@ -174,25 +234,31 @@ class Assignments:
         own = {ItemKey(Kind.TASK, task.id): pack(assignment)}
         if task.outcome is not None:
             return own  # it is there for its log alone
-        container = assignment.template.container
-        return {
-            **own,
-            **self._image_items(container.image, node),
-            **dict(self._payload_items(container)),
-        }
+        for container in assignment.template.containers:
+            own |= self._image_items(container.image, node)
+            own |= dict(self._payload_items(container))
+        return own
 
     def news(self, told: Plan, plan: Plan) -> News:
         """What to put and what to remove to come from *told* to *plan*, which is one of these."""
         puts, removes = difference(told.own, plan.own)
-        for name in told.shared.keys() | plan.shared.keys():
-            old, new = told.shared.get(name, _EMPTY), plan.shared.get(name, _EMPTY)
-            if old is not new:
-                some, gone = self._news_of_part(old, new)
-                puts.update(some)
-                removes += gone
+        before, now = told.shared, plan.shared
+        changed = [
+            (before.get(name, _EMPTY), part)
+            for name, part in now.items()
+            if before.get(name) is not part
+        ]
+        changed += [(part, _EMPTY) for name, part in before.items() if name not in now]
+        for old, new in changed:
+            some, gone = self._news_of_part(old, new)
+            puts.update(some)
+            removes += gone
         stays = plan.shared.values()
         return puts, [
-            key for key in dict.fromkeys(removes) if not any(key in part for part in stays)
+            key
+            for key in dict.fromkeys(removes)
+            # A service is in all parts of its networks, all else in one part alone.
+            if key.kind is not Kind.SERVICE or not any(key in part for part in stays)
         ]
 
     def _news_of_part(self, old: Items, new: Items) -> News:
@@ -222,11 +288,11 @@ class Assignments:
             managers=managers_of(self._view),
             gossip_keys=cluster.gossip_keys,
             gossip_epoch=cluster.gossip_epoch,
-            gossip_preset=cluster.spec.gossip_preset,
+            gossip_preset=preset_of(cluster),
             gossip_knobs=cluster.spec.gossip_knobs,
             data_path_port=cluster.data_path_port,
             heartbeat=cluster.spec.heartbeat,
-            images=_images_of(self._state),
+            images=tuple(sorted(_images_of(self._state))),
             trust=trust_view(cluster),
         )
         items = {ItemKey(Kind.CLUSTER, cluster.id): pack(view)}
@@ -241,25 +307,29 @@ class Assignments:
             return _EMPTY
         tasks = self._on_network.get(id_, [])
         ready = map(self._view.is_ready, tasks)
-        source = network, self._state.tables.get(Table.SERVICE), *tasks, *ready
+        containers = self._containers.get(id_, ())
+        source = network, self._state.tables.get(Table.SERVICE), *tasks, *ready, *containers
         return self._made.find(id_, source, partial(self._network_items, network, tasks))
 
     def _network_items(self, network: Network, tasks: list[Task]) -> tuple[Items, bool]:
         items: dict[ItemKey, bytes] = {}
-        view = partial(_network_view, network)
+        view = partial(network_view, network)
         is_whole = self._add(items, network, ItemKey(Kind.NETWORK, network.id), view)
         services: set[ServiceId] = set()
         for task in tasks:
             services.add(task.service)
-            key = ItemKey(Kind.ENDPOINT, f"{task.id}.{network.id}")
+            key = ItemKey(Kind.ENDPOINT, endpoint_id(task.id, network.id))
             ready = self._view.is_ready(task)
             is_whole &= self._add(
                 items, task, key, partial(self._endpoint, task, network.id), ready
             )
+        for row in self._containers.get(network.id, ()):
+            key = ItemKey(Kind.ENDPOINT, row.id)
+            is_whole &= self._add(items, row, key, partial(container_endpoint_view, row))
         for service in self._state.services.values():
             if service.id in services or service.is_on(network):
                 key = ItemKey(Kind.SERVICE, service.id)
-                is_whole &= self._add(items, service, key, partial(_service_view, service))
+                is_whole &= self._add(items, service, key, partial(service_view, service))
         return items, is_whole
 
     def _add(
@@ -293,7 +363,16 @@ class Assignments:
             mac=endpoint.mac,
             ready=self._view.is_ready(task),
             ports=self._older_ports(task, network),
+            hostname=self._hostname(task, network),
         )
+
+    def _hostname(self, task: Task, network: NetworkId) -> str:
+        """Not on the ingress network, where nothing has a name."""
+        template, ingress = self._state.template_of(task), self._state.ingress
+        if template is None or (ingress is not None and ingress.id == network):
+            return ""
+        hostname = template.container.hostname
+        return hostname if len(hostname) <= HOSTNAME_CHARACTERS_MAX else ""
 
     def _older_ports(self, task: Task, network: NetworkId) -> tuple[PortConfig, ...]:
         """What *task* publishes through *network*, if its service has changed that since."""
@@ -302,8 +381,8 @@ class Assignments:
             return ()
         if service.spec_version == task.spec_version:
             return ()
-        ports = _of_mode(self._state.ports_of(task), PublishMode.INGRESS)
-        return ports if ports != _of_mode(service.ports, PublishMode.INGRESS) else ()
+        ports = of_mode(self._state.ports_of(task), PublishMode.INGRESS)
+        return ports if ports != of_mode(service.ports, PublishMode.INGRESS) else ()
 
     def _assignment(self, task: Task) -> TaskAssignment | None:
         template = self._state.template_of(task)
@@ -311,38 +390,69 @@ class Assignments:
             return None
         service = self._state.services.get(task.service)
         is_over = service is None or task.outcome is not None
+        drained = self._leaving.get(task.id)
+        desired = Desired.RUNNING if drained is False else task.desired
         return TaskAssignment(
             id=task.id,
             service=task.service,
             service_name=service.spec.name if service is not None else task.service,
             slot=task.slot,
             spec_version=task.spec_version,
-            desired=max(task.desired, Desired.SHUTDOWN) if is_over else task.desired,
+            desired=max(desired, Desired.SHUTDOWN) if is_over else desired,
             template=template,
             endpoints=task.endpoints if task.outcome is None else (),
-            # Of its own version: during an update others may have theirs already.
-            ports=_of_mode(self._state.ports_of(task), PublishMode.HOST),
+            # The ports of its own version: in an update other tasks may have newer ones.
+            ports=of_mode(self._state.ports_of(task), PublishMode.HOST),
             service_labels=service.spec.labels if service is not None else {},
             node=task.node,
             registry_auth=service.registry_auth if service is not None else "",
+            drained=bool(drained),
         )
 
     def _image_items(self, image: str, node: NodeId) -> Mapping[ItemKey, bytes]:
-        """Where *node* can fetch the image of a task from, if it is pinned by digest.
+        """Where *node* can fetch the image of a task from, if it is pinned by digest."""
+        digest = image.partition("@")[2]
+        nodes = self._holders.get(digest, frozenset())
+        if not digest or node in nodes:
+            return {}
+        if nodes:
+            view = ImageView(digest=digest, nodes=self._places_of(digest, node))
+        elif (reader := self._reader_of(digest, node)) != node:
+            view = ImageView(digest=digest, reader=reader)
+        else:
+            return {}
+        return {ItemKey(Kind.IMAGE, digest): pack(view)}
+
+    def _reader_of(self, digest: str, node: NodeId) -> NodeId:
+        """The node that reads an image from its registry for all others with such a processor.
+
+        It is the one that got the first task of it, so that others who come later change nothing.
+        """
+        if not self._readers:
+            for task in sorted(self._state.tasks.values(), key=lambda t: (t.created_at, t.id)):
+                template = self._state.template_of(task)
+                if template is None or task.outcome is not None or not self._view.is_up(task.node):
+                    continue
+                for container in template.containers:
+                    image = container.image.partition("@")[2]
+                    self._readers.setdefault((image, self._kind_of(task.node)), task.node)
+        return self._readers.get((digest, self._kind_of(node)), node)
+
+    def _kind_of(self, node: NodeId) -> str:
+        row = self._state.nodes.get(node)
+        return row.facts.architecture if row is not None else ""
+
+    def _places_of(self, digest: str, node: NodeId) -> tuple[NodeId, ...]:
+        """Where *node* can fetch an image from.
 
         A few places, from its own on in a ring of all nodes: so the load is shared, and not every
         node is told of, and writes to its disk, each other one that has fetched the image.
         """
-        digest = image.partition("@")[2]
-        nodes = self._holders.get(digest, frozenset())
-        if not digest or not nodes or node in nodes:
-            return {}
         if digest not in self._rings:
-            self._rings[digest] = sorted(nodes)
+            self._rings[digest] = sorted(self._holders[digest])
         ring = self._rings[digest]
         start = bisect(ring, node)
-        view = ImageView(digest=digest, nodes=tuple([*ring[start:], *ring[:start]][:SOURCES_MAX]))
-        return {ItemKey(Kind.IMAGE, digest): pack(view)}
+        return tuple([*ring[start:], *ring[:start]][:SOURCES_MAX])
 
     def _payload_items(self, container: ContainerTemplate) -> Iterator[tuple[ItemKey, bytes]]:
         """The secrets and configs that *container* has as files."""
@@ -389,65 +499,27 @@ def _age(task: Task) -> tuple[float, str]:
     return task.updated_at, task.id
 
 
-def _images_of(state: ClusterState) -> tuple[str, ...]:
-    """Digests that some spec needs, or would need again after a roll-back: nobody collects them."""
+def _images_of(state: ClusterState) -> dict[str, str]:
+    """The images that some spec needs, or would need again after a roll-back: names by digests.
+
+    No node removes them as unused.
+    """
     templates = [revision.task for revision in state.revisions.values()]
     for service in state.services.values():
         templates.append(service.spec.task)
         if service.previous_spec is not None:
             templates.append(service.previous_spec.task)
-    digests = {template.container.image.partition("@")[2] for template in templates}
-    return tuple(sorted(digests - {""}))
+    images = (c.image.partition("@") for template in templates for c in template.containers)
+    return {digest: name for name, _, digest in images if digest}
 
 
-def node_view(node: Node) -> NodeView:
-    return NodeView(
-        id=node.id,
-        name=node.spec.name or node.facts.hostname,
-        address=node.facts.address,
-        port=node.facts.port,
-        ingress=node.ingress,
-        role=node.present_role,
-        underlay_mtu=node.facts.underlay_mtu,
-    )
-
-
-def _network_view(network: Network) -> NetworkView:
-    return NetworkView(
-        id=network.id,
-        name=network.spec.name,
-        vni=network.vni,
-        subnet=network.subnet,
-        gateway=network.gateway,
-        ingress=network.spec.ingress,
-        internal=network.spec.internal,
-        mtu=int(network.spec.options.get(MTU_OPTION, 0)),
-    )
-
-
-def _service_view(service: Service) -> ServiceView:
-    virtual = {v.network: v.address for v in service.virtual_addresses}
-    networks = tuple(
-        ServiceNetwork(
-            network=NetworkId(attachment.target),
-            address=virtual.get(NetworkId(attachment.target), ""),
-            aliases=attachment.aliases,
-        )
-        for attachment in service.spec.task.overlays
-    )
-    ports = _of_mode(service.ports, PublishMode.INGRESS)
-    return ServiceView(id=service.id, name=service.spec.name, networks=networks, ports=ports)
-
-
-def _of_mode(ports: Iterable[PortConfig], mode: PublishMode) -> tuple[PortConfig, ...]:
-    return tuple(port for port in ports if port.mode is mode)
-
-
+#: Of a template for a host name that is told to all nodes, each of which fills it in.
+HOSTNAME_CHARACTERS_MAX = 255
 _EMPTY: Items = {}
 
 
 class _Made:
-    """What was made for one view, and from what; with what was for the view before."""
+    """A cache of what was made for one view, with its sources, and for the view before."""
 
     def __init__(self, before: _Made | None) -> None:
         self._before = before._now if before is not None else {}
@@ -474,6 +546,8 @@ class _Made:
 
 def difference(old: Items, new: Items) -> News:
     """What to put and what to remove to come from *old* to *new*."""
+    if old is new:
+        return {}, []
     puts = {key: body for key, body in new.items() if old.get(key) != body}
     removes = [key for key in old if key not in new]
     return puts, removes

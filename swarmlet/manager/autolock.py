@@ -1,7 +1,7 @@
 """Autolock: after a start only people open the managers' logs, with a key that the cluster holds.
 
 Pure. Another unlock key always comes with another number for the keys of the logs. So a manager
-that follows the number (daemon/logkeys.py) follows both, and seals anew what others could open.
+that follows the number (daemon/logkeys.py) follows both, and seals again what others could open.
 """
 
 from __future__ import annotations

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import dataclasses
 import random
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import TypeAlias
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.allocator import Allocator, Exhausted
 from swarmlet.manager.decisions import (
@@ -23,6 +24,7 @@ from swarmlet.manager.decisions import (
     NewTask,
     Place,
     RollBack,
+    Run,
     SetDesired,
     SetUpdate,
     straight,
@@ -41,12 +43,13 @@ from swarmlet.model import (
     UpdateStatus,
     revision_id,
 )
-from swarmlet.model.validation import SpecError
+from swarmlet.model.identifiers import ID_ALPHABET, ID_CHARACTERS
 from swarmlet.state import CHANGE_BYTES_MAX, STEP_BYTES_MAX, Change, ClusterState, Draft
 
-#: Decisions in one change: a task is about 300 bytes, and an entry must stay far below its limit.
-DECISIONS_MAX = 200
-#: A change with more than that is made in halves: tasks that ended say their last words in it.
+#: Decisions in one change, a step of some milliseconds: others have their turn behind it. A task is
+#: about 300 bytes, and an entry must stay far below its limit.
+DECISIONS_MAX = 50
+#: A larger change is made in halves: tasks that ended bring the ends of their logs.
 PUTS_BYTES_MAX = CHANGE_BYTES_MAX // 2
 #: What a change with one decision has beside its records: guards and ids.
 CHANGE_OVERHEAD = 4096
@@ -55,8 +58,6 @@ RESUMED = {
     UpdatePhase.PAUSED: UpdatePhase.UPDATING,
     UpdatePhase.ROLLBACK_PAUSED: UpdatePhase.ROLLBACK_STARTED,
 }
-ID_CHARACTERS = 25
-ID_ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 
 def new_id(rng: random.Random) -> str:
@@ -97,7 +98,7 @@ def changes_of(
         size = sum(len(put.body) for put in change.puts)
         most = PUTS_BYTES_MAX if len(some) > 1 else STEP_BYTES_MAX - CHANGE_OVERHEAD
         if size > most:
-            raise OverflowError(f"its records would have {size} bytes, of which {most} may be")
+            raise OverflowError(f"its records would have {size} bytes; at most {most} are allowed")
         return change, refused
 
     left = [decisions[i : i + DECISIONS_MAX] for i in range(0, len(decisions), DECISIONS_MAX)]
@@ -127,6 +128,8 @@ def subject_of(decision: Decision) -> Object:
     """The object that *decision* is about."""
     match decision:
         case NewTask(service=service) | SetUpdate(service=service) | RollBack(service=service):
+            return service
+        case Run(service=service):
             return service
         case SetDesired(task=task) | Place(task=task) | End(task=task):
             return task
@@ -158,6 +161,8 @@ def _enact(
             draft.put(dataclasses.replace(service, update=status, updated_at=now))
         case RollBack(service, reason):
             _roll_back(draft, service, reason, allocator, now)
+        case Run(service, due_at):
+            _run_again(draft, service, due_at, now)
         case Connect(node):
             assert state.ingress is not None
             endpoint = allocator.endpoint(state.ingress.id)
@@ -191,6 +196,22 @@ def _new_task(draft: Draft, new: NewTask, now: float, rng: random.Random) -> Non
     )
 
 
+def _run_again(draft: Draft, service: Service, due_at: float, now: float) -> None:
+    """Give the job another version of the same template: it runs once for each."""
+    earlier = [row for row in draft.state.revisions.values() if row.service == service.id]
+    version = _new_version(service, earlier)
+    draft.put(_revision(service, now))
+    changed = dataclasses.replace(
+        service,
+        spec_version=version,
+        spec_version_at=now,
+        run_version=version,
+        due_at=due_at,
+        updated_at=now,
+    )
+    draft.put(changed)
+
+
 def _roll_back(
     draft: Draft, service: Service, reason: str, allocator: Allocator, now: float
 ) -> None:
@@ -207,7 +228,7 @@ def _roll_back(
         paused = UpdateStatus(phase=UpdatePhase.PAUSED, started_at=now, message=message)
         draft.put(dataclasses.replace(service, update=paused, updated_at=now))
         return
-    # What failed is nothing to go back to: a user's own rollback would bring it again.
+    # Forget the spec that failed: a user's own rollback would bring it again.
     draft.put(dataclasses.replace(restored, previous_spec=None))
 
 
@@ -232,18 +253,22 @@ def put_spec(
         update = None  # it runs again as a whole
     replaces = _replaces(spec.task, service.spec.task) or spec.endpoint != service.spec.endpoint
     ports = allocator.ports(spec, service)
+    version = _version_of(draft.state, service, spec, ports) if replaces else service.spec_version
+    is_forced = spec.task.force_update != service.spec.task.force_update
     changed = dataclasses.replace(
         service,
         spec=spec,
+        settled_after=service.version,
         previous_spec=service.spec if replaces else _before(service, spec),
-        spec_version=(
-            _version_of(draft.state, service, spec, ports) if replaces else service.spec_version
-        ),
+        spec_version=version,
+        run_version=version if is_forced else service.run_version,
         virtual_addresses=allocator.virtual_addresses(spec, service),
         ports=ports,
         update=update if replaces else _continued(service.update, update),
         spec_version_at=now if replaces else service.spec_version_at,
         image_at=service.image_at if _image(spec) == _image(service.spec) else now,
+        # Another schedule, or the end of a pause, makes up for nothing.
+        due_at=service.due_at if spec.schedule == service.spec.schedule else now,
         updated_at=now,
     )
     if replaces:
@@ -271,6 +296,10 @@ def _version_of(
             is_same = row.ports == ports and not _replaces(spec.task, row.task)
             if is_same and row.spec_version != service.spec_version:
                 return row.spec_version
+    return _new_version(service, earlier)
+
+
+def _new_version(service: Service, earlier: Iterable[Revision]) -> int:
     return 1 + max([service.spec_version, *(row.spec_version for row in earlier)])
 
 
@@ -301,13 +330,15 @@ def _before(service: Service, spec: ServiceSpec) -> ServiceSpec:
 def _continued(status: UpdateStatus | None, update: UpdateStatus | None) -> UpdateStatus | None:
     """An update under way goes on, a paused one begins again with the failures forgotten.
 
-    Of one that is over nothing is said any more, as in Docker.
+    As in Docker, the status of one that is over is dropped, and a rollback has one even if it
+    replaces no task: clients show it.
     """
-    if status is None or status.phase in UNDER_WAY:
+    if status is not None and status.phase in UNDER_WAY:
         return status
-    if update is None or status.phase not in RESUMED:
-        return None
-    return dataclasses.replace(update, phase=RESUMED[status.phase])
+    if update is not None and status is not None and status.phase in RESUMED:
+        return dataclasses.replace(update, phase=RESUMED[status.phase])
+    is_rollback = update is not None and update.phase is UpdatePhase.ROLLBACK_STARTED
+    return update if is_rollback else None
 
 
 def delete_service(draft: Draft, service: Service, now: float) -> None:

@@ -9,7 +9,7 @@ moment. So every node tells the leader what its clock says, and the leader goes 
     more than a year behind the   has not heard the time since it booted, and does not count
     last change of the state
 
-What a leader has stamped others wait for: with a time before those stamps a restart would come in
+Delays count from the stamps of a leader: with a time before those a restart would come in
 years. So its time does not go back by itself; it does when the clocks agree that it was ahead, or
 when its own clock is set back while it leads. What was stamped meanwhile is then put right
 (restamped()): nothing that is shown or waited for lies in the future.
@@ -32,7 +32,7 @@ OFF: Final = 30.0
 UNSET: Final = 365 * 86400.0
 #: Part of each second that the time loses while it is ahead of the clocks, until they agree.
 LOSS: Final = 0.1
-#: A node's clock is taken anew when it differs by this much: what is made of it stays the same.
+#: A node's clock is taken again when it differs by this much: what is made of it stays the same.
 NEWS: Final = 1.0
 
 #: Fields of records that say when something was done, or may be.
@@ -124,7 +124,7 @@ class ClusterTime:
 
 
 def newest_stamp(state: ClusterState) -> float:
-    """When the latest change of *state* was made, by the clock of who made it."""
+    """When the latest change of *state* was made, by the clock of the leader that made it."""
     return max(
         (row.updated_at for rows in state.tables.values() for row in rows.values()), default=0
     )

@@ -1,7 +1,7 @@
 """Control: what users ask of the cluster, checked and written. Exists on the leader only.
 
 Every refusal is a ControlError or SpecError whose text says what, why and what to do; nothing was
-changed then. What is computed from the state is computed again when somebody else was first.
+changed then. What is computed from the state is computed again when another change was first.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Any, Protocol, TypeVar
 import trio
 
 from swarmlet.codec import pack
+from swarmlet.fields.errors import SpecError
 from swarmlet.identity import (
     CertificateAuthority,
     format_unlock_key,
@@ -28,14 +29,19 @@ from swarmlet.identity import (
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.identity.certificates import digest_of
 from swarmlet.identity.rotation import RotationRefused
-from swarmlet.manager import autolock, levels, networks, payloads, rootrotation
+from swarmlet.manager import (
+    autolock,
+    containerendpoints,
+    imagetags,
+    levels,
+    networks,
+    payloads,
+    rootrotation,
+)
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.changes import delete_service, new_id, put_spec
-from swarmlet.manager.errors import (
-    Conflicting,
-    ControlError,
-    TooLarge,
-)
+from swarmlet.manager.encrypting import NEW, may_yet_encrypt
+from swarmlet.manager.errors import BadRequest, Conflicting, TooLarge
 from swarmlet.manager.gossipkeys import revoked, rotated
 from swarmlet.manager.hosts import port_faults, usable_host
 from swarmlet.manager.leadership import Leadership, new_gossip_key
@@ -46,6 +52,8 @@ from swarmlet.manager.writing import Writer
 from swarmlet.model import (
     Cluster,
     ClusterSpec,
+    ContainerEndpoint,
+    ImageTag,
     JoinToken,
     Network,
     NetworkId,
@@ -62,13 +70,7 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
-from swarmlet.model.validation import (
-    SpecError,
-    check_cluster,
-    check_network_spec,
-    check_node,
-    check_service,
-)
+from swarmlet.model.validation import check_cluster, check_network_spec, check_node, check_service
 from swarmlet.session import HostView
 from swarmlet.state import CHANGE_BYTES_MAX, SPEC_BYTES_MAX, STEP_BYTES_MAX, ClusterState, Draft
 
@@ -148,8 +150,7 @@ class Control:
         spec = await self._pinned(spec, registry_auth, ask_registry=ask_registry)
 
         def write(state: ClusterState, draft: Draft) -> Service:
-            if spec.is_job:
-                levels.require(state, levels.JOBS, "jobs")
+            levels.check_service(state, spec)
             refuse_taken_name(state, Table.SERVICE, spec.name)
             wanted = networks.with_ids(state, spec)
             payloads.check_references(state, wanted)
@@ -158,6 +159,7 @@ class Control:
             now = self._leadership.now()
             service = Service(
                 id=ServiceId(new_id(self._leadership.rng)),
+                settled_after=0,
                 spec=wanted,
                 virtual_addresses=allocator.virtual_addresses(wanted, None),
                 ports=allocator.ports(wanted, None),
@@ -165,6 +167,7 @@ class Control:
                 updated_at=now,
                 registry_auth=registry_auth,
                 image_at=now,
+                due_at=now if wanted.schedule is not None else 0.0,
             )
             draft.put(service)
             return service
@@ -201,7 +204,7 @@ class Control:
             now = self._leadership.now()
             if rollback:
                 if current.previous_spec is None:
-                    raise ControlError(
+                    raise BadRequest(
                         f"service {current.spec.name} has no previous spec to go back to"
                     )
                 wanted: ServiceSpec = current.previous_spec
@@ -210,6 +213,7 @@ class Control:
                 _check_unchangeable(current, spec)
                 wanted = networks.with_ids(state, spec)
                 phase, message = UpdatePhase.UPDATING, "update in progress"
+            levels.check_service(state, wanted)
             payloads.check_references(state, wanted)
             allocator = self._allocator(state)
             networks.see_to_ingress(state, draft, wanted, allocator, self._leadership)
@@ -241,22 +245,24 @@ class Control:
         def write(state: ClusterState, draft: Draft) -> Network:
             return networks.create(state, draft, spec, self._allocator(state), self._leadership)
 
+        if spec.encrypted:
+            await self._wait_while(partial(may_yet_encrypt, now=self._leadership.now()), NEW)
         network = await self._write(write)
         logger.info("network created id=%s name=%s vni=%d", network.id, spec.name, network.vni)
         return network
 
     async def remove_network(self, network: NetworkId) -> None:
-        """Remove it; tasks of removed services may still be stopping on it, for those it waits."""
+        """Remove it, after waiting for tasks of removed services that are still stopping on it."""
 
         def write(state: ClusterState, draft: Draft) -> str:
             return networks.remove(state, draft, network)
 
-        await self._wait_until_without_tasks(network)
+        await self._wait_while(partial(networks.is_being_left, network=network), STOPPING_PATIENCE)
         name = await self._remove(write)
         logger.info("network removed id=%s name=%s", network, name)
 
     async def remove_networks(self, ids: Collection[NetworkId]) -> None:
-        """Remove all of them, or none; what is remembered of it are their names."""
+        """Remove all of them, or none; the request is remembered with their names."""
 
         def write(state: ClusterState, draft: Draft) -> str:
             return " ".join(networks.remove(state, draft, id_) for id_ in ids)
@@ -264,10 +270,11 @@ class Control:
         names = await self._remove(write)
         logger.info("networks removed names=%s", names)
 
-    async def _wait_until_without_tasks(self, network: NetworkId) -> None:
+    async def _wait_while(self, holds: Callable[[ClusterState], bool], patience: float) -> None:
+        """Return when what *holds* now does no more, or after *patience* seconds."""
         store = self._leadership.store
-        with trio.move_on_after(STOPPING_PATIENCE):
-            while networks.is_being_left(state := store.state, network):
+        with trio.move_on_after(patience):
+            while holds(state := store.state):
                 await store.wait_beyond(state.index)
 
     # Secrets and configs.
@@ -308,6 +315,30 @@ class Control:
         removed = await self._remove(partial(payloads.remove, cls=cls, id_=id_))
         logger.info("%s removed id=%s name=%s", cls.table.value, id_, removed.name)
 
+    # Tags of the swarm's registry.
+
+    async def put_image_tag(self, tag: ImageTag) -> None:
+        await self._write(partial(imagetags.put, tag=tag))
+        logger.info("image pushed tag=%s digest=%s", tag.id, tag.digest)
+
+    async def remove_image_tags(self, ids: Collection[str], role: Role) -> None:
+        removed = await self._remove(partial(imagetags.remove, ids=ids, role=role))
+        logger.info("image tags removed tags=%s", removed)
+
+    # Containers run by hand on networks of the swarm.
+
+    async def put_container_endpoint(self, asked: ContainerEndpoint) -> None:
+        def write(state: ClusterState, draft: Draft) -> str:
+            given = containerendpoints.put(state, draft, asked, self._allocator(state)).endpoint
+            return f"{given.address} {given.mac}"
+
+        made = await self._write(write)
+        logger.info("container on network id=%s endpoint=%s", asked.id, made)
+
+    async def remove_container_endpoints(self, ids: Collection[str], node: NodeId) -> None:
+        removed = await self._remove(partial(containerendpoints.remove, ids=ids, node=node))
+        logger.info("containers off networks ids=%s", removed)
+
     # Nodes.
 
     async def update_node(self, node: NodeId, spec: NodeSpec, *, version: int) -> Node:
@@ -320,7 +351,12 @@ class Control:
                 _refuse_losing_quorum(state, current, self.view)
             if spec.role is Role.MANAGER and current.spec.role is Role.WORKER:
                 levels.refuse_as_manager(state, current)
-            changed = dataclasses.replace(current, spec=spec, updated_at=self._leadership.now())
+            changed = dataclasses.replace(
+                current,
+                spec=spec,
+                settled_after=current.version,
+                updated_at=self._leadership.now(),
+            )
             draft.put(changed)
             return changed
 
@@ -335,11 +371,11 @@ class Control:
             current: Node = find_row(state, Table.NODE, node)
             name = current.spec.name or current.facts.hostname
             if current.spec.role is Role.MANAGER or current.role is Role.MANAGER:
-                raise ControlError(
+                raise BadRequest(
                     f"node {name} is a manager: demote it first with `node demote {name}`"
                 )
             if current.state is NodeState.READY and not force:
-                raise ControlError(
+                raise BadRequest(
                     f"node {name} is not down and can't be removed: run `swarmlet leave` on it, "
                     "or remove it with --force"
                 )
@@ -388,6 +424,7 @@ class Control:
                 current,
                 spec=settled,
                 token_generation=generations,
+                settled_after=current.version,
                 updated_at=self._leadership.now(),
             )
             if gossip_key:
@@ -409,7 +446,7 @@ class Control:
         if gossip_key:
             logger.info("gossip key handed out epoch=%d", changed.gossip_keys[-1].epoch)
         if log_key or unlock_key:
-            logger.info("other keys for the managers' logs asked for number=%d", changed.log_key)
+            logger.info("new keys for the managers' logs requested number=%d", changed.log_key)
         if changed.roots is not None and changed.roots.since == changed.updated_at:
             logger.info("root certificate handed out compromised=%s", compromised)
         for role in sorted(rotate):
@@ -466,7 +503,7 @@ class Control:
             return token
 
         await self._write(write)
-        logger.info("join token taken back id=%s", token)
+        logger.info("join token revoked id=%s", token)
 
     # How all of it is written.
 
@@ -491,14 +528,16 @@ class Control:
     async def _pinned(
         self, spec: ServiceSpec, registry_auth: str, *, ask_registry: bool
     ) -> ServiceSpec:
-        container = spec.task.container
-        pinned = await self._pin_image(container.image, registry_auth, ask_registry=ask_registry)
-        if pinned.warning:
-            self.warnings.append(pinned.warning)
-        if pinned.image == container.image:
-            return spec
-        container = dataclasses.replace(container, image=pinned.image)
-        return dataclasses.replace(spec, task=dataclasses.replace(spec.task, container=container))
+        images = {}
+        for asked in dict.fromkeys(container.image for container in spec.task.containers):
+            pinned = await self._pin_image(asked, registry_auth, ask_registry=ask_registry)
+            if pinned.warning:
+                self.warnings.append(pinned.warning)
+            images[asked] = pinned.image
+        task = spec.task.changed_containers(
+            lambda container: dataclasses.replace(container, image=images[container.image])
+        )
+        return spec if task == spec.task else dataclasses.replace(spec, task=task)
 
 
 def _with_new_root(cluster: Cluster, *, compromised: bool) -> Cluster:
@@ -514,8 +553,8 @@ def _check_size(spec: ServiceSpec) -> None:
     """A service that is created must be one that can be changed, too."""
     if (size := len(pack(spec))) > SPEC_BYTES_MAX:
         raise TooLarge(
-            f"the service's spec has {size} bytes, of which {SPEC_BYTES_MAX} may be: put what is "
-            "long in its environment, its labels or its arguments into a config"
+            f"the service's spec has {size} bytes, and at most {SPEC_BYTES_MAX} are allowed: put "
+            "what is long in its environment, its labels or its arguments into a config"
         )
 
 
@@ -530,14 +569,14 @@ def _refuse_losing_quorum(state: ClusterState, demoted: Node, view: View) -> Non
     managers = [n for n in state.nodes.values() if n.spec.role is Role.MANAGER]
     name = demoted.spec.name or demoted.facts.hostname
     if len(managers) == 1:
-        raise ControlError(
+        raise BadRequest(
             f"node {name} is the last manager: promote another node first, or end the cluster "
             "with `swarmlet leave --force`"
         )
     left = [manager for manager in managers if manager.id != demoted.id]
     alive = [manager for manager in left if view.is_up(manager.id)]
     if len(alive) * 2 <= len(left):
-        raise ControlError(
+        raise BadRequest(
             f"without node {name} only {len(alive)} of {len(left)} managers would be up, which is "
             "no quorum: bring the others back or remove them first"
         )
@@ -546,7 +585,7 @@ def _refuse_losing_quorum(state: ClusterState, demoted: Node, view: View) -> Non
 def settle_gossip(spec: ClusterSpec, current: ClusterSpec, check: CheckGossip) -> ClusterSpec:
     """Return *spec* without the knobs that are taken back (an empty text). Raises SpecError.
 
-    What an older release let in stands in nobody's way who changes something else.
+    A bad knob that an older release let in does not hinder a change of something else.
     """
     if (spec.gossip_preset, spec.gossip_knobs) == (current.gossip_preset, current.gossip_knobs):
         return spec

@@ -5,11 +5,11 @@ Pure.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Generator, Iterable
 from typing import Protocol, TypeAlias, TypeVar
 
 from swarmlet.model import Desired, Node, NodeId, Object, Outcome, Service, Task, UpdateStatus
+from swarmlet.quickclass import dataclass
 
 T = TypeVar("T")
 
@@ -27,6 +27,16 @@ class Attempt(Protocol):
 def straight(row: Object, work: Callable[[], T]) -> T:
     """An Attempt without a boundary: a failure goes to the caller."""
     return work()
+
+
+def at_once(steps: Generator[None, None, T]) -> T:
+    """Return what *steps* return, without the pauses in which others may have their turn."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            result: T = end.value
+            return result
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,6 +87,14 @@ class RollBack:
 
 
 @dataclass(frozen=True, slots=True)
+class Run:
+    """Run the job, whose schedule says so, once more."""
+
+    service: Service
+    due_at: float
+
+
+@dataclass(frozen=True, slots=True)
 class Connect:
     """Give the node its place on the ingress network."""
 
@@ -88,7 +106,9 @@ class Forget:
     row: Object
 
 
-Decision: TypeAlias = NewTask | SetDesired | Place | End | SetUpdate | RollBack | Connect | Forget
+Decision: TypeAlias = (
+    NewTask | SetDesired | Place | End | SetUpdate | RollBack | Run | Connect | Forget
+)
 
 
 class Decisions(list[Decision]):

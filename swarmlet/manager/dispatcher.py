@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import math
 import random
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from itertools import zip_longest
-from typing import Any
 
 import trio
 
 from swarmlet.codec import BadMessage, pack
-from swarmlet.manager.assignments import NOTHING, Assignments, managers_of
+from swarmlet.manager.assignments import Assignments, managers_of
 from swarmlet.manager.attempts import Attempts
+from swarmlet.manager.draining import HELD_SECONDS_MAX, Draining
 from swarmlet.manager.hosts import usable_host
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.liveness import (
@@ -41,11 +41,11 @@ from swarmlet.manager.liveness import (
     Suspected,
     Tick,
 )
+from swarmlet.manager.sessions import Session
 from swarmlet.model import (
     ENDS_KEPT,
     LOG_TAIL_LINE_CHARACTERS,
     LOG_TAIL_LINES,
-    Cluster,
     ClusterSpec,
     Node,
     NodeFacts,
@@ -55,16 +55,14 @@ from swarmlet.model import (
     Table,
     Task,
 )
-from swarmlet.model.validation import usable_facts
+from swarmlet.model.facts import usable_facts
 from swarmlet.session import (
     PROTOCOL,
     Ack,
-    Assign,
     Farewell,
     Heartbeat,
     Hello,
     Images,
-    Item,
     Probe,
     Probed,
     Reach,
@@ -72,19 +70,20 @@ from swarmlet.session import (
     Report,
     Status,
     Welcome,
-    in_pieces,
 )
 from swarmlet.state import Draft
 from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown
 from swarmlet.transport import EndOfStream, FrameStream
-from swarmlet.waiting import wait_any
+from swarmlet.waiting import Bell, wait_any
 
 logger = logging.getLogger(__name__)
 
-#: Seconds from one push of assignments to the next: what happens between goes out together.
+#: Seconds between two pushes of assignments, at most: what happens meanwhile goes out together.
 PUSH_INTERVAL = 0.05
+#: The pause in times of what it took to work them out: with few tasks there is next to none.
+PUSH_PAUSE = 4.0
 HELLO_PATIENCE = 10.0
-#: Others that try to reach a node that this leader cannot hear.
+#: Nodes that are asked to reach one that this leader cannot hear.
 WITNESSES = 3
 #: A confirmation is two rounds in two seconds.
 ROUNDS = 2
@@ -109,49 +108,6 @@ ReachNode = Callable[[NodeId, str, int], Awaitable[Reach]]
 ReportCopy = Callable[[NodeId, str], None]
 
 
-class Session:
-    """One agent's stream, and what it was told over it. Owned by the task that serves it."""
-
-    def __init__(self, node: NodeId, stream: FrameStream) -> None:
-        self.node = node
-        self.stream = stream
-        self.scope = trio.CancelScope()
-        self.poked = trio.Event()
-        self.planned_ticks = 0
-        self._told = NOTHING
-        self._sequence = 0
-
-    def poke(self) -> None:
-        self.poked.set()
-
-    async def tell(self, assignments: Assignments, *, cluster: Cluster | None, index: int) -> None:
-        """Send what changed since it was last told; all of it the first time."""
-        full = self._sequence == 0
-        plan = assignments.of(self.node)
-        puts, removes = assignments.news(self._told, plan)
-        self._told = plan
-        if not puts and not removes and not full:
-            return
-        records = [Item(key.kind, key.id, body) for key, body in puts.items()]
-        put_pieces = in_pieces(records, lambda item: 64 + len(item.id) + len(item.body))
-        remove_pieces = in_pieces(removes, lambda key: 32 + len(key.id))
-        nothing: tuple[Any, ...] = ()
-        pieces = list(zip_longest(put_pieces, remove_pieces, fillvalue=nothing))
-        for number, (some, gone) in enumerate(pieces, 1):
-            self._sequence += 1
-            assign = Assign(
-                sequence=self._sequence,
-                epoch=cluster.epoch if cluster is not None else 0,
-                index=index,
-                full=full,
-                done=number == len(pieces),
-                puts=some,
-                removes=gone,
-                past_epochs=cluster.past_epochs if cluster is not None else (),
-            )
-            await self.stream.send(assign)
-
-
 class Dispatcher:
     """Serves sessions for one term of leadership."""
 
@@ -172,12 +128,14 @@ class Dispatcher:
         self._wait_current = wait_current
         self._rng = rng
         self._sessions: dict[NodeId, Session] = {}
-        self._lives: dict[NodeId, list[int]] = {}  # of agents, the one that came last at the end
+        self._lives: dict[NodeId, list[int]] = {}  # starts of each agent, the latest last
         self._over = False
         self._assignments: Assignments | None = None
         self._index = 0
+        self._draining = Draining()
+        self._followed = Bell()  # rings when a node's load balancers have followed
         self._setting: set[NodeId] = set()  # whose state is being written
-        self._unwritten: set[SetNodeState] = set()  # what the log was told cannot be
+        self._unwritten: set[SetNodeState] = set()  # what could not be written
         self._probes: dict[int, tuple[NodeId, trio.MemorySendChannel[Reach]]] = {}
         self._probe_number = 0
         self._actions_send, self._actions = trio.open_memory_channel[Action](1024)
@@ -235,7 +193,7 @@ class Dispatcher:
             await stream.send(Redirect(reason=f"no quorum here: {exc}"))
             return
         if self._over:
-            await stream.send(Redirect(reason="this manager leads no more"))
+            await stream.send(Redirect(reason="this manager no longer leads"))
             return
         session = Session(node, stream)
         self._replace(session)
@@ -285,6 +243,7 @@ class Dispatcher:
             heartbeat=self._settings.heartbeat,
             now=leadership.now(),
             managers=managers_of(leadership.view),
+            seen=session.stream.peer.address[0],
         )
         with session.scope:
             await session.stream.send(welcome)
@@ -310,7 +269,10 @@ class Dispatcher:
                     self._leadership.time.hear(node, clock)
                 case Ack(_, index):
                     observations.acknowledge(node, index)
-                case Status(reports=reports, facts=facts, host=host):
+                case Status(reports=reports, facts=facts, host=host, applied=applied):
+                    if applied:
+                        session.position.applied = applied
+                        self._followed.ring()
                     if facts is not None:
                         await self._record_facts(node, facts)
                     if host is not None:
@@ -392,7 +354,7 @@ class Dispatcher:
                 state = leadership.store.state
                 row = state.nodes.get(node)
                 if row is not None and row.present_role is not Role.MANAGER:
-                    # Whose server takes part in Raft is a manager: no worker may name one.
+                    # A node with a server in Raft is a manager: no worker may name one.
                     facts = dataclasses.replace(facts, raft_server=0)
                 if row is None or row.facts == facts:
                     return
@@ -410,11 +372,19 @@ class Dispatcher:
     async def _push_forever(self) -> None:
         leadership = self._leadership
         while True:
+            began = trio.current_time()
             index, seen = leadership.store.state.index, leadership.observations.changes
             view, attempts = leadership.view, Attempts(leadership.boundary)
+            followed, draining = self._followed.rung, self._draining
             try:
+                positions = [session.position for session in self._sessions.values()]
+                draining.step(view, positions, trio.current_time())
                 assignments = Assignments(
-                    view, leadership.observations.holders, attempts, before=self._assignments
+                    view,
+                    leadership.observations.holders,
+                    attempts,
+                    before=self._assignments,
+                    leaving=draining.leaving,
                 )
                 for _ in assignments.prepare():
                     await trio.lowlevel.checkpoint()
@@ -428,13 +398,16 @@ class Dispatcher:
             self._step(Listed(tuple((n.id, n.state) for n in view.state.nodes.values())))
             for session in self._sessions.values():
                 session.poke()
-            await wait_any(
-                [
-                    partial(leadership.store.wait_beyond, index),
-                    partial(leadership.observations.wait_beyond, seen),
-                ]
-            )
-            await trio.sleep(PUSH_INTERVAL)
+            news = [
+                partial(leadership.store.wait_beyond, index),
+                partial(leadership.observations.wait_beyond, seen),
+            ]
+            if draining.is_waiting:
+                news.append(partial(self._followed.wait_beyond, followed))
+            pause = min(PUSH_INTERVAL, PUSH_PAUSE * (trio.current_time() - began))
+            with trio.move_on_after(HELD_SECONDS_MAX if draining.is_waiting else math.inf):
+                await wait_any(news)
+            await trio.sleep(pause)
 
     # The watch over the nodes.
 
@@ -477,7 +450,7 @@ class Dispatcher:
                         )
 
     async def _set_node_state(self, action: SetNodeState) -> None:
-        """Write it; if that cannot be, wait a little: it is asked for again with each tick."""
+        """Write it; if that fails, wait a little: it is asked for again with each tick."""
         try:
             if await self._write_node_state(action):
                 self._unwritten.discard(action)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from swarmlet.model.validation import SpecError
+from swarmlet.fields.errors import SpecError
 
 __all__ = [
     "Ambiguous",
     "BadRequest",
     "Conflicting",
     "ControlError",
+    "Denied",
     "NotFound",
     "OutOfSequence",
     "SpecError",
@@ -25,9 +26,13 @@ class ControlError(Exception):
 
 
 class BadRequest(ControlError):
-    """What was given cannot be what was meant: a token, an address."""
+    """What was given is invalid, such as a token, or something else has to be done first."""
 
     status = 400
+
+
+class Denied(ControlError):
+    status = 403
 
 
 class NotFound(ControlError):

@@ -8,7 +8,7 @@ their own; so at any moment every node can open what any other seals.
     retire      current, next, new       one rotation later: the oldest goes with the next switch
 
 A node that was removed knows the keys. Then the same steps follow each other at once, with little
-patience for whoever does not answer, and every key that the removed node knows goes at the end.
+patience for nodes that do not answer, and every key that the removed node knows goes at the end.
 
 A node that was away for it (cut off from the managers, switched off) hears gossip that it cannot
 open, and gets the keys with its next session.
@@ -30,7 +30,7 @@ KEYS_MAX = 3
 #: swarmkit waits for none. A node that only the managers cannot hear is READY, too, and would lose
 #: its neighbours: nothing presses, so it gets ten minutes.
 PATIENCE = 600.0
-#: The same while somebody who was removed knows the keys.
+#: The same while a removed node knows the keys.
 PATIENCE_REVOKED = 10.0
 
 
@@ -61,8 +61,8 @@ def rotated(cluster: Cluster, now: float, new_key: Callable[[], bytes]) -> Clust
 
 
 def revoked(cluster: Cluster, now: float, new_key: Callable[[], bytes]) -> Cluster:
-    """Begin the end of all keys so far: somebody knows them who is not to be a member any more."""
-    # A next key that is being handed out goes: nobody has sealed with it yet.
+    """Begin the end of all keys so far: a node that was removed knows them."""
+    # A next key that is being handed out goes: no node has sealed with it yet.
     used = tuple(key for key in cluster.gossip_keys if key.epoch <= cluster.gossip_epoch)
     changed = _with_next(dataclasses.replace(cluster, gossip_keys=used), now, new_key, cluster)
     return dataclasses.replace(changed, gossip_revoked=changed.gossip_keys[-1].epoch)
@@ -85,7 +85,7 @@ def _with_next(
 def _switched(cluster: Cluster, now: float) -> Cluster:
     return dataclasses.replace(
         cluster,
-        # The one before the last was sealed with until now; an older one by nobody.
+        # Nodes sealed with the one before the last until now, and with no older one.
         gossip_keys=cluster.gossip_keys[-2:],
         gossip_epoch=cluster.gossip_keys[-1].epoch,
         gossip_step_at=now,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TypeAlias
 
 from swarmlet.manager.view import View
@@ -23,20 +23,25 @@ from swarmlet.model import (
     Service,
     Task,
     TaskId,
+    detour_port,
+    tunnel_port,
 )
+from swarmlet.model.devices import REQUEST
 from swarmlet.model.subnets import IPNetwork
+from swarmlet.quickclass import dataclass
 from swarmlet.session import HeldPort, HostView
 from swarmlet.state import ClusterState, by_service
 
-#: What one node may tell.
+#: The most that one node may report.
 PORTS_MAX, SURROUNDINGS_MAX = 500, 200
+DEVICES_MAX = 500
 TEXT_CHARACTERS_MAX = 100
 #: Nodes that one text names.
 NAMED_MAX = 5
 
 
 def usable_host(host: HostView) -> HostView:
-    """Return *host* without what cannot be, so that nobody stumbles over it later."""
+    """Return *host* without what is invalid, so that no reader stumbles over it later."""
     return HostView(
         ports=tuple(
             replace(held, program=held.program[:TEXT_CHARACTERS_MAX])
@@ -49,6 +54,8 @@ def usable_host(host: HostView) -> HostView:
             if _network(one.subnet) is not None
         ),
         disk_fault=host.disk_fault[:TEXT_CHARACTERS_MAX],
+        devices=tuple(one for one in host.devices[:DEVICES_MAX] if REQUEST.match(one)),
+        lacks=tuple(protocol.value for protocol in Protocol if protocol.value in host.lacks),
     )
 
 
@@ -74,6 +81,15 @@ def swarm_ports(state: ClusterState) -> Mapping[tuple[int, Protocol], str]:
             ports[node.facts.port, protocol] = "where the nodes reach each other"
     if state.cluster is not None:
         ports[state.cluster.data_path_port, Protocol.UDP] = "where the networks' packets go"
+    if any(network.spec.encrypted for network in state.networks.values()):
+        for node in state.nodes.values():
+            for number in (0, 1):
+                port = tunnel_port(node.facts.port, number)
+                ports[port, Protocol.UDP] = "where encrypted networks' packets go"
+    if any(node.facts.address == node.facts.detour_address for node in state.nodes.values()):
+        for node in state.nodes.values():
+            port = detour_port(node.facts.port)
+            ports[port, Protocol.UDP] = "where nodes behind routers are reached"
     return ports
 
 
@@ -121,7 +137,7 @@ def port_faults(view: View, service: Service, tasks: Iterable[Task]) -> list[Por
 def faults_by_task(view: View, tasks: Iterable[Task]) -> dict[TaskId, str]:
     """Return what `service ps` says of ports and disks, beside tasks that run.
 
-    Of its own node each task tells. What other nodes cannot serve the first one does.
+    Each task tells of its own node, the first one also of nodes without a task.
     """
     found: dict[TaskId, str] = {}
     for id_, group in by_service(task for task in tasks if _is_live(task)).items():
@@ -148,6 +164,17 @@ def faults_by_task(view: View, tasks: Iterable[Task]) -> dict[TaskId, str]:
 def disk_fault(view: View, node: NodeId) -> str:
     """Why the disk of *node* takes nothing more; "" if it does."""
     return view.hosts.get(node, HostView()).disk_fault
+
+
+def devices_of(view: View, node: NodeId) -> tuple[str, ...]:
+    """What *node* has of vendors' devices."""
+    return view.hosts.get(node, HostView()).devices
+
+
+def lacks_protocol(view: View, node: NodeId, ports: Iterable[PortConfig]) -> str:
+    """Return the protocol of one of *ports* that the kernel of *node* does not speak, or ""."""
+    lacks = view.hosts.get(node, HostView()).lacks
+    return next((port.protocol.value for port in ports if port.protocol.value in lacks), "")
 
 
 def ports_in_use(view: View, node: NodeId) -> set[tuple[int, str]]:
@@ -200,9 +227,10 @@ def used_addresses(state: ClusterState, hosts: Mapping[NodeId, HostView]) -> Ite
 
 def address_faults(view: View, network: Network) -> list[Used]:
     """Return of each node by which host's own addresses *network* has."""
-    subnet = ipaddress.ip_network(network.subnet)
+    subnets = [ipaddress.ip_network(one.subnet) for one in network.subnets]
     found: dict[NodeId, Used] = {}
     for used in used_addresses(view.state, view.hosts):
-        if used.subnet.version == subnet.version and used.subnet.overlaps(subnet):
+        same_kind = (subnet for subnet in subnets if subnet.version == used.subnet.version)
+        if any(used.subnet.overlaps(subnet) for subnet in same_kind):
             found.setdefault(used.node.id, used)
     return list(found.values())

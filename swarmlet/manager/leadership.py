@@ -12,7 +12,7 @@ import logging
 import random
 import secrets
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Collection, Generator
 from functools import partial
 from typing import TypeAlias
 
@@ -24,6 +24,7 @@ from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.clock import ClusterTime, newest_stamp, restamped
 from swarmlet.manager.decisions import Attempt, Decisions
+from swarmlet.manager.gossippreset import PresetChoice
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
@@ -42,7 +43,7 @@ RESYNC = 30.0
 ROWS_AT_ONCE = 64
 #: Seconds between looks while the log does not take changes.
 RETRY = 0.2
-#: The same after a look that failed for a reason of its own.
+#: The same after a look that failed for another reason.
 FAILED_RETRY = 5.0
 
 
@@ -79,16 +80,18 @@ class Leadership:
         term: int,
         rng: random.Random,
         boundary: Boundary,
+        round_trips: Callable[[], Collection[float]] = tuple,
         wall: Callable[[], float] = time.time,
     ) -> None:
-        """*own* is this node, and *wall* what its clock says."""
+        """*own* is this node, *wall* what its clock says, and *round_trips* are its distances."""
         self.store = store
         self.observations = observations
         self.term = term
         self.rng = rng
         self.boundary = boundary
         self.led_from = store.state.index + 1
-        self._refused: dict[str, set[str]] = {}  # what the log was told already
+        self._refused: dict[str, set[str]] = {}  # what was logged already
+        self._preset = PresetChoice(round_trips)
         self.writing = trio.Lock()  #: held from the look at the state to the commit
         self.time = ClusterTime(wall, time.monotonic, own=own, floor=newest_stamp(store.state))
         self.now = self.time.now
@@ -110,7 +113,7 @@ class Leadership:
         """Keep the state as the services want it, until cancelled."""
         roles: tuple[Role, ...] = (
             reaper.reap,
-            orchestrator.reconcile,
+            orchestrator.reconcile_in_steps,
             self._schedule,
             scheduler.connect_nodes,
         )
@@ -124,14 +127,19 @@ class Leadership:
                     decisions = await self._look(role)
                     if decisions.wake_at is not None:
                         wake_at = min(wake_at, decisions.wake_at)
-                for next_step in (self._gossip_keys, rootrotation.next_step, levels.next_step):
+                for next_step in (
+                    self._gossip_keys,
+                    self._preset.next_step,
+                    rootrotation.next_step,
+                    levels.next_step,
+                ):
                     wake_at = min(wake_at, await self._take_step(next_step) or wake_at)
             except (ChangeConflict, OutcomeUnknown) as exc:
                 logger.debug("look repeated reason=%s", exc)
                 await trio.sleep(RETRY)
                 continue
             except NotLeader as exc:
-                # The term is over, or a quorum is away: whoever watches the role ends this loop.
+                # The term is over, or a quorum is away: the watch over the role ends this loop.
                 logger.debug("look without a quorum reason=%s", exc)
                 await trio.sleep(RETRY)
                 continue
@@ -186,7 +194,7 @@ class Leadership:
         return decisions
 
     def _complain(self, who: str, refused: set[str]) -> None:
-        """Tell the log what could not be allocated, once for as long as that is so."""
+        """Log what could not be allocated, once for as long as that is so."""
         for text in sorted(refused - self._refused.get(who, set())):
             logger.warning("allocation refused reason=%s", text)
         self._refused[who] = refused

@@ -3,7 +3,7 @@
 Pure. Managers are upgraded one by one. What a newer release keeps in new fields an older manager
 keeps as it came (state.py), but a table that it does not know it cannot even pass over. So the
 cluster's record has a level, which the leader raises when the last manager has been upgraded, and
-which never falls. What needs a higher one is refused until then; and who knows less than the level
+which never falls. What needs a higher one is refused until then; and a node that knows less than it
 becomes no manager.
 """
 
@@ -14,18 +14,35 @@ import dataclasses
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
-from swarmlet.model import Node, Role
+from swarmlet.model import Network, Node, Role, ServiceSpec, TaskTemplate
 from swarmlet.state import SCHEMA, SINCE, ClusterState, Draft
 
-#: Since when there are jobs: an older manager cannot read such a service.
+#: The level that brought jobs: an older manager cannot read such a service.
 JOBS = 3
-#: Since when managers lock their logs: an older one would leave its own open.
+#: The level from which managers lock their logs: an older one would leave its own open.
 AUTOLOCK = 7
 #: Since when a service may go back to the number of an earlier version: an older manager would give
 #: the next version a number that some tasks have.
 VERSIONS_AGAIN = 8
-#: Since when each task has free ports of its node: an older manager would place it without.
+#: The level that gave each task free ports of its node: an older manager would place it without.
 HOST_PORTS = 8
+
+#: The level that gave tasks several containers: an older manager would find images for one alone.
+COMPANIONS = 9
+#: The level that brought schedules: an older manager would run such a job at once, and once.
+SCHEDULES = 9
+#: The level of IPv6, IP ranges and reserved addresses of networks: an older leader would give out
+#: others.
+POOLS = 9
+#: The level that gave a network more subnets of IPv4: an older leader would give out none of their
+#: addresses, and a node that knows the first one alone does not reach the others.
+SUBNETS = 14
+#: The level of start checks and ready checks: an older node would send connections without asking.
+#: Also of health checks by HTTPS and gRPC, which would always fail there.
+CHECKS = 16
+#: Since when a port may be published at an IPv6 address. With one, the table of an older node would
+#: be refused by its kernel, and all its ports closed.
+PORTS_OF_IPV6 = 17
 
 
 def next_step(view: View) -> Step:
@@ -53,10 +70,41 @@ def require(state: ClusterState, level: int, what: str) -> None:
     raise ControlError(f"{what} can be used once every manager knows them: {whom}")
 
 
+def check_service(state: ClusterState, spec: ServiceSpec) -> None:
+    """Refuse a service that an older manager could not see to. Raises ControlError."""
+    if spec.is_job:
+        require(state, JOBS, "jobs")
+    if spec.schedule is not None:
+        require(state, SCHEDULES, "jobs on a schedule")
+    if spec.task.companions:
+        require(state, COMPANIONS, "tasks of several containers")
+    if has_checks(spec.task):
+        require(state, CHECKS, "start checks, ready checks, and checks by HTTPS or gRPC")
+    if any(":" in port.ip for port in spec.endpoint.ports):
+        nodes = state.nodes.values()
+        if older := sorted(_name(node) for node in nodes if node.facts.schema < PORTS_OF_IPV6):
+            reason = f"once every node knows them: upgrade {', '.join(older)} first"
+            raise ControlError(f"ports at an IPv6 address can be used {reason}")
+
+
+def has_checks(template: TaskTemplate) -> bool:
+    """Whether a container has a check that came with CHECKS."""
+    tests = (one.healthcheck.test for one in template.containers if one.healthcheck is not None)
+    lines = (test[1] for test in tests if len(test) > 1 and test[0] == "CMD-SHELL")
+    return any(one.start_check or one.ready_check for one in template.containers) or any(
+        line.lstrip().startswith(("https://", "grpc://")) for line in lines
+    )
+
+
+def reaches_all(node: Node, network: Network) -> bool:
+    """Whether containers of *node* can reach every subnet of *network*."""
+    return not network.spec.more or node.facts.schema >= SUBNETS
+
+
 def check_tables(state: ClusterState, draft: Draft) -> None:
     """Refuse a change of a table that an older manager does not know. Raises ControlError."""
     for table in draft.tables:
-        require(state, SINCE.get(table, 1), f"{table.value}s")
+        require(state, SINCE.get(table, 1), f"{table.value}s".replace("_", " "))
 
 
 def refuse_as_manager(state: ClusterState, node: Node) -> None:

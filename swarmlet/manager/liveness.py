@@ -2,7 +2,7 @@
 
 Pure. One machine on the leader for all nodes; time is ticks of TICK_SECONDS. A closed session is
 DISCONNECTED, not DOWN: that follows only when a confirmation (the leader and other nodes tried
-to reach it) failed and nobody has heard from the node for long enough.
+to reach it) failed and the node has been silent for long enough.
 
     session open, heartbeats come                     READY
     closed, or silent for *silent_after* ticks        DISCONNECTED, and Confirm is asked
@@ -15,17 +15,17 @@ A host whose kernel refuses the connection has power, and no daemon: it restarts
 its containers go on meanwhile. Replacing them would run two copies of each.
 
 Guards: this leader's own node is never DOWN; ticks that this process slept through count for
-nobody; if many nodes go away together the leader suspects itself and holds back.
+no node; if many nodes go away together the leader suspects itself and holds back.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import TypeAlias, assert_never
 
 from swarmlet.model import Connection, NodeId, NodeState
+from swarmlet.quickclass import dataclass
 from swarmlet.session import Reach
 
 TICK_SECONDS = 0.25
@@ -91,7 +91,7 @@ class Suspected:
 
 @dataclass(frozen=True, slots=True)
 class Confirmed:
-    """A confirmation ended: the best that anybody found."""
+    """A confirmation ended: the best that any node found."""
 
     node: NodeId
     found: Reach
@@ -230,7 +230,7 @@ class Liveness:
         return []
 
     def _parted(self, watch: _Watch) -> list[Action]:
-        """Take its word for what a confirmation would say, and for no sign of a fault here."""
+        """Treat its farewell as a failed confirmation, but not as a sign of a fault here."""
         watch.found, watch.served = Reach.SILENT, False
         watch.heard = self._now - self._config.down_after
         return []
@@ -270,8 +270,8 @@ class Liveness:
         elif watch.open and silent < self._config.silent_after:
             watch.left = None
         if watch.left is None and watch.found is Reach.ALIVE:
-            # Looked at again and again: a node that joined is listed after its session opened,
-            # and what was asked for may not have been written.
+            # Repeated in each tick: a node that joined is listed after its session opened,
+            # and a state that was asked for may not have been written.
             is_back = watch.open and watch.state is NodeState.DOWN
             return [SetNodeState(node, NodeState.READY)] if is_back else []
         if watch.state is NodeState.DOWN or node == self._own or self._now < watch.planned_until:

@@ -8,10 +8,10 @@ learners: hot standbys.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 from typing import TypeAlias
 
 from swarmlet.model import Node, NodeId, NodeState, Role
+from swarmlet.quickclass import dataclass
 
 VOTERS_MAX = 7
 

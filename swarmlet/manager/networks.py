@@ -7,23 +7,24 @@ from __future__ import annotations
 
 import dataclasses
 
-from swarmlet.manager.allocator import INGRESS_NAME, Allocator
+from swarmlet.fields.errors import SpecError
+from swarmlet.manager import containerendpoints, levels
+from swarmlet.manager.allocator import INGRESS_NAME, Allocator, first_of
 from swarmlet.manager.changes import new_id
+from swarmlet.manager.encrypting import refuse_plain_nodes
 from swarmlet.manager.errors import Conflicting
 from swarmlet.manager.leadership import Leadership
-from swarmlet.manager.rows import cluster_of, find_row, refuse_taken_name
+from swarmlet.manager.rows import cluster_of, find_row, is_away, refuse_taken_name
 from swarmlet.model import (
     Network,
     NetworkAttachment,
     NetworkId,
     NetworkSpec,
     NodeId,
-    NodeState,
     PublishMode,
     ServiceSpec,
     Table,
 )
-from swarmlet.model.validation import SpecError
 from swarmlet.state import ClusterState, Draft
 
 
@@ -40,6 +41,12 @@ def create(
         raise Conflicting(
             f"network {state.ingress.spec.name} is the ingress network already; a cluster has one"
         )
+    if spec.ipv6 or spec.ip_range or spec.reserved:
+        levels.require(state, levels.POOLS, "IPv6, IP ranges and reserved addresses of overlays")
+    if spec.more:
+        levels.require(state, levels.SUBNETS, "several subnets of one network")
+    if spec.encrypted:
+        refuse_plain_nodes(state)
     return _new(state, draft, spec, allocator, leadership)
 
 
@@ -51,13 +58,17 @@ def _new(
     leadership: Leadership,
 ) -> Network:
     subnet, gateway = allocator.subnet(spec, cluster_of(state))
+    more = [
+        dataclasses.replace(one, gateway=one.gateway or first_of(one.subnet)) for one in spec.more
+    ]
     now = leadership.now()
     network = Network(
         id=NetworkId(new_id(leadership.rng)),
-        spec=spec,
+        spec=dataclasses.replace(spec, more=tuple(more)),
         subnet=subnet,
         gateway=gateway,
         vni=allocator.vni(),
+        subnet_ipv6=allocator.subnet_ipv6(spec.subnet_ipv6) if spec.has_ipv4 and spec.ipv6 else "",
         created_at=now,
         updated_at=now,
     )
@@ -79,7 +90,7 @@ def see_to_ingress(
 
 
 def remove(state: ClusterState, draft: Draft, network: NetworkId) -> str:
-    """Return its name. Raises Conflicting while somebody needs it."""
+    """Return its name. Raises Conflicting while a service, a task or a container needs it."""
     current: Network = find_row(state, Table.NETWORK, network)
     name = current.spec.name
     users = [s for s in state.services.values() if s.is_on(current)]
@@ -90,11 +101,26 @@ def remove(state: ClusterState, draft: Draft, network: NetworkId) -> str:
         raise Conflicting(
             f"network {name} has tasks that are still stopping; try again in a moment"
         )
+    containers = containerendpoints.on_network(state, network)
+    if running := [row for row in containers if not is_away(state, row.node)]:
+        names = ", ".join(
+            sorted(f"{row.names[0]} on {_name_of(state, row.node)}" for row in running)
+        )
+        raise Conflicting(
+            f"network {name} has active endpoints ({names}): stop or disconnect those first"
+        )
+    for row in containers:
+        draft.delete(row)
     draft.delete(current)
     if current.spec.ingress:
         for node in state.nodes.values():
             draft.put(dataclasses.replace(node, ingress=None))
     return name
+
+
+def _name_of(state: ClusterState, node: NodeId) -> str:
+    row = state.nodes.get(node)
+    return (row.spec.name or row.facts.hostname) if row is not None else node
 
 
 def is_being_left(state: ClusterState, network: NetworkId) -> bool:
@@ -108,14 +134,10 @@ def _has_tasks(state: ClusterState, network: NetworkId) -> bool:
     """Whether a task on *network* has still to end. One of a node that is away may never, and goes
     when that node is back."""
     return network in state.networks and any(
-        task.outcome is None and endpoint.network == network and not _is_away(state, task.node)
+        task.outcome is None and endpoint.network == network and not is_away(state, task.node)
         for task in state.tasks.values()
         for endpoint in task.endpoints
     )
-
-
-def _is_away(state: ClusterState, node: NodeId) -> bool:
-    return node in state.nodes and state.nodes[node].state is NodeState.DOWN
 
 
 def with_ids(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:

@@ -103,15 +103,15 @@ class Observations:
             self._change()
 
     def explain(self, explanations: Mapping[TaskId, str]) -> None:
-        """Keep why tasks could not be placed. Wakes nobody: a loop that looked said it."""
+        """Keep why tasks could not be placed. Wakes no loop: the one that looked said it."""
         self._explanations = explanations
 
     def explain_too(self, explanations: Mapping[TaskId, str]) -> None:
-        """The same of tasks for which there was a node, but nothing else that they need."""
+        """The same for tasks that had a node, but lacked something else."""
         self._explanations = {**self._explanations, **explanations}
 
     def fail(self, role: str, failures: Mapping[tuple[Table, str], str]) -> None:
-        """Keep what *role* could not handle at its last look. Wakes nobody."""
+        """Keep what *role* could not handle at its last look. Wakes no loop."""
         self._failures[role] = failures
 
     def forget_unknown(self, state: ClusterState) -> None:
@@ -149,7 +149,7 @@ class Observations:
         ]
 
     def put_right(self, now: float, ahead: float) -> None:
-        """The leader's time was so much *ahead*, and is *now* again."""
+        """Correct times: the leader's was so much *ahead*, and is *now* again."""
         for times in (self._ready_since, self._failed_at):
             times.update({task: at - ahead for task, at in times.items() if at > now})
         self._copies = None

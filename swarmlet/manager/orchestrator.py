@@ -6,7 +6,7 @@ and a restart are all the same case.
 A replicated service owns slots; a slot holds at most one task that is meant to run, except while
 an update starts the new one first or while a lost node's task has a replacement coming up. A
 global service has one task a node, with the node in the place of the slot. Jobs have the same
-places; each is filled until a task has ended well in it, and anew when the service is updated.
+places; each is filled until a task has ended well in it, and again when the service is updated.
 
 A node that is DOWN is not told anything, and its tasks stay wanted until a replacement is ready:
 a node that comes back before that keeps them, and the replacement goes.
@@ -15,12 +15,19 @@ a node that comes back before that keeps them, and the replacement goes.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Generator, Iterable, Mapping
 from functools import partial
 from heapq import heapify, heappop, heapreplace
 
-from swarmlet.manager.decisions import Attempt, Decisions, NewTask, SetDesired, straight
+from swarmlet.manager.decisions import (
+    Attempt,
+    Decisions,
+    NewTask,
+    Run,
+    SetDesired,
+    at_once,
+    straight,
+)
 from swarmlet.manager.placement import may_keep, may_start
 from swarmlet.manager.updater import SETTLED, UNDER_WAY, advance, order_of
 from swarmlet.manager.view import View
@@ -33,32 +40,48 @@ from swarmlet.model import (
     NodeId,
     NodeState,
     OfflinePolicy,
+    Overlap,
     Replicated,
     ReplicatedJob,
     RestartCondition,
     RestartPolicy,
+    Schedule,
     Service,
     Task,
     TaskState,
     UpdateOrder,
 )
+from swarmlet.quickclass import dataclass
 from swarmlet.state import by_service
 
-#: Seconds after which a task has held: what makes it fail then is no loop to slow down.
+#: Seconds after which a task has held: failing after that is not a crash loop to slow down.
 HELD_AFTER = 300.0
 #: Times that a task is tried again at once when a node rejected it: another one may take it.
 TRIES_ELSEWHERE = 2
+#: Tasks that are looked at, or made, until others have their turn.
+TASKS_A_STEP = 1000
 #: How long a replacement waits for the old task of its slot to stop, beyond its grace.
 OLD_TASK_TIMEOUT = 60.0
 
 
 def reconcile(view: View, attempt: Attempt = straight) -> Decisions:
     """Return what is missing between the services asked for and their tasks."""
+    return at_once(reconcile_in_steps(view, attempt))
+
+
+def reconcile_in_steps(view: View, attempt: Attempt) -> Generator[None, None, Decisions]:
+    """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     groups = by_service(view.state.tasks.values())
+    looked_at = 0
     for service in view.state.services.values():
         tasks = groups.pop(service.id, [])
+        before = len(decisions)
         decisions.add(attempt(service, partial(_service, view, service, tasks)))
+        looked_at += len(tasks) + len(decisions) - before
+        if looked_at >= TASKS_A_STEP:
+            looked_at = 0
+            yield
     for orphans in groups.values():  # the service was removed
         decisions.extend(_retire(orphans, Desired.REMOVE))
     return decisions
@@ -77,9 +100,32 @@ def _service(view: View, service: Service, tasks: list[Task]) -> Decisions:
         case GlobalJob():
             nodes = [(0, node) for node in sorted(view.state.nodes)]
             decisions.add(_job(view, service, tasks, nodes, len(nodes)))
+    if service.spec.schedule is not None:
+        decisions.add(_due(view, service, service.spec.schedule, tasks))
     decisions.add(_promote(view, service, tasks))
     coming = sum(isinstance(decision, NewTask) for decision in decisions)
     decisions.add(advance(view, service, tasks, coming=coming))
+    return decisions
+
+
+def _due(view: View, service: Service, schedule: Schedule, tasks: list[Task]) -> Decisions:
+    """Begin the run that is due. Those that were missed, while no manager led say, are one."""
+    from swarmlet.model.schedules import last_due, next_due  # few clusters have such jobs
+
+    decisions = Decisions()
+    if schedule.suspended:
+        return decisions
+    due = next_due(schedule, service.due_at)
+    if due > view.now:
+        decisions.wake(due)
+        return decisions
+    latest = max(due, last_due(schedule, view.now))
+    is_late = schedule.deadline and view.now - latest > schedule.deadline
+    is_busy = schedule.overlap is Overlap.FORBID and any(task.outcome is None for task in tasks)
+    if is_late or is_busy:
+        decisions.wake(next_due(schedule, latest))
+    else:
+        decisions.append(Run(service, latest))
     return decisions
 
 
@@ -180,6 +226,11 @@ def _job(
 ) -> Decisions:
     """See that a task ends well in each of *places*, in *most* of them at a time."""
     decisions = Decisions()
+    schedule = service.spec.schedule
+    if schedule is not None and service.run_version != service.spec_version:
+        return decisions  # it was changed since the last run, which goes on as it is
+    if schedule is not None and schedule.overlap is Overlap.ALLOW:
+        tasks = [t for t in tasks if t.spec_version == service.spec_version or t.outcome]
     by_place: dict[tuple[int, NodeId], list[Task]] = {place: [] for place in places}
     earlier: set[tuple[int, NodeId]] = set()  # places where a task of an earlier run goes on
     for task in tasks:
@@ -208,7 +259,7 @@ def _job(
 
 
 def _may_run(view: View, service: Service, node: NodeId, wanted: list[Task]) -> bool:
-    """Whether *node*, if the place is one, is for the job."""
+    """Whether the job may run in a slot (no *node*: always), or on *node*."""
     if not node:
         return True
     template, row = service.spec.task, view.state.nodes[node]
@@ -320,7 +371,7 @@ def _start_again(view: View, service: Service, tasks: list[Task], new: NewTask) 
     attempt = last.attempt + 1
     held = last.updated_at - last.created_at
     if policy.window and held > policy.window:
-        attempt = 1  # it held long enough: the count begins anew
+        attempt = 1  # it held long enough: the count begins again
     if policy.max_attempts and attempt > policy.max_attempts:
         return Decisions()
     rejected = last.outcome.state is TaskState.REJECTED
@@ -357,7 +408,8 @@ def _delay(policy: RestartPolicy, tries: int) -> float:
 def _promote(view: View, service: Service, tasks: list[Task]) -> Decisions:
     """Let tasks that were only to get READY run, once their delay and predecessor are over."""
     decisions = Decisions()
-    patience = OLD_TASK_TIMEOUT + service.spec.task.container.stop_grace
+    template = service.spec.task
+    patience = OLD_TASK_TIMEOUT + template.drain + template.container.stop_grace
     for task in tasks:
         if task.outcome is not None or task.desired is not Desired.READY:
             continue

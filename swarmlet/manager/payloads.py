@@ -9,16 +9,17 @@ import dataclasses
 from collections.abc import Mapping
 from typing import TypeVar
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.manager.errors import Conflicting
 from swarmlet.manager.rows import check_version, find_row
 from swarmlet.manager.updater import SETTLED
 from swarmlet.model import Config, FileReference, Secret, Service, ServiceSpec
-from swarmlet.model.validation import SpecError, check_labels, check_name
+from swarmlet.model.validation import check_labels, check_name
 from swarmlet.state import ClusterState, Draft
 
 P = TypeVar("P", Secret, Config)
 
-#: Of the content; a change of the state holds little more (state.CHANGE_BYTES_MAX).
+#: The largest content; a change of the state holds little more (state.CHANGE_BYTES_MAX).
 DATA_BYTES_MAX = 500 * 1024
 #: The languages in which their content may be a template.
 TEMPLATINGS = ("golang",)
@@ -43,7 +44,7 @@ def create(
     if not 0 < len(data) <= DATA_BYTES_MAX:
         raise SpecError("Data", f"{len(data)} bytes; a {kind} has 1 to {DATA_BYTES_MAX}")
     if any(row.name == name for row in state.rows(cls.table).values()):
-        raise Conflicting(f"{kind} {name} exists already; choose another name")
+        raise Conflicting(f"{kind} {name} already exists; choose another name")
     if templating not in ("", *TEMPLATINGS):
         raise SpecError("Templating.Name", f"{templating[:40]!r} is not {TEMPLATINGS[0]}")
     made = cls(
@@ -69,17 +70,19 @@ def relabel(
     version: int,
     now: float,
 ) -> P:
-    """Labels are all that may change: what runs has the content. Raises OutOfSequence, ..."""
+    """Change the labels, not the content: running tasks have it. Raises OutOfSequence, ..."""
     current: P = find_row(state, cls.table, id_)
     check_labels(labels, "Labels")
     check_version(current, version)
+    if labels == current.labels:  # a stack that is deployed again asks for what there is
+        return current
     changed = dataclasses.replace(current, labels=labels, updated_at=now)
     draft.put(changed)
     return changed
 
 
 def remove(state: ClusterState, draft: Draft, cls: type[P], *, id_: str) -> P:
-    """Raises Conflicting while a service names it, or an update that goes on leaves it."""
+    """Raises Conflicting while a service names it, or did before an update that is under way."""
     current: P = find_row(state, cls.table, id_)
     users = sorted(s.spec.name for s in state.services.values() if id_ in _ids_of(s, cls))
     if users:
@@ -94,9 +97,8 @@ def remove(state: ClusterState, draft: Draft, cls: type[P], *, id_: str) -> P:
 
 def check_references(state: ClusterState, spec: ServiceSpec) -> None:
     """Raise SpecError if *spec* names a secret or config that is not there."""
-    container = spec.task.container
-    for cls, references in ((Secret, container.secrets), (Config, container.configs)):
-        for position, reference in enumerate(references):
+    for cls in (Secret, Config):
+        for position, reference in enumerate(_references(spec, cls)):
             if state.find(cls.table, reference.id) is None:
                 kind = cls.table.value
                 raise SpecError(
@@ -111,11 +113,10 @@ def _ids_of(service: Service, cls: type[P]) -> set[str]:
     specs = [service.spec]
     if service.previous_spec and service.update and service.update.phase not in SETTLED:
         specs.append(service.previous_spec)
-    found: set[str] = set()
-    for spec in specs:
-        container = spec.task.container
-        references: tuple[FileReference, ...] = (
-            container.secrets if cls is Secret else container.configs
-        )
-        found |= {reference.id for reference in references}
-    return found
+    return {reference.id for spec in specs for reference in _references(spec, cls)}
+
+
+def _references(spec: ServiceSpec, cls: type[Secret | Config]) -> list[FileReference]:
+    """Of all containers of its tasks."""
+    field = f"{cls.table.value}s"
+    return [one for container in spec.task.containers for one in getattr(container, field)]

@@ -8,10 +8,10 @@ from __future__ import annotations
 import fnmatch
 import functools
 import ipaddress
-from dataclasses import dataclass
 
 from swarmlet.model import MACHINES, Availability, Node, NodeState, TaskTemplate
-from swarmlet.model.validation import CONSTRAINT
+from swarmlet.model.validation import CONSTRAINT, EITHER
+from swarmlet.quickclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,15 +19,18 @@ class Constraint:
     key: str
     wanted: bool  # == or !=
     value: str
-    text: str
+
+    def __str__(self) -> str:
+        return f"{self.key}{'==' if self.wanted else '!='}{self.value}"
 
 
 @functools.lru_cache(maxsize=1024)
-def parse(text: str) -> Constraint:
-    match = CONSTRAINT.match(text)
-    assert match, f"{text!r} passed validation but is not a constraint"
-    key, operator, value = match.groups()
-    return Constraint(key, operator == "==", value, f"{key}{operator}{value}")
+def parse(text: str) -> tuple[Constraint, ...]:
+    """Return the conditions of which a node has to meet one."""
+    found = [CONSTRAINT.match(one) for one in text.split(EITHER)]
+    assert None not in found, f"{text!r} passed validation but is not a constraint"
+    parts = (match.groups() for match in found if match)
+    return tuple(Constraint(key, operator == "==", value) for key, operator, value in parts)
 
 
 def is_met(constraint: Constraint, node: Node) -> bool:
@@ -71,22 +74,23 @@ def _address_matches(pattern: str, address: str) -> bool:
         return False
 
 
-def unmet_constraint(template: TaskTemplate, node: Node) -> Constraint | None:
+def unmet_constraint(template: TaskTemplate, node: Node) -> str | None:
     """The first constraint of *template* that *node* does not meet; its platforms are one, too."""
     for text in template.placement.constraints:
-        constraint = parse(text)
-        if not is_met(constraint, node):
-            return constraint
+        choice = parse(text)
+        if not any(is_met(constraint, node) for constraint in choice):
+            return f" {EITHER} ".join(map(str, choice))
     platforms = template.placement.platforms
     if platforms and not any(_is_platform(text, node) for text in platforms):
-        wanted = " or ".join(platforms)
-        return Constraint("node.platform", True, wanted, f"platform {wanted}")
+        return f"platform {' or '.join(platforms)}"
     return None
 
 
 def _is_platform(text: str, node: Node) -> bool:
     """What *text* (`linux/arm64`) leaves empty may be anything."""
     system, _, architecture = text.partition("/")
+    if system.startswith("wasi"):  # a module: its engine is for every processor
+        return True
     facts = node.facts
     return system in ("", facts.os) and architecture in ("", facts.architecture)
 

@@ -1,4 +1,4 @@
-"""Reaper: what ended becomes part of the log, and what nobody needs any more is forgotten.
+"""Reaper: what ended becomes part of the log, and what is not needed any more is forgotten.
 
 Pure.
 """
@@ -15,15 +15,17 @@ from swarmlet.model import (
     NodeState,
     Outcome,
     ServiceId,
+    Table,
     Task,
     TaskState,
 )
+from swarmlet.state import ClusterState
 
-#: How long a node must be DOWN until nobody waits any more to hear that its old tasks have stopped.
+#: How long a node must be DOWN until its old tasks count as stopped, though it has not said so.
 ORPHANED_AFTER = 86400.0
-#: How long it is remembered of a join token that it has ended.
+#: How long a join token is kept after its end.
 TOKEN_KEPT = 7 * 86400.0
-#: How long a node that was let in may take to come. It knows no key of gossip until then.
+#: How long an admitted node may take to open a session. It knows no gossip key until then.
 NEWCOMER_PATIENCE = 86400.0
 
 
@@ -42,23 +44,36 @@ def reap(view: View, attempt: Attempt = straight) -> Decisions:
             decisions.append(Forget(task))
         else:
             history.setdefault((task.service, task.place), []).append(task)
-    most = state.cluster.spec.task_history if state.cluster else 0
     for (id_, _), ended in history.items():
         service = state.services.get(id_)
-        is_job = service is not None and service.spec.is_job
-        ended.sort(key=lambda task: (is_job and task.completed, task.created_at, task.id))
+        run = service.spec_version if service is not None and service.spec.is_job else 0
+        ended.sort(
+            key=lambda task: (task.completed and task.spec_version == run, task.created_at, task.id)
+        )
         # The last one stays in any case: restarts are counted from it, and a job knows by it that
         # it was done.
-        decisions.extend(Forget(task) for task in ended[: max(0, len(ended) - max(most, 1))])
+        kept = max(history_limit(state, id_), 1)
+        decisions.extend(Forget(task) for task in ended[: max(0, len(ended) - kept)])
     decisions.add(_revisions(view))
     for token in state.join_tokens.values():
         if view.now - token.expires_at > TOKEN_KEPT:
             decisions.append(Forget(token))
+    for row in state.rows(Table.CONTAINER_ENDPOINT).values():
+        if row.node not in nodes:
+            decisions.append(Forget(row))  # the node was removed, with its containers
     for node in state.nodes.values():
         never_came = node.state is NodeState.DOWN and node.state_since == node.created_at
         if never_came and view.now - node.created_at > NEWCOMER_PATIENCE:
             decisions.append(Forget(node))  # its join was broken off
     return decisions
+
+
+def history_limit(state: ClusterState, id_: str) -> int:
+    """How many ended tasks each place of a service may have."""
+    service = state.services.get(ServiceId(id_))
+    schedule = service.spec.schedule if service is not None else None
+    most = state.cluster.spec.task_history if state.cluster else 0
+    return (schedule.history if schedule is not None else 0) or most
 
 
 def _live(view: View, task: Task) -> Decisions:

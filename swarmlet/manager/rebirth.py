@@ -2,7 +2,7 @@
 
 Pure. The survivor's log is the cluster's from here on, under another epoch. The other managers'
 logs may hold another history, so their servers are never taken in again: those nodes are workers
-now, keep their tasks, throw their logs away when they hear of it, and may be promoted anew.
+now, keep their tasks, throw their logs away when they hear of it, and may be promoted again.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping
 from swarmlet.model import Cluster, Node, NodeId, Role
 from swarmlet.state import ClusterState, Draft
 
-#: Of these the latest are kept: seven voters and some learners for each of several recoveries.
+#: Retired servers that are kept: seven voters and some learners for each of several recoveries.
 RETIRED_MAX = 64
 PAST_EPOCHS_MAX = 16
 
@@ -52,6 +52,7 @@ def rebirth(state: ClusterState, *, own: NodeId, server: int, epoch: int, at: fl
                 spec=dataclasses.replace(node.spec, role=role),
                 facts=dataclasses.replace(node.facts, raft_server=number),
                 role=role,
+                settled_after=node.version,
                 updated_at=at,
             )
         )
@@ -61,7 +62,7 @@ def rebirth(state: ClusterState, *, own: NodeId, server: int, epoch: int, at: fl
 def without_retired(
     nodes: Mapping[NodeId, Node], retired: Collection[int]
 ) -> Mapping[NodeId, Node]:
-    """Return *nodes*; those that still speak of a retired server have none."""
+    """Return *nodes*; those that still name a retired server get none."""
     if not retired:
         return nodes
     return {

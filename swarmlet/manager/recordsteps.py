@@ -6,10 +6,9 @@ one write to the log, and the next one is due when the nodes have made the one b
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, NodeId, NodeState
+from swarmlet.quickclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)

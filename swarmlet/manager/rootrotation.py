@@ -7,7 +7,6 @@ cluster's record, and what the leader knows of the nodes decides when the next o
 from __future__ import annotations
 
 import dataclasses
-from dataclasses import dataclass
 from functools import lru_cache
 
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
@@ -19,6 +18,7 @@ from swarmlet.identity.trust import pem_of
 from swarmlet.manager.recordsteps import Step, knows
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, Node, NodeState, Roots
+from swarmlet.quickclass import dataclass
 from swarmlet.session import TrustView
 
 
@@ -92,7 +92,7 @@ class RootInfo:
     public_key: bytes  # SPKI, DER
 
 
-#: Of a node that only a root from before a compromise has signed.
+#: Shown for a node that only a root from before a compromise has signed.
 NOT_TRUSTED = RootInfo(pem="", subject=b"", public_key=b"")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
-from swarmlet.model import Cluster, Table
+from swarmlet.model import Cluster, NodeId, NodeState, Table
 from swarmlet.state import ClusterState
 
 
@@ -22,9 +22,20 @@ def find_row(state: ClusterState, table: Table, id_: str) -> Any:
     return row
 
 
+def is_away(state: ClusterState, node: NodeId) -> bool:
+    """Whether *node* is down. One that was removed is not."""
+    return node in state.nodes and state.nodes[node].state is NodeState.DOWN
+
+
 def check_version(row: Any, version: int) -> None:
-    """Raise OutOfSequence unless the user has seen *row* as it is."""
-    if row.version != version:
+    """Raise OutOfSequence if the spec of *row* has changed since the user saw it.
+
+    The managers write to nodes, services and the cluster, too. That does not refuse a user.
+    """
+    settled_after = getattr(row, "settled_after", -1)
+    if settled_after < 0:  # of a release that did not keep it
+        settled_after = row.version - 1
+    if not settled_after < version <= row.version:
         raise OutOfSequence(row.table.value, version, row.version)
 
 
@@ -33,4 +44,4 @@ def refuse_taken_name(state: ClusterState, table: Table, name: str) -> None:
     for row in state.rows(table).values():
         if row.spec.name == name:
             kind = table.value
-            raise Conflicting(f"{kind} {name} exists already (id {row.id}); choose another name")
+            raise Conflicting(f"{kind} {name} already exists (id {row.id}); choose another name")

@@ -1,6 +1,6 @@
 """Scheduler: a node for each task that has none, or the reason why there is none.
 
-Pure. Filters first, the cheapest before the others, each counting whom it refused; then the
+Pure. Filters first, the cheapest before the others, each counting the nodes it refused; then the
 spread over the placement preferences; then the least loaded node. The refusals become the text a
 user reads in `service ps`.
 
@@ -12,20 +12,23 @@ to the top.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from dataclasses import field
 from functools import cached_property, partial
 from heapq import heapify, heappop, heapreplace
 from typing import Any, TypeAlias
 
-from swarmlet.manager.decisions import Attempt, Connect, Decisions, Place, straight
-from swarmlet.manager.hosts import ports_in_use, swarm_ports
+from swarmlet.manager import levels
+from swarmlet.manager.decisions import Attempt, Connect, Decisions, Place, at_once, straight
+from swarmlet.manager.encrypting import lacks_encryption
+from swarmlet.manager.hosts import devices_of, lacks_protocol, ports_in_use, swarm_ports
 from swarmlet.manager.placement import attribute, unmet_constraint
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Availability,
     Connection,
     Desired,
+    NetworkId,
     Node,
     NodeState,
     PortConfig,
@@ -36,6 +39,8 @@ from swarmlet.model import (
     TaskState,
     TaskTemplate,
 )
+from swarmlet.model.devices import count_of, has, own_counts
+from swarmlet.quickclass import dataclass
 
 #: Failures of one version of a service that make a node the last choice for it (swarmkit's
 #: numbers).
@@ -45,8 +50,10 @@ FAILURES_WINDOW = 300.0
 
 #: Where a task finds ports that its service does not name; published ones are below (allocator.py).
 HOST_PORT_CHOICE = range(32_768, 61_000)
+#: Tasks that are counted on their nodes in one step.
+COUNTED_A_STEP = 1000
 #: Tasks that are placed in one step. The first of a service costs a look at every node.
-TASKS_A_STEP = 20
+TASKS_A_STEP = 10
 
 #: Decisions, and why the other tasks have no place.
 Placements: TypeAlias = tuple[Decisions, dict[TaskId, str]]
@@ -62,8 +69,10 @@ class _Version:
 
     id: VersionId
     template: TaskTemplate
-    host_ports: frozenset[HostPort]  # that it names
-    any_ports: tuple[str, ...]  # protocols of those that may be any of the node
+    ports: tuple[PortConfig, ...]
+    host_ports: frozenset[HostPort]  # that its spec names
+    any_ports: tuple[str, ...]  # protocols of the ports that may be any free one
+    devices: Mapping[str, int]  # how many it has for itself, by kind
 
 
 @dataclass(slots=True)
@@ -78,12 +87,16 @@ class _Load:
     versions: Counter[VersionId] = field(default_factory=Counter)
     failures: Counter[VersionId] = field(default_factory=Counter)
     host_ports: set[HostPort] = field(default_factory=set)
+    known_devices: tuple[str, ...] = ()
+    devices: Counter[str] = field(default_factory=Counter)  # that tasks have for themselves
 
     def take(self, version: _Version, *, stays: bool = True) -> None:
         """Add a task. One that is to stop has its share of the node until it has ended."""
-        self.memory_bytes += version.template.reservations.memory_bytes
-        self.nano_cpus += version.template.reservations.nano_cpus
+        self.memory_bytes += version.template.reserved.memory_bytes
+        self.nano_cpus += version.template.reserved.nano_cpus
         self.host_ports |= version.host_ports
+        for kind, count in version.devices.items():
+            self.devices[count_of(self.known_devices, kind)[0]] += count
         if stays:
             self.tasks += 1
             self.services[version.id[0]] += 1
@@ -109,13 +122,7 @@ def any_ports(ports: Iterable[PortConfig]) -> tuple[str, ...]:
 
 def schedule(view: View, attempt: Attempt = straight) -> Placements:
     """Return the placements that can be made, and for the other tasks why they cannot."""
-    steps = schedule_in_steps(view, attempt)
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            placements: Placements = end.value
-            return placements
+    return at_once(schedule_in_steps(view, attempt))
 
 
 def schedule_in_steps(view: View, attempt: Attempt) -> Generator[None, None, Placements]:
@@ -126,6 +133,10 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Generator[None, None, Pla
     if not waiting:
         return decisions, explanations
     places = _Places(view)
+    for number, task in enumerate(view.state.tasks.values(), 1):
+        if number % COUNTED_A_STEP == 0:
+            yield
+        places.count(task)
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
     waiting.sort(key=lambda task: (task.created_at, task.service, task.id))
     for number, task in enumerate(waiting, 1):
@@ -169,12 +180,16 @@ class _Places:
         self._view = view
         self._versions: dict[VersionId, _Version | None] = {}
         self._candidates: dict[ServiceId, _Candidates] = {}
-        self._loads = {id_: _Load(node) for id_, node in sorted(view.state.nodes.items())}
-        for task in view.state.tasks.values():
-            if (load := self._loads.get(task.node)) is not None:
-                self._count(task, load)
+        self._loads = {
+            id_: _Load(node, known_devices=devices_of(view, id_))
+            for id_, node in sorted(view.state.nodes.items())
+        }
 
-    def _count(self, task: Task, load: _Load) -> None:
+    def count(self, task: Task) -> None:
+        """Add to its node what *task* has of it: for all that are there, before any is placed."""
+        load = self._loads.get(task.node)
+        if load is None:
+            return
         if task.outcome is None:
             version = self._version_of(task)
             if version is not None:
@@ -202,7 +217,7 @@ class _Places:
         return known
 
     def choose_ports(self, load: _Load, version: _Version) -> tuple[int, ...]:
-        """Free ports of the node for those that may be any."""
+        """Free ports of the node for those that the spec leaves open."""
         if not version.any_ports:
             return ()
         taken = load.host_ports | ports_in_use(self._view, load.node.id) | self._everywhere
@@ -230,7 +245,8 @@ class _Places:
             state, made = self._view.state, None
             if (template := state.template_of(task)) is not None:
                 ports = state.asked_ports_of(task)
-                made = _Version(id_, template, host_ports(ports), any_ports(ports))
+                own = own_counts(one for c in template.containers for one in c.devices)
+                made = _Version(id_, template, ports, host_ports(ports), any_ports(ports), own)
             self._versions[id_] = made
         return self._versions[id_]
 
@@ -330,7 +346,7 @@ class _Branch:
 
 
 def _unfit(view: View, node: Node, version: _Version) -> str | None:
-    """Why *node* is not for such a task, whatever it has to do."""
+    """Why *node* cannot run such a task, however little it has to do."""
     if node.state is NodeState.DOWN:
         return "down"
     if view.connections.get(node.id) is Connection.DISCONNECTED:
@@ -339,7 +355,22 @@ def _unfit(view: View, node: Node, version: _Version) -> str | None:
         return f"availability {node.spec.availability}"
     unmet = unmet_constraint(version.template, node)
     if unmet is not None:
-        return f"constraint {unmet.text}"
+        return f"constraint {unmet}"
+    if version.template.companions and node.facts.schema < levels.COMPANIONS:
+        return "older release, which runs one container a task"
+    if node.facts.schema < levels.CHECKS and levels.has_checks(version.template):
+        return "older release, which does not know these checks"
+    devices = devices_of(view, node.id)
+    for request in (one for c in version.template.containers for one in c.devices):
+        if not has(devices, request):
+            return f"no device {request}"
+    if protocol := lacks_protocol(view, node.id, version.ports):
+        return f"no {protocol.upper()} in the kernel"
+    if lacks_encryption(view.state, node, version.template):
+        return "no WireGuard for an encrypted network"
+    networks = (view.state.networks.get(NetworkId(a.target)) for a in version.template.overlays)
+    if not all(levels.reaches_all(node, network) for network in networks if network):
+        return "older release, which knows one subnet a network"
     # On the host's own network a task of the service may be that program.
     if not version.template.network_mode:
         for port, protocol in sorted(version.host_ports & ports_in_use(view, node.id)):
@@ -348,12 +379,16 @@ def _unfit(view: View, node: Node, version: _Version) -> str | None:
 
 
 def _full(load: _Load, version: _Version) -> str | None:
-    """Why a node that is for such a task cannot take another one now."""
-    facts, reserved = load.node.facts, version.template.reservations
+    """Why a node that can run such a task cannot take another one now."""
+    facts, reserved = load.node.facts, version.template.reserved
     if reserved.nano_cpus and load.nano_cpus + reserved.nano_cpus > facts.nano_cpus:
         return "insufficient cpu"
     if reserved.memory_bytes and load.memory_bytes + reserved.memory_bytes > facts.memory_bytes:
         return "insufficient memory"
+    for kind, count in version.devices.items():
+        whole, most = count_of(load.known_devices, kind)
+        if load.devices[whole] + count > most:
+            return f"insufficient {whole}"
     if load.host_ports & version.host_ports:
         return "host port in use"
     most = version.template.placement.max_replicas_per_node

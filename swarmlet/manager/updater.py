@@ -8,7 +8,6 @@ for *monitor* seconds; its worker then waits *delay* before it takes the next pl
 from __future__ import annotations
 
 import dataclasses
-from dataclasses import dataclass
 
 from swarmlet.manager.decisions import Decisions, NewTask, RollBack, SetDesired, SetUpdate
 from swarmlet.manager.view import View
@@ -27,6 +26,7 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
+from swarmlet.quickclass import dataclass
 
 UNDER_WAY = {UpdatePhase.UPDATING, UpdatePhase.ROLLBACK_STARTED}
 SETTLED = {UpdatePhase.COMPLETED, UpdatePhase.ROLLBACK_COMPLETED}
@@ -88,7 +88,7 @@ def advance(view: View, service: Service, tasks: list[Task], *, coming: int = 0)
         done = dataclasses.replace(status, phase=phase, completed_at=view.now, message=message)
         return Decisions([SetUpdate(service, done)])
     parallelism = config.parallelism or len(places)
-    # First what serves nobody, such as the tasks of an update that this one takes the place of:
+    # First places that serve no client, as the tasks of an update that this one takes the place of:
     # else both together would take more out of service than either may.
     dirty.sort(key=lambda place: any(view.is_ready(task) for task in place.old))
     for place in dirty[: max(0, parallelism - busy)]:

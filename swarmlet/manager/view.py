@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
 from swarmlet.model import (
@@ -22,6 +22,7 @@ from swarmlet.model import (
     TaskId,
     TaskState,
 )
+from swarmlet.quickclass import dataclass
 from swarmlet.session import HostView
 from swarmlet.state import ClusterState
 
@@ -71,7 +72,8 @@ class View:
         files = {
             reference.id
             for template in templates
-            for reference in (*template.container.secrets, *template.container.configs)
+            for container in template.containers
+            for reference in (*container.secrets, *container.configs)
         }
         tables: dict[Table, Mapping[str, Any]] = {
             **state.tables,
@@ -168,7 +170,7 @@ class View:
 
 
 def remember(state: ClusterState, alive: Collection[NodeId], now: float) -> View:
-    """What a manager can say while nobody leads: its own copy, and who answers it."""
+    """What a manager can say without a leader: its own copy, and which nodes answer it."""
     nodes: Mapping[str, Any] = {
         node.id: node
         if node.id in alive

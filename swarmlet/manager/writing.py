@@ -1,7 +1,7 @@
 """Writing what users ask for: against the newest state, and once however often it is asked for.
 
 A change carries the id of the request that asked for it into the state, with what was made, in one
-entry (Raft thesis, section 6.3). So whoever leads next knows whether an earlier try was carried
+entry (Raft thesis, section 6.3). So the next leader knows whether an earlier try was carried
 out, though its answer was lost. The oldest requests are forgotten by the changes that come after,
 so that nothing is ever written for that alone.
 """
@@ -21,7 +21,7 @@ from swarmlet.store import ChangeConflict, ChangeTooLarge, NotLeader, OutcomeUnk
 
 T = TypeVar("T")
 
-#: How often a writer that was not first computes its change anew.
+#: How often a writer that was not first computes its change again.
 ATTEMPTS_MAX = 5
 #: Requests that are remembered, and seconds for which they are: no try comes that much later.
 REQUESTS_MAX: Final = 1000
@@ -40,7 +40,7 @@ class Writer:
     def find_made(self, *, repeated: bool) -> str | None:
         """Return what an earlier try of the request made, None if there was none.
 
-        *repeated*: one was sent, and nobody knows what became of it.
+        *repeated*: one was sent, and its outcome is not known.
 
         Raises:
             Unclear: so many requests came since that it may have been forgotten.

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import ClassVar, NewType, TypeAlias
 
 from swarmlet.model.specs import (
@@ -23,9 +23,11 @@ from swarmlet.model.specs import (
     PublishMode,
     Role,
     ServiceSpec,
+    Subnet,
     TaskTemplate,
 )
 from swarmlet.model.status import TaskState
+from swarmlet.quickclass import dataclass
 
 ClusterId = NewType("ClusterId", str)
 NodeId = NewType("NodeId", str)
@@ -47,6 +49,8 @@ class Table(enum.StrEnum):
     REQUEST = "request"
     SECRET = "secret"
     CONFIG = "config"
+    IMAGE_TAG = "image_tag"
+    CONTAINER_ENDPOINT = "container_endpoint"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,7 +98,7 @@ class Cluster:
     created_at: float = 0.0
     updated_at: float = 0.0
     gossip_step_at: float = 0.0  # when the latest step of a change of keys was made
-    gossip_revoked: int = 0  # keys of epochs below it are known to somebody who was removed
+    gossip_revoked: int = 0  # keys of epochs below it are known to a removed node
     #: Epochs that ended with a recovery: what was good under them is good under this one.
     past_epochs: tuple[int, ...] = ()
     #: Raft servers that a recovery left behind: their logs may hold another history.
@@ -104,6 +108,8 @@ class Cluster:
     level: int = 1  # the schema of the records that every manager knows
     #: Opens the managers' logs after a start (autolock); b"": each node's own key does.
     unlock_key: bytes = b""
+    settled_after: int = 0  # the version before the last change of the settings
+    is_wide: bool = False  # its nodes are far from each other: for gossip, where no user says
 
 
 class NodeState(enum.StrEnum):
@@ -134,9 +140,26 @@ class NodeFacts:
     raft_server: int = 0  # 63 bits; 0: no Raft server here
     protocol_min: int = 1
     protocol_max: int = 1
-    underlay_mtu: int = 0  # of the interface that has *address*; 0: not measured yet
+    underlay_mtu: int = 0  # the least of its interface and its paths; 0: not measured yet
     raft_fault: str = ""  # why its manager takes no part, and what to do
     schema: int = 1  # of the replicated records that its release knows
+    #: "0:<Base64>": the number of a WireGuard key of its, and its public half. Others send to the
+    #: first. None: it cannot encrypt.
+    tunnel_keys: tuple[str, ...] = ()
+    #: Its end of the detour: an address that is also *address* if the node can only dial out, and
+    #: the public half of a WireGuard key. Empty while no node needs one.
+    detour_address: str = ""
+    detour_key: str = ""
+
+
+def tunnel_port(port: int, number: int) -> int:
+    """The UDP port of a node's WireGuard key *number*; *port* is where other nodes reach it."""
+    return (port + number) % 65_535 + 1
+
+
+def detour_port(port: int) -> int:
+    """The UDP port of a node's end of the detour, behind those of its keys."""
+    return tunnel_port(port, 2)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,6 +187,7 @@ class Node:
     created_at: float = 0.0
     updated_at: float = 0.0
     issuer: str = ""  # digest of the root that signed its newest certificate
+    settled_after: int = -1  # the version before the last change of its spec; -1: not known
 
     @property
     def present_role(self) -> Role:
@@ -219,6 +243,9 @@ class Service:
     registry_auth: str = field(default="", repr=False)
     spec_version_at: float = 0.0  # when it got this *spec_version*; 0.0: it is the first
     image_at: float = 0.0  # when its tag was given this digest; 0.0: before that was kept
+    due_at: float = 0.0  # when its latest run was due, or since when its schedule counts
+    run_version: int = 0  # the *spec_version* of that run; of another one no tasks are made
+    settled_after: int = -1  # the version before the last change of its spec; -1: not known
 
     def is_on(self, network: Network) -> bool:
         """Whether its tasks need *network*: they are attached to it, or published through it."""
@@ -292,7 +319,7 @@ class Task:
     version: int = 0
     created_at: float = 0.0
     updated_at: float = 0.0
-    #: Of its node, for the ports that its service publishes in host mode without saying where.
+    #: Ports of its node, for those that its service publishes in host mode without a number.
     host_ports: tuple[int, ...] = ()
 
     @property
@@ -318,6 +345,13 @@ class Network:
     version: int = 0
     created_at: float = 0.0
     updated_at: float = 0.0
+    subnet_ipv6: str = ""  # "": it has none
+
+    @property
+    def subnets(self) -> tuple[Subnet, ...]:
+        """What addresses are given of, in this order: subnets of IPv4, or the one of IPv6 alone."""
+        first = Subnet(subnet=self.subnet, gateway=self.gateway, ip_range=self.spec.ip_range)
+        return first, *self.spec.more
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -357,7 +391,7 @@ class Payload:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Secret(Payload):
-    """Its content is shown to nobody but the nodes whose tasks need it."""
+    """Its content is sent only to the nodes whose tasks need it."""
 
     table: ClassVar[Table] = Table.SECRET
 
@@ -380,6 +414,55 @@ class Request:
     made: str = ""  # what the answer tells: an id, a token, names
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ImageTag:
+    """What a tag means in the swarm's own registry; the id is REPOSITORY:TAG."""
+
+    table: ClassVar[Table] = Table.IMAGE_TAG
+
+    id: str
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    digest: str = ""
+    size: int = 0  # of the manifest
+    media_type: str = ""
+    node: NodeId = NodeId("")  # that it was pushed to
+    role: Role = Role.WORKER  # of that node then
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ContainerEndpoint:
+    """The address that a container run by hand has on a network of the swarm while it is up."""
+
+    table: ClassVar[Table] = Table.CONTAINER_ENDPOINT
+
+    id: str  # endpoint_id(container, network)
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    container: str = ""
+    node: NodeId = NodeId("")
+    endpoint: Endpoint = Endpoint(network=NetworkId(""))
+    names: tuple[str, ...] = ()  # on that network; the container's own is the first
+
+
+def endpoint_id(container: str, network: str) -> str:
+    """The id of what is told of a task or a container on one network."""
+    return f"{container}.{network}"
+
+
 Object: TypeAlias = (
-    Cluster | Node | Service | Revision | Task | Network | JoinToken | Request | Secret | Config
+    Cluster
+    | Node
+    | Service
+    | Revision
+    | Task
+    | Network
+    | JoinToken
+    | Request
+    | Secret
+    | Config
+    | ImageTag
+    | ContainerEndpoint
 )

@@ -10,9 +10,11 @@ These records are stored and sent (swarmlet.codec): fields are append-only.
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
+from dataclasses import field, replace
 from typing import TypeAlias
+
+from swarmlet.quickclass import dataclass
 
 #: The wait before a task that fails again and again is tried once more doubles from the first,
 #: or from its policy's delay, up to the second. A delay of zero must not make it a hot loop.
@@ -21,6 +23,17 @@ RESTART_DELAY_MAX = 300.0
 
 #: What a container may have in place of networks: its host's own, or none but a loopback.
 HOST_NETWORK, NO_NETWORK = "host", "none"
+#: In the place of an address in /etc/hosts: the host that the container is on.
+HOST_GATEWAY = "host-gateway"
+
+
+#: In the place of a preset of gossip: the one that fits the distances between the nodes.
+AUTOMATIC = "auto"
+
+#: In an alias: which task is meant.
+ORDINAL = "{{.Task.Ordinal}}"
+#: In an alias, between a name and the one of the world outside that it stands for.
+OUTSIDE = "="
 
 
 class Role(enum.StrEnum):
@@ -40,6 +53,19 @@ class NodeSpec:
     name: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
     availability: Availability = Availability.ACTIVE
+
+
+#: A volume's label that says who may write to it besides root: ALL, or a group. A part of such a
+#: volume that a container mounts is made if it is missing. As volumes of Kubernetes are.
+ACCESS, ALL = "swarmlet.access", "all"
+#: The label that makes a service, a network, a secret or a config a part of a stack.
+NAMESPACE = "com.docker.stack.namespace"
+#: The label of a secret that is a certificate with its key, for the ingress.
+CERTIFICATE = "swarmlet.tls"
+#: A container's label: its command and arguments have templates, too.
+TEMPLATED = "swarmlet.templated"
+#: A container's label with the name that it has in the manifest of its pod.
+CONTAINER_NAME = "io.kubernetes.container.name"
 
 
 class MountType(enum.StrEnum):
@@ -65,6 +91,7 @@ class Mount:
     options: tuple[str, ...] = ()  # tmpfs: nosuid, nodev, noexec, and values such as uid=5
     recursive: bool = True  # bind: with what is mounted below it
     make_source: bool = False  # bind: a folder that the node does not have is made
+    writable_below: bool = False  # bind: *read_only* is not for what is mounted below it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,6 +129,16 @@ class FileReference:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Hook:
+    """A command that is run in a container; what it does not say is as for the container's own."""
+
+    command: tuple[str, ...]
+    user: str = ""
+    directory: str = ""
+    env: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ContainerTemplate:
     """What runs in each task of a service (Docker: ContainerSpec)."""
 
@@ -121,7 +158,7 @@ class ContainerTemplate:
     stop_signal: str = ""
     stop_grace: float = 10.0
     healthcheck: Healthcheck | None = None
-    hosts: tuple[str, ...] = ()  # "address name [name ...]", as in /etc/hosts
+    hosts: tuple[str, ...] = ()  # "address name [name ...]", or HOST_GATEWAY first
     dns_servers: tuple[str, ...] = ()
     dns_search: tuple[str, ...] = ()
     dns_options: tuple[str, ...] = ()
@@ -140,6 +177,15 @@ class ContainerTemplate:
     apparmor: str = ""  # a profile; "unconfined": none; "": the node's default one
     landlock: tuple[str, ...] = ()  # "ro:/path", "rw:/path": nothing else can be opened
     no_new_privileges: bool = True  # False: setuid programs and file capabilities have effect
+    shm_bytes: int = 0  # size of /dev/shm; 0: the default
+    devices: tuple[str, ...] = ()  # of the node: "/dev/ttyUSB0:/dev/modem:rwm"
+    post_start: tuple[Hook, ...] = ()
+    pre_stop: tuple[Hook, ...] = ()
+    privileged: bool = False  # with all capabilities and devices of the node
+    pid: str = ""  # "host": it sees the node's processes
+    ipc: str = ""  # "host"
+    start_check: Healthcheck | None = None  # has to pass once, before the others are asked
+    ready_check: Healthcheck | None = None  # while it fails the task gets no connections
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -185,7 +231,9 @@ class Placement:
 class NetworkAttachment:
     """*target* is a network's id once the spec is in the store, an id or name before.
 
-    Or HOST_NETWORK or NO_NETWORK, which then is the only one.
+    Or HOST_NETWORK or NO_NETWORK, which then is the only one. An alias with ORDINAL in it is that
+    of one task: its slot, counted from 0, takes the place. `db=db.example.com` does not name the
+    service: it lets those on the network find db.example.com as db.
     """
 
     target: str
@@ -199,6 +247,27 @@ class LogDriver:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Companion:
+    """Another container of each task: it has the task's networks, and goes where the task goes.
+
+    An *init* one is started before the task's own container, in the order of the list, and has to
+    end well first. If it is started again whenever it ends (ANY), it is not waited for: a side car.
+    """
+
+    name: str
+    container: ContainerTemplate
+    limits: Resources = Resources()
+    reservations: Resources = Resources()
+    init: bool = False
+    restart: RestartCondition = RestartCondition.ANY
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether it has to end before the next container is started."""
+        return self.init and self.restart is not RestartCondition.ANY
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskTemplate:
     container: ContainerTemplate
     limits: Resources = Resources()
@@ -208,6 +277,43 @@ class TaskTemplate:
     networks: tuple[NetworkAttachment, ...] = ()
     log_driver: LogDriver | None = None
     force_update: int = 0  # a counter: its change alone replaces every task
+    drain: float = 0.0  # seconds for which open connections may end before the stop signal
+    companions: tuple[Companion, ...] = ()
+    shares: tuple[str, ...] = ()  # "ipc", "pid": what companions share with it besides networks
+
+    @property
+    def containers(self) -> tuple[ContainerTemplate, ...]:
+        """All of a task, its own first."""
+        return self.container, *(companion.container for companion in self.companions)
+
+    def changed_containers(
+        self, change: Callable[[ContainerTemplate], ContainerTemplate]
+    ) -> TaskTemplate:
+        """With what *change* makes of each container."""
+        others = tuple(replace(one, container=change(one.container)) for one in self.companions)
+        return replace(self, container=change(self.container), companions=others)
+
+    @property
+    def awaited(self) -> tuple[Companion, ...]:
+        """Those that have to end before a task that ends, as a job's, has ended."""
+        if self.restart.condition is RestartCondition.ANY or "pid" in self.shares:
+            return ()  # with the own container's processes all others end
+        return tuple(
+            one
+            for one in self.companions
+            if not one.init and one.restart is not RestartCondition.ANY
+        )
+
+    @property
+    def reserved(self) -> Resources:
+        """What a task reserves on its node, with all its containers."""
+        if not self.companions:
+            return self.reservations
+        parts = (self.reservations, *(companion.reservations for companion in self.companions))
+        return Resources(
+            nano_cpus=sum(part.nano_cpus for part in parts),
+            memory_bytes=sum(part.memory_bytes for part in parts),
+        )
 
     @property
     def network_mode(self) -> str:
@@ -245,6 +351,36 @@ class GlobalJob:
 
 
 ServiceMode: TypeAlias = Replicated | Global | ReplicatedJob | GlobalJob
+
+
+class Overlap(enum.StrEnum):
+    """What happens when a run is due and the one before goes on (concurrencyPolicy)."""
+
+    ALLOW = "allow"
+    FORBID = "forbid"  # the new one waits, and those that fall due meanwhile are one
+    REPLACE = "replace"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Schedule:
+    """When a job runs, again and again."""
+
+    cron: str  # "0 3 * * *"
+    time_zone: str = ""  # "Europe/Berlin"; "": UTC
+    overlap: Overlap = Overlap.ALLOW
+    suspended: bool = False
+    deadline: float = 0.0  # seconds after which a run that could not begin is left out; 0: never
+    history: int = 0  # ended tasks kept for each slot; 0: as the cluster says
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Autoscale:
+    """How many tasks a service has by what they use on average; 0: that does not count."""
+
+    least: int = 1
+    most: int
+    nano_cpus: int = 0
+    memory_bytes: int = 0
 
 
 class UpdateOrder(enum.StrEnum):
@@ -296,9 +432,19 @@ class EndpointMode(enum.StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class InnerPort:
+    """A port of the service's virtual address that is another one of its containers."""
+
+    port: int
+    target: int
+    protocol: Protocol = Protocol.TCP
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class EndpointSpec:
     mode: EndpointMode = EndpointMode.VIP
     ports: tuple[PortConfig, ...] = ()
+    inner: tuple[InnerPort, ...] = ()
 
 
 class OfflinePolicy(enum.StrEnum):
@@ -319,10 +465,21 @@ class ServiceSpec:
     endpoint: EndpointSpec = EndpointSpec()
     offline: OfflinePolicy = OfflinePolicy.KEEP
     replace_after: float = 0.0  # seconds a node must have been DOWN before its tasks are replaced
+    schedule: Schedule | None = None  # of a job; None: it runs at once, and when it is updated
+    autoscale: Autoscale | None = None  # of a replicated service
 
     @property
     def is_job(self) -> bool:
         return isinstance(self.mode, ReplicatedJob | GlobalJob)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Subnet:
+    """One subnet of a network. What is "" is as in NetworkSpec."""
+
+    subnet: str
+    gateway: str = ""
+    ip_range: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -333,9 +490,38 @@ class NetworkSpec:
     internal: bool = False
     attachable: bool = False
     ingress: bool = False
-    subnet: str = ""  # "": the allocator chooses one
+    subnet: str = ""  # "": the allocator chooses one of IPv4
     gateway: str = ""
     options: Mapping[str, str] = field(default_factory=dict)
+    ipv6: bool = False  # beside IPv4, or alone
+    subnet_ipv6: str = ""  # beside IPv4; "": some of its own
+    ip_range: str = ""  # the part of *subnet* that addresses are given of; "": all of it
+    reserved: Mapping[str, str] = field(default_factory=dict)  # other things on it -> address
+    more: tuple[Subnet, ...] = ()  # of IPv4, for when the first one is full
+
+    @property
+    def has_ipv4(self) -> bool:
+        """Else the subnet and all else is of IPv6."""
+        return ":" not in self.subnet
+
+    @property
+    def subnets(self) -> tuple[Subnet, ...]:
+        """Those that were asked for, but the one of IPv6 beside IPv4."""
+        first = Subnet(subnet=self.subnet, gateway=self.gateway, ip_range=self.ip_range)
+        return (*((first,) if self.subnet else ()), *self.more)
+
+    @property
+    def encrypted(self) -> bool:
+        """Whether `--opt encrypted` was given, in Docker's words."""
+        return self._has_option("encrypted")
+
+    @property
+    def multicast(self) -> bool:
+        """Whether multicast and broadcast go to other hosts as well."""
+        return self._has_option("multicast")
+
+    def _has_option(self, name: str) -> bool:
+        return self.options.get(name, "false").lower() not in ("0", "f", "false")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -348,10 +534,13 @@ class ClusterSpec:
     certificate_life: float = 90 * 86400.0
     pools: tuple[str, ...] = ("10.128.0.0/9",)  # where the subnets of networks come from
     subnet_bits: int = 24
-    gossip_preset: str = "lan"
+    gossip_preset: str = "lan"  # or AUTOMATIC, as in new clusters
     gossip_key_life: float = 12 * 3600.0  # 0: a key stays until it is changed by hand
     gossip_knobs: Mapping[str, str] = field(default_factory=dict)  # over the preset's: "2s", "4"
     force_rotate: int = 0  # another number than before asks for a new root certificate (Docker)
     autolock: bool = False  # a manager that was restarted waits for a person with the key
     #: Seconds for which a host without its daemon keeps its tasks: a restart or an upgrade.
     daemon_grace: float = 30.0
+    image_copies: int = 2  # nodes that have an image which a service needs, at least
+    #: Settings of Docker's Raft, where they are not its usual ones: shown, and without effect.
+    raft: Mapping[str, int] = field(default_factory=dict)

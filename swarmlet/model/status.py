@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+from swarmlet.quickclass import dataclass
 
 
 class TaskState(enum.IntEnum):
@@ -45,9 +46,10 @@ class End:
     attempt: int  # which of the task's containers it was, from 0 on
     at: float
     container: str = ""
-    exit_code: int | None = None  # None: nobody saw it
+    exit_code: int | None = None  # None: not known
     error: str = ""
     last_words: str = ""  # the last line that it wrote
+    by_hand: bool = False  # a user ended it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,7 +58,8 @@ class Observation:
 
     *ready* is what load balancers and updates look at: running, and healthy if it has a health
     check. *attempt* counts local restarts; *ends* has the last of them, oldest first. *restarts_at*
-    is when the next one is due, while the task waits for it.
+    is when the next one is due, while the task waits for it. *opening*: it runs, and is not ready
+    only because nothing listens yet on the ports of its service.
     """
 
     state: TaskState
@@ -71,6 +74,7 @@ class Observation:
     log_tail: tuple[str, ...] = ()
     ends: tuple[End, ...] = ()
     restarts_at: float = 0.0
+    opening: bool = False
 
 
 def last_words(log_tail: Sequence[str]) -> str:

@@ -1,9 +1,10 @@
-"""A subnet for another network: one that nobody has. Pure."""
+"""Subnets of networks: a free one for another network, and the IPv6 beside an IPv4. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from ipaddress import IPv4Network, IPv6Network
+from functools import lru_cache
+from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import TypeAlias
 
 IPNetwork: TypeAlias = IPv4Network | IPv6Network
@@ -35,3 +36,21 @@ def hides(wanted: IPNetwork, used: IPNetwork, *, is_link: bool) -> bool:
     if used.version != wanted.version or not used.overlaps(wanted):
         return False
     return is_link or used.prefixlen >= wanted.prefixlen
+
+
+def length_of(address: str, subnet: str, *more: str) -> int:
+    """Return the length of the prefix of *address*, which is in *subnet* or in one of *more*."""
+    of_more = (other for other in map(ip_network, more) if ip_address(address) in other)
+    return next(of_more, ip_network(subnet)).prefixlen
+
+
+@lru_cache(1 << 12)
+def ipv6_beside(address: str, subnet: str, subnet_ipv6: str) -> IPv6Address:
+    """Return the address of IPv6 that who has *address* in *subnet* has in *subnet_ipv6*.
+
+    It has the same place there, so nothing has to be allocated or told. An address before or after
+    *subnet*, of another one of the network, has its place counted from there, too: a subnet of IPv6
+    with /96 has room for it.
+    """
+    place = int(ip_address(address)) - int(ip_network(subnet).network_address)
+    return IPv6Network(subnet_ipv6)[place]

@@ -6,22 +6,27 @@ exist and ports that are in use are the manager's to refuse (swarmlet/manager/co
 
 from __future__ import annotations
 
-import dataclasses
 import ipaddress
 import posixpath
 import re
 from collections.abc import Iterable
 
-from swarmlet.model.objects import NodeFacts
+from swarmlet.fields.errors import SpecError
+from swarmlet.model.devices import REQUEST
 from swarmlet.model.specs import (
+    HOST_GATEWAY,
     HOST_NETWORK,
     NO_NETWORK,
+    ORDINAL,
+    OUTSIDE,
     ClusterSpec,
     ContainerTemplate,
     EndpointMode,
+    EndpointSpec,
     FileReference,
     Global,
     GlobalJob,
+    Healthcheck,
     Mount,
     MountType,
     NetworkSpec,
@@ -34,22 +39,24 @@ from swarmlet.model.specs import (
     Resources,
     RestartPolicy,
     ServiceSpec,
+    Subnet,
     TaskTemplate,
     UpdateConfig,
 )
+from swarmlet.numerals import is_number
 
 NAME_CHARACTERS_MAX = 63
+#: `web.monitoring.svc.cluster.local`: as much as DNS takes behind `tasks.`.
+ALIAS_CHARACTERS_MAX = 247
 REPLICAS_MAX = 10_000
 PORT_MAX = 65_535
 MEMORY_BYTES_MIN = 6 << 20  # what a process needs to exist at all; Docker's least is 6 MiB too
 NANO_CPUS_MIN = 1_000_000
-#: Of a bind, whether mounts below it are seen on the other side (mount_namespaces(7)).
+#: Values of a bind's propagation: which side sees new mounts below it (mount_namespaces(7)).
 PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
-LOG_DRIVERS = ("json-file", "local", "journald", "syslog", "gelf", "none")
-#: Why a service cannot have Docker's default network of one host.
-NO_BRIDGE = "every task has a way out by its host already; leave it out"
+LOG_DRIVERS = ("json-file", "local", "journald", "syslog", "gelf", "fluentd", "none")
 CONSTRAINTS_MAX = 64
-#: Bits a second: a full frame takes a second and a half of the least; the most is no limit at all.
+#: Bits a second. At the least a full frame takes a second and a half; the most is a terabit.
 BANDWIDTH_MIN, BANDWIDTH_MAX = 8_000, 1_000_000_000_000
 
 #: The least life of a certificate, as Docker's.
@@ -60,9 +67,14 @@ HEARTBEAT_MIN, HEARTBEAT_MAX = 0.5, 300.0
 DAEMON_GRACE_MAX = 86_400.0
 #: The least MTU that every IPv4 host must accept (RFC 791), and what an IP packet can have.
 MTU_MIN, MTU_MAX = 576, 65_535
-#: What a VXLAN adds to a packet.
-VXLAN_BYTES = 50
 MTU_OPTION = "com.docker.network.driver.mtu"
+#: Drivers that a network of the swarm may name. Docker's bridge of the swarm joins the tasks of
+#: each node alone; here it is an overlay as well, which joins those of all nodes.
+SWARM_DRIVERS = ("overlay", "bridge")
+#: Such a subnet has room for what any subnet of IPv4 has.
+IPV6_PREFIX_MAX = 104
+#: And such a one for what any two subnets of IPv4 have (subnets.ipv6_beside).
+IPV6_PREFIX_MAX_OF_SEVERAL = 96
 
 #: DNS labels with dots between: the name is looked up by other tasks (RFC 1123, 2.1).
 NAME = re.compile(r"[a-zA-Z0-9](?:(?!\.\.)[-a-zA-Z0-9_.])*(?<=[a-zA-Z0-9])\Z")
@@ -72,18 +84,14 @@ CONSTRAINT = re.compile(
     r"\s*(node\.(?:id|hostname|role|platform\.os|platform\.arch|ip|labels\.[\w./-]+)"
     r"|engine\.labels\.[\w./-]+)\s*(==|!=)\s*([\w:.\-+*/ ]+?)\s*\Z"
 )
+#: Between conditions of which one is enough.
+EITHER = "||"
 SPREAD = re.compile(r"(node|engine)\.labels\.[\w./-]+\Z|node\.(id|hostname)\Z")
 RUNTIME = re.compile(r"[\w.-]+\Z|/[^\0]+\Z")
+#: A DNS label: it is a part of the names that the container has.
+COMPANION = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\Z")
+DEVICE = re.compile(r"/[^:\0]+:/[^:\0]+:[rwm]{1,3}\Z")
 SIGNAL = re.compile(r"(SIG)?[A-Z][A-Z0-9+\-]{1,9}\Z|[0-9]{1,2}\Z")
-
-
-class SpecError(ValueError):
-    """The user asked for something that cannot be: *path* says where, *reason* what to do."""
-
-    def __init__(self, path: str, reason: str) -> None:
-        super().__init__(f"{path}: {reason}" if path else reason)
-        self.path = path
-        self.reason = reason
 
 
 def check_line(text: str, path: str) -> None:
@@ -92,11 +100,11 @@ def check_line(text: str, path: str) -> None:
         raise SpecError(path, f"{text[:60]!r} holds a line break or another control character")
 
 
-def check_name(name: str, path: str, kind: str) -> None:
+def check_name(name: str, path: str, kind: str, most: int = NAME_CHARACTERS_MAX) -> None:
     if not name:
         raise SpecError(path, f"a {kind} needs a name")
-    if len(name) > NAME_CHARACTERS_MAX:
-        raise SpecError(path, f"{len(name)} characters; a name has at most {NAME_CHARACTERS_MAX}")
+    if len(name) > most:
+        raise SpecError(path, f"{len(name)} characters; a name has at most {most}")
     if not NAME.match(name):
         raise SpecError(
             path,
@@ -106,7 +114,7 @@ def check_name(name: str, path: str, kind: str) -> None:
 
 
 def check_service(spec: ServiceSpec) -> None:
-    """Raises SpecError at the first field that cannot be."""
+    """Raises SpecError at the first invalid field."""
     check_name(spec.name, "name", "service")
     check_labels(spec.labels, "labels")
     _check_task(spec.task, "task_template")
@@ -142,9 +150,35 @@ def check_service(spec: ServiceSpec) -> None:
             "or use endpoint mode vip",
         )
     check_ports(spec.endpoint.ports, "endpoint_spec.ports")
+    _check_inner_ports(spec.endpoint)
     _check_reachable(spec)
+    if (scale := spec.autoscale) is not None:
+        if not isinstance(spec.mode, Replicated):
+            raise SpecError("autoscale", "is for replicated services; leave it out")
+        if not 1 <= scale.least <= scale.most <= REPLICAS_MAX:
+            raise SpecError("autoscale", f"{scale.least} to {scale.most} is not a range of tasks")
+        if scale.nano_cpus <= 0 and scale.memory_bytes <= 0:
+            raise SpecError("autoscale", "needs the CPUs or the memory that a task should use")
+    if spec.schedule is not None:
+        if not spec.is_job:
+            raise SpecError("schedule", "is for jobs; choose the mode replicated-job or global-job")
+        from swarmlet.model.schedules import check_schedule  # few services have one
+
+        check_schedule(spec.schedule, "schedule")
     if spec.replace_after < 0:
         raise SpecError("replace_after", "must not be negative")
+    if spec.task.drain < 0:
+        raise SpecError("drain_connections", "must not be negative")
+
+
+def _check_inner_ports(endpoint: EndpointSpec) -> None:
+    taken = set()
+    for position, one in enumerate(endpoint.inner):
+        if not (0 < one.port < 65_536 and 0 < one.target < 65_536):
+            raise SpecError(f"inner_ports[{position}]", "a port is 1 to 65535")
+        if one.protocol is Protocol.SCTP or (one.port, one.protocol) in taken:
+            raise SpecError(f"inner_ports[{position}]", "is of tcp or udp, and there once")
+        taken.add((one.port, one.protocol))
 
 
 def _check_task(task: TaskTemplate, path: str) -> None:
@@ -168,7 +202,7 @@ def _check_task(task: TaskTemplate, path: str) -> None:
     if len(placement.constraints) > CONSTRAINTS_MAX:
         raise SpecError(f"{path}.placement.constraints", f"more than {CONSTRAINTS_MAX}")
     for position, constraint in enumerate(placement.constraints):
-        if not CONSTRAINT.match(constraint):
+        if not all(CONSTRAINT.match(one) for one in constraint.split(EITHER)):
             raise SpecError(
                 f"{path}.placement.constraints[{position}]",
                 f"{constraint!r} is not a constraint; write for example node.role==manager or "
@@ -183,6 +217,26 @@ def _check_task(task: TaskTemplate, path: str) -> None:
     if placement.max_replicas_per_node < 0:
         raise SpecError(f"{path}.placement.max_replicas", "must not be negative")
     _check_networks(task, path)
+    _check_companions(task)
+
+
+def _check_companions(task: TaskTemplate) -> None:
+    taken: set[str] = set()
+    for position, companion in enumerate(task.companions):
+        here = f"containers[{position}]"
+        if not COMPANION.match(companion.name) or companion.name in taken:
+            raise SpecError(
+                f"{here}.name",
+                f"{companion.name!r}: each container beside the first needs a name of its own of "
+                "small letters, digits and '-'",
+            )
+        taken.add(companion.name)
+        _check_container(companion.container, here)
+        _check_resources(companion.limits, f"{here}.limits", limits=True)
+        _check_resources(companion.reservations, f"{here}.reservations", limits=False)
+    for position, shared in enumerate(task.shares):
+        if shared not in ("ipc", "pid"):
+            raise SpecError(f"shares[{position}]", f"{shared!r} is neither ipc nor pid")
 
 
 def _check_networks(task: TaskTemplate, path: str) -> None:
@@ -191,17 +245,21 @@ def _check_networks(task: TaskTemplate, path: str) -> None:
         target, here = attachment.target, f"{path}.networks[{position}]"
         if not target:
             raise SpecError(f"{here}.target", "names no network")
-        if target == "bridge":
-            raise SpecError(f"{here}.target", NO_BRIDGE)
         if target in targets[:position]:
             raise SpecError(f"{here}.target", f"{target} is given twice")
         if target in (HOST_NETWORK, NO_NETWORK):
             if len(targets) > 1:
-                raise SpecError(f"{here}.target", f"{target} goes with no other network")
+                raise SpecError(
+                    f"{here}.target", f"{target} cannot be combined with another network"
+                )
             if attachment.aliases:
                 raise SpecError(f"{here}.aliases", f"there are no names on {target}")
         for number, alias in enumerate(attachment.aliases):
-            check_name(alias, f"{here}.aliases[{number}]", "alias")
+            for part in alias.replace(ORDINAL, "0").split(OUTSIDE, 1):
+                check_name(part, f"{here}.aliases[{number}]", "alias", ALIAS_CHARACTERS_MAX)
+                if max(map(len, part.split("."))) > NAME_CHARACTERS_MAX:
+                    text = f"has a part of more than {NAME_CHARACTERS_MAX} characters"
+                    raise SpecError(f"{here}.aliases[{number}]", text)
     if task.network_mode and (task.limits.network_in or task.limits.network_out):
         raise SpecError(
             f"{path}.resources.limits",
@@ -249,7 +307,23 @@ def _check_container(container: ContainerTemplate, path: str) -> None:
     if container.userns not in ("", "private", "host"):
         raise SpecError(f"{path}.userns", f"{container.userns!r} is neither private nor host")
     if container.runtime and not RUNTIME.match(container.runtime):
-        raise SpecError(f"{path}.runtime", f"{container.runtime!r} is no name nor an absolute path")
+        raise SpecError(
+            f"{path}.runtime", f"{container.runtime!r} is neither a name nor an absolute path"
+        )
+    for position, device in enumerate(container.devices):
+        if not (DEVICE.match(device) or REQUEST.match(device)):
+            raise SpecError(
+                f"{path}.devices[{position}]",
+                f"{device!r} is not a device; write for example /dev/ttyUSB0:/dev/ttyUSB0:rwm, or "
+                "nvidia.com/gpu=0",
+            )
+    for name in ("pid", "ipc"):
+        if (mode := getattr(container, name)) not in ("", "host"):
+            raise SpecError(f"{path}.{name}", f"{mode!r} is not host; leave it out for its own")
+    for name in ("post_start", "pre_stop"):
+        for position, hook in enumerate(getattr(container, name)):
+            if not hook.command or not hook.command[0]:
+                raise SpecError(f"{path}.{name}[{position}]", "names no command")
     for position, rule in enumerate(container.landlock):
         check_landlock(rule, f"{path}.landlock[{position}]")
     if container.stop_signal and not SIGNAL.match(container.stop_signal):
@@ -271,18 +345,21 @@ def _check_container(container: ContainerTemplate, path: str) -> None:
         address, *names = line.split()[:2] or [""]
         if not names:
             raise SpecError(f"{path}.hosts[{position}]", f"{line!r} is not 'address name'")
-        check_address(address, f"{path}.hosts[{position}]")
-    check = container.healthcheck
-    if check is not None:
-        if check.test and check.test[0] not in ("NONE", "CMD", "CMD-SHELL"):
-            raise SpecError(
-                f"{path}.healthcheck.test[0]", f"{check.test[0]!r}: not NONE, CMD or CMD-SHELL"
-            )
-        if len(check.test) == 1 and check.test[0] != "NONE":
-            raise SpecError(f"{path}.healthcheck.test", "names no command")
-        for name in ("interval", "timeout", "retries", "start_period", "start_interval"):
-            if getattr(check, name) < 0:
-                raise SpecError(f"{path}.healthcheck.{name}", "must not be negative")
+        if address != HOST_GATEWAY:
+            check_address(address, f"{path}.hosts[{position}]")
+    for name in ("healthcheck", "start_check", "ready_check"):
+        if (check := getattr(container, name)) is not None:
+            _check_probe(check, f"{path}.{name}")
+
+
+def _check_probe(check: Healthcheck, path: str) -> None:
+    if check.test and check.test[0] not in ("NONE", "CMD", "CMD-SHELL"):
+        raise SpecError(f"{path}.test[0]", f"{check.test[0]!r}: not NONE, CMD or CMD-SHELL")
+    if len(check.test) == 1 and check.test[0] != "NONE":
+        raise SpecError(f"{path}.test", "names no command")
+    for name in ("interval", "timeout", "retries", "start_period", "start_interval"):
+        if getattr(check, name) < 0:
+            raise SpecError(f"{path}.{name}", "must not be negative")
 
 
 def _check_files(container: ContainerTemplate, path: str) -> None:
@@ -385,18 +462,15 @@ def check_ports(ports: tuple[PortConfig, ...], path: str) -> None:
             raise SpecError(f"{here}.target_port", f"{port.target} is not a port")
         if not 0 <= port.published <= PORT_MAX:
             raise SpecError(f"{here}.published_port", f"{port.published} is not a port")
-        if port.protocol is Protocol.SCTP:
-            raise SpecError(
-                f"{here}.protocol", "sctp ports cannot be published yet; use tcp or udp"
-            )
         key = (port.published, port.protocol, port.mode)
         if port.published and key in seen:
             raise SpecError(
                 f"{here}.published_port", f"{port.published}/{port.protocol} is published twice"
             )
         seen.add(key)
-        if port.ip and check_network(port.ip, f"{here}.ip").version != 4:
-            raise SpecError(f"{here}.ip", "IPv6 is not built yet")
+        is_ipv6 = port.ip and check_network(port.ip, f"{here}.ip").version == 6
+        if is_ipv6 and (port.iface or port.protocol is Protocol.SCTP):
+            raise SpecError(f"{here}.ip", f"{port.ip} is IPv6, which goes without iface and SCTP")
         if port.iface and not INTERFACE.match(port.iface):
             raise SpecError(f"{here}.iface", f"{port.iface!r} is not the name of an interface")
 
@@ -413,48 +487,67 @@ def check_node(spec: NodeSpec) -> None:
     check_labels(spec.labels, "labels")
 
 
-def usable_facts(facts: NodeFacts) -> NodeFacts:
-    """Return *facts*, which a node says of itself, without what no other host could work with.
-
-    All hosts put them into their own networks: one that cannot be a packet's address, or an MTU
-    that leaves no room for a VXLAN, would stop the work on all of them.
-    """
-    try:
-        ipaddress.IPv4Address(facts.address)
-    except ValueError:
-        facts = dataclasses.replace(facts, address="")
-    if facts.underlay_mtu < MTU_MIN + VXLAN_BYTES:
-        facts = dataclasses.replace(facts, underlay_mtu=0)
-    return facts
-
-
 def check_network_spec(spec: NetworkSpec) -> None:
     check_name(spec.name, "name", "network")
     check_labels(spec.labels, "labels")
-    if spec.driver != "overlay":
+    if spec.driver not in SWARM_DRIVERS:
         raise SpecError("driver", f"{spec.driver!r} is not built yet; use overlay")
-    if "encrypted" in spec.options:
-        raise SpecError(
-            "options.encrypted", "is not built; encrypt between the hosts, as WireGuard"
-        )
     if MTU_OPTION in spec.options:
         read_mtu(spec.options[MTU_OPTION], f"options.{MTU_OPTION}")
-    if spec.subnet:
-        subnet = check_network(spec.subnet, "ipam.config[0].subnet")
-        if subnet.version != 4:
-            raise SpecError("ipam.config[0].subnet", "IPv6 is not built yet")
-        if not 8 <= subnet.prefixlen <= 29:
-            raise SpecError("ipam.config[0].subnet", f"/{subnet.prefixlen} is not /8 to /29")
-        gateway = "ipam.config[0].gateway"
-        if spec.gateway and check_address(spec.gateway, gateway) not in subnet:
-            raise SpecError(gateway, f"{spec.gateway} is not in {subnet}")
-    elif spec.gateway:
-        raise SpecError("ipam.config[0].gateway", "a gateway needs a subnet")
+    for position, one in enumerate(spec.subnets):
+        _check_subnet(spec, position, one)
+    for name, address in spec.reserved.items() if spec.subnet else ():
+        path = f"ipam.config[0].auxiliary_addresses.{name}"
+        parsed = _check_plain(address, path)
+        own = [one.subnet for one in spec.subnets]
+        if ":" in address and spec.subnet_ipv6:
+            own = [spec.subnet_ipv6]
+        if not any(parsed in check_network(subnet, path) for subnet in own):
+            raise SpecError(path, f"{address} is not in {' or '.join(own)}")
+    if not spec.subnet and (spec.gateway or spec.ip_range or spec.reserved or spec.more):
+        what = "a gateway" if spec.gateway else "an IP range" if spec.ip_range else "an address"
+        raise SpecError("ipam.config[0].subnet", f"{what} needs a subnet: give it with --subnet")
+    if spec.ingress and spec.more:
+        raise SpecError(
+            "ipam.config[1].subnet", "the ingress network has one subnet: give a larger"
+        )
+    if spec.ingress and not spec.has_ipv4:
+        raise SpecError("ingress", "the ingress network has IPv4: leave out --ipv4=false")
+    if spec.subnet_ipv6:
+        path = "ipam.config[1].subnet"
+        if not spec.ipv6:
+            raise SpecError(path, f"{spec.subnet_ipv6} is of IPv6, which needs --ipv6")
+        subnet = check_network(spec.subnet_ipv6, path)
+        longest = IPV6_PREFIX_MAX_OF_SEVERAL if spec.more else IPV6_PREFIX_MAX
+        if subnet.version != 6 or subnet.prefixlen > longest:
+            reason = f"{subnet} is not of IPv6 with /{longest} or less, as fd00:20::/64"
+            raise SpecError(path, reason)
+
+
+def _check_subnet(spec: NetworkSpec, position: int, one: Subnet) -> None:
+    path = f"ipam.config[{position}]"
+    subnet = check_network(one.subnet, f"{path}.subnet")
+    if subnet.version == 6 and not spec.ipv6:
+        raise SpecError(f"{path}.subnet", f"{subnet} is of IPv6, which needs --ipv6")
+    longest = 29 if spec.has_ipv4 else IPV6_PREFIX_MAX
+    if not 8 <= subnet.prefixlen <= longest:
+        raise SpecError(f"{path}.subnet", f"/{subnet.prefixlen} is not /8 to /{longest}")
+    for other in spec.subnets[:position]:
+        if subnet.version == 6 or not spec.has_ipv4:
+            raise SpecError(f"{path}.subnet", "a network has one subnet of IPv6; give one")
+        if subnet.overlaps(ipaddress.IPv4Network(other.subnet)):
+            raise SpecError(f"{path}.subnet", f"{subnet} overlaps {other.subnet}")
+    if one.gateway and _check_plain(one.gateway, f"{path}.gateway") not in subnet:
+        raise SpecError(f"{path}.gateway", f"{one.gateway} is not in {subnet}")
+    if one.ip_range:
+        part = check_network(one.ip_range, f"{path}.ip_range")
+        if part.version != subnet.version or not part.subnet_of(subnet):  # type: ignore[arg-type]
+            raise SpecError(f"{path}.ip_range", f"{part} is not in {subnet}")
 
 
 def read_mtu(text: str, path: str) -> int:
-    if not (text.isascii() and text.isdigit() and MTU_MIN <= int(text[:6]) <= MTU_MAX):
-        raise SpecError(path, f"{text[:20]!r} is no MTU from {MTU_MIN} to {MTU_MAX}")
+    if not (is_number(text) and MTU_MIN <= int(text) <= MTU_MAX):
+        raise SpecError(path, f"{text[:20]!r} is not an MTU from {MTU_MIN} to {MTU_MAX}")
     return int(text)
 
 
@@ -477,7 +570,7 @@ def check_cluster(spec: ClusterSpec) -> None:
         path = f"default_addr_pool[{position}]"
         network = check_network(pool, path)
         if network.version != 4:
-            raise SpecError(path, "IPv6 is not built yet")
+            raise SpecError(path, "pools are IPv4; a network with --ipv6 gets its own subnet")
         if not network.prefixlen <= spec.subnet_bits <= 29:
             raise SpecError(
                 "subnet_size", f"/{spec.subnet_bits} is not /{network.prefixlen} to /29"
@@ -488,11 +581,17 @@ def check_address(text: str, path: str) -> ipaddress.IPv4Address | ipaddress.IPv
     try:
         return ipaddress.ip_address(text)
     except ValueError:
-        raise SpecError(path, f"{text!r} is no IP address") from None
+        raise SpecError(path, f"{text!r} is not an IP address") from None
+
+
+def _check_plain(text: str, path: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    return check_network(str(check_address(text, path)), path).network_address
 
 
 def check_network(text: str, path: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+    if "%" in text:  # Python takes any text after it, and nftables none
+        raise SpecError(path, f"{text!r} names an interface; leave out the % and what follows")
     try:
         return ipaddress.ip_network(text, strict=True)
     except ValueError as exc:
-        raise SpecError(path, f"{text!r} is no IP network: {exc}") from None
+        raise SpecError(path, f"{text!r} is not an IP network: {exc}") from None

@@ -14,11 +14,11 @@ The life of one container, from the call to the last trace:
 4. The zygote (zygote.py, answering.py) clones itself with clone3 into new namespaces and the
    cgroup2 (cloning.py). The child (child.py) does the steps of its birth: joins v1 groups, takes
    detached copies of what comes from the host, mounts the overlay, pivots into it, and only inside
-   of it mounts the rest, so that no link of an image leads out (rootfs.py). Then it waits:
-   "created".
+   of it mounts the rest, so that no link of an image leads out (rootfs.py, mounts.py). Then it
+   waits: "created".
 5. `start` lets it launch: limits, user, capabilities, no_new_privs, the seccomp filter, execve.
-6. The zygote takes its output to the log and to who is attached (pump.py, logfile.py), reaps it
-   and tells the daemon, which sees whether the memory limit killed it and tells who waits.
+6. The zygote takes its output to the log and to attached clients (pump.py, logfile.py), reaps it
+   and tells the daemon, which sees whether the memory limit killed it and answers `wait`.
 7. `remove` does the removal's steps: the group killed and gone, the folders gone.
 
 Invariants:
@@ -44,7 +44,7 @@ Where we differ from runc: mounts are attached after the pivot, from detached tr
 checks every target path; device rules are eBPF on cgroup2 also beside cgroup v1; joins of v1
 hierarchies only where a limit is; a child enters a PID namespace by the zygote's setns instead of a
 second fork; standard streams are FIFOs that the container itself can read, so that the death of a
-supervisor is no SIGPIPE.
+supervisor is not a SIGPIPE.
 
 User namespaces (cloning.py, rootfs.py, idranges.py): a range of ids for each container; its layers
 and mounts are idmapped, so on the disk owners count from 0 and nothing is copied or shifted.
@@ -54,8 +54,8 @@ and time namespaces (oci/), and `swarmlet audit` tries the ways out of a contain
 logs are compressed by a child of the zygote (compressing.py); an init is a child that did not
 execute (launcher.py).
 
-Who makes the processes is behind one seam (makers.py): the zygote by our own steps, or crun, runc
-or any OCI runtime that a spec names, called by the zygote (others/).
+What makes the processes is behind one seam (makers.py): the zygote by our own steps, or crun,
+runc or any OCI runtime that a spec names, called by the zygote (others/).
 
 Where the kernel has them: an AppArmor profile around each container (apparmor.py), and Landlock
 where a spec names the paths that a process may open.

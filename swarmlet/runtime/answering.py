@@ -1,7 +1,7 @@
 """The zygote's side of its socket: requests come in, answers and events go out.
 
-Stdlib only. A client that has lost its way, or does not read, is hung up on: it connects again and
-asks for the list. The messages are those of the table in zygote.py.
+Stdlib only. The connection of a client that sends nonsense or does not read is closed: it connects
+again and asks for the list. The messages are those of the table in zygote.py.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ MESSAGE_BYTES_MAX = 64 * 1024
 CONNECTIONS_MAX = 16
 #: The plan and the trees of a container (plan.TREES_MAX); the kernel's own bound is 253.
 DESCRIPTORS_MAX = 250
-#: The `seq` of a request whose answer nobody wants.
+#: The `seq` of a request that wants no answer.
 UNANSWERED = 0
 #: Messages kept for a connection that does not read; then it is closed and has to list again.
 UNSENT_MAX = 1024
@@ -38,7 +38,7 @@ class Connection:
 
 
 class Clients:
-    """Everybody who is connected.
+    """The connected clients.
 
     *operation* returns what to call for a request's `op`: it gets the request, its descriptors,
     which stay ours, and where to answer. What it raises is the answer.
@@ -72,7 +72,7 @@ class Clients:
         self.answer(reply, {"failed": failed})
 
     def tell(self, event: dict[str, Any]) -> None:
-        """Send *event* to everybody."""
+        """Send *event* to every client."""
         for connection in list(self._connections.values()):
             self._send(connection, event, [])
 

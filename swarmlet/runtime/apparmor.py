@@ -1,7 +1,7 @@
-"""The AppArmor profile that containers have where nobody says otherwise.
+"""The default AppArmor profile of containers.
 
 It forbids what Docker's default profile forbids (moby, profiles/apparmor): mounts, writing to what
-is the host's in /proc and /sys, and signals and tracing between containers and anybody else.
+is the host's in /proc and /sys, and signals and tracing between containers and other processes.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import trio
 logger = logging.getLogger(__name__)
 
 NAME = "swarmlet-default"
-#: Seconds for the kernel to have it.
+#: Seconds for loading the profile.
 LOAD_TIMEOUT = 30.0
 PROFILE = f"""
 #include <tunables/global>

@@ -10,11 +10,12 @@ import json
 import os
 import select
 import signal
-import socket
+import time
 
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.journal import JournalLog
 from swarmlet.runtime.logfile import JsonFileLog
+from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.pump import Poller, Pump
 from swarmlet.runtime.remotelog import RemoteLog
 
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
     from typing import Any
 
     from swarmlet.runtime.calls import Call
+    from swarmlet.runtime.channels import Channel
+    from swarmlet.runtime.cloning import Newborn
 
 LIFE_FILE, EXIT_FILE = "life.json", "exit.json"
 CREATING, CREATED, RUNNING, EXITED = "creating", "created", "running", "exited"
@@ -44,7 +47,7 @@ class Container:
         self.goes_on = False  # it launches right after its birth
         self.is_noted = False  # that it runs
         self.call: Call | None = None  # while it is another runtime, at work for us
-        self.channel: socket.socket | None = None
+        self.channel: Channel | None = None
         self.master = -1
         self.stdin = -1
         self.log: JsonFileLog | JournalLog | RemoteLog | None = None
@@ -53,7 +56,7 @@ class Container:
         self.wait_status: int | None = None
         self.exited_at = 0.0
         self.forgotten = False
-        self.reply: Reply | None = None  # who waits for "created" or "running"
+        self.reply: Reply | None = None  # to the caller that waits for "created" or "running"
 
     @property
     def key(self) -> tuple[str, str]:
@@ -78,7 +81,7 @@ class Container:
         request: dict[str, Any],
         compress: Callable[[JsonFileLog], None] | None = None,
     ) -> None:
-        """Open the log and the container's FIFOs; both ends of each, so that none is ever alone."""
+        """Open the log and the container's FIFOs; both ends of each, so that none sees EOF."""
         self.folder = request["folder"]
         if request["log"]:
             parameters = dict(request["log"])
@@ -87,13 +90,31 @@ class Container:
             else:
                 compressed, server = parameters.pop("compress"), parameters.pop("server", None)
                 file = JsonFileLog(**parameters, compress=compress if compressed else None)
-                self.log = RemoteLog(file, **server) if server else file
+                self.log = RemoteLog(file, **server, poller=poller) if server else file
         if request["stdin"]:
             self.stdin = os.open(request["stdin"], os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
         if not request["terminal"]:
             for stream in ("stdout", "stderr"):
                 fd = os.open(request[stream], os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
                 self.pumps[stream] = Pump(poller, fd, stream, self.log)
+
+    def take_child(self, child: Newborn) -> None:
+        self.pid, self.pidfd, self.start_ticks = child.pid, child.pidfd, child.start_ticks
+        self.channel = child.channel
+        self.channel.setblocking(False)
+
+    def go_on_as(self, pid: int, *, ended: bool) -> None:
+        """Be the process *pid* from here on, which another runtime has made."""
+        if self.pidfd >= 0:
+            os.close(self.pidfd)
+            self.pidfd = -1
+        if not ended:
+            self.pidfd, self.start_ticks = syscalls.pidfd_open(pid), start_ticks(pid)
+        self.pid = pid
+        if self.exec_id:
+            self.start(time.time())
+        else:
+            self.status = CREATED
 
     def take_terminal(self, poller: Poller, master: int) -> None:
         self.master = master
@@ -106,7 +127,7 @@ class Container:
             self.note_life(at)
 
     def note_life(self, at: float) -> None:
-        """Leave on the disk that the command runs: if all of us die, the next ones find it."""
+        """Note on the disk that the command runs, for the next daemon if zygote and daemon die."""
         self.is_noted = True
         if self.folder:
             life = {"pid": self.pid, "start_ticks": self.start_ticks, "started_at": at}
@@ -169,7 +190,7 @@ def is_dead(pidfd: int) -> bool:
 def leave(path: str, value: dict[str, Any]) -> None:
     """Write *value* where the next daemon finds it; a disk that refuses is borne.
 
-    In one write, to a file that was not there: who finds it empty takes it for missing.
+    In one write, to a file that was not there: a reader takes an empty one for missing.
     """
     try:
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)

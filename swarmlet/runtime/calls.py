@@ -2,7 +2,7 @@
 
 A child of the zygote becomes the runtime, which makes a process, notes its pid in a file and ends.
 That process is then the zygote's own child: prctl(2), PR_SET_CHILD_SUBREAPER. So a `Container`
-with a `Call` has the runtime's pid first, and the other one from `take_over` on.
+with a `Call` has the runtime's pid first, and the other one from `go_on_as` on.
 """
 
 from __future__ import annotations
@@ -10,18 +10,12 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-import socket
-import time
 
-from swarmlet.runtime import syscalls
-from swarmlet.runtime.birth import CREATED, Container
-from swarmlet.runtime.pids import start_ticks
+from swarmlet.runtime.channels import STREAM, Channel, recv_fd
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
-
-    from swarmlet.runtime.pump import Poller
 
 #: What the daemon replaces by the runtime's own words.
 RUNTIME_FAILED = "the runtime has failed"
@@ -33,30 +27,20 @@ class Call:
     def __init__(self, request: dict[str, Any]) -> None:
         self.then: str = request["then"]
         self.pid_file: str = request["pid_file"]
-        self.made = 0  # the pid of what the runtime has made
         #: processes that ended before the runtime did, and were reaped: pid, wait status
         self.early: dict[int, int] = {}
         self._path: str = request["console"]
         self._console = listen(self._path) if self._path else None
 
-    def finish(
-        self, container: Container, host: Container | None, wait_status: int | None
-    ) -> Container:
-        """Do what follows the end of the runtime; return who is to be told of.
+    def made_by(self, wait_status: int | None) -> int:
+        """Return the pid of what the runtime, which ended with *wait_status*, has made; 0: nothing.
 
-        *host* is the container that *container* is a call for.
+        Raises OSError if it has failed.
         """
         if wait_status:
             raise OSError(errno.ECHILD, RUNTIME_FAILED)
-        if self.then == "started" and host is not None:
-            host.start(time.time())
-            return host
-        if self.then == "made":
-            self._take_over(container)
-        return container
-
-    def _take_over(self, container: Container) -> None:
-        """Make the process that the runtime has made *container*'s."""
+        if self.then != "made":
+            return 0
         try:
             with open(self.pid_file, "rb") as file:
                 pid = int(file.read(32))
@@ -64,31 +48,21 @@ class Call:
             text = "the runtime has ended well and made no process: is it an OCI runtime?"
             raise OSError(errno.ESRCH, text) from None
         os.unlink(self.pid_file)
-        if container.pidfd >= 0:
-            os.close(container.pidfd)
-            container.pidfd = -1
-        if pid not in self.early:
-            container.pidfd, container.start_ticks = syscalls.pidfd_open(pid), start_ticks(pid)
-        container.pid = self.made = pid
-        if container.exec_id:
-            container.start(time.time())
-        else:
-            container.status = CREATED
+        return pid
 
-    def give_terminal(self, container: Container, poller: Poller) -> list[int]:
-        """Give the master that the runtime has sent to *container*; return an exec's."""
+    def master(self) -> int:
+        """Return the master of the terminal that the runtime has sent; -1 if none was wanted."""
         if self._console is None:
-            return []
+            return -1
         try:
-            connection, _ = self._console.accept()
+            with self._console.accept() as connection:
+                connection.setblocking(False)
+                _, master = recv_fd(connection, 4096)
         except BlockingIOError:
-            raise OSError(errno.EPROTO, "the runtime has sent no terminal") from None
-        with connection:
-            connection.setblocking(False)
-            _, descriptors, _, _ = socket.recv_fds(connection, 4096, 1, socket.MSG_CMSG_CLOEXEC)
-        if descriptors and not container.exec_id:
-            container.take_terminal(poller, descriptors.pop())
-        return descriptors
+            master = -1
+        if master < 0:
+            raise OSError(errno.EPROTO, "the runtime has sent no terminal")
+        return master
 
     def close(self) -> None:
         if self._console is not None:
@@ -97,10 +71,10 @@ class Call:
                 os.unlink(self._path)
 
 
-def listen(path: str) -> socket.socket:
+def listen(path: str) -> Channel:
     """Return a listening socket at *path*, which may be longer than an address (unix(7))."""
     folder, name = os.path.split(path)
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
+    listener = Channel(STREAM)
     held = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         listener.bind(f"/proc/self/fd/{held}/{name}")

@@ -18,26 +18,30 @@ The planning methods are pure; reading and changing a running group is sync: cal
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
 import select
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime.controls import (
-    read_control,
+    read_all,
     read_flat,
     read_if_there,
     read_number,
     write_control,
 )
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.host import Host
+from swarmlet.runtime.light import suppress
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.statistics import CgroupStats, Pressure
 from swarmlet.runtime.steps import MakeCgroup, PruneCgroups, RemoveCgroup, SetLimit
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
 
 #: Seconds for the processes of a group to stop.
 FREEZE_TIMEOUT = 10.0
@@ -45,17 +49,30 @@ FREEZE_TIMEOUT = 10.0
 V1_UNLIMITED = 1 << 62
 
 
+#: Controllers of cgroup v1 that engines read their figures from, and those that an engine needs
+#: which runs in a container.
+COUNTED = ("cpu", "cpuacct", "pids", "blkio")
+ALL = (*COUNTED, "cpuset", "devices", "freezer", "hugetlb", "net_cls", "net_prio", "perf_event")
+
+
 class Driver(ABC):
-    """The groups of one host's containers, all below *parent*."""
+    """The groups of one host's containers, below *parent* but for those that are put elsewhere."""
 
     def __init__(self, host: Host, parent: str) -> None:
         self.host = host
         self.parent = parent.strip("/")
+        self._elsewhere: dict[str, str] = {}
+
+    def put_below(self, container_id: str, parent: str) -> None:
+        """From now on the container's groups are below *parent*; "": as usual."""
+        self._elsewhere.pop(container_id, None)
+        if parent:
+            self._elsewhere[container_id] = parent.strip("/")
 
     # Planning: pure.
 
     def name(self, container_id: str) -> str:
-        return f"{self.parent}/{container_id}"
+        return f"{self._elsewhere.get(container_id, self.parent)}/{container_id}"
 
     def unified(self, container_id: str) -> str:
         """Return the container's cgroup2, in which its processes are born."""
@@ -63,12 +80,14 @@ class Driver(ABC):
 
     @abstractmethod
     def groups(
-        self, container_id: str, resources: Resources, *, whole: bool = False
+        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
     ) -> list[MakeCgroup]:
-        """Return the groups that *resources* need; *whole* for those that an engine reads too."""
+        """Return the groups that *resources* need, and on cgroup v1 those of *more* controllers."""
 
     @abstractmethod
-    def joins(self, container_id: str, resources: Resources, *, whole: bool = False) -> list[str]:
+    def joins(
+        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
+    ) -> list[str]:
         """Return the groups that a process must join after its birth."""
 
     @abstractmethod
@@ -100,7 +119,7 @@ class Driver(ABC):
 
     def kill(self, container_id: str) -> None:
         """SIGKILL every process of the group, also the frozen ones. Gone is fine."""
-        with contextlib.suppress(FileNotFoundError, OSError):
+        with suppress(FileNotFoundError, OSError):
             write_control(f"{self.unified(container_id)}/cgroup.kill", "1")
 
     def freeze(self, container_id: str, *, frozen: bool) -> None:
@@ -124,15 +143,18 @@ class Driver(ABC):
         return read_number(f"{self.unified(container_id)}/cgroup.freeze") == 1
 
     def processes(self, container_id: str) -> list[int]:
-        """Return the pids in the container's group; none when it is gone.
+        """Return the pids in the container's group; none when it is gone."""
+        return [int(pid) for pid in read_all(self.unified(container_id), "cgroup.procs")]
 
-        An init such as systemd moves them into groups of its own below.
+    def unified_of(self, container_id: str, pid: int) -> str:
+        """Return the cgroup2 in which the container's first process, *pid*, is now.
+
+        Further ones are born there, as with runc: once systemd has given controllers to groups of
+        its own, the kernel takes no process in the one above them (cgroups(7), "no internal
+        processes").
         """
-        found: list[int] = []
-        for folder, _, _ in os.walk(self.unified(container_id)):
-            with contextlib.suppress(FileNotFoundError):
-                found += map(int, read_control(f"{folder}/cgroup.procs").split())
-        return found
+        _, found, path = read_if_there(f"/proc/{pid}/cgroup").rpartition("0::")
+        return f"{self.host.unified}{path.strip()}" if found else self.unified(container_id)
 
     @abstractmethod
     def oom_kills(self, container_id: str) -> int:
@@ -144,7 +166,7 @@ class Driver(ABC):
 
     def _missing(self, field: str, controller: str) -> SpecError:
         return SpecError(
-            f"resources.{field}: this host's kernel has no {controller} cgroup controller"
+            f"resources.{field}", f"this host's kernel has no {controller} cgroup controller"
         )
 
     def _pressure(self, container_id: str) -> tuple[Pressure, Pressure, Pressure]:
@@ -166,7 +188,7 @@ class UnifiedDriver(Driver):
     CONTROLLERS = ("cpuset", "cpu", "io", "memory", "pids", "hugetlb")
 
     def groups(
-        self, container_id: str, resources: Resources, *, whole: bool = False
+        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
     ) -> list[MakeCgroup]:
         needed = {
             "cpu_quota_us": "cpu",
@@ -189,7 +211,9 @@ class UnifiedDriver(Driver):
         if controller not in self.host.unified_controllers:
             raise self._missing(field, controller)
 
-    def joins(self, container_id: str, resources: Resources, *, whole: bool = False) -> list[str]:
+    def joins(
+        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
+    ) -> list[str]:
         return []
 
     def limits(self, container_id: str, resources: Resources) -> list[SetLimit]:
@@ -220,8 +244,10 @@ class UnifiedDriver(Driver):
                 "riops": limit.read_operations_per_second,
                 "wiops": limit.write_operations_per_second,
             }
-            text = " ".join(f"{key}={value or 'max'}" for key, value in pairs.items())
-            values.append(("io.max", f"{limit.device} {text}"))
+            if any(pairs.values()):
+                text = " ".join(f"{key}={value or 'max'}" for key, value in pairs.items())
+                values.append(("io.max", f"{limit.device} {text}"))
+        values += _weights(resources, self.host.controls)
         group = self.unified(container_id)
         limits = [SetLimit(f"{group}/{name}", value) for name, value in values]
         return limits + _limit_huge_pages(group, _huge_pages(resources))
@@ -270,10 +296,14 @@ class UnifiedDriver(Driver):
             cpu_usage_us=cpu.get("usage_usec", 0),
             cpu_user_us=cpu.get("user_usec", 0),
             cpu_system_us=cpu.get("system_usec", 0),
+            cpu_periods=cpu.get("nr_periods", 0),
             throttled_periods=cpu.get("nr_throttled", 0),
             throttled_us=cpu.get("throttled_usec", 0),
             memory_usage_bytes=usage or 0,
             memory_inactive_file_bytes=memory.get("inactive_file", 0),
+            memory_anonymous_bytes=memory.get("anon", 0),
+            page_faults=memory.get("pgfault", 0),
+            major_page_faults=memory.get("pgmajfault", 0),
             memory_limit_bytes=read_number(f"{group}/memory.max"),
             oom_kills=self.oom_kills(container_id),
             pids=read_number(f"{group}/pids.current") or 0,
@@ -289,20 +319,18 @@ class UnifiedDriver(Driver):
 class HybridDriver(Driver):
     """Limits in cgroup v1 (Documentation/admin-guide/cgroup-v1/), life cycle in cgroup2."""
 
-    #: What engines read their figures from.
-    COUNTED = ("cpu", "cpuacct", "pids", "blkio")
-
-    def _controllers(self, resources: Resources, *, whole: bool = False) -> list[str]:
+    def _controllers(self, resources: Resources, *, more: Sequence[str] = ()) -> list[str]:
         wanted = {"memory": "memory_bytes"}
-        if whole:
-            wanted |= {name: name for name in self.COUNTED if self.host.hierarchy(name)}
-        if resources.cpu_quota_us is not None or resources.cpu_shares is not None:
+        wanted |= {name: name for name in more if self.host.hierarchy(name)}
+        if any(n is not None for n in (resources.cpu_quota_us, resources.cpu_shares)):
             wanted["cpu"] = "cpu_quota_us"
+        if resources.realtime_us is not None and "cpu.rt_runtime_us" in self.host.controls:
+            wanted["cpu"] = "realtime_us"
         if resources.cpuset_cpus is not None or resources.cpuset_mems is not None:
             wanted["cpuset"] = "cpuset_cpus"
         if resources.pids_max is not None:
             wanted["pids"] = "pids_max"
-        if resources.io:
+        if resources.io or _weights(resources, self.host.controls):
             wanted["blkio"] = "io"
         if resources.hugetlb and "hugetlb" not in self.host.unified_controllers:
             wanted["hugetlb"] = "hugetlb"
@@ -318,14 +346,14 @@ class HybridDriver(Driver):
         return f"{hierarchy.path}/{self.name(container_id)}"
 
     def groups(
-        self, container_id: str, resources: Resources, *, whole: bool = False
+        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
     ) -> list[MakeCgroup]:
         # Of all controllers this one may be left to cgroup2, if no hierarchy of v1 has it.
         unified = "hugetlb" in self.host.unified_controllers and resources.hugetlb
         enabled = ("hugetlb",) if unified else ()
         made = [MakeCgroup(self.host.unified, self.name(container_id), controllers=enabled)]
         roots: list[str] = []
-        for controller in self._controllers(resources, whole=whole):
+        for controller in self._controllers(resources, more=more):
             hierarchy = self.host.hierarchy(controller)
             assert hierarchy is not None
             if hierarchy.path not in roots:
@@ -336,8 +364,10 @@ class HybridDriver(Driver):
                 made.append(MakeCgroup(hierarchy.path, self.name(container_id), inherit=inherit))
         return made
 
-    def joins(self, container_id: str, resources: Resources, *, whole: bool = False) -> list[str]:
-        paths = [self.path(c, container_id) for c in self._controllers(resources, whole=whole)]
+    def joins(
+        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
+    ) -> list[str]:
+        paths = [self.path(c, container_id) for c in self._controllers(resources, more=more)]
         return list(dict.fromkeys(paths))
 
     def limits(self, container_id: str, resources: Resources) -> list[SetLimit]:
@@ -363,8 +393,23 @@ class HybridDriver(Driver):
             values.append(("pids", "pids.max", str(resources.pids_max)))
         for (device, file), number in _throttles(resources).items():
             values.append(("blkio", file, f"{device} {number}"))
+        values += [("blkio", file, text) for file, text in _weights(resources, self.host.controls)]
+        if resources.swappiness is not None and "memory.swappiness" in self.host.controls:
+            values.append(("memory", "memory.swappiness", str(resources.swappiness)))
         limits = [SetLimit(f"{self.path(c, container_id)}/{f}", value) for c, f, value in values]
+        limits += self._realtime(container_id, resources)
         return limits + self._huge_pages(container_id, _huge_pages(resources))
+
+    def _realtime(self, container_id: str, resources: Resources) -> list[SetLimit]:
+        if resources.realtime_us is None or "cpu.rt_runtime_us" not in self.host.controls:
+            return []
+        numbers = {"period": resources.realtime_period_us, "runtime": resources.realtime_us}
+        group = self.path("cpu", container_id)
+        return [
+            SetLimit(f"{group}/cpu.rt_{kind}_us", str(number))
+            for kind, number in numbers.items()
+            if number is not None
+        ]
 
     def _huge_pages(self, container_id: str, limits: Mapping[str, str]) -> list[SetLimit]:
         """Return the writes of *limits* (page size -> bytes or "max") where the controller is."""
@@ -432,13 +477,17 @@ class HybridDriver(Driver):
             cpu_usage_us=cpu.get("usage_usec", 0),
             cpu_user_us=cpu.get("user_usec", 0),
             cpu_system_us=cpu.get("system_usec", 0),
+            cpu_periods=throttling.get("nr_periods", 0),
             throttled_periods=throttling.get("nr_throttled", 0),
             throttled_us=throttling.get("throttled_time", 0) // 1000,
             memory_usage_bytes=read_number(f"{memory_group}/memory.usage_in_bytes") or 0,
             memory_inactive_file_bytes=memory.get("total_inactive_file", 0),
+            memory_anonymous_bytes=memory.get("total_rss", 0),
+            page_faults=memory.get("total_pgfault", 0),
+            major_page_faults=memory.get("total_pgmajfault", 0),
             memory_limit_bytes=None if limit is None or limit >= V1_UNLIMITED else limit,
             oom_kills=self.oom_kills(container_id),
-            pids=len(read_if_there(f"{unified}/cgroup.threads").split()),
+            pids=len(read_all(unified, "cgroup.threads")),
             pids_limit=pids_limit,
             read_bytes=read,
             written_bytes=written,
@@ -476,6 +525,25 @@ def _throttles(resources: Resources) -> dict[tuple[str, str], int]:
     }
 
 
+def _weights(resources: Resources, controls: Sequence[str]) -> list[tuple[str, str]]:
+    """Return what to write to each file of weights: which of them counts is the disk's scheduler's.
+
+    They begin at 10 for Docker and BFQ, and io.weight goes up to 10,000, as runc counts.
+    """
+    writes = []
+    for file in ("blkio.bfq.weight", "io.bfq.weight", "io.weight"):
+        if file not in controls:
+            continue
+        by_device = "blkio.bfq.weight_device" if file == "blkio.bfq.weight" else file
+        asked = [(file, "", resources.io_weight)]
+        asked += [(by_device, f"{limit.device} ", limit.weight) for limit in resources.io]
+        for target, device, weight in asked:
+            if weight is not None:
+                number = 1 + (weight - 10) * 9999 // 990 if file == "io.weight" else weight
+                writes.append((target, f"{device}{number}"))
+    return writes
+
+
 def _huge_pages(resources: Resources) -> dict[str, str]:
     return {pages.page_size: str(pages.limit_bytes) for pages in resources.hugetlb}
 
@@ -493,44 +561,6 @@ def _lifted_huge_pages(old: Resources, new: Resources) -> dict[str, str]:
 def weight_of_shares(shares: int) -> int:
     """Convert v1's cpu.shares (2 to 262144) to v2's cpu.weight (1 to 10000), as runc does."""
     return 1 + (shares - 2) * 9999 // 262142
-
-
-def apply_limits(writes: Sequence[SetLimit]) -> None:
-    """Write limits of a running group. Sync.
-
-    v1 wants memory+swap >= memory at every moment, so which of the two comes first depends on
-    whether they grow: a write that is refused is put off until the others are done, once.
-    """
-    put_off: list[SetLimit] = []
-    for write in writes:
-        try:
-            write_control(write.path, write.value)
-        except OSError as failure:
-            if failure.errno != errno.EINVAL:
-                raise
-            put_off.append(write)
-    for write in reversed(put_off):
-        write_control(write.path, write.value)
-    if put_off:
-        for write in writes:
-            write_control(write.path, write.value)
-
-
-def move_processes(source: str, targets: Sequence[str]) -> None:
-    """Move every process of the cgroup2 *source* into the v1 groups *targets*. Sync.
-
-    A fork during the move may put a child in the old group, so it goes round until nothing is
-    left outside; the bound is against a fork bomb.
-    """
-    for target in targets:
-        for _ in range(100):
-            here = set(read_if_there(f"{source}/cgroup.procs").split())
-            outside = here - set(read_if_there(f"{target}/cgroup.procs").split())
-            if not outside:
-                break
-            for pid in outside:
-                with contextlib.suppress(ProcessLookupError):
-                    write_control(f"{target}/cgroup.procs", pid)
 
 
 def _swap_total(resources: Resources) -> int | None:

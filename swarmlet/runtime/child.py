@@ -21,16 +21,17 @@ The conversation with the zygote, over one SEQPACKET socket (both ends close-on-
 from __future__ import annotations
 
 import errno
-import json
 import os
 import posixpath
-import socket
 import stat
 import struct
+import sys
 import termios
 
-from swarmlet.runtime import overlayfs, syscalls
+from swarmlet.plainjson import dumps
+from swarmlet.runtime import channels, overlayfs, syscalls
 from swarmlet.runtime.launcher import EXIT_FAILED, Launcher, LaunchError
+from swarmlet.runtime.light import suppress
 from swarmlet.runtime.subpath import part_of
 
 TYPE_CHECKING = False
@@ -56,6 +57,32 @@ class Child(Launcher):
         # (kernel/cgroup/cgroup.c, cgroup_procs_write_start), and this process has one thread. The
         # other file took 13 ms at the median on a loaded machine, this one a tenth.
         self._write_file(f"{path}/tasks", b"0")
+
+    def load_module(
+        self,
+        packages: list[str],
+        program: str,
+        search: str,
+        folder: str,
+        layers: list[str],
+        paths: list[str],
+    ) -> None:
+        sys.path += packages
+        # Both now: after pivot_root there is no library.
+        if "/" not in program:
+            try:
+                from swarmlet.runtime import wasm
+            except ImportError:
+                pass
+            else:
+                self.module = wasm.prepare(self.kernel, folder, layers, paths)
+                return
+        from swarmlet.runtime import wasmprogram
+
+        self.program = wasmprogram.prepare(self.kernel, program, search, folder, layers, paths)
+
+    def load_keeper(self) -> None:
+        from swarmlet.runtime.machines import keeper  # noqa: F401 (as above)
 
     def enter_container(self, flags: int) -> None:
         self.kernel.setns(self.pidfd, flags)
@@ -189,36 +216,46 @@ class Child(Launcher):
         try:
             self.kernel.stat(path)
         except FileNotFoundError:
-            path = self.kernel.realpath(path)  # through a dangling link
-            parent = posixpath.dirname(path)
-            if parent != path:
-                self.ensure_directory(parent, 0o755)
             try:
                 self.kernel.mkdir(path, mode)
+                self.kernel.chmod(path, mode)
+            except FileNotFoundError:
+                self.ensure_directory(posixpath.dirname(path), 0o755)
+                self.ensure_directory(path, mode)
             except FileExistsError:
-                return
-            self.kernel.chmod(path, mode)
+                target = self.kernel.realpath(path)  # of a dangling link
+                if target != path:
+                    self.ensure_directory(target, mode)
 
     def ensure_file(self, path: str, mode: int = 0o644) -> None:
         try:
             self.kernel.stat(path)
         except FileNotFoundError:
-            self.ensure_directory(posixpath.dirname(path), 0o755)
-            self.kernel.close(self.kernel.open(path, os.O_CREAT | os.O_WRONLY | os.O_CLOEXEC, mode))
+            try:
+                self.kernel.mknod(path, stat.S_IFREG | mode)
+            except FileNotFoundError:
+                self.ensure_directory(posixpath.dirname(path), 0o755)
+                self.ensure_file(path, mode)
+            except FileExistsError:
+                self.ensure_file(self.kernel.realpath(path), mode)  # of a dangling link
 
     def make_folder(self, path: str, mode: int) -> None:
         self.kernel.mkdir(path, mode)
 
-    def make_file(self, path: str) -> None:
-        self.kernel.mknod(path, stat.S_IFREG | 0o600, 0)
-
     def make_node(self, path: str, mode: int, major: int, minor: int, uid: int, gid: int) -> None:
-        self.kernel.mknod(path, mode, os.makedev(major, minor))
+        try:
+            self.kernel.mknod(path, mode, os.makedev(major, minor))
+        except FileNotFoundError:
+            self.ensure_directory(posixpath.dirname(path), 0o755)
+            self.kernel.mknod(path, mode, os.makedev(major, minor))
+        except FileExistsError:
+            return
         if uid or gid:
             self.kernel.chown(path, uid, gid)
 
     def make_link(self, path: str, target: str) -> None:
-        self.kernel.symlink(target, path)
+        with suppress(FileExistsError):
+            self.kernel.symlink(target, path)
 
     def write_secret(self, path: str, content: bytes, uid: int, gid: int, mode: int) -> None:
         fd = self.kernel.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -252,7 +289,7 @@ class Child(Launcher):
         process["user"] = {"uid": self.uid, "gid": self.gid, "additionalGids": self.groups}
         if not any(entry.startswith("HOME=") for entry in process["env"]):
             process["env"].append(f"HOME={self.home}")
-        left = memoryview(json.dumps(document).encode())
+        left = memoryview(dumps(document).encode())
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
         fd = self.kernel.open(path, flags, 0o600)
         while left:
@@ -306,9 +343,8 @@ class Child(Launcher):
 
     def loopback_up(self) -> None:
         request = struct.pack("16sh22x", b"lo", IFF_UP_RUNNING)
-        interface = self.kernel.internet_socket()
-        self.kernel.ioctl(interface.fileno(), SIOCSIFFLAGS, request)
-        interface.close()
+        with self.kernel.channel() as interface:  # any socket knows the interfaces (netdevice(7))
+            self.kernel.ioctl(interface.fileno(), SIOCSIFFLAGS, request)
 
     def open_terminal(self, rows: int, columns: int, console: bool) -> None:
         flags = os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC
@@ -337,11 +373,11 @@ class Child(Launcher):
     def _mount_within(self, users: str, *overlay: Any) -> None:
         """Mount *overlay* as the root of the user namespace in the slot *users*.
 
-        A file system belongs to the users of the one who mounts it, and nobody returns from a user
-        namespace: so a fork enters it, and hands the mount over.
+        A file system belongs to the user namespace of the process that mounts it, and no process
+        can leave one again: so a fork enters it, and hands the mount over.
         """
         target = overlay[3]
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        ours, theirs = channels.pair()
         pid = self.kernel.fork()
         if pid == 0:
             self.kernel.setns(self.trees[users], syscalls.CLONE_NEWUSER)
@@ -352,13 +388,13 @@ class Child(Launcher):
             self.kernel.send_fds(theirs, [READY], [self.kernel.open_tree(target, flags)])
             os._exit(0)
         theirs.close()
-        _, trees, _, _ = socket.recv_fds(ours, 16, 1, socket.MSG_CMSG_CLOEXEC)
+        _, tree = channels.recv_fd(ours, 16)
         ours.close()
         os.waitpid(pid, 0)
-        if not trees:
+        if tree < 0:
             os._exit(EXIT_FAILED)  # the fork has said why, on the channel that both have
-        self.kernel.move_mount(trees[0], target)
-        self.kernel.close(trees[0])
+        self.kernel.move_mount(tree, target)
+        self.kernel.close(tree)
 
     def _kind(self, path: str) -> int:
         # Asked first: an exception costs more than the answer, and most paths are missing.

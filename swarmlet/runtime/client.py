@@ -26,8 +26,9 @@ from swarmlet.runtime.zygote import SOCKET, VERSION
 
 logger = logging.getLogger(__name__)
 
-#: Seconds for a new zygote to listen, and for one that is there to say hello.
-START_TIMEOUT = 10.0
+#: Seconds for a new zygote to listen, and for one that is there to say hello. A tenth will do, but
+#: a small board with other work needs a hundred times as long. A failure is told at once.
+START_TIMEOUT = 120.0
 #: Answers of the zygote may be larger than requests: parts of a list.
 ANSWER_BYTES_MAX = 4 * MESSAGE_BYTES_MAX
 _BOOTSTRAP = (
@@ -229,10 +230,10 @@ async def _start(run_dir: Path) -> None:
 
 
 def _open_interpreter() -> int:
-    """Return a descriptor of Python's program, on a mount that nobody can write to.
+    """Return a descriptor of Python's program, on a read-only mount.
 
-    CVE-2019-5736: who finds a process of ours in a container, its init for one, has the host's
-    program in /proc/PID/exe, and could write to it once nothing executes it any more.
+    CVE-2019-5736: a container that sees a process of ours, such as its init, has the host's program
+    in /proc/PID/exe, and could write to it once nothing executes it any more.
     """
     flags = syscalls.OPEN_TREE_CLONE | syscalls.OPEN_TREE_CLOEXEC
     program = syscalls.open_tree(os.path.realpath(sys.executable), flags)
@@ -249,7 +250,7 @@ async def greet(client: Client) -> int:
         answer = await client.request("hello")
         version = answer.fields.get("version")
         if version != VERSION:
-            # Its containers do not mind: the one that is started next adopts them.
+            # Its containers run on: the next zygote adopts them.
             logger.info("zygote of another version ended version=%s wanted=%d", version, VERSION)
             await client.request("stop")  # answered by the end of the connection
         return int(answer.fields["pid"])

@@ -1,4 +1,4 @@
-"""The zygote's part of a birth: the clone, and what only somebody outside can do for the child.
+"""The zygote's part of a birth: the clone, and what can only be done from outside the child.
 
 Stdlib only. `bear` clones the zygote into the namespaces and the cgroup2 that the request names;
 the child goes on in child.py. Around the clone it steps into namespaces that the child joins, makes
@@ -8,25 +8,25 @@ Nothing here may block: no path of a user is looked up but those of namespaces.
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import fcntl
 import gc
 import marshal
 import os
 import resource
-import socket
 import time
 
-from swarmlet.runtime import child, syscalls
-from swarmlet.runtime.birth import Container
+from swarmlet.runtime import channels, child, syscalls
 from swarmlet.runtime.launcher import EXIT_FAILED, Linux
+from swarmlet.runtime.light import suppress
 from swarmlet.runtime.pids import start_ticks
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from typing import Any
+
+    from swarmlet.runtime.channels import Channel
 
 #: <linux/nsfs.h>
 NS_GET_USERNS = 0xB701
@@ -50,8 +50,17 @@ PLAIN_CLONE: dict[str, Any] = {
 HELPER_TIMEOUT = 5.0
 
 
+class Newborn:
+    """A process that `bear` has made, and the channel on which it speaks."""
+
+    def __init__(self, pid: int, pidfd: int, channel: Channel) -> None:
+        self.pid = pid
+        self.pidfd = pidfd
+        self.channel = channel
+        self.start_ticks = start_ticks(pid)
+
+
 def bear(
-    container: Container,
     clone: dict[str, Any],
     cgroup: str,
     plan_fd: int,
@@ -61,7 +70,7 @@ def bear(
     target_pidfd: int = -1,
     kind: Callable[..., child.Child] = child.Child,
     kept: tuple[int, ...] = (),
-) -> None:
+) -> Newborn:
     """Clone the zygote; the child runs the plan in *plan_fd* and never returns.
 
     *clone* is plan.Clone as a JSON value, *trees* are the detached mounts that it names. With a
@@ -69,7 +78,7 @@ def bear(
     inherits the descriptors *kept* as well.
     """
     cgroup_fd = os.open(cgroup, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    ours, theirs = channels.pair()
     views: dict[str, int] = {}
     users = pidfd = -1
     try:
@@ -104,7 +113,7 @@ def bear(
             map_trees(clone["trees"], trees, users)
             ours.send(child.MAPPED)
     except OSError:
-        # A child that is there reads the end of its channel, and ends.
+        # A child that was made already reads EOF from its channel, and exits.
         ours.close()
         if pidfd >= 0:
             os.close(pidfd)
@@ -114,9 +123,7 @@ def bear(
         theirs.close()
         for fd in (*views.values(), *([users] if users >= 0 else [])):
             os.close(fd)
-    ours.setblocking(False)
-    container.pid, container.pidfd, container.channel = pid, pidfd, ours
-    container.start_ticks = start_ticks(pid)
+    return Newborn(pid, pidfd, ours)
 
 
 #: name of a namespace in a spec: its clone flag, its name in /proc/PID/ns.
@@ -210,13 +217,13 @@ def owner_of(namespace: int) -> int:
 
 def make_namespace(kind: str, uid_map: str, gid_map: str) -> int:
     """Return a descriptor of a new user namespace, or ("net") of a network that one owns."""
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    ours, theirs = channels.pair()
     flags = syscalls.CLONE_NEWUSER | (syscalls.CLONE_NEWNET if kind == "net" else 0)
     try:
         pid, pidfd = syscalls.clone3(flags)
         if pid == 0:
             ours.close()
-            theirs.recv(1)  # until the zygote has what it wants
+            theirs.recv(1)  # until the zygote has opened the namespace
             os._exit(0)
         os.close(pidfd)
         os.close(_give_ids(pid, uid_map, gid_map))
@@ -228,7 +235,7 @@ def make_namespace(kind: str, uid_map: str, gid_map: str) -> int:
 
 def _open_namespace(name: str, path: str) -> int:
     try:
-        # Not to block on a FIFO that somebody gave as a namespace.
+        # Not to block if the path given for a namespace is a FIFO.
         return os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except FileNotFoundError as failure:
         text = f"the {name} namespace {path} is gone; connect the container to it again"
@@ -270,8 +277,8 @@ def raise_limit(pid: int, limit: int, hard: int) -> None:
     """Let *pid* have *hard* later on: in a user namespace it has no right to more than it has."""
     soft, least = resource.prlimit(pid, limit)
     if least != -1 and (hard < 0 or hard > least):
-        # Refused, the child's own step says it, with the limit's name.
-        with contextlib.suppress(PermissionError, ValueError):
+        # If it is refused, the child's own step fails, and names the limit.
+        with suppress(PermissionError, ValueError):
             resource.prlimit(pid, limit, (soft, hard))
 
 
@@ -291,11 +298,11 @@ def _give_ids(pid: int, uid_map: str, gid_map: str) -> int:
 
 
 def _clone_within(users: int, flags: int, cgroup_fd: int) -> tuple[int, int]:
-    """Clone a child in the user namespace *users*, which has its other namespaces for its own.
+    """Clone a child in the user namespace *users*, which owns the child's other namespaces.
 
-    Whoever enters a user namespace cannot come back, so a helper does, and clones a sibling.
+    A process cannot leave a user namespace again, so a helper enters it and clones a sibling.
     """
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    ours, theirs = channels.pair()
     helper, helper_pidfd = syscalls.clone3(0, cgroup_fd)
     if helper == 0:
         try:
@@ -303,7 +310,7 @@ def _clone_within(users: int, flags: int, cgroup_fd: int) -> tuple[int, int]:
             pid, pidfd = syscalls.clone3(flags | syscalls.CLONE_PARENT)
             if pid == 0:
                 return 0, -1
-            socket.send_fds(theirs, [b"0"], [pidfd])
+            channels.send_fds(theirs, [b"0"], [pidfd])
         except OSError as failure:
             theirs.send(str(failure.errno).encode())
         os._exit(0)
@@ -311,13 +318,13 @@ def _clone_within(users: int, flags: int, cgroup_fd: int) -> tuple[int, int]:
     os.close(helper_pidfd)
     ours.settimeout(HELPER_TIMEOUT)
     try:
-        code, fds, _, _ = socket.recv_fds(ours, 16, 1, socket.MSG_CMSG_CLOEXEC)
+        code, pidfd = channels.recv_fd(ours, 16)
     finally:
         ours.close()
-    if not fds:
+    if pidfd < 0:
         number = int(code or errno.ECHILD)
         raise OSError(number, f"entering the user namespace: {os.strerror(number)}")
-    return pid_of(fds[0]), fds[0]
+    return pid_of(pidfd), pidfd
 
 
 def pid_of(pidfd: int) -> int:
@@ -332,7 +339,7 @@ def pid_of(pidfd: int) -> int:
 def _be_born(
     kind: Callable[..., child.Child],
     kept: tuple[int, ...],
-    theirs: socket.socket,
+    theirs: Channel,
     plan_fd: int,
     streams: list[int],
     trees: dict[str, int],

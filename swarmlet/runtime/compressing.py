@@ -3,7 +3,7 @@
 Stdlib only. The zygote clones a child for each file, reaps it, and only then renames: so of the
 files' names one thread decides, also when the log was rotated again meanwhile. What is made is one
 gzip member (RFC 1952). A reader in the middle of the file finds its place in it again by the file's
-inode, which stands where gzip has a time (logs.py): as a file begins, others may begin as well.
+inode, which stands where gzip has a time (logs.py): several files may begin with the same text.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ CHUNK_BYTES = 256 * 1024
 LEVEL = 3
 #: Where gzip's header has four bytes for a time.
 INODE_AT, INODE_MASK = 4, 0xFFFF_FFFF
-#: What `nice` a child has: logs may wait.
+#: The niceness of a child: logs may wait.
 NICENESS = 10
 
 
@@ -45,7 +45,7 @@ class Compressions:
         try:
             pid, pidfd = syscalls.clone3(0)
         except OSError:
-            os.close(source)  # no process is to be had: the file stays as it is
+            os.close(source)  # no process could be made: the file stays as it is
             return
         if pid == 0:
             _compress(source, f"{log.path}.new")

@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
+import errno
 import os
+
+from swarmlet.runtime.light import suppress
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from swarmlet.runtime.steps import SetLimit
+
 
 #: Bytes of a control file in one read; longer ones (cgroup.procs) take more.
 CONTROL_READ_BYTES = 16 * 1024
+REALTIME = "cpu.rt_runtime_us"
 
 
 def write_control(path: str, value: str) -> None:
@@ -18,6 +29,26 @@ def write_control(path: str, value: str) -> None:
         raise
     finally:
         os.close(fd)
+
+
+def set_limit(limit: SetLimit) -> None:
+    """Write it. Of real-time threads' time a group gets none that those above it have not."""
+    group, name = os.path.split(limit.path)
+    if name == REALTIME:
+        _make_room(group, int(limit.value))
+    write_control(limit.path, limit.value)
+
+
+def _make_room(group: str, wanted_us: int) -> None:
+    above = os.path.dirname(group)
+    if not os.path.exists(f"{os.path.dirname(above)}/cgroup.procs"):
+        return  # the root, which has all that there is
+    with os.scandir(above) as entries:
+        others = [entry.path for entry in entries if entry.is_dir() and entry.path != group]
+    total = wanted_us + sum(read_number(f"{other}/{REALTIME}") or 0 for other in others)
+    if total > (read_number(f"{above}/{REALTIME}") or 0):
+        _make_room(above, total)
+        write_control(f"{above}/{REALTIME}", str(total))
 
 
 def read_control(path: str) -> str:
@@ -41,6 +72,15 @@ def read_if_there(path: str) -> str:
         return ""
 
 
+def read_all(group: str, name: str) -> list[str]:
+    """Return the words of the control file *name* of *group* and of all groups below it.
+
+    An init such as systemd moves the processes of its container into groups of its own.
+    """
+    folders = (folder for folder, _, _ in os.walk(group))
+    return [word for folder in folders for word in read_if_there(f"{folder}/{name}").split()]
+
+
 def read_number(path: str) -> int | None:
     text = read_if_there(path).strip()
     return int(text) if text.isdecimal() else None
@@ -56,3 +96,41 @@ def read_flat(path: str, *, missing_ok: bool = False) -> dict[str, int]:
         raise
     pairs = (line.split() for line in text.splitlines())
     return {pair[0]: int(pair[1]) for pair in pairs if len(pair) == 2 and pair[1].isdecimal()}
+
+
+def apply_limits(writes: Sequence[SetLimit]) -> None:
+    """Write limits of a running group. Sync.
+
+    v1 wants memory+swap >= memory at every moment, so which of the two comes first depends on
+    whether they grow: a write that is refused is put off until the others are done, once.
+    """
+    put_off: list[SetLimit] = []
+    for write in writes:
+        try:
+            set_limit(write)
+        except OSError as failure:
+            if failure.errno != errno.EINVAL:
+                raise
+            put_off.append(write)
+    for write in reversed(put_off):
+        set_limit(write)
+    if put_off:
+        for write in writes:
+            set_limit(write)
+
+
+def move_processes(source: str, targets: Sequence[str]) -> None:
+    """Move every process of the cgroup2 *source* into the v1 groups *targets*. Sync.
+
+    A fork during the move may put a child in the old group, so it goes round until nothing is
+    left outside; the bound is against a fork bomb.
+    """
+    for target in targets:
+        for _ in range(100):
+            here = set(read_all(source, "cgroup.procs"))
+            outside = here - set(read_all(target, "cgroup.procs"))
+            if not outside:
+                break
+            for pid in outside:
+                with suppress(ProcessLookupError):
+                    write_control(f"{target}/cgroup.procs", pid)

@@ -1,4 +1,4 @@
-"""Docker's defaults: what a container gets when nobody says otherwise.
+"""Docker's defaults: what a container gets unless its options say otherwise.
 
 Pure. The lists are those of the Docker Engine (moby, `daemon/pkg/oci/defaults.go` and
 `daemon/pkg/oci/caps`) and of the OCI runtime specification's "Default Devices".
@@ -91,3 +91,8 @@ IPC_SYSCTLS = (
     "kernel.shmmni",
     "kernel.shm_rmid_forced",
 )
+
+#: Runtimes that are virtual machines (machines/): by the processor, and without its help.
+MACHINES = MACHINE, EMULATED = "vm", "vm-emulated"
+#: Where the image's root is in that of a machine's first process on the host.
+MACHINE_IMAGE = "image"

@@ -12,9 +12,13 @@ rule that fits decides, so later rules of the spec are laid down first.
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
 
 from swarmlet.runtime.spec import DeviceRule
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
 
 # <linux/bpf.h>: BPF_DEVCG_ACC_…, BPF_DEVCG_DEV_…
 ACCESS = {"m": 1, "r": 2, "w": 4}

@@ -3,7 +3,7 @@
 A container whose zygote has died, or was replaced on an upgrade, is adopted by the next one, and
 wait(2) tells only a parent. Kernels from 6.15 tell the exit by the pidfd; older ones, as those of
 Debian 12 and 13, by the process connector: a netlink group that names every process that ends. It
-is joined while somebody is adopted, and speaks only to the host's own namespaces.
+is joined while there are adopted processes, and speaks only to the host's own namespaces.
 
 Stdlib only.
 """
@@ -43,7 +43,7 @@ RECEIVE_BUFFER_BYTES = 256 * 1024
 
 
 class Exits:
-    """The wait statuses of watched processes. *connected*: ask the connector; None if need be."""
+    """The wait statuses of watched processes. *connected*: by the connector; None: if needed."""
 
     def __init__(self, poller: Poller, *, connected: bool | None = None) -> None:
         self._poller = poller
@@ -118,7 +118,7 @@ def _ask(sock: socket.socket, operation: int) -> None:
 
 
 def _only_exits(sock: socket.socket) -> None:
-    """Let the kernel keep forks, executions and the rest, which nobody here wants to wake for."""
+    """Have the kernel drop events of forks, executions and the rest, which would only wake us."""
     # The filter reads in network order what was written in the machine's.
     exits = int.from_bytes(PROC_EVENT_EXIT.to_bytes(4, sys.byteorder), "big")
     program = b"".join(
@@ -136,7 +136,7 @@ def _only_exits(sock: socket.socket) -> None:
 
 
 def _told_by_proc(pid: int) -> int | None:
-    """Return the status of a process that nobody has reaped yet."""
+    """Return the exit status of a zombie; None for any other process."""
     try:
         fields = read_stat(pid)
     except OSError:

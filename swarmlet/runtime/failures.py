@@ -6,6 +6,8 @@ import errno
 import os
 import posixpath
 
+from swarmlet.runtime.machines.steps import AskMachine, RunMachine
+from swarmlet.runtime.modulesteps import LoadModule, RunModule
 from swarmlet.runtime.steps import (
     AllowDevices,
     AttachTree,
@@ -27,7 +29,11 @@ from swarmlet.runtime.steps import (
 
 #: step (None is any), errno: what to do. The first that fits is said.
 ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
-    (CloneTree, errno.ENOENT, "make the source of the mount on this host, or use a volume"),
+    (
+        CloneTree,
+        errno.ENOENT,
+        "make the source of the mount on this host, or use a volume; a subpath must exist in it",
+    ),
     (
         HoldTree,
         errno.ENOENT,
@@ -78,7 +84,15 @@ ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
     (None, errno.EAGAIN, "raise the number of tasks of the daemon (TasksMax, ulimit -u)"),
 )
 #: Steps whose failure text is made for users and stands alone.
-SPEAKS_FOR_ITSELF = (Execute, ResolveUser, WriteDocument)
+SPEAKS_FOR_ITSELF = (
+    AskMachine,
+    Execute,
+    LoadModule,
+    ResolveUser,
+    RunMachine,
+    RunModule,
+    WriteDocument,
+)
 #: Control files of sets -> what is in them, and where the kernel lists what there is.
 SETS = {
     "cpuset.cpus": ("CPU", "/sys/devices/system/cpu/online"),
@@ -134,7 +148,9 @@ def explained(failure: OSError) -> str:
 
 def of_step(container_id: str, step: Step, code: int, text: str, path: str) -> RuntimeFailure:
     """Return the failure of *step* with what to do about it."""
-    name = wire_name(type(step))
+    # In a machine the command is executed by other hands.
+    kind_of = Execute if isinstance(step, AskMachine | RunMachine) and code else type(step)
+    name = wire_name(kind_of)
     if isinstance(step, SetLimit) and code in NOT_IN_SET:
         kind, listed = SETS.get(posixpath.basename(step.path), ("", ""))
         if kind:

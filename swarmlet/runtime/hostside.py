@@ -7,16 +7,15 @@ what is gone already, so a removal that was cut off is simply done again.
 from __future__ import annotations
 
 import _thread
-import contextlib
 import errno
 import os
 import select
 import stat
 import time
-from collections.abc import Sequence
 
 from swarmlet.files.trees import remove_tree
-from swarmlet.runtime import controls, quota, syscalls
+from swarmlet.runtime import controls, syscalls
+from swarmlet.runtime.light import suppress
 from swarmlet.runtime.steps import (
     AllowDevices,
     HoldTree,
@@ -35,6 +34,11 @@ from swarmlet.runtime.steps import (
     WriteText,
 )
 from swarmlet.runtime.subpath import part_of
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
 
 #: Seconds that killed processes get to leave their group.
 EMPTY_TIMEOUT = 10.0
@@ -77,10 +81,12 @@ def _execute(step: HostStep, trees: list[int]) -> None:
         case MakeDirectory(path, mode):
             make_directory(path, mode)
         case LimitFolders(paths, size_bytes):
+            from swarmlet.runtime import quota  # few layers have a limit
+
             quota.limit(paths, size_bytes)
         case MakeFifo(path, mode):
             os.mkfifo(path, mode)
-            if mode & 0o077:  # of the others' rights the umask may have taken some
+            if mode & 0o077:  # the umask may have cleared some of these bits
                 os.chmod(path, mode)
         case MakeHostNode():
             _make_node(step)
@@ -93,8 +99,8 @@ def _execute(step: HostStep, trees: list[int]) -> None:
                 file.write(text)
         case MakeCgroup():
             _make_cgroup(step)
-        case SetLimit(path, value):
-            controls.write_control(path, value)
+        case SetLimit():
+            controls.set_limit(step)
         case AllowDevices(cgroup, program):
             _allow_devices(cgroup, program)
         case KillCgroup(path):
@@ -104,7 +110,7 @@ def _execute(step: HostStep, trees: list[int]) -> None:
         case PruneCgroups(root, name):
             prune_cgroups(root, name)
         case RemoveFile(path):
-            with contextlib.suppress(FileNotFoundError):
+            with suppress(FileNotFoundError):
                 os.unlink(path)
         case RemoveTree(path):
             remove_tree(path)
@@ -130,9 +136,12 @@ def _hold_tree(step: HoldTree) -> int:
             fd,
             "",
             attr_set=step.attributes,
+            attr_clear=step.cleared,
             propagation=step.propagation,
             recursive=step.recursive,
         )
+        if step.top_attributes:
+            syscalls.mount_setattr(fd, "", attr_set=step.top_attributes)
     except BaseException:
         os.close(fd)
         raise
@@ -149,14 +158,14 @@ def make_directory(path: str, mode: int = 0o700) -> None:
         make_directory(os.path.dirname(os.path.abspath(path)), 0o711)
         make_directory(path, mode)
         return
-    if mode & 0o077:  # of the others' rights the umask may have taken some
+    if mode & 0o077:  # the umask may have cleared some of these bits
         os.chmod(path, mode)
 
 
 def _make_cgroup(step: MakeCgroup) -> None:
     if not (step.controllers or step.inherit):
         # Nearly always its parents are there.
-        with contextlib.suppress(FileNotFoundError, FileExistsError):
+        with suppress(FileNotFoundError, FileExistsError):
             os.mkdir(f"{step.root}/{step.name}")
             return
     for attempt in range(MKDIR_ATTEMPTS_MAX):
@@ -166,7 +175,7 @@ def _make_cgroup(step: MakeCgroup) -> None:
                 if step.controllers:
                     _enable(folder, step.controllers)
                 parent, folder = folder, f"{folder}/{name}"
-                with contextlib.suppress(FileExistsError):
+                with suppress(FileExistsError):
                     os.mkdir(folder)
                 for file in step.inherit:
                     if not controls.read_control(f"{folder}/{file}").strip():
@@ -208,7 +217,7 @@ def _kill_cgroup(path: str) -> None:
             return
         with open(f"{path}/cgroup.kill", "w") as file:
             file.write("1")
-        # A frozen group is killed as well, but whoever joined it later would stay frozen.
+        # A frozen group is killed as well, but a process that joined it later would stay frozen.
         with open(f"{path}/cgroup.freeze", "w") as file:
             file.write("0")
         _wait_empty(path, events)

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 
+from swarmlet.fields.errors import SpecError
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.cloning import owner_of
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.parts import IdMapping
 
@@ -51,7 +51,7 @@ _KERNELS_OWN = (
     "proc sysfs cgroup cgroup2 devpts mqueue debugfs tracefs securityfs binfmt_misc bpf pstore "
     "configfs efivarfs fusectl nsfs autofs rpc_pipefs selinuxfs"
 )
-#: Nobody's files: in a user namespace they are shown as they are.
+#: The kernel's own file systems: in a user namespace they are shown unmapped.
 KERNELS_OWN = frozenset(_KERNELS_OWN.split())
 
 #: Folders of proc and sysfs that the kernel keeps empty, for a file system to be mounted on.
@@ -92,8 +92,9 @@ class IdRanges:
                 host_id = self.base + number * self.size
                 return IdMapping(container_id=0, host_id=host_id, size=self.size)
         raise SpecError(
-            f"namespaces.user: all {ranges} ranges of ids are in use: give "
-            f"{OWNER} more in /etc/subuid and /etc/subgid, or use namespaces.user=host"
+            "namespaces.user",
+            f"all {ranges} ranges of ids are in use: give "
+            f"{OWNER} more in /etc/subuid and /etc/subgid, or use namespaces.user=host",
         )
 
 
@@ -185,7 +186,7 @@ def mount_refusal(host: Host, source: str, fstype: str = "") -> str:
 
 
 def is_visible(fstype: str, mountinfo: str) -> bool:
-    """Whether a user namespace may mount *fstype* (proc, sysfs) anew.
+    """Whether a user namespace may mount *fstype* (proc, sysfs) again.
 
     The kernel lets it if one such mount, which can be written to, shows everything already, so
     that no other mount covers any of its files (mount_too_revealing in fs/namespace.c). Those on
@@ -204,11 +205,22 @@ def is_visible(fstype: str, mountinfo: str) -> bool:
 
 def file_system_of(path: str, mountinfo: str) -> str:
     """Return the type of the file system that *path* is on, from /proc/self/mountinfo."""
+    _, _, right = _mount_of(path, mountinfo).partition(" - ")
+    return right.split()[0] if right else ""
+
+
+def is_shared(path: str, mountinfo: str) -> bool:
+    """Whether what is mounted below *path* can reach other mount namespaces."""
+    left, _, _ = _mount_of(path, mountinfo).partition(" - ")
+    return any(word.startswith("shared:") for word in left.split()[6:])
+
+
+def _mount_of(path: str, mountinfo: str) -> str:
+    """Return the line of the mount that *path* is on; "" if there is none."""
     best, found = "", ""
     for line in mountinfo.splitlines():
-        left, _, right = line.partition(" - ")
-        target = left.split()[4].replace("\\040", " ")
+        target = line.split()[4].replace("\\040", " ")
         inside = f"{path}/".startswith(f"{target.rstrip('/')}/")
         if inside and len(target) >= len(best):
-            best, found = target, right.split()[0]
+            best, found = target, line
     return found

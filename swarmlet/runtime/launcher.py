@@ -6,28 +6,30 @@ means). `Launcher` has the steps of `Plan.launch`; child.py adds those of the bi
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import fcntl
-import json
 import os
 import posixpath
 import resource
-import signal
-import socket
 import stat
 import struct
 import termios
 
-from swarmlet.runtime import syscalls
+from swarmlet.plainjson import dumps
+from swarmlet.runtime import channels, syscalls
+from swarmlet.runtime.light import signal, suppress
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # typing costs the zygote half a megabyte
-    from typing import Any
+    from collections.abc import Sequence
+    from typing import Any, NoReturn
+
+    from swarmlet.runtime.wasm import Code
+    from swarmlet.runtime.wasmprogram import Program
 
 #: Bytes of /etc/passwd or /etc/group that are read: the image wrote them.
 ACCOUNTS_BYTES_MAX = 1 << 20
-#: Groups that a user may be in (NGROUPS_MAX is 65536; nobody has that many).
+#: Groups that a user may be in (NGROUPS_MAX is 65536; no user has that many).
 GROUPS_MAX = 1024
 #: The exit code of a child that failed before execve; shells use it for "not found".
 EXIT_FAILED = 127
@@ -77,6 +79,7 @@ class Linux:
     setresgid = staticmethod(os.setresgid)
     setresuid = staticmethod(os.setresuid)
     access = staticmethod(os.access)
+    set_inheritable = staticmethod(os.set_inheritable)
     execve = staticmethod(os.execve)
     fork = staticmethod(os.fork)  # noqa: TID251 (a child of the zygote, which has one thread)
     getpid = staticmethod(os.getpid)
@@ -84,7 +87,8 @@ class Linux:
     tcsetpgrp = staticmethod(os.tcsetpgrp)
     pthread_sigmask = staticmethod(signal.pthread_sigmask)
     setrlimit = staticmethod(resource.setrlimit)
-    send_fds = staticmethod(socket.send_fds)
+    channel = staticmethod(channels.Channel)
+    send_fds = staticmethod(channels.send_fds)
     unshare = staticmethod(syscalls.unshare)
     setns = staticmethod(syscalls.setns)
     mount = staticmethod(syscalls.mount)
@@ -116,22 +120,18 @@ class Linux:
     def take_terminal(fd: int) -> None:
         fcntl.ioctl(fd, termios.TIOCSCTTY, 0)
 
-    @staticmethod
-    def internet_socket() -> socket.socket:
-        return socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
-
 
 class Launcher:
     """The state that steps of one birth share. *pidfd* is the container to enter, for an exec."""
 
-    #: whether the user's main group is one of the additional ones, too. As in Docker: who is taken
-    #: out of it by setgid would else pass a file's "not for this group" (CVE-2022-36109)
+    #: whether the user's main group is one of the additional ones, too. As in Docker: a process
+    #: that left it by setgid would else pass a file's "not for this group" (CVE-2022-36109)
     adds_own_group = True
 
     def __init__(
         self,
         kernel: Linux,
-        channel: socket.socket,
+        channel: channels.Channel,
         *,
         streams: list[int] | None = None,
         trees: dict[str, int] | None = None,
@@ -148,6 +148,8 @@ class Launcher:
         self.home = "/"
         self.kept_above = 3  # from this descriptor on nothing is left to the command
         self.capabilities = (0, 0, 0)  # effective, permitted, inheritable
+        self.module: Code | None = None  # what load_module found
+        self.program: Program | None = None  # what runs it where there is no package
 
     def perform(self, steps: list[Any], *, first: int = 0) -> None:
         """Do *steps* in order; a failure is reported with its index and ends the process."""
@@ -164,7 +166,7 @@ class Launcher:
     def report(self, step: int, code: int, text: str, path: str) -> None:
         message = {"step": step, "errno": code, "text": text[:2048], "path": path[:1024]}
         try:
-            self.channel.send(json.dumps(message).encode())
+            self.channel.send(dumps(message).encode())
         finally:  # the container's filter may forbid it to say more
             os._exit(EXIT_FAILED)
 
@@ -253,7 +255,7 @@ class Launcher:
             except FileNotFoundError:
                 continue  # the first one came with Linux 5.1
             try:
-                # CVE-2019-16884: a volume of the image may lie over /proc, and confine nobody.
+                # CVE-2019-16884: a volume of the image may cover /proc: then nothing is confined.
                 if not self.kernel.is_proc(fd):
                     text = "something is mounted over /proc, so no AppArmor profile can be entered"
                     raise OSError(errno.EPERM, text, path)
@@ -267,12 +269,14 @@ class Launcher:
         raise OSError(errno.ENOENT, "this kernel has no AppArmor", profile)
 
     def restrict_paths(self, handled: int, rules: list[tuple[str, int]]) -> None:
+        # The program that runs a module has no path here, and so would be below none of the rules.
+        given = [] if self.program is None else self.program.rules()
         opened = []
         for path, rights in rules:
             fd = self.kernel.open(path, os.O_PATH | os.O_CLOEXEC)
             folder = stat.S_ISDIR(self.kernel.stat(fd).st_mode)
             opened.append((fd, rights if folder else rights & syscalls.LANDLOCK_OF_FILES))
-        self.kernel.landlock(handled, opened)
+        self.kernel.landlock(handled, [*opened, *given])
         for fd, _ in opened:
             self.kernel.close(fd)
 
@@ -289,13 +293,62 @@ class Launcher:
             self.kernel.tcsetpgrp(self.terminal, self.kernel.getpid())
         self.kernel.pthread_sigmask(signal.SIG_SETMASK, ())
 
+    def run_module(
+        self, paths: list[str], args: list[str], env: list[str], seccomp: bytes | None
+    ) -> None:
+        variables = dict(entry.split("=", 1) for entry in env)
+        variables.setdefault("HOME", self.home)
+        if self.program is not None:
+            words, variables = self.program.command(paths, args, variables)
+            self._become(words[0], words, variables, seccomp, self.program.descriptors)
+        from swarmlet.runtime import wasm  # load_module has imported it
+
+        code = wasm.load(self.module, paths)
+        self._stay(args[0], seccomp)
+        run = wasm.begin(code, args, variables)
+        self.channel.close()
+        os._exit(run())
+
+    def run_machine(
+        self,
+        qemu: list[str],
+        network: list[str],
+        setup: dict[str, Any],
+        plan: bytes,
+        seccomp: bytes | None,
+    ) -> None:
+        from swarmlet.runtime.machines import keeper  # load_keeper has imported it
+
+        self._stay("machine", seccomp)
+        os._exit(keeper.run(qemu, network, setup, plan, self.channel.close))
+
+    def ask_machine(self, plan: bytes, seccomp: bytes | None) -> None:
+        from swarmlet.runtime.machines import keeper
+
+        self._stay("machine-exec", seccomp)
+        os._exit(keeper.ask(plan, self.channel.close))
+
     def execute(self, args: list[str], env: list[str], seccomp: bytes | None) -> None:
         variables = dict(entry.split("=", 1) for entry in env)
         variables.setdefault("HOME", self.home)
-        command = args[0]
-        path = self._find(command, variables.get("PATH", ""))
+        path = self._find(args[0], variables.get("PATH", ""))
+        self._become(path, args, variables, seccomp)
+
+    # What steps share.
+
+    def _become(
+        self,
+        path: str,
+        args: list[str],
+        variables: dict[str, str],
+        seccomp: bytes | None,
+        given: Sequence[int] = (),
+    ) -> NoReturn:
+        """Execute the program at *path*, which gets the descriptors *given*. Raises LaunchError."""
         # CVE-2024-21626 and whatever comes next: nothing of the zygote's is open after execve.
         self.kernel.close_range(self.kept_above, 0xFFFFFFFF, syscalls.CLOSE_RANGE_CLOEXEC)
+        for fd in given:
+            self.kernel.set_inheritable(fd, True)
         head = b""
         if seccomp is not None:
             # Now, since the filter may forbid to look at what execve refuses.
@@ -307,10 +360,23 @@ class Launcher:
             if failure.errno == errno.E2BIG:
                 text = _too_long(args, variables)
             else:
-                text = _explain(head or _head(self.kernel, path), command, failure.errno or 0)
+                text = _explain(head or _head(self.kernel, path), args[0], failure.errno or 0)
             raise LaunchError(failure.errno, text, path) from None
 
-    # What steps share.
+    def _stay(self, command: str, seccomp: bytes | None) -> None:
+        """Do what execve would, for a command that this process is itself.
+
+        Close what is not the command's, and leave rights to root alone. It executes nothing that
+        could gain any, and so can be below a filter without them.
+        """
+        spoken = self.channel.fileno()
+        self.kernel.close_range(self.kept_above, spoken - 1, 0)
+        self.kernel.close_range(spoken + 1, 0xFFFFFFFF, 0)
+        self.kernel.capset(*((0, 0, 0) if self.uid else self.capabilities))
+        self.kernel.prctl(syscalls.PR_SET_NO_NEW_PRIVS, 1)
+        syscalls.set_process_title(posixpath.basename(command))
+        if seccomp is not None:
+            self.kernel.load_seccomp(seccomp)
 
     def _write_file(self, path: str, value: bytes) -> None:
         fd = self.kernel.open(path, os.O_WRONLY | os.O_CLOEXEC)
@@ -348,7 +414,8 @@ class Launcher:
                 self.uid = int(user)
                 return
         if entry is None or not (entry[2].isdecimal() and entry[3].isdecimal()):
-            raise LaunchError(errno.ENOENT, f'user "{user}" not found in the image', "/etc/passwd")
+            text = f"unable to find user {user}: no matching entries in passwd file"
+            raise LaunchError(errno.ENOENT, text, "/etc/passwd")
         self.uid, self.gid, self.home = int(entry[2]), int(entry[3]), entry[5] or "/"
 
     def _resolve_group(self, group: str, groups: list[list[str]]) -> int:
@@ -357,7 +424,8 @@ class Launcher:
             return int(entry[2])
         if group.isdecimal():
             return int(group)
-        raise LaunchError(errno.ENOENT, f'group "{group}" not found in the image', "/etc/group")
+        text = f"unable to find group {group}: no matching entries in group file"
+        raise LaunchError(errno.ENOENT, text, "/etc/group")
 
     def _find(self, command: str, search: str) -> str:
         """Return the path of *command*, as execvp(3) would find it."""
@@ -396,7 +464,7 @@ def be_init(command: int, capabilities: tuple[int, int, int], seccomp: bytes | N
         while True:
             number = signal.sigwait(ALL_SIGNALS)
             if number != signal.SIGCHLD:
-                with contextlib.suppress(ProcessLookupError):
+                with suppress(ProcessLookupError):
                     os.kill(command, number)
                 continue
             while True:
@@ -437,6 +505,16 @@ def _too_long(args: list[str], variables: dict[str, str]) -> str:
     )
 
 
+def other_machine(head: bytes) -> str:
+    """Say for which machine the program is that begins with *head*; "" if it is for this one."""
+    if not head.startswith(b"\x7fELF") or len(head) < 20:
+        return ""
+    # elf(5): e_machine is at byte 18, in the byte order that byte 5 tells.
+    (number,) = struct.unpack_from(">H" if head[5] == 2 else "<H", head, 18)
+    built_for, here = ELF_MACHINES.get(number, f"machine {number}"), os.uname().machine
+    return f"built for {built_for}, this host is {here}" if built_for != here else ""
+
+
 def _explain(head: bytes, command: str, code: int) -> str:
     """Say why execve(2) refused the file that begins with *head*."""
     if code == errno.ENOENT:
@@ -454,12 +532,8 @@ def _explain(head: bytes, command: str, code: int) -> str:
             return f'command "{command}" needs a dynamic loader that is not in the image'
         return f'command "{command}" not found in the image'
     if code == errno.ENOEXEC:
-        if head.startswith(b"\x7fELF") and len(head) >= 20:
-            # elf(5): e_machine is at byte 18, in the byte order that byte 5 tells.
-            (number,) = struct.unpack_from(">H" if head[5] == 2 else "<H", head, 18)
-            built_for, here = ELF_MACHINES.get(number, f"machine {number}"), os.uname().machine
-            if built_for != here:
-                return f'command "{command}" is built for {built_for}, this host is {here}'
+        if other := other_machine(head):
+            return f'command "{command}" is {other}'
         if head.startswith((b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")):
             return (
                 f'command "{command}" begins with a byte-order mark, which hides its #! line from '

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 #: Docker's own bound (daemon/logger/copier.go).
 LINE_BYTES_MAX = 16 * 1024
-#: Bytes written at once, after which the file may be rotated.
+#: The most that is written at once.
 BATCH_BYTES = 64 * 1024
 LINE_END = "\udfff".encode(errors="surrogatepass")
 
@@ -68,7 +68,8 @@ class JsonFileLog:
             data = _entries(text, tail)
             start = 0
             while start < len(data):
-                end = data.find(b"\n", start + BATCH_BYTES) + 1 or len(data)
+                room = max(self.file_bytes_max - self._size, 1)
+                end = data.find(b"\n", start + min(room, BATCH_BYTES) - 1) + 1 or len(data)
                 self._write(data[start:end])
                 start = end
 

@@ -13,10 +13,10 @@ from swarmlet.runtime.spec import LogConfig
 
 
 def read_address(text: str) -> tuple[str, int] | str:
-    """Host and port of `udp://HOST:PORT`; any other text is the path of a socket."""
-    if not text.startswith("udp://"):
+    """Host and port of `udp://HOST:PORT` or `tcp://…`; any other text is the path of a socket."""
+    if not text.startswith(("udp://", "tcp://")):
         return text
-    host, _, port = text.removeprefix("udp://").rpartition(":")
+    host, _, port = text[len("udp://") :].rpartition(":")
     return host.strip("[]"), int(port)
 
 
@@ -31,13 +31,15 @@ async def found_address(container_id: str, text: str) -> str:
     try:
         found = await trio.socket.getaddrinfo(*place, type=trio.socket.SOCK_DGRAM)
     except OSError as exc:
-        reason = f"its log's server {place[0]} is not known here: {exc.strerror}"
+        reason = f"its log's server {place[0]} cannot be found: {exc.strerror}"
         raise RuntimeFailure(container_id, reason) from None
-    host, port = map(str, found[0][4][:2])
-    return f"udp://[{host}]:{port}"
+    # `localhost` is ::1 first, but servers listen at 127.0.0.1, which is also where Docker sends.
+    chosen = min((entry[4] for entry in found), key=lambda address: address[0] == "::1")
+    host, port = map(str, chosen[:2])
+    return f"{text[:3]}://[{host}]:{port}"
 
 
-#: What no name of a field in the journal has.
+#: Characters that the name of a journal field cannot have.
 NO_FIELD = re.compile("[^A-Z0-9_]")
 
 
@@ -73,5 +75,9 @@ def log_request(
         "attributes": dict(log.attributes),
     }
     if (server := log.server) is not None:
-        request["server"] = {**asdict(server), "address": read_address(server.address)}
+        request["server"] = {
+            **asdict(server),
+            "address": read_address(server.address),
+            "connects": server.address.startswith("tcp://") or server.form.startswith("fluentd"),
+        }
     return request

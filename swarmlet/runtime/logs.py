@@ -19,21 +19,26 @@ import re
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
-from typing import BinaryIO, NamedTuple, cast
+from typing import BinaryIO, TypeAlias, cast
 
 import trio
 
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.birth import EXIT_FILE
 from swarmlet.runtime.compressing import INODE_AT, INODE_MASK
+from swarmlet.runtime.logfile import LINE_END
+from swarmlet.runtime.validation import ROTATED_MAX
 from swarmlet.waiting import run_stoppable
 
-#: Bytes read from a log file at a time. To parse them takes the daemon's loop half a millisecond.
-READ_BYTES = 64 * 1024
+#: Bytes read from a log file at a time. To parse them takes the daemon's loop half a millisecond,
+#: and a whole one if the container wrote line by line. Larger ones are mapped again for each read.
+READ_BYTES = 120 * 1024
+#: So many reads for one visit to the worker thread, which costs as much as parsing what one brings.
+READS_AT_ONCE = 8
+#: Entries of fewer bytes are no run: to look for its end would cost more than to parse each.
+RUN_BYTES_MIN = 8192
 #: A line of a log file: 16 KiB of text, each byte at most six in JSON, and the rest.
 ENTRY_BYTES_MAX = 128 * 1024
-#: Numbers that a rotated file may have (spec: log.files_max is 100 at most).
-FILES_MAX = 1000
 _MASK = (
     syscalls.IN_MODIFY
     | syscalls.IN_CREATE
@@ -43,12 +48,11 @@ _MASK = (
 )
 
 
-class LogLine(NamedTuple):
-    """One entry: *data* ends with b"\\n" unless the line was cut or unended."""
-
-    stream: str
-    time_text: str  # as in the file, with nanoseconds
-    data: bytes
+#: Entries that were written at once: their stream, their time as in the file, with nanoseconds, and
+#: their lines, each of which ends with b"\\n" unless it was cut or unended. Logs have millions of
+#: lines, so none has an object of its own but its bytes. For who needs no times, what follows each
+#: other on one stream may be one, with the time of the first.
+Entries: TypeAlias = tuple[str, str, list[bytes]]
 
 
 async def read_logs(
@@ -60,16 +64,19 @@ async def read_logs(
     until: datetime | None = None,
     stdout: bool = True,
     stderr: bool = True,
+    timed: bool = True,
     ended: Callable[[], bool] = lambda: True,
-) -> AsyncGenerator[list[LogLine], None]:
+) -> AsyncGenerator[list[Entries], None]:
     """Yield the entries of the log at *path*, oldest first, in pieces of those that are there.
 
     With *follow*, go on until *ended* says that the container writes no more; without, to where the
     log ends now, however fast it grows. *tail* counts entries of both streams, as Docker does.
+    Without *timed*, lines of one stream come together, with one time, which takes half as long.
     """
     wanted = {name for name, on in (("stdout", stdout), ("stderr", stderr)) if on}
-    # Python knows microseconds: all of the last one are in.
+    # Python knows microseconds: entries of the whole last one are included.
     last_moment = until.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f999Z") if until else ""
+    timed = timed or bool(last_moment)
     reader = _Reader(path, follow=follow)
     watch = -1
     try:
@@ -83,18 +90,21 @@ async def read_logs(
         while True:
             # The order matters: what is written before the end is read after it was seen.
             over = not follow or ended() or _has_exited(path)
-            text = await trio.to_thread.run_sync(reader.read)
-            # Here and not in the thread: that would hold Python's lock each time others need it.
-            piece = [line for line in parse_entries(text) if line.stream in wanted]
-            if last_moment:
-                late = (n for n, line in enumerate(piece) if _time_of(line) > last_moment)
-                if (first := next(late, None)) is not None:
-                    if first:
-                        yield piece[:first]
-                    return
-            if piece:
-                yield piece
-            if text:
+            texts = await trio.to_thread.run_sync(reader.read_some)
+            for text in texts:
+                # Here, not in the thread: that would hold Python's lock each time others need it.
+                piece = parse_entries(text, timed=timed)
+                if len(wanted) < 2:
+                    piece = [entries for entries in piece if entries[0] in wanted]
+                if last_moment:
+                    late = (n for n, entries in enumerate(piece) if _time_of(entries) > last_moment)
+                    if (first := next(late, None)) is not None:
+                        if first:
+                            yield piece[:first]
+                        return
+                if piece:
+                    yield piece
+            if texts:
                 continue
             if over:
                 return
@@ -113,8 +123,99 @@ def _has_exited(path: str) -> bool:
     return not os.path.exists(path) or os.path.exists(f"{folder}/{EXIT_FILE}")
 
 
-def parse_entries(text: bytes) -> list[LogLine]:
-    """Return the entries in *text*, whole lines of the file, without those that are torn."""
+#: What stands in each of our entries before its text, and behind it.
+_BEFORE, _BEHIND = b'{"log":"', b'","stream":"'
+#: Steps to the end of a run: the last is shorter than any entry.
+_STEPS = [1 << power for power in range(15, 5, -1)]
+
+
+def parse_entries(text: bytes, *, timed: bool = True) -> list[Entries]:
+    """Return the entries in *text*, whole lines of the file, without those that are torn.
+
+    What a container wrote at once is a run of entries that are alike but for their texts, and is
+    parsed as one; what it wrote line by line only if the times do not matter.
+    """
+    found: list[Entries] = []
+    start = 0
+    while start < len(text):
+        end, behind = _end_of_run(text, start)
+        run = _parse_run(text[start:end], behind) if end - start > RUN_BYTES_MIN else None
+        if run is not None:
+            found.append(run)
+        else:
+            end = text.find(b"\n", start + RUN_BYTES_MIN) + 1 or len(text)
+            piece = text[start:end]
+            found += (not timed and _parse_stream(piece)) or _parse_each(piece)
+        start = end
+    return found
+
+
+#: What stands between two texts: a stream and a time, which have one length, and constant words.
+_ENDED, _BETWEEN = b'\\n","stream":"', b'"}\n' + _BEFORE
+_MIDDLES = {_ENDED + stream + b'","time":"' for stream in (b"stdout", b"stderr")}
+_TIME_BYTES = len("2024-01-01T00:00:00.123456789Z")
+_MIDDLE_BYTES = len(min(_MIDDLES))
+
+
+def _parse_stream(text: bytes) -> list[Entries]:
+    """Return the entries in *text* as one; none if they differ in more than their times."""
+    # No text has a quote that is not escaped, so this is between two entries and nowhere else.
+    parts = text[len(_BEFORE) : -len(_BETWEEN) + len(_BEFORE)].split(_BETWEEN)
+    behind = -_TIME_BYTES - _MIDDLE_BYTES
+    middles = {part[behind:-_TIME_BYTES] for part in parts}
+    middle = middles.pop()
+    is_ours = text.startswith(_BEFORE) and text.count(b"\n") == len(parts)
+    if middles or middle not in _MIDDLES or not is_ours:
+        return []
+    stream = middle[len(_ENDED) :][:6].decode()
+    time = parts[0][-_TIME_BYTES:].decode()
+    try:
+        return [(stream, time, _plain([part[:behind] for part in parts], text))]
+    except ValueError:
+        return []  # not ours
+
+
+def _end_of_run(text: bytes, start: int) -> tuple[int, bytes]:
+    """Return where the run of entries ends that begins at *start*, and what follows their texts.
+
+    It is the same in the whole run, whose end a binary search finds.
+    """
+    end = text.find(b"\n", start) + 1 or len(text)
+    behind = text[text.find(_BEHIND, start, end) : end]
+    if not text.endswith(behind, start, text.find(b"\n", end) + 1):
+        return end, behind  # it was written alone, as most are
+    for step in _STEPS:
+        further = text.find(b"\n", end + step) + 1
+        if text.endswith(behind, start, further):
+            end = further
+    return end, behind
+
+
+def _parse_run(text: bytes, behind: bytes) -> Entries | None:
+    """Return the entries in *text*, which have *behind* after their texts; None if one has not."""
+    ended = b"\\n" + behind
+    lines = text[len(_BEFORE) : -len(ended)].split(ended + _BEFORE)
+    if text.count(b"\n") != len(lines) or not text.startswith(_BEFORE) or not text.endswith(ended):
+        return None
+    try:
+        found = json.loads(_BEFORE + behind)
+        return found["stream"], found["time"], _plain(lines, text)
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return None  # not ours
+
+
+def _plain(lines: list[bytes], text: bytes) -> list[bytes]:
+    """Return *lines* as they were written. They are from *text*, without their escaped ends."""
+    if text.count(b"\\") > len(lines):  # more than the ends of lines is escaped
+        marked = LINE_END.join(lines)
+        plain = marked.replace(b'\\"', b'"')
+        if b"\\" in plain:  # not only quotes
+            plain = json.loads(b'"%b"' % marked, strict=False).encode(errors="surrogatepass")
+        lines = plain.split(LINE_END)
+    return [line + b"\n" for line in lines]
+
+
+def _parse_each(text: bytes) -> list[Entries]:
     try:
         # All at once, as one array, takes a third of the time.
         return [_entry(found) for found in json.loads(b"[%b]" % text[:-1].replace(b"\n", b","))]
@@ -122,7 +223,7 @@ def parse_entries(text: bytes) -> list[LogLine]:
         return [line for raw in text.split(b"\n") if (line := parse_entry(raw)) is not None]
 
 
-def parse_entry(raw: bytes) -> LogLine | None:
+def parse_entry(raw: bytes) -> Entries | None:
     """Return the entry in one line of the file; None for a torn one."""
     try:
         return _entry(json.loads(raw))
@@ -130,8 +231,8 @@ def parse_entry(raw: bytes) -> LogLine | None:
         return None
 
 
-def _entry(found: dict[str, str]) -> LogLine:
-    return LogLine(found["stream"], found["time"], found["log"].encode())
+def _entry(found: dict[str, str]) -> Entries:
+    return found["stream"], found["time"], [found["log"].encode()]
 
 
 def parse_time(text: str) -> datetime:
@@ -149,8 +250,8 @@ def sortable_time(time: datetime) -> str:
     return time.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f000Z")
 
 
-def _time_of(line: LogLine) -> str:
-    text = line.time_text
+def _time_of(entry: Entries) -> str:
+    text = entry[1]
     if len(text) == len("2024-01-01T00:00:00.123456789Z") and text[-1] == "Z":  # as ours all are
         return text
     try:
@@ -251,7 +352,7 @@ class _File:
     def place_in(self, paths: Sequence[str]) -> int:
         """Return which of *paths*, oldest first, is this file now, -1 for none."""
         own = os.fstat(self.stream.fileno()).st_ino
-        # Open here, so its number is no newer file's; that of an older one it may have been.
+        # Open here, so its number is not that of a newer file; it may have been an older one's.
         for index in reversed(range(len(paths))):
             with contextlib.suppress(OSError):
                 if os.stat(paths[index]).st_ino == own:
@@ -321,6 +422,15 @@ class _Reader:
         if since:
             self._file.seek_time(since, go_on)
 
+    def read_some(self) -> list[bytes]:
+        """Return the next whole lines, as several reads gave them; none when there are none yet."""
+        texts: list[bytes] = []
+        while len(texts) < READS_AT_ONCE and (text := self.read()):
+            texts.append(text)
+            if len(text) < READ_BYTES // 2:
+                break  # most likely there is no more
+        return texts
+
     def read(self) -> bytes:
         """Return the next whole lines, none when there are none yet."""
         while True:
@@ -341,7 +451,7 @@ class _Reader:
                 return b""
 
     def _take(self, file: _File) -> None:
-        """Have *file* at hand in place of the one that is."""
+        """Go on with *file* in place of the file at hand."""
         if self._file is not None and self._file not in (file, self._last):
             self._file.stream.close()
         self._file = file
@@ -374,7 +484,7 @@ class _Reader:
     def _existing(self) -> list[str]:
         """Return the files of the set, oldest first."""
         rotated = []
-        for number in range(1, FILES_MAX):
+        for number in range(1, ROTATED_MAX):
             names = (f"{self._path}.{number}", f"{self._path}.{number}.gz")
             found = next((name for name in names if os.path.exists(name)), None)
             if found is None:

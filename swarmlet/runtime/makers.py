@@ -1,4 +1,4 @@
-"""Who makes the processes of a container: the supervisor's one seam towards them.
+"""The makers of a container's processes: the supervisor's one seam towards them.
 
 A `Maker` turns a spec into a plan, and asks the zygote for what only a parent can do. Everything
 else (groups and limits, logs, exits, adoption, removal) is the supervisor's and the same for all.
@@ -16,6 +16,7 @@ from typing import Any, Protocol
 
 import trio
 
+from swarmlet.files.memory import memory_file
 from swarmlet.runtime.cgroups import Driver
 from swarmlet.runtime.client import Answer
 from swarmlet.runtime.host import Host
@@ -24,7 +25,7 @@ from swarmlet.runtime.rootfs import Place
 from swarmlet.runtime.seccomp import Filters
 from swarmlet.runtime.spec import ContainerSpec, Process
 from swarmlet.runtime.state import ContainerState
-from swarmlet.runtime.steps import ChildStep, wire
+from swarmlet.runtime.steps import BirthStep, ChildStep, LaunchStep, wire
 
 MARSHAL_VERSION = 4
 
@@ -50,7 +51,7 @@ class Zygote(Protocol):
 
 class Maker(Protocol):
     async def plan(self, spec: ContainerSpec, place: Place) -> Plan:
-        """Return what is to be done for *spec*. Raises SpecError for what cannot be."""
+        """Return what is to be done for *spec*. Raises SpecError for what is invalid."""
         ...
 
     async def create(
@@ -141,9 +142,7 @@ class Own:
         exec_id: str,
         streams: Sequence[int],
     ) -> Answer:
-        host, driver = self._zygote.host, self._zygote.driver
-        filter_ = await self._filter(state.spec, process)
-        birth, launch = exec_plan(process, state.spec, host, driver, place.id, filter_)
+        birth, launch = await self._exec_steps(state.spec, process, place)
 
         async def steps() -> Sequence[ChildStep]:
             return [*birth, *launch]
@@ -156,10 +155,16 @@ class Own:
                 [plan_fd, *streams],
                 steps=steps,
                 exec=exec_id,
-                cgroup=driver.unified(place.id),
+                cgroup=self._zygote.driver.unified_of(place.id, state.pid),
             )
         finally:
             os.close(plan_fd)
+
+    async def _exec_steps(
+        self, spec: ContainerSpec, process: Process, place: Place
+    ) -> tuple[list[BirthStep], list[LaunchStep]]:
+        filter_ = await self._filter(spec, process)
+        return exec_plan(process, spec, self._zygote.host, self._zygote.driver, place, filter_)
 
     async def delete(self, place: Place) -> None:
         """There is nothing beside what the supervisor removes."""
@@ -169,7 +174,7 @@ def plan_file(
     birth: Sequence[ChildStep], launch: Sequence[ChildStep], *, wait: bool, mapped: bool
 ) -> int:
     """Return a descriptor with the child's plan; its pages are gone when it is closed."""
-    fd = os.memfd_create("plan", os.MFD_CLOEXEC)
+    fd = memory_file("plan")
     plan = {"birth": wire(birth), "launch": wire(launch), "wait": wait, "mapped": mapped}
     # Not JSON: it would be a tenth of a millisecond for each of the two, and secrets are bytes.
     # Both ends are ours, and this version of the form has been the same since Python 3.4.

@@ -8,16 +8,19 @@ writable layer is then worth nothing without the very layers that it was written
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
 
 #: "index" as well: with it a layer that a container writes to cannot be read beside it.
 WHOLE = "index=off,metacopy=off,redirect_dir=off"
 #: In a user namespace: "off" may mean "follow those that are there", which is refused there.
 WHOLE_OF_USERS = "index=off,metacopy=off,redirect_dir=nofollow"
 #: In the work directory after a mount with "volatile" (overlayfs.rst), which refuses the next one:
-#: a power cut would have damaged the layer. But then nobody would want it again.
+#: a power cut may have damaged the layer. But after one no such layer is used again.
 VOLATILE_MARK = "work/incompat"
-#: To see what an overlay with the kernel's own defaults left: whoever mounts so writes the same.
+#: For layers that were written with the kernel's own defaults; such a mount writes the same.
 AS_BEGUN = "index=off,metacopy=on,redirect_dir=on"
 
 
@@ -33,7 +36,7 @@ def mount_options(
     """Return the data for mount(2): *layers*, topmost first, under *upper* if there is one.
 
     *user_xattrs*: the marks are in user.overlay.*, as in a user namespace they must be.
-    *volatile*: nothing in *upper* need outlive a power cut, so nobody waits for the disk.
+    *volatile*: nothing in *upper* need outlive a power cut, so it is never synced to the disk.
     Not *whole*: as earlier releases did where the kernel's defaults are on.
     """
     options = [f"lowerdir={':'.join(layers)}"]

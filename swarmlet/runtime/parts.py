@@ -5,14 +5,13 @@ Pure. Sizes are bytes, times seconds unless a name says otherwise. `spec.py` put
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import defaults
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.values import field, named_value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
     from typing import Literal, TypeAlias
 
 #: "private" (new and empty), "host" (the daemon's own), or the path of a namespace file.
@@ -62,7 +61,7 @@ class Capabilities:
 def _capability_names(path: str, names: Iterable[str]) -> set[str]:
     full = {"ALL" if n.upper() == "ALL" else f"CAP_{n.upper().removeprefix('CAP_')}" for n in names}
     for name in sorted(full - {"ALL", *defaults.CAPABILITIES}):
-        raise SpecError(f"capabilities.{path}: there is no {name}")
+        raise SpecError(f"capabilities.{path}", f"there is no {name}")
     return full
 
 
@@ -136,6 +135,7 @@ class Mount:
     mode: int = 0o1777  # tmpfs
     data: tuple[str, ...] = ()  # tmpfs: more of the kernel's options, such as uid=5
     subpath: str = ""  # what there is to see of *source*; no links in it are followed
+    writable_below: bool = False  # *readonly* is not for what is mounted below *source*
 
     @property
     def tmpfs_data(self) -> tuple[str, ...]:
@@ -186,13 +186,14 @@ class IdMapping:
 
 @named_value
 class IoLimit:
-    """Limits of a block device, `major:minor`; None is no limit."""
+    """Limits of a block device, `major:minor`; None: unlimited."""
 
     device: str
     read_bytes_per_second: int | None = None
     write_bytes_per_second: int | None = None
     read_operations_per_second: int | None = None
     write_operations_per_second: int | None = None
+    weight: int | None = None  # 10 to 1000, in place of the group's
 
 
 @named_value
@@ -205,7 +206,7 @@ class HugetlbLimit:
 
 @named_value
 class Resources:
-    """Limits; None is no limit. Field names follow the OCI's and Docker's."""
+    """Limits; None: unlimited. Field names follow the OCI's and Docker's."""
 
     memory_bytes: int | None = None
     memory_swap_bytes: int | None = None  # memory and swap together; -1 is unlimited
@@ -218,16 +219,21 @@ class Resources:
     pids_max: int | None = None
     io: tuple[IoLimit, ...] = ()
     hugetlb: tuple[HugetlbLimit, ...] = ()
+    # What not every kernel has (Host.controls), and what is passed over without it:
+    io_weight: int | None = None  # 10 to 1000, 100 is normal: the share of disks that are busy
+    swappiness: int | None = None  # 0 to 100
+    realtime_us: int | None = None  # for real-time threads, in each period
+    realtime_period_us: int | None = None
 
 
 @named_value
 class Device:
-    """A device node in the container, and the right to use it."""
+    """A device node in the container, and the right to use it; "p" is a FIFO, without numbers."""
 
     path: str
-    type: Literal["c", "b"]
-    major: int
-    minor: int
+    type: Literal["c", "b", "p"]
+    major: int = 0
+    minor: int = 0
     mode: int = 0o660
     uid: int = 0
     gid: int = 0
@@ -255,14 +261,18 @@ class Seccomp:
 
 @named_value
 class LogServer:
-    """Who gets a copy of each line, as a datagram: see remotelog.py."""
+    """The server that gets a copy of each line: see remotelog.py."""
 
-    address: str  # udp://HOST:PORT, or the path of a socket
-    form: Literal["unix", "rfc3164", "rfc5424", "rfc5424micro", "gelf"] = "unix"
+    address: str  # udp:// or tcp://HOST:PORT, or the path of a socket
+    form: Literal[
+        "unix", "rfc3164", "rfc5424", "rfc5424micro", "gelf", "fluentd", "fluentd-nanoseconds"
+    ] = "unix"
     facility: int = 3  # of syslog(3): daemon
     host: str = ""
     tag: str = ""
-    fields: Mapping[str, str] = field(default_factory=dict)  # of GELF
+    fields: Mapping[str, str] = field(default_factory=dict)  # of GELF and fluentd
+    confirms: bool = False  # fluentd says that it has an event
+    tls: Mapping[str, str] = field(default_factory=dict)  # see logtls.py; {}: without
 
 
 @named_value

@@ -1,4 +1,4 @@
-"""Who a pid is. Stdlib only: the zygote has it, and programs that live for milliseconds."""
+"""Which process a pid is. Stdlib only: for the zygote, and programs that live for milliseconds."""
 
 from __future__ import annotations
 

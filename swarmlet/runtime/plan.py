@@ -15,15 +15,17 @@ Paths of one container:
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Mapping
+import posixpath
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import defaults, rootfs
 from swarmlet.runtime import syscalls as linux
-from swarmlet.runtime.cgroups import Driver
-from swarmlet.runtime.decoding import SpecError
+from swarmlet.runtime.cgroups import ALL, Driver
 from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.host import Host
+from swarmlet.runtime.light import cache
+from swarmlet.runtime.modulesteps import LoadModule, RunModule
+from swarmlet.runtime.mounts import Groups, mounted
 from swarmlet.runtime.rootfs import STATE_FILE, Place
 from swarmlet.runtime.spec import (
     ContainerSpec,
@@ -31,7 +33,9 @@ from swarmlet.runtime.spec import (
     DeviceRule,
     IdMapping,
     LogConfig,
+    Namespaces,
     Process,
+    Root,
     validate,
     validate_process,
 )
@@ -43,6 +47,7 @@ from swarmlet.runtime.steps import (
     BirthStep,
     ChangeDirectory,
     DropBounding,
+    EnsureFile,
     EnterContainer,
     EnterFolder,
     EnterProfile,
@@ -53,9 +58,7 @@ from swarmlet.runtime.steps import (
     LaunchStep,
     MakeDirectory,
     MakeFifo,
-    MakeReadonly,
     MakeRootReadonly,
-    MaskPaths,
     NewSession,
     OpenStdio,
     OpenTerminal,
@@ -76,6 +79,11 @@ from swarmlet.runtime.steps import (
 )
 from swarmlet.runtime.values import changed, field, named_value, value
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from typing import Any
+
 __all__ = ["Clone", "Place", "Plan", "exec_plan", "plan", "removal"]
 
 #: namespace of the spec, its clone flag; the ones that clone3 makes.
@@ -90,8 +98,8 @@ NAMESPACE_FLAGS = {
 JOINED = ("pid", "network", "ipc", "uts", "cgroup", "time")
 #: Detached trees of one container: they travel as descriptors (unix(7): SCM_MAX_FD is 253).
 TREES_MAX = 200
-#: Device programs that are kept: nearly all containers have the same one.
-PROGRAMS_MAX = 64
+#: What the name of a command ends in that is a WebAssembly module.
+MODULE_SUFFIX = ".wasm"
 #: Groups that may ping without a raw socket: all (the kernel takes no more).
 PING_GROUP_MAX = 2**31 - 1
 
@@ -143,21 +151,25 @@ def plan(
 ) -> Plan:
     """Return the plan for *spec*; *seccomp* is the filter for its profile, None for unconfined.
 
-    A private user namespace must have its mappings. Raises SpecError for what cannot be meant or
+    A private user namespace must have its mappings. Raises SpecError for what is invalid or
     what this host does not have.
     """
     validate(spec)
     check_host(spec.process, host)
     if spec.own_users and not host.user_namespaces:
         text = "this host's kernel has no user namespaces with idmapped layers (5.19 or newer)"
-        raise SpecError(f"namespaces.user: {text}; use host")
+        raise SpecError("namespaces.user", f"{text}; use host")
     if spec.namespaces.time != "host" and not host.time_namespaces:
-        raise SpecError("namespaces.time: this host's kernel has no time namespaces; use host")
+        raise SpecError("namespaces.time", "this host's kernel has no time namespaces; use host")
+    process = spec.process
+    if module_paths(process):
+        # The kernel keeps signals from a first process that does not ask for them; no module can.
+        process = changed(process, init=True)
     return Plan(
         prepare=tuple(prepare(spec, driver, place)),
         clone=clone(spec, place),
         birth=tuple(birth(spec, host, driver, place)),
-        launch=tuple(launch(spec.process, host, seccomp)),
+        launch=tuple(launch(process, host, seccomp, modules=True)),
     )
 
 
@@ -179,7 +191,7 @@ def prepare(spec: ContainerSpec, driver: Driver, place: Place) -> list[HostStep]
         steps.append(MakeFifo(place.stdin, fifo_mode))
     steps += rootfs.prepare(spec, place)
     steps += [WriteText(f"{place.state}/{name}", text) for name, _, text in rootfs.texts(spec)]
-    steps += driver.groups(place.id, spec.resources)
+    steps += driver.groups(place.id, spec.resources, more=controllers(spec))
     steps += driver.limits(place.id, spec.resources)
     steps.append(
         AllowDevices(driver.unified(place.id), device_program(spec.devices, spec.device_rules))
@@ -190,29 +202,36 @@ def prepare(spec: ContainerSpec, driver: Driver, place: Place) -> list[HostStep]
     return steps
 
 
+def controllers(spec: ContainerSpec) -> tuple[str, ...]:
+    """Those of cgroup v1 that the container has whatever its limits are."""
+    return ALL if spec.writable_system else ()
+
+
+def clone_into(namespaces: Namespaces, **more: Any) -> Clone:
+    """Return the clone that makes the private ones of *namespaces* and joins those with a path."""
+    kinds = vars(namespaces)
+    made = (flag for name, flag in NAMESPACE_FLAGS.items() if kinds[name] == "private")
+    joins = tuple((name, kinds[name]) for name in JOINED if kinds[name].startswith("/"))
+    return Clone(flags=sum(made, linux.CLONE_NEWNS), joins=joins, **more)
+
+
 def clone(spec: ContainerSpec, place: Place) -> Clone:
     """Return what the zygote does around the birth."""
     namespaces = spec.namespaces
-    flags = linux.CLONE_NEWNS
-    for name, flag in NAMESPACE_FLAGS.items():
-        if getattr(namespaces, name) == "private":
-            flags |= flag
-    joins = tuple((n, getattr(namespaces, n)) for n in JOINED if getattr(namespaces, n)[:1] == "/")
     new_time = namespaces.time == "private"
     if not spec.own_users:
-        return Clone(flags=flags, joins=joins, new_time=new_time, shm_of=spec.shm_of)
+        return clone_into(namespaces, new_time=new_time, shm_of=spec.shm_of)
     private = namespaces.user == "private"
     assert spec.uid_mappings or not private, "the caller picks a range"
     trees = tuple((tree.slot, mapped) for tree, mapped in rootfs.held(spec, place))
     if len(trees) > TREES_MAX:
         text = f"{len(trees)} mounts and layers are more than a user namespace takes ({TREES_MAX})"
-        raise SpecError(f"mounts: {text}; use namespaces.user=host")
+        raise SpecError("mounts", f"{text}; use namespaces.user=host")
     sysctls = {}
     if namespaces.network.startswith("/"):
         sysctls = {n: v for n, v in sysctls_of(spec).items() if n.startswith("net.")}
-    return Clone(
-        flags=flags,
-        joins=joins,
+    return clone_into(
+        namespaces,
         new_time=new_time,
         shm_of=spec.shm_of,
         user="" if private else namespaces.user,
@@ -227,9 +246,10 @@ def clone(spec: ContainerSpec, place: Place) -> Clone:
 
 def birth(spec: ContainerSpec, host: Host, driver: Driver, place: Place) -> list[BirthStep]:
     """Return what the child does until it is "created"."""
-    steps: list[BirthStep] = []
     # Limits first: v1 does not move a charge that was made before the join.
-    steps += [JoinCgroup(path) for path in driver.joins(place.id, spec.resources)]
+    joined = tuple(driver.joins(place.id, spec.resources, more=controllers(spec)))
+    steps: list[BirthStep] = [JoinCgroup(path) for path in joined]
+    steps += module(spec.process, spec.root, host, place)
     if spec.namespaces.cgroup == "private":
         # After the join, or the namespace's root would be the zygote's group.
         steps.append(Unshare(linux.CLONE_NEWCGROUP))
@@ -239,10 +259,11 @@ def birth(spec: ContainerSpec, host: Host, driver: Driver, place: Place) -> list
     steps.append(OpenStdio(stdin, place.stdout, place.stderr))
     # By the host's /proc: in the container's own it belongs to the host's root.
     steps.append(SetOomScore(spec.process.oom_score_adj))
-    steps += rootfs.host_trees(spec, host, place)
+    groups = Groups(host, joined, spec.namespaces.cgroup == "private", spec.own_users)
+    steps += rootfs.host_trees(spec, place, groups)
     if spec.own_users:
         steps += rootfs.placed(spec, place)
-        # Entered while it may be, since nobody is nobody on the host.
+        # Entered before BecomeRoot, after which the child has no rights on the host.
         steps.append(EnterFolder(place.workshop))
         # Now, since what is made from here on belongs to the container's root.
         steps.append(BecomeRoot())
@@ -253,15 +274,16 @@ def birth(spec: ContainerSpec, host: Host, driver: Driver, place: Place) -> list
     # Everything below happens inside the new root: no symbolic link of the image, however it is
     # made, leads out of it.
     steps.append(PivotRoot(root))
-    steps += rootfs.kernel_file_systems(spec, host, driver, place)
-    steps += rootfs.devices(spec)
-    steps += rootfs.user_mounts(spec)
-    steps += rootfs.inner_settings(spec)
+    for mount in rootfs.system_mounts(spec):
+        steps += mounted(mount, groups)
+    steps += rootfs.devices(spec.devices, own_users=spec.own_users)
+    steps += rootfs.terminal(spec.process)
+    steps.append(EnsureFile(rootfs.CONTAINER_MARK, 0o755))
+    for mount in rootfs.user_mounts(spec, place):
+        steps += mounted(mount, groups)
+    steps += rootfs.inner_settings(spec.process, spec.namespaces, spec.hostname, spec.domainname)
     # Last, since each would refuse something above.
-    if spec.readonly_paths:
-        steps.append(MakeReadonly(spec.readonly_paths))
-    if spec.masked_paths:
-        steps.append(MaskPaths(spec.masked_paths))
+    steps += rootfs.hidden(spec.masked_paths, spec.readonly_paths)
     if spec.root.readonly:
         steps.append(MakeRootReadonly())
     return steps
@@ -270,14 +292,14 @@ def birth(spec: ContainerSpec, host: Host, driver: Driver, place: Place) -> list
 def sysctls_of(spec: ContainerSpec) -> dict[str, str]:
     """Return the sysctls of *spec*, after those that Docker sets in every network of a container.
 
-    With them nobody needs a capability to listen on a low port, nor a raw socket to ping.
+    With them a program needs no capability to listen on a low port, and no raw socket to ping.
     """
     network = spec.namespaces.network
-    if network == "host":
+    if network == "host" or spec.joins_network:
         return dict(spec.sysctls)
     last_group = PING_GROUP_MAX
     if spec.namespaces.user == "private" and network == "private":
-        # icmp(7): the range must exist in the namespace of the one who writes it.
+        # icmp(7): the range must exist in the namespace of the process that writes it.
         last_group = next(m.size for m in spec.uid_mappings if m.container_id == 0) - 1
     return {
         "net.ipv4.ip_unprivileged_port_start": "0",
@@ -296,8 +318,37 @@ def inner_sysctls(spec: ContainerSpec) -> dict[str, str]:
     }
 
 
-def launch(process: Process, host: Host, seccomp: bytes | None) -> list[LaunchStep]:
-    """Return what the child does from "start" to execve, the same for a container and an exec."""
+def module(process: Process, root: Root, host: Host, place: Place) -> list[BirthStep]:
+    """Return what loads the module that *process* is, by the host's files: first of all."""
+    if not (paths := module_paths(process)):
+        return []
+    kept = f"{posixpath.dirname(posixpath.dirname(place.state))}/modules"
+    layers = (root.upper or f"{place.state}/upper", *reversed(root.layers))
+    return [LoadModule(host.packages, host.wasmtime, host.search, kept, layers, paths)]
+
+
+def module_paths(process: Process) -> tuple[str, ...]:
+    """Return where the WebAssembly module may be that *process* is; nowhere for a program."""
+    command = process.args[0]
+    if not command.endswith(MODULE_SUFFIX):
+        return ()
+    # Images name it without a folder and mean the one that they start in.
+    folders = [process.cwd]
+    if "/" not in command:
+        entries = (entry.partition("=") for entry in process.env)
+        search = next((path for name, _, path in entries if name == "PATH"), defaults.PATH)
+        folders += search.split(":")
+    return tuple(posixpath.normpath(posixpath.join(folder, command)) for folder in folders)
+
+
+def launch(
+    process: Process, host: Host, seccomp: bytes | None, *, modules: bool = False
+) -> list[LaunchStep]:
+    """Return what the child does from "start" to execve, the same for a container and an exec.
+
+    With *modules* the command may be one that the birth has loaded.
+    """
+    paths = module_paths(process) if modules else ()
     capabilities = process.capabilities
     steps: list[LaunchStep] = [SetRlimit(r.type, r.soft, r.hard) for r in process.rlimits]
     user = process.user
@@ -307,7 +358,7 @@ def launch(process: Process, host: Host, seccomp: bytes | None) -> list[LaunchSt
     # The bounding set needs CAP_SETPCAP, so before the capabilities go.
     steps.append(DropBounding(_mask(capabilities.bounding, host), host.last_capability))
     if process.apparmor and process.apparmor != defaults.UNCONFINED:
-        # Before no_new_privs, which lets nobody change to a profile that allows more.
+        # Before no_new_privs, which forbids a change to a profile that allows more.
         steps.append(EnterProfile(process.apparmor))
     if process.landlock and not process.no_new_privileges:
         # landlock(7): without no_new_privs it needs CAP_SYS_ADMIN.
@@ -339,7 +390,10 @@ def launch(process: Process, host: Host, seccomp: bytes | None) -> list[LaunchSt
         steps.append(BecomeInit(own))
     has_path = any(entry.startswith("PATH=") for entry in process.env)
     env = process.env if has_path else (f"PATH={defaults.PATH}", *process.env)
-    steps.append(Execute(process.args, env, seccomp))
+    if paths:
+        steps.append(RunModule(paths, process.args, env, seccomp))
+    else:
+        steps.append(Execute(process.args, env, seccomp))
     return steps
 
 
@@ -357,9 +411,9 @@ def _landlock(process: Process, host: Host) -> RestrictPaths:
 def check_host(process: Process, host: Host) -> None:
     """Raise SpecError for a confinement that this kernel does not have."""
     if process.landlock and not host.landlock:
-        raise SpecError("process.landlock: this host's kernel has no Landlock (5.13 or newer)")
+        raise SpecError("process.landlock", "this host's kernel has no Landlock (5.13 or newer)")
     if process.apparmor not in ("", defaults.UNCONFINED) and not host.apparmor:
-        raise SpecError("process.apparmor: this host's kernel has no AppArmor; leave it out")
+        raise SpecError("process.apparmor", "this host's kernel has no AppArmor; leave it out")
 
 
 def exec_plan(
@@ -367,7 +421,7 @@ def exec_plan(
     spec: ContainerSpec,
     host: Host,
     driver: Driver,
-    container_id: str,
+    place: Place,
     seccomp: bytes | None,
 ) -> tuple[list[BirthStep], list[LaunchStep]]:
     """Return birth and launch of a further *process* in the running container of *spec*.
@@ -376,22 +430,36 @@ def exec_plan(
     the rest of the confinement is the same as the container's own.
     """
     validate_process(process)
+    own = spec.process
+    process = changed(
+        process,
+        init=False,
+        oom_score_adj=own.oom_score_adj,
+        apparmor=own.apparmor,
+        landlock=own.landlock,
+    )
+    joins = driver.joins(place.id, spec.resources, more=controllers(spec))
+    birth = module(process, spec.root, host, place) + entry(process, spec.namespaces, host, joins)
+    return birth, launch(process, host, seccomp, modules=True)
+
+
+def entry(
+    process: Process, namespaces: Namespaces, host: Host, joins: Sequence[str]
+) -> list[BirthStep]:
+    """Return how a further *process* comes into a running container with *namespaces*."""
     flags = linux.CLONE_NEWNS | linux.CLONE_NEWNET | linux.CLONE_NEWIPC | linux.CLONE_NEWUTS
-    flags |= linux.CLONE_NEWUSER if spec.own_users else 0
-    flags |= linux.CLONE_NEWTIME if spec.namespaces.time != "host" else 0
-    steps: list[BirthStep] = []
-    steps += [JoinCgroup(path) for path in driver.joins(container_id, spec.resources)]
-    if process.oom_score_adj != spec.process.oom_score_adj:
-        steps.append(SetOomScore(process.oom_score_adj))
-    steps.append(EnterContainer(flags | linux.CLONE_NEWCGROUP))
-    if spec.own_users:
+    flags |= linux.CLONE_NEWCGROUP
+    flags |= linux.CLONE_NEWUSER if namespaces.user != "host" else 0
+    flags |= linux.CLONE_NEWTIME if namespaces.time != "host" else 0
+    steps: list[BirthStep] = [JoinCgroup(path) for path in joins]
+    # The score is inherited, and the parent's is not the container's.
+    steps += [SetOomScore(process.oom_score_adj), EnterContainer(flags)]
+    if namespaces.user != "host":
         steps.append(BecomeRoot())
     steps.append(NewSession(host.keyrings))
     if process.terminal:
         steps.append(OpenTerminal(process.console_rows, process.console_columns, console=False))
-    own = spec.process
-    process = changed(process, init=False, apparmor=own.apparmor, landlock=own.landlock)
-    return steps, launch(process, host, seccomp)
+    return steps
 
 
 def removal(driver: Driver, place: Place) -> list[HostStep]:
@@ -423,7 +491,7 @@ def _removal_of_processes(driver: Driver, place: Place) -> list[HostStep]:
     return [KillCgroup(driver.unified(place.id)), *groups, RemoveTree(place.run)]
 
 
-@functools.lru_cache(maxsize=PROGRAMS_MAX)
+@cache  # nearly all containers have the same one
 def device_program(devices: tuple[Device, ...], more: tuple[DeviceRule, ...]) -> bytes:
     """Return the program for what device_rules() returns."""
     return assemble(device_rules(devices, more))
@@ -443,6 +511,7 @@ def device_rules(
     rules += [
         DeviceRule(allow=True, type=d.type, major=d.major, minor=d.minor, access=d.access)
         for d in devices
+        if d.type != "p"  # access to a FIFO is decided by its mode
     ]
     return [*rules, *more]
 

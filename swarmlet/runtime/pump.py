@@ -1,10 +1,10 @@
-"""From a container's output to its log and to whoever is attached.
+"""From a container's output to its log and to the attached clients.
 
 Stdlib only: the zygote runs it. A `Pump` owns one stream. It reads at most READ_BYTES at a time,
-and requests are answered in between, so that a flood holds up nobody. A copy goes to each attached
+and requests are answered in between, so that a flood delays none. A copy goes to each attached
 client through a pipe; while a copy waits for a slow reader the container's output waits too (that
-is what a terminal does), but only for STALL_SECONDS: then the reader is cut off, and a container
-never hangs for want of one.
+is what a terminal does), but only for STALL_SECONDS: then the reader is cut off, so that none can
+hang a container.
 """
 
 from __future__ import annotations
@@ -19,11 +19,14 @@ from swarmlet.runtime.logfile import LineSplitter
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from typing import TypeAlias
 
     from swarmlet.runtime.journal import JournalLog
     from swarmlet.runtime.logfile import JsonFileLog
+    from swarmlet.runtime.logstream import LogStream
     from swarmlet.runtime.remotelog import RemoteLog
 
+    Minded: TypeAlias = "Pump | LogStream"
     Handler = Callable[[int], None]
 
 #: Read at a time. In the shortest lines that is a millisecond of work, for which others wait.
@@ -39,7 +42,7 @@ FINISH_READS_MAX = 80
 READERS_MAX = 16
 
 
-#: Faults in a row after which nobody listens to a descriptor any more: it would wake us for ever.
+#: Faults in a row after which a descriptor is no longer polled: it would wake us for ever.
 FAULTS_MAX = 3
 
 
@@ -53,9 +56,9 @@ class Poller:
     """
 
     def __init__(self) -> None:
-        self._blocked: set[Pump] = set()
+        self._blocked: set[Minded] = set()
         self._epoll = select.epoll()
-        self._outputs = select.epoll()  # ready in the other when one of its own is
+        self._outputs = select.epoll()  # polled by the other one: ready when a stream is
         self._epoll.register(self._outputs.fileno(), select.EPOLLIN)
         self._output_fds: set[int] = set()
         self._handlers: dict[int, Handler] = {}
@@ -99,17 +102,17 @@ class Poller:
             self._handle(*due[0])
             has_output = time.monotonic() < until
 
-    def mind(self, pump: Pump) -> None:
-        """Have `drop_stalled` look after *pump*: a reader has not taken what it was sent."""
-        self._blocked.add(pump)
+    def mind(self, one: Minded) -> None:
+        """Have `drop_stalled` watch *one*: a reader has not taken all that it was sent."""
+        self._blocked.add(one)
 
     def drop_stalled(self) -> None:
         """Let go of readers for which a container has waited too long."""
-        for pump in list(self._blocked):
-            if pump.blocked:
-                self.contain(pump.drop_stalled, time.monotonic())
+        for one in list(self._blocked):
+            if one.blocked:
+                self.contain(one.tend, time.monotonic())
             else:
-                self._blocked.discard(pump)
+                self._blocked.discard(one)
 
     @property
     def blocked(self) -> bool:
@@ -139,7 +142,7 @@ class Poller:
     def report(self) -> None:
         """Tell the log of the exception at hand, with its traceback once for each place."""
         if os.getpid() != self._pid:
-            os._exit(1)  # a child that has lost its way must not go on as another of us
+            os._exit(1)  # a child that failed must not go on as a second zygote
         kind, _, trace = sys.exc_info()
         while trace is not None and trace.tb_next is not None:
             trace = trace.tb_next
@@ -207,7 +210,8 @@ class Pump:
         """Whether a reader has not taken what it was sent."""
         return any(reader.waiting for reader in self._readers)
 
-    def drop_stalled(self, now: float) -> None:
+    def tend(self, now: float) -> None:
+        """Let go of readers that have taken nothing for too long."""
         for reader in list(self._readers):
             if reader.waiting and now - reader.since > STALL_SECONDS:
                 self._drop(reader)

@@ -37,7 +37,7 @@ MISSING = {errno.ENOTTY, errno.EOPNOTSUPP, errno.ESRCH, errno.ENOSYS, errno.EINV
 def limit(folders: Sequence[str], size_bytes: int) -> None:
     """Let *folders*, which are on one file system, hold *size_bytes* together at most.
 
-    Done again it keeps their project, and sets the limit anew. Raises OSError.
+    Done again it keeps their project, and sets the limit again. Raises OSError.
     """
     opened = [os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) for path in folders]
     try:
@@ -77,7 +77,7 @@ def lift(folder: str) -> None:
 
 
 def _free_project(fd: int, path: str) -> int:
-    """Return a project that has no file: begun at one made of *path*, so nothing need be kept."""
+    """Return a project without files, searched from a hash of *path* on: no list need be kept."""
     import zlib  # few containers have a limit
 
     first = zlib.crc32(path.encode()) >> (32 - PROJECT_BITS)

@@ -1,21 +1,26 @@
-"""A copy of a container's log, line by line, to a syslog or GELF server, as Docker sends it.
+"""A copy of a container's log, line by line, to a syslog, GELF or fluentd server, as Docker does.
 
-Stdlib only and sync: the zygote writes with it. A datagram for each line: a server that is away or
-slow loses lines, and never holds up a container. What is sent stands in the log file as well.
+Stdlib only and sync: the zygote writes with it. A datagram for each line, or a message on a
+connection (logstream.py): a server that is away or slow loses lines, and never holds up a
+container. What is sent stands in the log file as well.
 """
 
 from __future__ import annotations
 
 import os
 import socket
+import struct
 import time
 from json.encoder import encode_basestring
+
+from swarmlet.runtime.logstream import LogStream
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from swarmlet.runtime.logfile import JsonFileLog
+    from swarmlet.runtime.pump import Poller
 
 #: Of syslog(3): what the two streams count as.
 SEVERITIES = {"stdout": 6, "stderr": 3}
@@ -26,7 +31,11 @@ CHUNK_HEAD = b"\x1e\x0f"
 
 
 class RemoteLog:
-    """Writes to *file*, and sends each line to *address*: host and port, or a socket's path."""
+    """Writes to *file*, and sends each line to *address*: host and port, or a socket's path.
+
+    With *connects* by a connection, for which *poller* is needed. A fluentd server that *confirms*
+    says of each event that it has it. *tls* says how the connection is secured (logtls.py).
+    """
 
     def __init__(
         self,
@@ -37,15 +46,32 @@ class RemoteLog:
         host: str,
         tag: str,
         fields: Mapping[str, str],
+        confirms: bool = False,
+        connects: bool = False,
+        tls: Mapping[str, str] | None = None,
+        poller: Poller | None = None,
     ) -> None:
         self._file = file
-        self._to = address if isinstance(address, str) else tuple(address)
+        self._to = address if isinstance(address, str) else (str(address[0]), int(address[1]))
         self._form, self._facility, self._host, self._tag = form, facility, host, tag
+        self._facts = b"".join(packed(name) + packed(value) for name, value in fields.items())
+        self._facts_count = len(fields)
         self._fields = "".join(
             f",{encode_basestring(f'_{name}')}:{encode_basestring(value)}"
             for name, value in fields.items()
         )
+        self._confirms = confirms
         self._lost = 0
+        security = None
+        if tls:
+            from swarmlet.runtime.logtls import Security
+
+            security = Security(tls)
+        # RFC 5425: a count of bytes in front of each message, and no end of the line.
+        self._counts = security is not None and form.startswith("rfc5424")
+        self._stream = LogStream(poller, self._to, security) if connects and poller else None
+        if self._stream is not None:
+            return
         family = socket.AF_UNIX
         if not isinstance(address, str):
             family = socket.AF_INET6 if ":" in str(address[0]) else socket.AF_INET
@@ -61,14 +87,42 @@ class RemoteLog:
         for text in texts:
             for line in text.removesuffix(b"\n").split(b"\n"):
                 try:
+                    if self._stream is not None:
+                        receipt = os.urandom(12).hex() if self._confirms else ""
+                        message = self._message(line, stream, at_ns, receipt)
+                        self._stream.send(message, receipt.encode())
+                        continue
                     for datagram in self._datagrams(line, SEVERITIES[stream], at_ns):
                         self._socket.sendto(datagram, self._to)
                 except OSError:
                     self._lost += 1
 
     def close(self) -> None:
-        self._socket.close()
+        (self._stream or self._socket).close()
         self._file.close()
+
+    def _message(self, line: bytes, stream: str, at_ns: int, receipt: str) -> bytes:
+        """What a line is on a connection, with what ends it there."""
+        if self._form.startswith("fluentd"):
+            return self._fluentd(line, stream, at_ns, receipt)
+        if self._form == "gelf":
+            return self._gelf(line.decode(errors="replace"), SEVERITIES[stream], at_ns) + b"\0"
+        message = self._syslog_head(SEVERITIES[stream], at_ns).encode() + line
+        return b"%d %s" % (len(message), message) if self._counts else message + b"\n"
+
+    def _fluentd(self, line: bytes, stream: str, at_ns: int, receipt: str) -> bytes:
+        """One event of fluentd's forward protocol: [tag, time, record, options], in msgpack."""
+        seconds, rest = divmod(at_ns, 1_000_000_000)
+        time_ = b"\xd7\x00" + struct.pack(">II", seconds, rest)  # an EventTime
+        if self._form == "fluentd":
+            time_ = b"\xce" + struct.pack(">I", seconds)
+        text = packed(line.decode(errors="replace"))
+        own = packed("source") + packed(stream) + packed("log") + text
+        count = struct.pack(">H", self._facts_count + 2)
+        event = packed(self._tag) + time_ + b"\xde" + count + self._facts + own
+        if not receipt:
+            return b"\x93" + event
+        return b"\x94" + event + b"\x81" + packed("chunk") + packed(receipt)
 
     def _datagrams(self, line: bytes, severity: int, at_ns: int) -> list[bytes]:
         if self._form == "gelf":
@@ -93,6 +147,12 @@ class RemoteLog:
             f'"short_message":{encode_basestring(line)},'
             f'"timestamp":{at_ns / 1e9:.3f},"level":{severity}{self._fields}}}'
         ).encode(errors="replace")
+
+
+def packed(text: str) -> bytes:
+    """A text in msgpack."""
+    data = text.encode(errors="replace")
+    return b"\xdb" + struct.pack(">I", len(data)) + data
 
 
 def rfc3339(at_ns: int, digits: int) -> str:

@@ -1,9 +1,8 @@
 """A profile of system calls in Docker's JSON format, read before anything is made of it.
 
-Pure. Whoever takes a profile from a user reads it with `read_profile`, and so does `Filters` before
-it makes a program: what passes here can be loaded. Field names are taken in any case, as Go's
-decoder does; a field that is not known is refused, since a rule under a misspelt name would be no
-rule at all.
+Pure. `read_profile` checks a profile where a user gives it, and again in `Filters` before it is
+compiled: what passes here can be loaded. Field names are taken in any case, as Go's decoder does;
+an unknown field is refused, since a rule under a misspelt name would be no rule at all.
 """
 
 from __future__ import annotations
@@ -13,7 +12,8 @@ import json
 import re
 from collections.abc import Callable, Mapping
 
-from swarmlet.runtime.decoding import SpecError
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Field, shown
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # swarmlet-oci lives for milliseconds
@@ -46,126 +46,103 @@ WORD_MAX = (1 << 64) - 1
 #: Go's names of architectures (GOARCH), which conditions use.
 KERNEL = re.compile(r"[0-9]{1,5}\.[0-9]{1,5}(\.[0-9]{1,5})?\Z")
 FLAGS = re.compile(r"SECCOMP_FILTER_FLAG_(TSYNC|LOG|SPEC_ALLOW|WAIT_KILLABLE_RECV)\Z")
+#: A name that none of the kernel's is passed over, for some know fewer calls than others; so what
+#: cannot be one, such as "chmod, chown", would block nothing.
+NAME = re.compile(r"[a-z0-9_]+\Z")
 ARCHITECTURE = re.compile(r"SCMP_ARCH_[A-Z0-9_]+\Z")
-#: What people write beside the rules, for people.
+#: Fields without effect, for people who read the file.
 REMARKS = ("comment", "$schema")
 
-Reader = Callable[["Any", str], "Any"]
+Reader = Callable[[Field], "Any"]
 
 
 def read_profile(text: str, path: str = "seccomp") -> Mapping[str, Any]:
     """Return the profile in *text*, with its fields as Docker spells them.
 
-    Raises SpecError with the path, from *path* on, of the first thing that cannot be meant.
+    Raises SpecError with the path, from *path* on, of the first thing that is invalid.
     """
     try:
-        value = json.loads(text)
+        document = Field(json.loads(text), path)
     except (ValueError, RecursionError) as failure:
-        raise SpecError(f"{path}: the profile is not JSON: {failure}") from None
-    profile = _object(value, path, PROFILE)
+        raise SpecError(path, f"the profile is not JSON: {failure}") from None
+    profile = _object(document, PROFILE)
     _number_of(profile, "defaultErrno")
     if "defaultAction" not in profile:
-        _refuse(f"{path}.defaultAction", "is missing; write for example SCMP_ACT_ERRNO")
+        document["defaultAction"].refuse("is missing; write for example SCMP_ACT_ERRNO")
     return profile
 
 
-def _refuse(path: str, reason: str) -> None:
-    raise SpecError(f"{path}: {reason}")
-
-
-def _object(value: Any, path: str, readers: Mapping[str, Reader]) -> dict[str, Any]:
+def _object(field: Field, readers: Mapping[str, Reader]) -> dict[str, Any]:
     """Read an object whose fields *readers* know; null counts as not given."""
-    if not isinstance(value, dict):
-        _refuse(path, f"must be an object, not {_kind(value)}")
     spelt = {name.lower(): name for name in readers}
     found = {}
-    for key, item in value.items():
+    for key, item in field.required().members().items():
         name = spelt.get(key.lower())
         if name is None:
-            if key.lower() in REMARKS:
-                continue
-            _refuse(f"{path}.{key[:40]}", f"is not a field here; there are {', '.join(readers)}")
+            if key.lower() not in REMARKS:
+                known = ", ".join(readers)
+                Field(None, item.path[:200]).refuse(f"is not a field here; there are {known}")
         elif name in found:
-            _refuse(f"{path}.{key}", "is given twice")
-        elif item is not None:
-            found[name] = readers[name](item, f"{path}.{name}")
+            item.refuse("is given twice")
+        elif item.is_given:
+            found[name] = readers[name](item)
     return found
 
 
 def _list_of(reader: Reader) -> Reader:
-    def read(value: Any, path: str) -> list[Any]:
-        if not isinstance(value, list):
-            _refuse(path, f"must be a list, not {_kind(value)}")
-        if len(value) > CALLS_MAX:
-            _refuse(path, f"has more than {CALLS_MAX} entries")
-        return [reader(item, f"{path}[{index}]") for index, item in enumerate(value)]
-
-    return read
-
-
-def _text(value: Any, path: str) -> str:
-    if not isinstance(value, str) or not value:
-        _refuse(path, f"must be text, not {_kind(value)}")
-    return str(value)
+    return lambda field: [reader(item) for item in field.items(most=CALLS_MAX)]
 
 
 def _one_of(known: Mapping[str, int]) -> Reader:
-    def read(value: Any, path: str) -> str:
-        text = _text(value, path)
+    def read(field: Field) -> str:
+        text = field.filled_text()
         if text not in known:
-            _refuse(path, f"{text[:40]!r} is not one of {', '.join(known)}")
+            field.refuse(f"{shown(text)} is not one of {', '.join(known)}")
         return text
 
     return read
 
 
 def _like(pattern: re.Pattern[str], example: str) -> Reader:
-    def read(value: Any, path: str) -> str:
-        text = _text(value, path)
+    def read(field: Field) -> str:
+        text = field.filled_text()
         if not pattern.match(text):
-            _refuse(path, f"{text[:40]!r} cannot be meant; write for example {example}")
+            field.refuse(f"{shown(text)} is invalid; write for example {example}")
         return text
 
     return read
 
 
 def _number(most: int) -> Reader:
-    def read(value: Any, path: str) -> int:
-        if isinstance(value, bool) or not isinstance(value, int):
-            _refuse(path, f"must be a whole number, not {_kind(value)}")
-        if not 0 <= value <= most:
-            _refuse(path, f"must be 0 to {most}")
-        return int(value)
-
-    return read
+    return lambda field: field.integer(least=0, most=most)
 
 
-def _comparison(value: Any, path: str) -> dict[str, Any]:
-    found = _object(value, path, COMPARISON)
+def _comparison(field: Field) -> dict[str, Any]:
+    found = _object(field, COMPARISON)
     for name in ("index", "op"):
         if name not in found:
-            _refuse(f"{path}.{name}", "is missing")
+            field[name].refuse("is missing")
     return {"value": 0, "valueTwo": 0, **found}
 
 
-def _call(value: Any, path: str) -> dict[str, Any]:
-    found = _object(value, path, CALL)
+def _call(field: Field) -> dict[str, Any]:
+    found = _object(field, CALL)
     _number_of(found, "errno")
     if "action" not in found:
-        _refuse(f"{path}.action", "is missing; write for example SCMP_ACT_ALLOW")
+        field["action"].refuse("is missing; write for example SCMP_ACT_ALLOW")
     if found.get("names") and "name" in found:
-        _refuse(f"{path}.name", "goes with no names; put it among them")
+        field["name"].refuse("goes with no names; put it among them")
     if not found.get("names"):
         if "name" not in found:
-            _refuse(f"{path}.names", "names no system call")
+            field["names"].refuse("names no system call")
         found["names"] = [found["name"]]
     return found
 
 
-def _errno(value: Any, path: str) -> int:
-    name = _text(value, path)
+def _errno(field: Field) -> int:
+    name = field.filled_text()
     if name not in errno.errorcode.values():
-        _refuse(path, f"{name[:40]!r} is not an error; write for example EPERM")
+        field.refuse(f"{shown(name)} is not an error; write for example EPERM")
     return int(getattr(errno, name))
 
 
@@ -175,21 +152,14 @@ def _number_of(found: dict[str, Any], name: str) -> None:
         found.setdefault(f"{name}Ret", found.pop(name))
 
 
-def _listener(value: Any, path: str) -> str:
-    if value != "":
-        _refuse(path, "notifications of system calls are not built; leave it out")
+def _listener(field: Field) -> str:
+    if field.value != "":
+        field.refuse("notifications of system calls are not built; leave it out")
     return ""
 
 
-def _kind(value: Any) -> str:
-    kinds = {dict: "an object", list: "a list", str: "text", bool: "true or false"}
-    if value == "":
-        return "empty text"
-    return kinds.get(type(value), "null" if value is None else "a number")
-
-
 CONDITION: Mapping[str, Reader] = {
-    "arches": _list_of(_text),
+    "arches": _list_of(Field.filled_text),
     "caps": _list_of(_like(re.compile(r"CAP_[A-Z_]+\Z"), "CAP_SYS_ADMIN")),
     "minKernel": _like(KERNEL, "4.8"),
 }
@@ -200,14 +170,14 @@ COMPARISON: Mapping[str, Reader] = {
     "op": _one_of(OPERATORS),
 }
 CALL: Mapping[str, Reader] = {
-    "names": _list_of(_text),
-    "name": _text,
+    "names": _list_of(_like(NAME, "chmod")),
+    "name": _like(NAME, "chmod"),
     "action": _one_of(ACTIONS),
     "errnoRet": _number(ERRNO_MAX),
     "errno": _errno,
     "args": _list_of(_comparison),
-    "includes": lambda value, path: _object(value, path, CONDITION),
-    "excludes": lambda value, path: _object(value, path, CONDITION),
+    "includes": lambda field: _object(field, CONDITION),
+    "excludes": lambda field: _object(field, CONDITION),
 }
 PROFILE: Mapping[str, Reader] = {
     "defaultAction": _one_of(ACTIONS),
@@ -215,9 +185,8 @@ PROFILE: Mapping[str, Reader] = {
     "defaultErrno": _errno,
     "architectures": _list_of(_like(ARCHITECTURE, "SCMP_ARCH_X86_64")),
     "archMap": _list_of(
-        lambda value, path: _object(
-            value,
-            path,
+        lambda field: _object(
+            field,
             {
                 "architecture": _like(ARCHITECTURE, "SCMP_ARCH_X86_64"),
                 "subArchitectures": _list_of(_like(ARCHITECTURE, "SCMP_ARCH_X86")),

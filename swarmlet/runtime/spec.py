@@ -2,15 +2,13 @@
 
 Pure. `ContainerSpec` is what a caller writes, of the parts in parts.py; `from_json` and `to_json`
 are its file form, and `validate` (validation.py) says what is nonsense in it, by path:
-`SpecError("process.args: must not be empty")`.
+`SpecError("process.args", "must not be empty")`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import defaults, validation
-from swarmlet.runtime.decoding import SpecError, decode, encode
 from swarmlet.runtime.parts import (
     Capabilities,
     Device,
@@ -33,7 +31,6 @@ from swarmlet.runtime.parts import (
     User,
 )
 from swarmlet.runtime.validation import (
-    CONTAINER_ID,
     FILES_BYTES_MAX,
     RLIMITS,
     signal_number,
@@ -44,10 +41,10 @@ from swarmlet.runtime.values import changed, field, named_value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Mapping
     from typing import Any
 
 __all__ = [
-    "CONTAINER_ID",
     "FILES_BYTES_MAX",
     "RLIMITS",
     "Capabilities",
@@ -96,6 +93,7 @@ class ContainerSpec:
     devices: tuple[Device, ...] = ()
     device_rules: tuple[DeviceRule, ...] = ()  # after the defaults, the last that fits decides
     sysctls: Mapping[str, str] = field(default_factory=dict)
+    joins_network: bool = False  # another container's, whose sysctls stay as they are
     seccomp: Seccomp = Seccomp()
     masked_paths: tuple[str, ...] = defaults.MASKED_PATHS
     readonly_paths: tuple[str, ...] = defaults.READONLY_PATHS
@@ -108,7 +106,9 @@ class ContainerSpec:
     stop_grace: float = defaults.STOP_GRACE
     log: LogConfig = LogConfig()
     annotations: Mapping[str, str] = field(default_factory=dict)
-    runtime: str = ""  # the path of another OCI runtime that makes it; "" for our own
+    #: the path of another OCI runtime that makes it, "vm" or "vm-emulated"; "" for our own
+    runtime: str = ""
+    cgroup_parent: str = ""  # where its control groups are; "": below the supervisor's
 
     @classmethod
     def from_json(cls, value: object, *, strict: bool = True) -> ContainerSpec:
@@ -116,18 +116,26 @@ class ContainerSpec:
 
         Not *strict*, it is taken as another release wrote it: `decode`, and no rule of today's.
         """
+        from swarmlet.fields.records import decode  # swarmlet-oci has no such files
+
         spec = decode(cls, value, strict=strict)
         if strict:
             validate(spec)
         return spec
 
     def to_json(self) -> Any:
+        from swarmlet.fields.records import encode
+
         return encode(self)
 
     @property
     def own_users(self) -> bool:
         """Whether the container is in another user namespace than the host."""
         return self.namespaces.user != "host"
+
+    @property
+    def is_machine(self) -> bool:
+        return self.runtime in defaults.MACHINES
 
     def host_uid(self, uid: int) -> int:
         """Return the host's number of the container's user *uid*; itself where nothing is said."""
@@ -156,7 +164,7 @@ def _outside(mappings: tuple[IdMapping, ...], number: int) -> int:
 
 
 def validate(spec: ContainerSpec) -> None:
-    """Raise SpecError for the first thing in *spec* that cannot be meant."""
+    """Raise SpecError for the first thing in *spec* that is invalid."""
     validate_process(spec.process)
     validation.validate_root(spec.root)
     for path, name in (("hostname", spec.hostname), ("domainname", spec.domainname)):
@@ -180,7 +188,7 @@ def validate(spec: ContainerSpec) -> None:
             good = 0 <= (getattr(rule, name) or 0) < 1 << 32
             validation.require(good, f"device_rules[{index}].{name}", "is more than 32 bits")
     validation.validate_sysctls(spec.sysctls, spec.namespaces)
-    if spec.runtime:
+    if spec.runtime and not spec.is_machine:
         validation.absolute("runtime", spec.runtime)
     for path in ("masked_paths", "readonly_paths"):
         for index, value in enumerate(getattr(spec, path)):
@@ -195,7 +203,8 @@ def validate(spec: ContainerSpec) -> None:
         "log.file_bytes_max",
         f"must be at least {validation.LOG_BYTES_MIN}",
     )
-    validation.require(1 <= spec.log.files_max <= 100, "log.files_max", "must be 1 to 100")
+    most = validation.ROTATED_MAX
+    validation.require(1 <= spec.log.files_max <= most, "log.files_max", f"must be 1 to {most}")
     validation.require(
         (spec.seccomp.profile == "custom") == bool(spec.seccomp.document),
         "seccomp.document",

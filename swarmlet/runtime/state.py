@@ -18,12 +18,14 @@ import enum
 import json
 import os
 import time
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.records import decode
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime.birth import EXIT_FILE, LIFE_FILE
-from swarmlet.runtime.decoding import SpecError, decode
 from swarmlet.runtime.rootfs import STATE_FILE
 from swarmlet.runtime.spec import ContainerSpec
 
@@ -53,7 +55,7 @@ class ExitStatus:
     """How a process ended.
 
     *code* is what docker shows: the exit code, 128 + *signal* when a signal killed it, 255 when
-    nobody saw the end (*lost*: the host rebooted, or the zygote was killed together with it).
+    its status is unknown (*lost*: the host rebooted, or the zygote was killed together with it).
     """
 
     code: int
@@ -97,8 +99,8 @@ class ContainerState:
 
     @property
     def seconds_up(self) -> float:
-        """Since its process was made. Not by *started_at*: a machine without a battery hears the
-        time when its containers run already."""
+        """Since its process was made. Not by *started_at*: a machine without a clock that runs on
+        a battery learns the time when its containers run already."""
         booted = time.clock_gettime(time.CLOCK_BOOTTIME)
         return booted - self.start_ticks / os.sysconf("SC_CLK_TCK")
 
@@ -129,7 +131,7 @@ def write_state(folder: str, state: ContainerState) -> None:
     flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
     fresh = path
     try:
-        # Of a new container half a file is none, and means what is true: it is not made yet.
+        # Half a file counts as none, which is true of a new container: it is not made yet.
         fd = os.open(path, flags | os.O_EXCL, 0o600)
     except FileExistsError:
         fresh = f"{path}.new"

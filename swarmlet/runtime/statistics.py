@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 from swarmlet.runtime.values import named_value, value
 
 
@@ -16,9 +14,11 @@ class Pressure:
 
     @classmethod
     def parse(cls, text: str) -> Pressure:
-        """Read a *.pressure file (Documentation/accounting/psi.rst); no text is no pressure."""
-        found = dict(re.findall(r"^(some|full) avg10=([0-9.]+)", text, re.MULTILINE))
-        return cls(float(found.get("some", 0)), float(found.get("full", 0)))
+        """Read a *.pressure file (Documentation/accounting/psi.rst); "": no pressure."""
+        # "some avg10=0.12 avg60=…"
+        lines = (line.split() for line in text.splitlines())
+        found = {kind: float(last.partition("=")[2]) for kind, last, *_ in lines}
+        return cls(found.get("some", 0.0), found.get("full", 0.0))
 
 
 @named_value
@@ -28,10 +28,14 @@ class CgroupStats:
     cpu_usage_us: int
     cpu_user_us: int
     cpu_system_us: int
+    cpu_periods: int  # in which it had a limit
     throttled_periods: int
     throttled_us: int
     memory_usage_bytes: int  # with page cache
     memory_inactive_file_bytes: int  # page cache that goes first
+    memory_anonymous_bytes: int  # of no file: heaps and stacks
+    page_faults: int
+    major_page_faults: int  # for which the disk was read
     memory_limit_bytes: int | None
     oom_kills: int
     pids: int  # threads, as the pids controller counts

@@ -14,13 +14,14 @@ has one method of the same name and parameters for each child's step (a test com
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from swarmlet.runtime import syscalls as linux
+from swarmlet.runtime.machines.steps import EngineStep, LoadKeeper
+from swarmlet.runtime.modulesteps import LoadModule
 from swarmlet.runtime.values import value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from typing import Any, TypeAlias
 
 # Steps on the host: files and cgroups around the container.
@@ -62,6 +63,8 @@ class MakeHostNode:
 class HoldTree:
     """Keep a detached copy of the mount at *source*: it goes to the child under the name *slot*.
 
+    *attributes* and *cleared* are for all mounts in it, *top_attributes* for the uppermost alone.
+
     For a user namespace: only the host can shift the owners of what the child gets. So it is
     taken here, not by the child, and the zygote maps it.
     """
@@ -72,6 +75,8 @@ class HoldTree:
     attributes: int = 0
     propagation: int = linux.MS_PRIVATE
     subpath: str = ""  # what to take of *source*, without following links in it
+    cleared: int = 0
+    top_attributes: int = 0
 
 
 @value
@@ -178,8 +183,8 @@ class OpenStdio:
 class ReplaceNull:
     """Have a /dev/null of its own for each stream that is the host's.
 
-    crun gives its streams to the root of the container's users (containers/crun#1845), who could
-    then close the host's device to everybody.
+    crun makes the container's root the owner of its streams (containers/crun#1845), who could then
+    take the host's device away from all other users.
     """
 
 
@@ -197,7 +202,7 @@ class EnterFolder:
 
 @value
 class BecomeRoot:
-    """Become root of the own user namespace: until then the child is nobody in it.
+    """Become root of the own user namespace: until then the child's ids are unmapped in it.
 
     Before it, files of the host's root can be opened; after it, files are made with the right
     owner.
@@ -271,7 +276,7 @@ class MountOverlay:
     """Mount *layers*, base first, under *upper* at *target*.
 
     *user_xattrs*: overlayfs keeps its marks in user.overlay.*, as it must in a user namespace.
-    *volatile*: nothing in *upper* need outlive a power cut, so nobody waits for the disk.
+    *volatile*: nothing in *upper* need outlive a power cut, so it is never synced to the disk.
     *users*: the slot of the user namespace that it is for, when the child itself stays outside.
     """
 
@@ -308,13 +313,6 @@ class MakeFolder:
 
 
 @value
-class MakeFile:
-    """Make an empty file on a file system of our own, to mount on."""
-
-    path: str
-
-
-@value
 class EnsureFile:
     """Make the empty file *path* inside the root, with parents, when nothing is there."""
 
@@ -324,8 +322,10 @@ class EnsureFile:
 
 @value
 class MakeNode:
+    """Make a device node or a FIFO, unless something is there: a bundle may bring its own /dev."""
+
     path: str
-    mode: int  # with the type: S_IFCHR or S_IFBLK
+    mode: int  # with the type: S_IFCHR, S_IFBLK or S_IFIFO
     major: int
     minor: int
     uid: int = 0
@@ -334,6 +334,8 @@ class MakeNode:
 
 @value
 class MakeLink:
+    """Make a link, unless something is there."""
+
     path: str
     target: str
 
@@ -526,6 +528,8 @@ HostStep: TypeAlias = (
 )
 BirthStep: TypeAlias = (
     JoinCgroup
+    | LoadModule
+    | LoadKeeper
     | EnterContainer
     | Unshare
     | NewSession
@@ -546,7 +550,6 @@ BirthStep: TypeAlias = (
     | PivotRoot
     | EnsureDirectory
     | MakeFolder
-    | MakeFile
     | EnsureFile
     | MakeNode
     | MakeLink
@@ -564,6 +567,7 @@ BirthStep: TypeAlias = (
 )
 LaunchStep: TypeAlias = (
     SetRlimit
+    | EngineStep
     | ResolveUser
     | TakeStdio
     | ChangeDirectory

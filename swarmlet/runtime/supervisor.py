@@ -1,8 +1,7 @@
 """The containers of this host, for the rest of the daemon: create, start, wait, stop, remove.
 
 A Trio shell around plan.py (what to do), hostside.py (files and groups, in a worker thread) and the
-zygote (processes). Its own memory is a table of frozen `ContainerState`s; the truth is the zygote's
-list and the state files, from which `run` builds the table again after a restart.
+zygote (processes). Which containers there are, and how each one is, the table knows (table.py).
 
     supervisor = Supervisor(run_dir=…, state_dir=…, cgroup_parent="swarmlet")
     async with trio.open_nursery() as nursery:
@@ -25,27 +24,26 @@ import os
 import secrets
 import signal as signals
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
 
 import trio
 
-from swarmlet.runtime import apparmor, cgroups, idranges
-from swarmlet.runtime.decoding import SpecError
+from swarmlet.fields.errors import SpecError
+from swarmlet.runtime import apparmor, cgroups, controls, idranges, latejoins
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
-from swarmlet.runtime.host import Host
+from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
 from swarmlet.runtime.logrequest import found_address
-from swarmlet.runtime.logs import LogLine, read_logs
+from swarmlet.runtime.logs import Entries, read_logs
 from swarmlet.runtime.makers import Maker, Own
 from swarmlet.runtime.others.programs import Programs
 from swarmlet.runtime.plan import Plan, map_text, reduction
 from swarmlet.runtime.sessions import Pipes, Session, TerminalStream, close_all
 from swarmlet.runtime.spec import (
-    CONTAINER_ID,
     ContainerSpec,
     IdMapping,
     Process,
@@ -54,9 +52,11 @@ from swarmlet.runtime.spec import (
     validate_resources,
 )
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status, write_state
-from swarmlet.runtime.statistics import ContainerStats, parse_interfaces, parse_processors
+from swarmlet.runtime.statistics import ContainerStats
 from swarmlet.runtime.steps import SetLimit
-from swarmlet.runtime.table import ContainerTable, ExecEnd, Record
+from swarmlet.runtime.table import ContainerTable, ExecEnd, Record, Subscription
+from swarmlet.runtime.usage import read_stats
+from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
 from swarmlet.waiting import Together
 
@@ -68,8 +68,8 @@ CLEANUP_TIMEOUT = 30.0
 HANGS_AFTER = 30.0
 
 
-class Supervisor(ContainerTable):
-    """Operations on the containers of the table."""
+class Supervisor:
+    """Operations on the containers of one table, which knows what there is and has the zygote."""
 
     def __init__(
         self,
@@ -81,27 +81,43 @@ class Supervisor(ContainerTable):
         id_ranges: IdRanges | None = None,
         runtimes: Mapping[str, str] | None = None,
     ) -> None:
-        """*runtimes* are programs of the host's in our place, by name (others/)."""
-        super().__init__(
-            run_dir=run_dir, state_dir=state_dir, cgroup_parent=cgroup_parent, host=host
-        )
+        """*runtimes* are the programs of other OCI runtimes, by name (others/)."""
+        self.state_dir = state_dir
+        self.host = host or probe()
+        self.driver = cgroups.driver(self.host, cgroup_parent)
+        self.table = ContainerTable(run_dir, state_dir, self.host, self.driver)
         self.id_ranges = id_ranges or read_ranges()
-        # Anywhere: a network that an earlier daemon gave away still has its range.
+        # Begin anywhere: networks that an earlier daemon made still have their ranges.
         first = secrets.randbelow(self.id_ranges.count // self.id_ranges.size)
         self._range_given = self.id_ranges.base + first * self.id_ranges.size
-        self._own = Own(self)
+        self._own = Own(self.table)
         # `docker stats` asks for each container by itself, and gives each two seconds.
         self._stats = Together(self._read_stats)
         self.programs = Programs(runtimes or {})
         #: the AppArmor profile of containers that name none; "" without AppArmor
         self.default_profile = ""
         #: why containers here cannot have user namespaces of their own; "" if they can
-        self.user_namespaces_refused = refusal(self.host, str(self.state_dir))
+        self.user_namespaces_refused = refusal(self.host, str(state_dir))
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         if self.host.apparmor:
             self.default_profile = await apparmor.load()
-        await super().run(task_status=task_status)
+        await self.table.run(task_status=task_status)
+
+    # What is there.
+
+    @property
+    def containers(self) -> Mapping[str, ContainerState]:
+        """A picture of every container, by id."""
+        return self.table.containers
+
+    def state_of(self, container_id: str) -> ContainerState | None:
+        """The container as it is now; None if there is none."""
+        return self.table.state_of(container_id)
+
+    def subscribe(self) -> AbstractAsyncContextManager[Subscription]:
+        """Within the block, tell of each container that changes, first of all that are there."""
+        return self.table.subscribe()
 
     def users_refused(self, runtime: str) -> str:
         """Return why containers of *runtime* cannot have users of their own; "" if they can."""
@@ -116,16 +132,18 @@ class Supervisor(ContainerTable):
         `start` next; a command that cannot be executed is then a failed creation.
 
         Raises:
-            SpecError: the spec cannot be meant, or this host cannot do it.
+            SpecError: the spec is invalid, or this host cannot do it.
             RuntimeFailure: a step failed; nothing is left behind.
         """
-        if not CONTAINER_ID.fullmatch(container_id):
-            raise SpecError(f"id: {container_id!r} must be letters, digits, '_', '.' and '-'")
-        if container_id in self._records:
+        if not is_container_id(container_id):
+            raise SpecError("id", f"{container_id!r} must be letters, digits, '_', '.' and '-'")
+        if container_id in self.table.records:
             raise RuntimeFailure(container_id, f"the container {container_id} exists already")
-        place = self._place(container_id)
-        if spec.log.driver == "journald" and not await trio.Path(self.journal).exists():
-            raise SpecError(f"log.driver: no journal listens at {self.journal}; use json-file")
+        place = self.table.place_of(container_id)
+        if spec.log.driver == "journald" and not await trio.Path(self.table.journal).exists():
+            raise SpecError(
+                "log.driver", f"no journal listens at {self.table.journal}; use json-file"
+            )
         if (server := spec.log.server) is not None:
             server = changed(server, address=await found_address(container_id, server.address))
             spec = changed(spec, log=changed(spec.log, server=server))
@@ -134,29 +152,30 @@ class Supervisor(ContainerTable):
             process = changed(spec.process, apparmor=self.default_profile)
             spec = changed(spec, process=process)
         maker = self._maker(spec)
+        self.driver.put_below(container_id, spec.cgroup_parent)
         made = await maker.plan(spec, place)
         state = ContainerState(
             id=container_id,
             spec=spec.without_secrets(),
             status=Status.CREATING,
             created_at=time.time(),
-            boot_id=self._boot_id,
+            boot_id=self.table.boot_id,
         )
-        if container_id in self._records:
+        if container_id in self.table.records:
             raise RuntimeFailure(container_id, f"the container {container_id} exists already")
-        record = self._records[container_id] = Record(state)
+        record = self.table.records[container_id] = Record(state)
         # Without a checkpoint between the entry and the try: a cancellation would leave it.
         record.lock.acquire_nowait()
         try:
-            trees = await self._execute(container_id, made.prepare, first=state)
+            trees = await self.table.execute(container_id, made.prepare, first=state)
             try:
                 await self._bear(record, maker, made, spec, trees, start=start)
             finally:
                 close_all(trees)
         except BaseException:
             with trio.move_on_after(CLEANUP_TIMEOUT, shield=True):
-                await self._forget(container_id)
-                await self._remove_remains(container_id)
+                await self.table.forget(container_id)
+                await self.table.remove_remains(container_id)
             raise
         finally:
             record.lock.release()
@@ -181,7 +200,7 @@ class Supervisor(ContainerTable):
         )
 
     def _next_range(self) -> IdMapping:
-        used = (m.host_id for s in self.containers.values() for m in s.spec.uid_mappings)
+        used = (m.host_id for s in self.table.containers.values() for m in s.spec.uid_mappings)
         mapping = self.id_ranges.free(used, after=self._range_given)
         self._range_given = mapping.host_id
         return mapping
@@ -194,20 +213,24 @@ class Supervisor(ContainerTable):
         "network" is root: so it may ping with a raw socket, or with CAP_NET_ADMIN add routes.
         """
         ids = map_text((self._next_range(),))
-        answer = await self.ask("network", "", uid_map=ids, gid_map=ids)
+        answer = await self.table.ask("network", "", uid_map=ids, gid_map=ids)
         try:
             yield answer.descriptors[0]
         finally:
             close_all(answer.descriptors)
 
     def _maker(self, spec: ContainerSpec) -> Maker:
-        """Return who makes the processes of *spec*."""
+        """Return the maker of the processes of *spec*."""
         if not spec.runtime:
             return self._own
         # Few hosts have such containers; the others need not have the modules in memory.
+        if spec.is_machine:
+            from swarmlet.runtime.machines.maker import Machines
+
+            return Machines(self.table, spec.runtime)
         from swarmlet.runtime.others.maker import Other
 
-        return Other(self, spec.runtime)
+        return Other(self.table, spec.runtime)
 
     async def _bear(
         self,
@@ -220,14 +243,17 @@ class Supervisor(ContainerTable):
         start: bool,
     ) -> None:
         container_id = record.state.id
-        streams = self._streams(container_id, spec)
-        facts = await maker.create(self._place(container_id), made, trees, start=start, **streams)
-        await self._take_facts(record, facts)
-        if record.early_exit is not None:
-            early = record.early_exit
-            await self._note_exit(record, early["wait_status"], early["exited_at"])
-        if self._client is not None:
-            await self._hold(self._client, record)
+        streams = self.table.streams_of(container_id, spec)
+        facts = await maker.create(
+            self.table.place_of(container_id), made, trees, start=start, **streams
+        )
+        await self.table.take_facts(record, facts)
+        early = record.early_exit
+        # One with another pid is the late news of a removed container that had this id.
+        if early is not None and early["pid"] == facts["pid"]:
+            await self.table.note_exit(record, early["wait_status"], early["exited_at"])
+        if self.table.client is not None:
+            await self.table.hold(self.table.client, record)
 
     async def start(self, container_id: str) -> None:
         """Let the created container execute its command; return when execve succeeded.
@@ -235,22 +261,22 @@ class Supervisor(ContainerTable):
         A command that cannot be executed ends the container with code 127, and the failure says
         why: `command "foo" not found in the image`.
         """
-        record = self._find(container_id)
+        record = self.table.find(container_id)
         async with record.lock:
             state = record.state
             if state.status is not Status.CREATED:
                 text = f"the container is {state.status.value}, only a created one can be started"
                 raise RuntimeFailure(container_id, text)
-            facts = await self._maker(state.spec).start(self._place(container_id), state)
+            facts = await self._maker(state.spec).start(self.table.place_of(container_id), state)
             if record.state.exit is None:
-                await self._take_facts(record, facts)
+                await self.table.take_facts(record, facts)
             else:
-                self._change(record, started_at=facts["started_at"])
+                self.table.change(record, started_at=facts["started_at"])
         logger.info("container started id=%s pid=%d", container_id, record.state.pid)
 
     async def wait(self, container_id: str) -> ExitStatus:
         """Wait until the container has exited and its output is in the log."""
-        record = self._find(container_id)
+        record = self.table.find(container_id)
         await record.exited.wait()
         if record.state.exit is None:
             raise NoSuchContainer(container_id, f"the container {container_id} was removed")
@@ -260,7 +286,7 @@ class Supervisor(ContainerTable):
 
     async def kill(self, container_id: str, signal: str | int = "SIGKILL") -> None:
         """Send *signal* to the container's first process."""
-        record = self._find(container_id)
+        record = self.table.find(container_id)
         if not record.state.status.alive:
             raise RuntimeFailure(container_id, f"the container is {record.state.status.value}")
         number = signal if isinstance(signal, int) else signal_number(signal)
@@ -268,7 +294,7 @@ class Supervisor(ContainerTable):
             # Also what a first process that shares the host's PID namespace would leave behind.
             await trio.to_thread.run_sync(self.driver.kill, container_id)
             return
-        await self._maker(record.state.spec).signal(self._place(container_id), number)
+        await self._maker(record.state.spec).signal(self.table.place_of(container_id), number)
 
     async def stop(
         self, container_id: str, signal: str | None = None, grace: float | None = None
@@ -277,7 +303,7 @@ class Supervisor(ContainerTable):
 
         A paused one goes on, to end as politely. Raises RuntimeFailure: it hangs in the kernel.
         """
-        record = self._find(container_id)
+        record = self.table.find(container_id)
         if record.state.exit is not None:
             return record.state.exit
         spec = record.state.spec
@@ -285,7 +311,7 @@ class Supervisor(ContainerTable):
             try:
                 await self.kill(container_id, signal or spec.stop_signal)
                 if record.state.status is Status.PAUSED:
-                    await self.unpause(container_id)  # the signal waits there for it
+                    await self.unpause(container_id)  # frozen, it cannot act on the signal
             except RuntimeFailure as failure:
                 # It may have ended by itself a moment ago.
                 if failure.errno != errno.ESRCH and record.state.exit is None:
@@ -309,7 +335,7 @@ class Supervisor(ContainerTable):
     async def _freeze(
         self, container_id: str, before: Status, after: Status, *, noted: bool
     ) -> None:
-        record = self._find(container_id)
+        record = self.table.find(container_id)
         async with record.lock:
             if record.state.status is not before:
                 text = f"the container is {record.state.status.value}, not {before.value}"
@@ -326,9 +352,9 @@ class Supervisor(ContainerTable):
             if failure is not None:
                 text = f"the container could not be {after.value}: {failure.strerror}"
                 raise RuntimeFailure(container_id, text, errno=failure.errno or 0) from failure
-            self._change(record, status=after)
+            self.table.change(record, status=after)
             if noted:
-                write = partial(write_state, self._place(container_id).state, record.state)
+                write = partial(write_state, self.table.place_of(container_id).state, record.state)
                 try:
                     await trio.to_thread.run_sync(write)
                 except OSError as exc:  # a full disk: the next daemon undoes a pause
@@ -339,46 +365,46 @@ class Supervisor(ContainerTable):
     async def remove(self, container_id: str, *, force: bool = False) -> None:
         """Remove the container and all that is left of it; gone is fine. *force* kills it first."""
         assert container_id, "the folder of no container is that of all"
-        record = self._records.get(container_id)
+        record = self.table.records.get(container_id)
         if record is None:
-            # Also what a table knows nothing of: the folders' name is enough.
-            await self._execute(container_id, self._removal(container_id))
+            # Also one that is not in the table: its id is enough to find its folders.
+            await self.table.execute(container_id, self.table.removal_of(container_id))
             return
         async with record.lock:
             if record.state.status.running and not force:
                 advice = "stop it first, or force its removal"
                 raise RuntimeFailure(container_id, "the container is running", advice=advice)
-            self._change(record, status=Status.REMOVING)
+            self.table.change(record, status=Status.REMOVING)
             with trio.CancelScope(shield=True):
-                await self._maker(record.state.spec).delete(self._place(container_id))
-                await self._forget(container_id, is_dead=record.state.exit is not None)
+                await self._maker(record.state.spec).delete(self.table.place_of(container_id))
+                await self.table.forget(container_id, is_dead=record.state.exit is not None)
                 try:
-                    await self._remove_remains(container_id)
+                    await self.table.remove_remains(container_id)
                 except RuntimeFailure:
                     # Its volumes may be removed all the same: no command of it runs any more.
-                    self._change(record, spec=changed(record.state.spec, mounts=()))
-                    self._left_over.ring()
+                    self.table.change(record, spec=changed(record.state.spec, mounts=()))
+                    self.table.left_over.ring()
                     raise
         logger.info("container removed id=%s", container_id)
 
     async def keep_log(self, container_id: str) -> None:
         """Remove all of a container that has ended but the end of its log, and how it ended."""
-        record = self._find(container_id)
+        record = self.table.find(container_id)
         async with record.lock:
             state = record.state
             if state.exit is None:
                 raise RuntimeFailure(container_id, f"the container is {state.status.value}")
-            # What it no longer uses others may have: its volumes, and its range of users.
+            # Its volumes and its range of ids are free for other containers.
             spec = changed(state.spec, mounts=(), uid_mappings=(), gid_mappings=(), runtime="")
-            place = self._place(container_id)
+            place = self.table.place_of(container_id)
             with trio.CancelScope(shield=True):
                 await self._maker(state.spec).delete(place)
-                await self._forget(container_id, is_dead=True)
-                self._change(record, spec=spec)
+                await self.table.forget(container_id, is_dead=True)
+                self.table.change(record, spec=spec)
                 steps = reduction(self.driver, place, spec.log)
                 if state.spec.runtime:
                     steps += self.driver.others(container_id)
-                await self._execute(container_id, steps, first=record.state)
+                await self.table.execute(container_id, steps, first=record.state)
 
     # A look inside.
 
@@ -392,13 +418,14 @@ class Supervisor(ContainerTable):
         until: datetime | None = None,
         stdout: bool = True,
         stderr: bool = True,
-    ) -> AsyncGenerator[list[LogLine], None]:
+        timed: bool = True,
+    ) -> AsyncGenerator[list[Entries], None]:
         """Yield the container's output in pieces, oldest first; with *follow* until it has exited.
 
         The log is there until the container is removed. Close the iterator (`aclosing`) when it is
         left early.
         """
-        record = self._find(container_id)
+        record = self.table.find(container_id)
         log = record.state.spec.log
         if not log.has_file:
             advice = "its output was kept nowhere: choose the driver json-file"
@@ -406,41 +433,42 @@ class Supervisor(ContainerTable):
                 advice = f"read the journal: journalctl CONTAINER_ID_FULL={container_id}"
             raise RuntimeFailure(container_id, "the container has no log", advice=advice)
         return read_logs(
-            self._place(container_id).log,
+            self.table.place_of(container_id).log,
             follow=follow,
             tail=tail,
             since=since,
             until=until,
             stdout=stdout,
             stderr=stderr,
+            timed=timed,
             ended=record.exited.is_set,
         )
 
     async def stats(self, ids: Iterable[str] | None = None) -> list[ContainerStats]:
         """Read what the running containers (or those of *ids* that run) have used, in one call."""
-        wanted = list(self._records if ids is None else dict.fromkeys(ids))
+        wanted = list(self.table.records if ids is None else dict.fromkeys(ids))
         found = await self._stats.ask(wanted)
         return [found[container_id] for container_id in wanted if container_id in found]
 
     async def _read_stats(self, ids: Iterable[str]) -> Mapping[str, ContainerStats]:
         running = [
             (state.id, state.pid, state.spec.namespaces.network != "host")
-            for state in map(self.state_of, ids)
+            for state in map(self.table.state_of, ids)
             if state is not None and state.status.running
         ]
-        return await trio.to_thread.run_sync(_read_stats, self.driver, running)
+        return await trio.to_thread.run_sync(read_stats, self.driver, running)
 
     async def update(self, container_id: str, resources: Resources) -> None:
         """Change the limits of the container, which goes on running."""
         validate_resources(resources)
-        record = self._find(container_id)
+        record = self.table.find(container_id)
         async with record.lock:
             state = record.state
             if not state.status.alive:
                 raise RuntimeFailure(container_id, f"the container is {state.status.value}")
             old = state.spec.resources
             groups = self.driver.groups(container_id, resources)
-            await self._execute(container_id, groups)
+            await self.table.execute(container_id, groups)
             joined = set(self.driver.joins(container_id, old))
             joins = [p for p in self.driver.joins(container_id, resources) if p not in joined]
             limits = [
@@ -449,16 +477,16 @@ class Supervisor(ContainerTable):
             ]
             unified = self.driver.unified(container_id)
             try:
-                await trio.to_thread.run_sync(cgroups.move_processes, unified, joins)
-                await trio.to_thread.run_sync(cgroups.apply_limits, limits)
+                await trio.to_thread.run_sync(latejoins.join, self.host, state.pid, unified, joins)
+                await trio.to_thread.run_sync(controls.apply_limits, limits)
             except OSError as failure:
                 path = str(failure.filename or "")
                 step = next((s for s in limits if s.path == path), SetLimit(path, ""))
                 text = failure.strerror or str(failure)
                 raise of_step(container_id, step, failure.errno or 0, text, path) from failure
             spec = state.spec.with_resources(resources)
-            self._change(record, spec=spec)
-            place = self._place(container_id)
+            self.table.change(record, spec=spec)
+            place = self.table.place_of(container_id)
             await trio.to_thread.run_sync(write_state, place.state, record.state)
         logger.info("container updated id=%s", container_id)
 
@@ -470,30 +498,30 @@ class Supervisor(ContainerTable):
         The session's streams are the caller's; the process lives on when they are closed. Raises
         RuntimeFailure as `start` does when the command cannot be executed.
         """
-        record = self._find(container_id)
+        record = self.table.find(container_id)
         if record.state.status is not Status.RUNNING:
             text = f"the container is {record.state.status.value}, not running"
             raise RuntimeFailure(container_id, text)
         spec = record.state.spec
         exec_id = exec_id or secrets.token_hex(8)
-        end = self._execs[container_id, exec_id] = ExecEnd()
+        end = self.table.execs[container_id, exec_id] = ExecEnd()
         pipes = None if process.terminal else Pipes(open_to_all=spec.own_users)
         try:
             answer = await self._maker(spec).exec(
-                self._place(container_id),
+                self.table.place_of(container_id),
                 record.state,
                 process,
                 exec_id,
                 pipes.theirs if pipes else (),
             )
         except BaseException:
-            self._execs.pop((container_id, exec_id), None)
+            self.table.execs.pop((container_id, exec_id), None)
             if pipes:
                 pipes.close()
-            # Who gave up while it was being made must not leave it in the container.
+            # A caller that gave up while it was being made must not leave it in the container.
             with trio.move_on_after(CLEANUP_TIMEOUT, shield=True), suppress(ZygoteLost):
-                if self._client is not None:
-                    await self._client.tell("forget", id=container_id, exec=exec_id)
+                if self.table.client is not None:
+                    await self.table.client.tell("forget", id=container_id, exec=exec_id)
             raise
         end.facts = answer.fields
 
@@ -524,16 +552,16 @@ class Supervisor(ContainerTable):
         Attach before `start` to miss nothing. A session that is not read for ten seconds while the
         container writes is cut off: its streams end.
         """
-        record = self._find(container_id)
+        record = self.table.find(container_id)
         spec = record.state.spec
-        answer = await self.ask("attach", container_id)
+        answer = await self.table.ask("attach", container_id)
 
         async def wait() -> ExitStatus:
             return await self.wait(container_id)
 
         async def end_input() -> None:
             record.let_go()
-            await self._request("close_stdin", id=container_id)
+            await self.table.request("close_stdin", id=container_id)
 
         if answer.fields["terminal"]:
             output, master = answer.descriptors
@@ -552,7 +580,7 @@ class Supervisor(ContainerTable):
         stdin = None
         if spec.process.stdin:
             try:
-                path = self._place(container_id).stdin
+                path = self.table.place_of(container_id).stdin
                 fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
             except OSError as failure:
                 close_all(answer.descriptors)
@@ -568,19 +596,3 @@ class Supervisor(ContainerTable):
             wait=wait,
             end_input=end_input,
         )
-
-
-def _read_stats(
-    driver: cgroups.Driver, running: Sequence[tuple[str, int, bool]]
-) -> dict[str, ContainerStats]:
-    readings = {}
-    host = parse_processors(Path("/proc/stat").read_text(), os.sysconf("SC_CLK_TCK"))
-    for container_id, pid, own_network in running:
-        try:
-            group = driver.read_stats(container_id)
-            text = Path(f"/proc/{pid}/net/dev").read_text() if own_network else ""
-        except OSError:
-            continue  # it ended meanwhile
-        interfaces = parse_interfaces(text)
-        readings[container_id] = ContainerStats(container_id, time.time(), group, interfaces, host)
-    return readings

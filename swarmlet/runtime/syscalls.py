@@ -25,6 +25,7 @@ if TYPE_CHECKING:  # typing costs the zygote half a megabyte
 CLONE_NEWTIME = 0x00000080
 CLONE_PIDFD = 0x00001000
 CLONE_PARENT = 0x00008000
+CLONE_FS = 0x00000200
 CLONE_NEWNS = 0x00020000
 CLONE_NEWCGROUP = 0x02000000
 CLONE_NEWUTS = 0x04000000
@@ -45,6 +46,7 @@ MS_SYNCHRONOUS = 0x10
 MS_REMOUNT = 0x20
 MS_MANDLOCK = 0x40
 MS_DIRSYNC = 0x80
+MS_NOSYMFOLLOW = 0x100
 MS_NOATIME = 0x400
 MS_NODIRATIME = 0x800
 MS_BIND = 0x1000
@@ -68,6 +70,7 @@ MOUNT_ATTR_NOATIME = 0x10
 MOUNT_ATTR_STRICTATIME = 0x20
 MOUNT_ATTR_NODIRATIME = 0x80
 MOUNT_ATTR_IDMAP = 0x00100000
+MOUNT_ATTR_NOSYMFOLLOW = 0x00200000
 OPEN_TREE_CLONE = 1
 OPEN_TREE_CLOEXEC = 0o2000000
 MOVE_MOUNT_F_EMPTY_PATH = 0x4
@@ -130,6 +133,7 @@ BPF_PROG_LOAD = 5
 BPF_PROG_ATTACH = 8
 BPF_PROG_TYPE_CGROUP_DEVICE = 15
 BPF_CGROUP_DEVICE = 6
+BPF_F_ALLOW_MULTI = 2
 
 #: <asm/unistd.h>. Numbers from 424 on are the same on every architecture.
 NUMBERS = {
@@ -140,6 +144,7 @@ NUMBERS = {
         "bpf": 321,
         "keyctl": 250,
         "rt_sigaction": 13,
+        "finit_module": 313,
     },
     "aarch64": {
         "pivot_root": 41,
@@ -148,6 +153,7 @@ NUMBERS = {
         "bpf": 280,
         "keyctl": 219,
         "rt_sigaction": 134,
+        "finit_module": 273,
     },
 }.get(os.uname().machine, {})
 NR_PIDFD_SEND_SIGNAL = 424
@@ -299,15 +305,16 @@ def mount_setattr(
     path: str,
     *,
     attr_set: int = 0,
+    attr_clear: int = 0,
     propagation: int = 0,
     recursive: bool = False,
     userns_fd: int = 0,
 ) -> None:
-    """Set attributes of the mount at *path* (*fd* is AT_FDCWD) or of *fd* itself (path "")."""
-    # The times of access are one field of several bits: to set it, all of them are cleared.
-    cleared = MOUNT_ATTR_ATIME if attr_set & MOUNT_ATTR_ATIME else 0
+    """Change attributes of the mount at *path* (*fd* is AT_FDCWD) or of *fd* itself (path "")."""
+    # The times of access are one field of several bits: to change it, all of them are cleared.
+    times = MOUNT_ATTR_ATIME if (attr_set | attr_clear) & MOUNT_ATTR_ATIME else 0
     # struct mount_attr of <linux/mount.h>: attr_set, attr_clr, propagation, userns_fd
-    attributes = struct.pack("=4Q", attr_set, cleared, propagation, userns_fd)
+    attributes = struct.pack("=4Q", attr_set, attr_clear | times, propagation, userns_fd)
     flags = (0 if path else AT_EMPTY_PATH) | (AT_RECURSIVE if recursive else 0)
     if (
         _syscall(
@@ -501,8 +508,13 @@ def reset_signals() -> None:
     """
     default = ctypes.create_string_buffer(32)  # struct sigaction of the kernel: SIG_DFL, no flags
     for number in range(1, 65):
-        # EINVAL for SIGKILL and SIGSTOP, which nobody can ignore.
+        # EINVAL for SIGKILL and SIGSTOP, which cannot be ignored.
         _syscall(NUMBERS["rt_sigaction"], number, default, None, 8)
+
+
+def load_kernel_module(fd: int) -> None:
+    if _syscall(NUMBERS["finit_module"], fd, b"", 0) < 0:
+        _fail("finit_module")
 
 
 def pidfd_open(pid: int) -> int:
@@ -534,8 +546,9 @@ def bpf_load_device_program(instructions: bytes) -> int:
 
 
 def bpf_attach_device_program(program_fd: int, cgroup_fd: int) -> None:
+    """Have the program judge the group, and those below it together with programs of their own."""
     # union bpf_attr, BPF_PROG_ATTACH: target_fd, attach_bpf_fd, attach_type, attach_flags.
-    attributes = (ctypes.c_uint32 * 32)(cgroup_fd, program_fd, BPF_CGROUP_DEVICE, 0)
+    attributes = (ctypes.c_uint32 * 32)(cgroup_fd, program_fd, BPF_CGROUP_DEVICE, BPF_F_ALLOW_MULTI)
     if _syscall(NUMBERS["bpf"], BPF_PROG_ATTACH, attributes, ctypes.sizeof(attributes)) < 0:
         _fail("bpf BPF_PROG_ATTACH")
 

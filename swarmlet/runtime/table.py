@@ -1,9 +1,9 @@
 """The table of this host's containers, kept in step with the zygote and the state files.
 
-`ContainerTable` is the lower half of the supervisor: it has the connection, finds again what an
-earlier daemon or zygote left, follows exits, and tells subscribers. The operations are in
-supervisor.py. Each entry is a frozen `ContainerState`; the truth is the zygote's list and the state
-files, from which the table is built again after a restart.
+`ContainerTable` has the connection to the zygote, finds again what an earlier daemon or zygote
+left, follows exits, and tells subscribers. What changes a container on purpose is in supervisor.py.
+Each entry is a frozen `ContainerState`; the truth is the zygote's list and the state files, from
+which the table is built again after a restart.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from swarmlet.runtime import cgroups, hostside, journal
 from swarmlet.runtime.client import Answer, Client, connect, greet
 from swarmlet.runtime.deposit import Deposit
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
-from swarmlet.runtime.host import Host, probe
+from swarmlet.runtime.host import Host
 from swarmlet.runtime.logrequest import log_request
 from swarmlet.runtime.plan import removal
 from swarmlet.runtime.rootfs import Place
@@ -72,7 +72,7 @@ class Subscription:
     """
 
     def __init__(self, find: Callable[[str], ContainerState | None]) -> None:
-        self._find = find
+        self.find = find
         self._changed: dict[str, None] = {}
         self._wake = trio.Event()
 
@@ -89,7 +89,7 @@ class Subscription:
             await self._wake.wait()
         container_id = next(iter(self._changed))
         del self._changed[container_id]
-        return container_id, self._find(container_id)
+        return container_id, self.find(container_id)
 
 
 class Record:
@@ -118,7 +118,7 @@ class Record:
 
 
 class ExecEnd:
-    """The end of an exec, for the one who waits."""
+    """The exit of an exec, for the caller that waits."""
 
     def __init__(self) -> None:
         self.facts: dict[str, Any] = {}  # from when it runs on
@@ -136,28 +136,21 @@ class ContainerTable:
     #: where the journal listens
     journal = journal.SOCKET
 
-    def __init__(
-        self,
-        *,
-        run_dir: Path,
-        state_dir: Path,
-        cgroup_parent: str,
-        host: Host | None = None,
-    ) -> None:
+    def __init__(self, run_dir: Path, state_dir: Path, host: Host, driver: cgroups.Driver) -> None:
         self.run_dir = run_dir
         self.state_dir = state_dir
         self._folders = str(state_dir / "containers"), str(run_dir / "containers")
-        self.host = host or probe()
-        self.driver = cgroups.driver(self.host, cgroup_parent)
+        self.host = host
+        self.driver = driver
         self.zygote_pid = 0
-        self._records: dict[str, Record] = {}
-        self._execs: dict[tuple[str, str], ExecEnd] = {}
+        self.records: dict[str, Record] = {}
+        self.execs: dict[tuple[str, str], ExecEnd] = {}
         self._subscriptions: list[Subscription] = []
-        self._client: Client | None = None
+        self.client: Client | None = None
         self.deposit = Deposit()
         self._connected = trio.Event()
-        self._left_over = Bell()  # something could not be removed
-        self._boot_id = read_boot_id()
+        self.left_over = Bell()  # something could not be removed
+        self.boot_id = read_boot_id()
 
     # Life.
 
@@ -174,9 +167,9 @@ class ContainerTable:
         try:
             await self._stay_connected(task_status)
         finally:
-            for record in self._records.values():
+            for record in self.records.values():
                 record.let_go()
-            if not self._records:
+            if not self.records:
                 # The parents of all groups: a few rmdirs, so not worth a thread.
                 hostside.execute(self.driver.prunes())
 
@@ -191,13 +184,13 @@ class ContainerTable:
                     self.zygote_pid = await greet(client)
                     await self.deposit.connect(client)
                     # What is removed from now on, this one has to forget.
-                    self._client = client
+                    self.client = client
                     await self._adopt(client)
                     await self._hold_all(client)
                     nursery.start_soon(self._remove_left_over)
                     self._connected.set()
                     logger.info(
-                        "zygote connected pid=%d containers=%d", self.zygote_pid, len(self._records)
+                        "zygote connected pid=%d containers=%d", self.zygote_pid, len(self.records)
                     )
                     backoff = BACKOFF_MIN
                     if not started:
@@ -209,7 +202,7 @@ class ContainerTable:
                 if not started and tries >= FIRST_TRIES_MAX:
                     raise
                 logger.warning("zygote failed reason=%s", failures.exceptions[0])
-            self._client = None
+            self.client = None
             self._connected = trio.Event()
             logger.warning("zygote lost pid=%d", self.zygote_pid)
             await trio.sleep(backoff)
@@ -217,7 +210,7 @@ class ContainerTable:
 
     @contextlib.contextmanager
     def _contained(self, container_id: str) -> Iterator[None]:
-        """What goes wrong with one container keeps no other from its daemon; a lost zygote does."""
+        """Log what fails for one container, so that the others are served; raise ZygoteLost."""
         try:
             yield
         except ZygoteLost:
@@ -226,9 +219,9 @@ class ContainerTable:
             logger.error("container not followed id=%s reason=%s", container_id, exc, exc_info=exc)
 
     async def _hold_all(self, client: Client) -> None:
-        for container_id, record in list(self._records.items()):
+        for container_id, record in list(self.records.items()):
             with self._contained(container_id):
-                await self._hold(client, record)
+                await self.hold(client, record)
 
     async def _listen(self, client: Client, scope: trio.CancelScope) -> None:
         await client.run(self._hear)
@@ -241,28 +234,29 @@ class ContainerTable:
             with self._contained(name):
                 state = await trio.to_thread.run_sync(read_state, str(folder / name))
                 if state is None or state.id != name:
-                    logger.warning("container remains removed id=%s", name)
+                    logger.warning("removed leftovers of a container id=%s", name)
                     await self._sweep(name)
                 else:
-                    self._records[name] = Record(state)
+                    self.records[name] = Record(state)
+                    self.driver.put_below(name, state.spec.cgroup_parent)
 
     async def _adopt(self, client: Client) -> None:
         """Bring the table and the zygote's list together."""
         answer = await client.request("list")
         items = {(i["id"], i["exec"]): i for i in answer.fields["items"]}
         known = {container_id: i for (container_id, exec_id), i in items.items() if not exec_id}
-        for container_id in [i for i in known if i not in self._records]:
+        for container_id in [i for i in known if i not in self.records]:
             logger.warning("container unknown to this daemon removed id=%s", container_id)
             await client.request("forget", id=container_id)
             await self._sweep(container_id)
-        for container_id, record in list(self._records.items()):
+        for container_id, record in list(self.records.items()):
             with self._contained(container_id):
                 await self._adopt_one(client, record, known.get(container_id))
-        for key in [key for key, end in self._execs.items() if end.facts and key not in items]:
+        for key in [key for key, end in self.execs.items() if end.facts and key not in items]:
             await self._adopt_exec(client, key)
-        if not self._records:
+        if not self.records:
             # The last removal may have been cut off after the last trace of its container.
-            await self._execute("", self.driver.prunes())
+            await self.execute("", self.driver.prunes())
 
     async def _adopt_one(
         self, client: Client, record: Record, facts: dict[str, Any] | None
@@ -277,22 +271,22 @@ class ContainerTable:
             await client.request("forget", id=container_id)
             await self._sweep(container_id)
         elif facts is not None:
-            await self._take_facts(record, facts)
+            await self.take_facts(record, facts)
         elif status is not Status.EXITED:
             await self._adopt_orphan(client, record)
         await self._compare_freezer(record)
 
     async def _compare_freezer(self, record: Record) -> None:
-        """Bring the container and its freezer together, which a daemon left apart that died.
+        """Make the state and the freezer agree, where a daemon died between changing the two.
 
-        A pause that is in no state file was answered for to nobody, or was a commit's: it ends.
+        A pause that no state file has was never confirmed to a client, or was a commit's: it ends.
         """
         status, container_id = record.state.status, record.state.id
         if not status.running or record.lock.locked():
             return
         is_frozen = self.driver.is_frozen(container_id)
         if status is Status.PAUSED and not is_frozen:
-            self._change(record, status=Status.RUNNING)
+            self.change(record, status=Status.RUNNING)
         elif status is Status.RUNNING and is_frozen:
             logger.warning("container goes on after a pause that was cut off id=%s", container_id)
             thaw = partial(self.driver.freeze, container_id, frozen=False)
@@ -302,9 +296,12 @@ class ContainerTable:
     async def _adopt_orphan(self, client: Client, record: Record) -> None:
         """Its zygote is gone: have the new one adopt it, or note how it ended."""
         state = record.state
-        left = await trio.to_thread.run_sync(read_exit, self._place(state.id).state)
-        if left is None and state.boot_id == self._boot_id and state.status.running:
-            streams = self._streams(state.id, state.spec)
+        left = await trio.to_thread.run_sync(read_exit, self.place_of(state.id).state)
+        status = record.state.status
+        if status is Status.REMOVING:
+            return  # since its folder was read: its removal ends what is left
+        if left is None and state.boot_id == self.boot_id and status.running:
+            streams = self.streams_of(state.id, state.spec)
             if record.held == []:
                 streams["stdin"] = ""  # it has ended
             answer = await client.request(
@@ -321,15 +318,15 @@ class ContainerTable:
                 return
             if "failed" not in answer.fields:
                 logger.info("container adopted id=%s pid=%d", state.id, state.pid)
-                await self._take_facts(record, answer.fields)
+                await self.take_facts(record, answer.fields)
                 return
-        # What is left of it (a start that no daemon has seen) is nobody's.
+        # No daemon manages what is left of it (of a start that none has seen).
         await trio.to_thread.run_sync(self.driver.kill, state.id)
         wait_status, at = left or (None, time.time())
-        await self._note_exit(record, wait_status, at)
+        await self.note_exit(record, wait_status, at)
 
-    async def _hold(self, client: Client, record: Record) -> None:
-        """Have what keeps the input of a container open, for the zygote that comes after this."""
+    async def hold(self, client: Client, record: Record) -> None:
+        """Take descriptors that keep the container's input open, for the next zygote."""
         state = record.state
         has_input = state.spec.process.stdin or state.spec.process.terminal
         if has_input and state.status.alive and record.held is None:
@@ -340,24 +337,24 @@ class ContainerTable:
                 record.held = answer.descriptors
 
     async def _adopt_exec(self, client: Client, key: tuple[str, str]) -> None:
-        """Its zygote is gone: have the new one tell its end to the one who waits."""
-        end = self._execs[key]
+        """Its zygote is gone: have the new one report its exit to the waiting caller."""
+        end = self.execs[key]
         facts = {name: end.facts[name] for name in ("pid", "start_ticks", "started_at")}
         answer = await client.request("adopt", id=key[0], exec=key[1], **facts)
-        if "failed" in answer.fields:  # it ended, and nobody knows how
-            self._execs.pop(key, None)
+        if "failed" in answer.fields:  # it ended, with a status that is lost
+            self.execs.pop(key, None)
             end.finish(None, time.time())
 
-    async def _take_facts(self, record: Record, facts: dict[str, Any]) -> None:
+    async def take_facts(self, record: Record, facts: dict[str, Any]) -> None:
         if record.state.exit is not None:
             return  # the event of its end has overtaken this answer
         if facts["status"] == "exited":
-            await self._note_exit(record, facts["wait_status"], facts["exited_at"])
+            await self.note_exit(record, facts["wait_status"], facts["exited_at"])
             return
         status = Status(facts["status"])
         if status is Status.RUNNING and record.state.status is Status.PAUSED:
             status = Status.PAUSED
-        self._change(
+        self.change(
             record,
             status=status,
             pid=facts["pid"],
@@ -373,32 +370,32 @@ class ContainerTable:
 
     async def _on_event(self, event: dict[str, Any]) -> None:
         if event["exec"]:
-            end = self._execs.pop((event["id"], event["exec"]), None)
+            end = self.execs.pop((event["id"], event["exec"]), None)
             if end is not None:
                 end.finish(event["wait_status"], event["exited_at"])
             return
-        record = self._records.get(event["id"])
+        record = self.records.get(event["id"])
         if record is None:
             return
         if record.state.status is Status.CREATING:
             record.early_exit = event
             return
-        await self._note_exit(record, event["wait_status"], event["exited_at"])
+        await self.note_exit(record, event["wait_status"], event["exited_at"])
 
-    async def _note_exit(self, record: Record, wait_status: int | None, at: float) -> None:
+    async def note_exit(self, record: Record, wait_status: int | None, at: float) -> None:
         state = record.state
         if state.exit is not None:
             return
         kills = 0
-        with self._contained(state.id):  # whatever is not known of its end: it has ended
-            kills = self.driver.oom_kills(state.id)  # one read of a file that is no disk's
+        with self._contained(state.id):  # even if this fails, the exit is noted
+            kills = self.driver.oom_kills(state.id)  # one read of a file that is not on a disk
             if state.spec.namespaces.pid != "private":
                 # No PID namespace dies with the first process: the rest of the group ends here.
                 await trio.to_thread.run_sync(self.driver.kill, state.id)
         status = ExitStatus.of(wait_status, at, oom_killed=kills > 0)
         found = record.state.status
         after = found if found is Status.REMOVING else Status.EXITED
-        self._change(record, status=after, exit=status)
+        self.change(record, status=after, exit=status)
         record.end()
         logger.info(
             "container exited id=%s code=%d signal=%s oom_killed=%s",
@@ -408,7 +405,7 @@ class ContainerTable:
             status.oom_killed,
         )
 
-    def _change(self, record: Record, **changes: Any) -> None:
+    def change(self, record: Record, **changes: Any) -> None:
         record.state = record.state.changed(**changes)
         self._notify(record.state.id)
 
@@ -424,7 +421,7 @@ class ContainerTable:
         """
         subscription = Subscription(self.state_of)
         self._subscriptions.append(subscription)
-        for container_id in self._records:
+        for container_id in self.records:
             subscription._note(container_id)
         try:
             yield subscription
@@ -436,27 +433,27 @@ class ContainerTable:
     @property
     def containers(self) -> Mapping[str, ContainerState]:
         """A picture of every container, by id."""
-        return {container_id: record.state for container_id, record in self._records.items()}
+        return {container_id: record.state for container_id, record in self.records.items()}
 
     def state_of(self, container_id: str) -> ContainerState | None:
         """The container as it is now; None if there is none."""
-        record = self._records.get(container_id)
+        record = self.records.get(container_id)
         return record.state if record is not None else None
 
-    def _find(self, container_id: str) -> Record:
-        record = self._records.get(container_id)
+    def find(self, container_id: str) -> Record:
+        record = self.records.get(container_id)
         if record is None:
             raise NoSuchContainer(container_id, f"no such container: {container_id}")
         return record
 
-    def _place(self, container_id: str) -> Place:
+    def place_of(self, container_id: str) -> Place:
         state, run = self._folders
         return Place(container_id, f"{state}/{container_id}", f"{run}/{container_id}")
 
     # The zygote and the host, with their failures.
 
-    def _streams(self, container_id: str, spec: ContainerSpec) -> dict[str, Any]:
-        place = self._place(container_id)
+    def streams_of(self, container_id: str, spec: ContainerSpec) -> dict[str, Any]:
+        place = self.place_of(container_id)
         keep_stdin = spec.process.stdin and not spec.process.terminal
         return {
             "stdin": place.stdin if keep_stdin else "",
@@ -467,13 +464,13 @@ class ContainerTable:
             "folder": place.state,
         }
 
-    async def _request(
+    async def request(
         self, operation: str, descriptors: Iterable[int] = (), **fields: Any
     ) -> Answer:
         if not self._connected.is_set():
             with trio.move_on_after(RECONNECT_TIMEOUT):
                 await self._connected.wait()
-        client = self._client
+        client = self.client
         if client is None:
             raise ZygoteLost(fields["id"], "no zygote can be started", advice="see the log")
         return await client.request(operation, list(descriptors), **fields)
@@ -491,7 +488,7 @@ class ContainerTable:
 
         *steps* are the child's, in order: asked for when one of them has failed.
         """
-        answer = await self._request(operation, descriptors, id=container_id, **fields)
+        answer = await self.request(operation, descriptors, id=container_id, **fields)
         if "failed" in answer.fields:
             known = await steps() if steps is not None else ()
             await self._raise_failed(container_id, answer.fields["failed"], known)
@@ -515,44 +512,47 @@ class ContainerTable:
             container_id, text, errno=failed["errno"], path=failed["path"], advice=advice
         )
 
-    async def _forget(self, container_id: str, *, is_dead: bool = False) -> None:
-        """Have the zygote let go, when there is one: none has nothing to let go of."""
-        if self._client is not None:
+    async def forget(self, container_id: str, *, is_dead: bool = False) -> None:
+        """Have the zygote forget the container; without a zygote there is nothing to do."""
+        if self.client is not None:
             with contextlib.suppress(ZygoteLost):
-                # Of what is dead there is nothing to wait for.
-                forget = self._client.tell if is_dead else self._client.request
+                # For a dead container the answer need not be awaited.
+                forget = self.client.tell if is_dead else self.client.request
                 await forget("forget", id=container_id)
 
-    def _removal(self, container_id: str) -> list[HostStep]:
-        steps = removal(self.driver, self._place(container_id))
-        known = self._records.get(container_id)
+    def removal_of(self, container_id: str) -> list[HostStep]:
+        steps = removal(self.driver, self.place_of(container_id))
+        known = self.records.get(container_id)
         if known is None or known.state.spec.runtime:
             # Before the last folder, by which remains are found.
             steps[-1:-1] = self.driver.others(container_id)
         return steps
 
-    async def _remove_remains(self, container_id: str) -> None:
+    async def remove_remains(self, container_id: str) -> None:
         """Remove everything but the zygote's memory of the container, and its entry."""
-        await self._execute(container_id, self._removal(container_id))
-        record = self._records.pop(container_id, None)
+        await self.execute(container_id, self.removal_of(container_id))
+        self.driver.put_below(container_id, "")
+        record = self.records.pop(container_id, None)
         if record is not None:
             record.end()
             self._notify(container_id)
 
     async def _sweep(self, container_id: str) -> None:
-        """Remove what nobody owns. Where the host refuses it stays, and the others live on."""
+        """Remove a container's leftovers. If the host refuses they stay, and the daemon goes on."""
         try:
-            await self._remove_remains(container_id)
+            await self.remove_remains(container_id)
         except RuntimeFailure as failure:
-            logger.warning("container remains stay id=%s reason=%s", container_id, failure)
+            logger.warning(
+                "leftovers of a container not removed id=%s reason=%s", container_id, failure
+            )
 
     async def _remove_left_over(self) -> None:
-        """Remove what could not be when it was to, once its processes no longer hang."""
+        """Remove containers whose removal failed, once their processes no longer hang."""
         while True:
-            rung = self._left_over.rung
+            rung = self.left_over.rung
             found = [
                 (container_id, record)
-                for container_id, record in self._records.items()
+                for container_id, record in self.records.items()
                 if record.state.status is Status.REMOVING and not record.lock.locked()
             ]
             for container_id, record in found:
@@ -561,9 +561,9 @@ class ContainerTable:
                         async with record.lock:
                             await self._sweep(container_id)
             with trio.move_on_after(LOOK_AGAIN if found else math.inf):
-                await self._left_over.wait_beyond(rung)
+                await self.left_over.wait_beyond(rung)
 
-    async def _execute(
+    async def execute(
         self, container_id: str, steps: Iterable[HostStep], *, first: ContainerState | None = None
     ) -> list[int]:
         """Do *steps* on the host, in one worker thread; leave *first* as the state before.
@@ -573,8 +573,8 @@ class ContainerTable:
 
         def work() -> list[int]:
             if first is not None:
-                hostside.make_directory(self._place(container_id).state)
-                write_state(self._place(container_id).state, first)
+                hostside.make_directory(self.place_of(container_id).state)
+                write_state(self.place_of(container_id).state, first)
             return hostside.execute(list(steps))
 
         try:

@@ -1,21 +1,24 @@
 """What is nonsense in a spec: one function for each part, one sentence for each error.
 
-Pure. Each raises SpecError with the path of the first field that cannot be meant, or that the
+Pure. Each raises SpecError with the path of the first field that is invalid, or that the
 kernel could not keep.
 """
 
 from __future__ import annotations
 
 import posixpath
-import re
-import signal
-from collections.abc import Mapping
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import defaults
-from swarmlet.runtime.decoding import SpecError
+from swarmlet.runtime.light import LETTERS, consists_of, fits, signal
 from swarmlet.runtime.parts import File, IdMapping, Mount, Namespaces, Process, Resources, Root
 
-CONTAINER_ID = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}")
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+
+CONTAINER_ID_MAX = 128
 #: Bytes of all secret and config files of one container.
 FILES_BYTES_MAX = 8 << 20
 _RLIMITS = (
@@ -30,12 +33,26 @@ PIDS_MAX, CPU_QUOTA_MAX = 1 << 22, (1 << 44) - 1
 ID_MAX = (1 << 32) - 2
 #: The least that a file of a log may hold before the next one begins.
 LOG_BYTES_MIN = 4096
+#: The most files that a log may have, with those that were rotated.
+ROTATED_MAX = 1000
 #: What a tmpfs may be told besides its size in bytes and its mode (tmpfs(5)).
-TMPFS_DATA = re.compile(r"(?:uid|gid)=[0-9]{1,9}|nr_inodes=[0-9]{1,9}[kmgKMG]?|size=[0-9]{1,3}%")
+TMPFS_DATA = r"(?:uid|gid)=[0-9]{1,9}|nr_inodes=[0-9]{1,9}[kmgKMG]?|size=[0-9]{1,3}%"
+
+SYSTEM_FOLDERS = ("/proc", "/dev", "/sys")
+#: Files that only tell how large the machine is; lxcfs has others for them, by the container's
+#: limits. The runtime reads none of them.
+PROC_VIEWS = ("cpuinfo", "diskstats", "loadavg", "meminfo", "slabinfo", "stat", "swaps", "uptime")
+
+
+def is_container_id(text: str) -> bool:
+    """Whether *text* may be the id of a container: letters, digits and after the first _ . -"""
+    if not consists_of(text, f"{LETTERS}_.-") or text[0] in "_.-":
+        return False
+    return len(text) <= CONTAINER_ID_MAX
 
 
 def validate_process(process: Process, path: str = "process") -> None:
-    """Raise SpecError for the first thing in *process* that cannot be meant."""
+    """Raise SpecError for the first thing in *process* that is invalid."""
     require(bool(process.args) and bool(process.args[0]), f"{path}.args", "must not be empty")
     for name, values in (("args", process.args), ("env", process.env)):
         for index, value in enumerate(values):
@@ -65,7 +82,7 @@ def validate_process(process: Process, path: str = "process") -> None:
     for index, rule in enumerate(process.landlock):
         absolute(f"{path}.landlock[{index}].path", rule.path)
     require(
-        re.fullmatch(r"[^\s\0]*", process.apparmor) is not None,
+        not any(letter.isspace() or letter == "\0" for letter in process.apparmor),
         f"{path}.apparmor",
         f"{process.apparmor!r} is not the name of a profile",
     )
@@ -121,22 +138,25 @@ def validate_resources(resources: Resources, path: str = "resources") -> None:
         f"{path}.cpu_shares",
         "must be 2 to 262144",
     )
+    for name, least, most in (("io_weight", 10, 1000), ("swappiness", 0, 100)):
+        value = getattr(resources, name)
+        require(value is None or least <= value <= most, f"{path}.{name}", f"{least} to {most}")
     for name in ("cpuset_cpus", "cpuset_mems"):
         value = getattr(resources, name)
         require(
-            value is None or re.fullmatch(r"\d+(-\d+)?(,\d+(-\d+)?)*", value) is not None,
+            value is None or fits(r"\d+(-\d+)?(,\d+(-\d+)?)*", value),
             f"{path}.{name}",
             f"must be like 0-2,4, not {value!r}",
         )
     for index, limit in enumerate(resources.io):
         require(
-            re.fullmatch(r"\d+:\d+", limit.device) is not None,
+            fits(r"\d+:\d+", limit.device),
             f"{path}.io[{index}].device",
             f"must be MAJOR:MINOR, not {limit.device!r}",
         )
     for index, pages in enumerate(resources.hugetlb):
         require(
-            re.fullmatch(r"[1-9]\d*[KMG]B", pages.page_size) is not None,
+            fits(r"[1-9]\d*[KMG]B", pages.page_size),
             f"{path}.hugetlb[{index}].page_size",
             f"must be like 2MB, not {pages.page_size!r}",
         )
@@ -151,16 +171,15 @@ def signal_number(name: str, path: str = "signal") -> int:
         return int(name)
     full = f"SIG{name.upper().removeprefix('SIG')}"
     # systemd in a container is stopped with SIGRTMIN+3, and only the ends of these have a name.
-    real_time = re.fullmatch(r"(SIGRTMIN\+|SIGRTMAX-)([0-9]{1,2})", full)
-    if real_time:
-        offset = int(real_time[2])
+    if full.startswith(("SIGRTMIN+", "SIGRTMAX-")) and full[9:].isdecimal():
+        offset = int(full[9:12])
         minimal = full.startswith("SIGRTMIN")
         number = signal.SIGRTMIN + offset if minimal else signal.SIGRTMAX - offset
         if signal.SIGRTMIN <= number <= signal.SIGRTMAX:
             return number
-    elif full in signal.Signals.__members__:
-        return signal.Signals[full].value
-    raise SpecError(f"{path}: there is no signal {name!r}")
+    elif full.isalnum() and full in vars(signal):
+        return int(vars(signal)[full])
+    raise SpecError(path, f"there is no signal {name!r}")
 
 
 def validate_root(root: Root) -> None:
@@ -179,7 +198,10 @@ def validate_root(root: Root) -> None:
 
 
 def validate_mount(path: str, mount: Mount) -> None:
-    _validate_place(f"{path}.target", mount.target)
+    folder, _, name = mount.target.rpartition("/")
+    is_view = mount.type == "bind" and folder == "/proc" and name in PROC_VIEWS
+    if not is_view and not is_system_of_host(mount):
+        _validate_place(f"{path}.target", mount.target)
     if mount.type == "tmpfs":
         require(not mount.source, f"{path}.source", "a tmpfs has none")
         require(
@@ -190,7 +212,7 @@ def validate_mount(path: str, mount: Mount) -> None:
         require(0 <= mount.mode <= 0o7777, f"{path}.mode", f"{mount.mode:o} is not a mode")
         for index, word in enumerate(mount.data):
             require(
-                TMPFS_DATA.fullmatch(word) is not None,
+                fits(TMPFS_DATA, word),
                 f"{path}.data[{index}]",
                 f"{word[:40]!r} is not uid=N, gid=N, nr_inodes=N or size=N%",
             )
@@ -203,6 +225,16 @@ def validate_mount(path: str, mount: Mount) -> None:
         )
 
 
+def is_system_of_host(mount: Mount) -> bool:
+    """Whether *mount* is the host's /dev, /sys or /proc, in the place of the container's own.
+
+    Nothing else may be there: the runtime itself uses what it finds, such as /dev/null.
+    """
+    target = posixpath.normpath(mount.target)
+    is_same = mount.source.rstrip("/") == target and not mount.subpath
+    return mount.type == "bind" and is_same and target in SYSTEM_FOLDERS
+
+
 def is_subpath(text: str) -> bool:
     """Whether *text* is the path of something below another one, or nothing."""
     return not text.startswith("/") and ".." not in text.split("/") and "\0" not in text
@@ -212,10 +244,11 @@ def _validate_place(path: str, place: str) -> None:
     """Refuse a mount or file where the runtime's own are."""
     absolute(path, place)
     target = posixpath.normpath(place)
+    hint = f"; only the host's {target} can be bound there" if target in SYSTEM_FOLDERS else ""
     require(
-        target not in ("/", "/proc", "/dev", "/sys") and not target.startswith("/proc/"),
+        target not in ("/", *SYSTEM_FOLDERS) and not target.startswith("/proc/"),
         path,
-        f"{target} belongs to the runtime",
+        f"{target} belongs to the runtime{hint}",
     )
 
 
@@ -243,9 +276,11 @@ def validate_namespaces(namespaces: Namespaces) -> None:
         "namespaces.user",
         "is that of a network, but none is joined",
     )
-    # proc(5): only who owns a PID namespace may mount its /proc.
+    # proc(5): only the owner of a PID namespace may mount its /proc. One process has both from one.
+    folder, _, _ = namespaces.pid.rpartition("/")
+    is_owner = namespaces.user == "network" and namespaces.network == f"{folder}/net"
     require(
-        namespaces.user not in ("private", "network") or not namespaces.pid.startswith("/"),
+        namespaces.user not in ("private", "network") or not folder or is_owner,
         "namespaces.pid",
         "is another container's: join its user namespace too, or use namespaces.user=host",
     )
@@ -273,7 +308,9 @@ def validate_sysctls(
         path = f"{field}.{name}"
         good = bool(value) and value.replace("\t", " ").isprintable()
         require(good, path, f"{value[:40]!r} is not a value")
-        clean = re.fullmatch(r"[a-zA-Z0-9_-]+([./][a-zA-Z0-9_:-]+)+", name) is not None
+        first, *others = name.replace("/", ".").split(".")
+        clean = bool(others) and consists_of(first, f"{LETTERS}_-")
+        clean = clean and all(consists_of(part, f"{LETTERS}_:-") for part in others)
         require(clean, path, "is not the name of a sysctl")
         if name in defaults.IPC_SYSCTLS or name.startswith("fs.mqueue."):
             require(namespaces.ipc != "host", path, "would change the host's: ipc is host")
@@ -283,7 +320,7 @@ def validate_sysctls(
             # How engines give a domain to a runtime of before version 1.1 of the specification.
             require(namespaces.uts != "host", path, "would change the host's: uts is host")
         else:
-            raise SpecError(f"{path}: belongs to the whole host, not to a container")
+            raise SpecError(path, "belongs to the whole host, not to a container")
 
 
 def validate_access(path: str, access: str) -> None:
@@ -301,4 +338,4 @@ def absolute(path: str, value: str) -> None:
 
 def require(condition: bool, path: str, problem: str) -> None:
     if not condition:
-        raise SpecError(f"{path}: {problem}")
+        raise SpecError(path, problem)

@@ -1,6 +1,6 @@
 """Frozen values that cost next to nothing to define: for programs that live for milliseconds.
 
-Pure. dataclasses compiles the methods of each class anew at each import, a millisecond for one with
+Pure. dataclasses compiles the methods of each class at each import, a millisecond for one with
 slots; `swarmlet-oci` and the daemon's start have a hundred such classes. A class under `@value` has
 the same behaviour (fields by annotation, defaults, keyword-only if asked, equality, hash, repr,
 patterns) from functions that all share, and `dataclasses.fields`, `replace` and `asdict` know it.
@@ -9,10 +9,9 @@ An instance costs a microsecond more than a dataclass's.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # typing takes a tenth of the time that such a program lives
+    from collections.abc import Callable, Mapping
     from typing import Any, TypeVar, dataclass_transform
 
     T = TypeVar("T")
@@ -31,7 +30,7 @@ class _Factory:
 
 
 def field(*, default_factory: Callable[[], T]) -> T:
-    """Return the default of a field that is made anew for each value."""
+    """Return the default of a field that is made again for each value."""
     made: Any = _Factory(default_factory)
     stands_for: T = made
     return stands_for
@@ -122,7 +121,7 @@ class _Methods:
 
 
 class _Fields:
-    """`__dataclass_fields__`, made when somebody asks: few do."""
+    """`__dataclass_fields__`, made at the first access: few programs need it."""
 
     def __init__(self, by_place: bool) -> None:
         self._by_place = by_place

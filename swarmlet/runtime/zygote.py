@@ -35,8 +35,8 @@ and the exit.
 been taken. A failed request is answered by `{"seq": n, "failed": {step, errno, text, path}}`.
 
 Killed, it leaves its containers running: their output goes to FIFOs that they hold themselves. The
-next zygote adopts them by pid and start time. Only an input ends and a terminal hangs up that no
-daemon holds.
+next zygote adopts them by pid and start time. Only inputs and terminals that no daemon holds are
+closed.
 """
 
 from __future__ import annotations
@@ -64,6 +64,7 @@ from swarmlet.runtime.birth import (
     Reply,
 )
 from swarmlet.runtime.calls import Call
+from swarmlet.runtime.channels import recv_fd
 from swarmlet.runtime.child import GO, MASTER, READY
 from swarmlet.runtime.cloning import PLAIN_CLONE, bear, make_namespace
 from swarmlet.runtime.compressing import Compressions
@@ -75,10 +76,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-VERSION = 8
+VERSION = 10
 SOCKET, LOCK, LOG = "zygote.sock", "zygote.lock", "zygote.log"
 LIST_ITEMS_MAX = 100
-#: Seconds between two looks at an adopted process whose exit status nobody has reaped yet.
+#: Seconds between two looks at an adopted process that its parent has not reaped yet.
 ADOPTED_RETRY = 0.02
 ADOPTED_RETRIES_MAX = 50
 #: Seconds after a fault of the loop itself, which may come again at once.
@@ -109,7 +110,7 @@ class Zygote:
                 time.sleep(FAULT_PAUSE)  # noqa: TID251 (this is the zygote, not the daemon)
         for container in self.containers.values():
             for pump in container.pumps.values():
-                # A line that was begun: the next zygote does not know of it.
+                # An unfinished line is logged now: the next zygote does not have it.
                 self.poller.contain(pump.finish)
 
     def _turn(self) -> None:
@@ -158,13 +159,14 @@ class Zygote:
             container.open_streams(self.poller, request, self._compressions.start)
             container.goes_on = request["start"]
             container.call = Call(request["call"]) if "call" in request else None
-            bear(container, request["clone"], request["cgroup"], fds[0], trees=fds[1:], streams=[])
+            child = bear(request["clone"], request["cgroup"], fds[0], trees=fds[1:], streams=[])
+            container.take_child(child)
         except BaseException:
             container.close(self.poller)
             raise
         self._born(container, reply)
         if container.goes_on and container.call is None:
-            # Already now, while the child is busy: nothing will hold it back from its command.
+            # Noted now, while the child is busy: it will not wait before its command.
             container.note_life(time.time())
 
     def _do_exec(self, request: dict[str, Any], fds: list[int], reply: Reply) -> None:
@@ -178,8 +180,7 @@ class Zygote:
         container.call = Call(request["call"]) if called else None
         plan_fd, *streams = fds
         try:
-            bear(
-                container,
+            child = bear(
                 request.get("clone", PLAIN_CLONE),
                 request["cgroup"],
                 plan_fd,
@@ -187,6 +188,7 @@ class Zygote:
                 streams=streams,
                 target_pidfd=-1 if called or host is None else host.pidfd,
             )
+            container.take_child(child)
         except BaseException:
             container.close(self.poller)
             raise
@@ -301,7 +303,7 @@ class Zygote:
     # What children say and how they end.
 
     def _hear(self, container: Container) -> None:
-        """Follow what the child says; one that cannot be followed ends, and who waits is told."""
+        """Read the child's messages; if that fails, kill the child and tell the waiting client."""
         if not self.poller.contain(self._listen, container):
             text = "its first process could not be followed; the zygote's log has the details"
             self._clients.fail(container.reply, 0, text)
@@ -312,20 +314,18 @@ class Zygote:
     def _listen(self, container: Container) -> None:
         """Read the child's channel until it is empty."""
         while container.channel is not None:
-            descriptors: list[int] = []
+            master = -1
             try:
-                data, descriptors, _, _ = socket.recv_fds(
-                    container.channel, 8192, 1, socket.MSG_CMSG_CLOEXEC
-                )
+                data, master = recv_fd(container.channel, 8192)
             except BlockingIOError:
                 return
             except OSError:
                 data = b""
-            if data == MASTER and descriptors:
+            if data == MASTER and master >= 0:
                 if container.exec_id:
-                    container.master = descriptors[0]
+                    container.master = master
                 else:
-                    container.take_terminal(self.poller, descriptors[0])
+                    container.take_terminal(self.poller, master)
             elif data == READY:
                 container.status = CREATED
                 self._clients.answer(container.reply, container.facts())
@@ -342,7 +342,7 @@ class Zygote:
         self._close_channel(container)
         launching = container.goes_on or container.status == CREATED
         if not launching or container.reply is None:
-            return  # it died unborn or unasked: _end tells
+            return  # it died before its launch: _end reports it
         # Also a command that has run and ended in the meantime was started.
         container.start(time.time())
         master = [container.master] if container.exec_id and container.master >= 0 else []
@@ -381,19 +381,22 @@ class Zygote:
         self._compressions.finish(pid, wait_status)
 
     def _end_surely(self, container: Container, wait_status: int | None) -> None:
-        """Nobody tells of this end again: where one thing fails, the second try does the rest."""
+        """An exit is reported only once: where a part fails, a second call does the rest."""
         if not self.poller.contain(self._end, container, wait_status):
             self.poller.contain(self._end, container, wait_status)
 
     def _end(self, container: Container, wait_status: int | None) -> None:
         self._hear(container)  # what it said before it died
+        if container.channel is not None:
+            # Its end is still open elsewhere, as in a helper of cloning.py that has not ended yet.
+            self.poller.contain(self._silent, container)
         if container.call is not None and self._returned(container, container.call, wait_status):
             return
         if container.status == CREATING and container.reply is not None:
             number = os.WTERMSIG(wait_status) if wait_status is not None else 0
             self._clients.fail(container.reply, 0, f"the child was killed by signal {number}")
             container.reply = None
-        # Whatever becomes of its last words.
+        # The exit is reported even if this fails.
         self.poller.contain(container.finish, wait_status, time.time())
         self._clients.tell({"event": "exited", **container.facts()})
         if container.exec_id:
@@ -403,25 +406,36 @@ class Zygote:
     def _returned(self, container: Container, call: Call, wait_status: int | None) -> bool:
         """Another runtime has ended. Return whether *container* goes on as what it has made."""
         reply, container.reply = container.reply, None
-        masters: list[int] = []
+        made, master = 0, -1
+        told = container
         try:
-            told = call.finish(container, self.containers.get((container.id, "")), wait_status)
-            masters = call.give_terminal(container, self.poller)
-            self._clients.answer(reply, told.facts(), masters)
+            pid = call.made_by(wait_status)
+            if pid:
+                container.go_on_as(pid, ended=pid in call.early)
+                made = pid
+            host = self.containers.get((container.id, ""))
+            if call.then == "started" and host is not None:
+                host.start(time.time())
+                told = host
+            master = call.master()
+            if master >= 0 and not container.exec_id:
+                container.take_terminal(self.poller, master)
+                master = -1
+            self._clients.answer(reply, told.facts(), [master] if master >= 0 else [])
         except Exception as failure:
             if not isinstance(failure, OSError | ValueError):
                 self.poller.report()
             self._clients.fail(reply, 0, getattr(failure, "strerror", None) or str(failure))
-        for master in masters:
+        if master >= 0:
             os.close(master)
         container.call = None
         call.close()
-        if not call.made:
+        if not made:
             return False
-        if call.made in call.early:
-            self._end(container, call.early[call.made])
+        if made in call.early:
+            self._end(container, call.early[made])
         else:
-            self.by_pid[call.made] = container
+            self.by_pid[made] = container
         return True
 
     def _adopted_died(self, container: Container) -> None:
@@ -450,7 +464,7 @@ def listen(run_dir: str) -> socket.socket | None:
     except BlockingIOError:
         os.close(lock)
         return None
-    # The lock lives as long as the descriptor, which nobody closes.
+    # The lock lives as long as the descriptor, which is never closed.
     os.ftruncate(lock, 0)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
     folder = os.open(run_dir, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -469,7 +483,7 @@ def handle_signals() -> None:
     """Let children have every signal's default action, by what the zygote does with its own.
 
     CLONE_CLEAR_SIGHAND gives it to those that are handled, not to those that are ignored, and
-    ignoring survives execve: Python ignores two, and whoever started us perhaps others.
+    ignoring survives execve: Python ignores two, and our parent perhaps others.
     """
     syscalls.reset_signals()
     signal.pthread_sigmask(signal.SIG_SETMASK, ())

@@ -15,17 +15,18 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 from swarmlet.files.textfiles import decode
+from swarmlet.quickclass import dataclass
 
 UNIT = Path("/etc/systemd/system/swarmlet.service")
 #: What the daemon reads when no --config is given.
 CONFIG = Path("/etc/swarmlet/swarmlet.toml")
 #: sd_booted(3): this folder exists if and only if systemd is the init of this machine.
 BOOTED = Path("/run/systemd/system")
-#: Seconds of silence after which systemd kills a daemon whose loop hangs, and starts it again.
+#: Seconds of silence after which systemd kills a daemon whose loop hangs, and starts it again. The
+#: daemon asks for more when it starts (HANGS_AFTER in swarmlet/daemon/main.py).
 WATCHDOG_SECONDS = 30
 #: Seconds that systemd gives the daemon to end, which needs ten: SWIM's leave and open streams.
 STOP_SECONDS = 30
@@ -57,9 +58,14 @@ def places_of(unit_text: str, config_text: str) -> Places:
     The unit's options win over the file, as they do for the daemon. A file that cannot be read
     says nothing: the daemon did not start with it either.
     """
-    started = re.search(r"^ExecStart=(.*)$", unit_text, re.MULTILINE)
+    # systemd.syntax(7): a line that ends in a backslash goes on in the next.
+    started = re.search(r"^ExecStart=(.*)$", unit_text.replace("\\\n", " "), re.MULTILINE)
     line = started[1].replace("%%", "%").replace("$$", "$") if started else ""
-    return places_in(shlex.split(line), config_text)
+    try:
+        command = shlex.split(line)
+    except ValueError:  # an unclosed quote: systemd does not start such a unit
+        command = []
+    return places_in(command, config_text)
 
 
 def places_in(command: Sequence[str], config_text: str) -> Places:

@@ -6,7 +6,7 @@ prefix, nft tables of that name, routing rules with our marks). So it also clear
 that crashed. Twice is as good as once. Nothing that is not ours is touched.
 
 The unit alone may say where the state and the cgroups are. So it goes last, and stays when anything
-else does: who starts again what was cut off need not know it.
+else does: a second run need not know where the first was cut off.
 """
 
 from __future__ import annotations
@@ -23,11 +23,13 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-from overlay import netlink, passage
+from overlay import netlink, netlinkwrites, passage
 from overlay.naming import MARK_BASE, MARK_MASK
 from overlay.nftables import Nft, open_nft
 from overlay.resources import HOST
 from overlay.rtnetlink import Message, NetlinkSocket, attributes, number
+from overlay.savedsettings import SavedSettings
+from swarmlet.runtime import syscalls
 from swarmlet.setup.install import (
     BOOTED,
     UNIT,
@@ -235,7 +237,7 @@ def end(targets: Iterable[int], number: signal.Signals) -> None:
     descriptors = []
     for pid in targets:
         with contextlib.suppress(ProcessLookupError):
-            descriptors.append(os.pidfd_open(pid))
+            descriptors.append(syscalls.pidfd_open(pid))
     try:
         rest = signal_and_wait(descriptors, number)
         if rest and number != signal.SIGKILL:
@@ -250,7 +252,7 @@ def signal_and_wait(descriptors: list[int], number: signal.Signals) -> list[int]
     waiting = select.poll()
     for descriptor in descriptors:
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(descriptor, number)
+            syscalls.pidfd_send_signal(descriptor, number)
         waiting.register(descriptor, select.POLLIN)
     rest = set(descriptors)
     deadline = time.monotonic() + STOP_SECONDS
@@ -353,13 +355,15 @@ def remove_network(places: Places, report: Report) -> list[str]:
         routing.execute([*rules, *in_tables_of_ours(routing, netlink.RTM_GETROUTE)])
         for name in links_of_ours(routing, places.prefix):
             # It may go with its peer, or with the namespace of a container that was just killed.
-            if routing.execute([netlink.delete_link(name)]) == [None]:
+            if routing.execute([netlinkwrites.delete_link(name)]) == [None]:
                 report(f"removed the link {name}")
         if rules:
             report(f"removed {len(rules)} routing rules")
         left = [f"link {name}" for name in links_of_ours(routing, places.prefix)]
         if rules := in_tables_of_ours(routing, netlink.RTM_GETRULE):
             left.append(f"{len(rules)} routing rules")
+    if SavedSettings(places.run_dir).restore():
+        report("gave the host its own network settings back")
     return left + remove_tables(places.prefix, report)
 
 
@@ -392,7 +396,7 @@ def remove_tables(prefix: str, report: Report) -> list[str]:
         run(f"delete table {family} {prefix}\n")
         report(f"removed the nft table {family} {prefix}")
     if passage.close_to(run, f"{prefix}-*"):
-        report(f"removed our rules from Docker's chain {passage.CHAIN}")
+        report("removed our rules from Docker's chain {passage.CHAIN}")
     return [f"nft table {family} {prefix}" for family in families_of(run, prefix)]
 
 

@@ -7,12 +7,12 @@ tells what it learns on the packets that it sends anyway, so the load of a membe
 a group of ten and of ten thousand.
 
 The life of a failure
-    1. b's power goes. Within a second or two it is b's turn in somebody's round: a pings it.
+    1. b's power goes. Within a second or two it is b's turn in some member's round: a pings it.
     2. No Ack in ack_timeout, though the ping was repeated: a asks three members to ping b, tries
        a stream, and knocks at b's TCP port. Still nothing at the end of the period: a suspects b,
        and says so.
-    3. The rumour rides on every packet. Some who hear it probe b at once; each that fails is an
-       accuser more, and with every accuser the timer gets shorter.
+    3. The rumour rides on every packet. Some members that hear it probe b at once; each whose
+       probe fails is one more accuser, and with every accuser the timer gets shorter.
     4. If b lives, the next ping tells it that it is suspected. It takes a higher incarnation, and
        its Alive outruns the suspicion.
     5. Else the timer of some member runs out: b is dead, and the rumour of that goes round.
@@ -29,12 +29,12 @@ What holds
     - An incarnation is boot << 32 | n. Only the member itself raises its own, and a restarted one
       stands above all that was said of its former lives.
     - Time is a count of ticks. A process that slept counts none, gives up its probes and accuses
-      nobody.
+      no member.
     - Nothing is unbounded: packets (1,190 bytes of payload), bytes a second, rumours, probes,
       relays, members, streams. Every bound has a name.
     - A packet is taken once, and only if it is sealed with a key of the group. The key proves the
       group, not the sender: nothing that grants rights or places work may rest on gossip alone.
-    - Who was known once is never given up while the store knows it; islands merge by themselves.
+    - A member that was known once is never given up while the store knows it: islands merge again.
 
 Where we differ
     - From SWIM: a dead member may come back, with a higher incarnation. There is no multicast.
@@ -44,13 +44,13 @@ Where we differ
     - From memberlist: a suspicion carries all its accusers, so that a rumour that was replaced
       by a newer one loses no confirmation. Members look into suspicions out of turn
       (Config.confirmers). Refused and stalled hosts are told from silent ones. What an exchange
-      says of the dead is probed before it is believed, and nobody alive is troubled by it.
+      says of the dead is probed before it is believed, and no live member has to refute it.
       Exchanges compare digests first, run soon after every join and death, and use streams that
-      the caller authenticates. A member that hears nobody keeps its verdicts to itself.
+      the caller authenticates. A member that hears no other keeps its verdicts to itself.
       A suspect that is heard, whatever it says, is asked at once: with 30 % of packets lost, two
       of ten thousand miss a refutation, and would bury the suspect when the longest timer ends.
     - From Lifeguard: pauses are noticed and void what was waited for; the score stretches the
-      suspicion timers, too; with nobody left who could confirm, the shortest timer counts.
+      suspicion timers, too; with no member left that could confirm, the shortest timer counts.
     - Of our own: a helper pings only members that it knows, so PING_REQ has no
       address; rumours of keys are not sent, because each packet names its epoch; the header has a
       salt of four bytes (sealing.py says why); lan and fast have shorter suspicion timers, because
@@ -71,6 +71,7 @@ Map
     exchanges                       comparing whole tables: when, with whom, what is said
     userevents                      users' broadcasts
     core                            Swim.step(event) -> actions: all of the above, pure
+    roundtrips                      how far away the others are, by their answers
     sealing, errorqueue, streams    the envelope, refused packets, conversations
     views, reports                  what others get to see
     gossip                          Gossip: the Trio shell. Start reading here, or in core

@@ -6,7 +6,7 @@ from __future__ import annotations
 class Awareness:
     """A score from 0, healthy, to *maximum* - 1; it stretches this member's own timers.
 
-    Whoever is slow takes the silence of others for death. So every sign that the fault may be
+    A slow member takes the silence of others for death. So every sign that the fault may be
     here raises the score: a probe that failed without a helper's Nack, a suspicion about
     ourselves, a pause of the process. Every answered probe lowers it.
     """

@@ -9,8 +9,9 @@ from __future__ import annotations
 import dataclasses
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
+
+from swarmlet.quickclass import dataclass
 
 #: Seconds in a tick. The shortest wait of any preset is one (fast: gossip_period).
 TICK = 0.1
@@ -50,8 +51,8 @@ class Config:
         confirmers: how many members, on average, probe a suspect out of turn when they hear
             of it. 0 leaves confirmations to chance, as SWIM does.
         stall_factor: the shortest timer is so many times as long for a suspect whose host takes
-            connections that nobody serves: a stopped process is not a dead one.
-        refused_timeout: a suspect whose host answers that nobody listens there, to two
+            connections that no process serves: a stopped process is not a dead one.
+        refused_timeout: a suspect whose host answers that its port is closed, to two
             members at least, is dead after so long: time to refute, no more.
 
     Dissemination:
@@ -146,7 +147,7 @@ class Config:
     def heal_ticks(self, members: int, absent: int) -> int:
         """Return the time between two pings of *absent* members that are not alive.
 
-        One that is absent then hears at most ten a second, however many miss it.
+        An absent member then gets at most ten a second, however many members ping it.
         """
         return self.heal_period * max(1, members // (100 * max(1, absent)))
 
@@ -156,7 +157,7 @@ SYNC_SCALE_THRESHOLD = 32
 #: Probe, ack and their likes at the default period, with room for four times as many.
 RATE_BYTES_LEAST = 2_000
 
-#: memberlist's timers are twice as long (mult 4 and 6), because nobody looks into a suspicion.
+#: memberlist's timers are twice as long (mult 4 and 6), because no member looks into a suspicion.
 #: With confirmers and the evidence of a stalled host ours are as safe (simulated, 20 members,
 #: seconds from a crash to the last observer, p50; verdicts on the healthy at 30 % loss in 6
 #: minutes; on members that were stopped for 8 s at a time, 8 of 50):
@@ -201,6 +202,8 @@ EDGE = Config(
     rate_bytes=4_000,
     leave_timeout=ticks(3),
 )
+#: In the place of a preset: lan or wan, as the round trips are.
+AUTO = "auto"
 PRESETS: Mapping[str, Config] = {"lan": LAN, "fast": FAST, "wan": WAN, "edge": EDGE}
 
 
@@ -211,7 +214,7 @@ def configure(preset: str, overrides: Mapping[str, Any]) -> Config:
         ValueError: no such preset, no such knob, or a value that it cannot take.
     """
     if preset not in PRESETS:
-        raise ValueError(f"{preset!r} is none of the presets {', '.join(PRESETS)}")
+        raise ValueError(f"{preset!r} is not one of the presets {', '.join(PRESETS)}")
     unknown = sorted(set(overrides) - {field.name for field in dataclasses.fields(Config)})
     if unknown:
         raise ValueError(f"no such knob: {', '.join(unknown)}")

@@ -1,11 +1,11 @@
 """How a member finds others: it joins at addresses, and it never gives up on the absent.
 
-Pure. Whoever the store knows or the table remembers, and who is not alive here, is pinged for
+Pure. Each member that the store or the table knows, and that is not alive here, is pinged for
 ever at a low rate. The ping carries our own Alive and what we hold of the other, so one answer
 tells both sides all they need, and two islands become one by themselves.
 
 All may have got other addresses at once, while they were off (a router was exchanged). A member
-that misses half of the group therefore also calls to everybody on its own link; one answer is
+that misses half of the group therefore also broadcasts a ping on its own link; one answer is
 enough.
 """
 
@@ -152,7 +152,7 @@ class Contacts:
         return [self._ping(member, me), *self._call_out(len(absent), me)]
 
     def _call_out(self, absent: int, me: Alive) -> list[Action]:
-        """Ping whoever hears it; of those who see each other one does, on average."""
+        """Broadcast a ping; of the members that see each other one does so, on average."""
         live = self._table.live
         if ":" in me.address[0]:
             return []  # IPv6 has no broadcasts

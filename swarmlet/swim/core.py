@@ -103,8 +103,7 @@ class Swim:
 
     Args:
         boot: number of this start, higher than at any start before.
-        sequence: first sequence of a ping; a random one makes old answers useless to whoever
-            recorded them.
+        sequence: first sequence of a ping; a random one makes recorded answers useless later.
         rng: source of every random choice, so that a seed replays a run.
     """
 
@@ -342,7 +341,7 @@ class Swim:
         if died:
             self._recent_dead[member] = self.now + self._config.gossip_to_dead
         if changed.reason is Reason.ACCUSED:
-            # All confirm in their own time; some at once. More at once would be a flood.
+            # All members confirm in their regular probes, some at once. More would be a flood.
             others = max(1, self.table.live - 2)
             if self._rng.random() * others < self._config.confirmers:
                 self._prober.doubt(member, State.SUSPECT)
@@ -466,14 +465,14 @@ class Swim:
         if self._leave_by is None:
             self._leave_by = self.now + self._config.leave_timeout
             self._membership.leaving = True
-            # Everything else is other people's news now, and they have it.
+            # The other members have all other rumours, and go on spreading them.
             self._queue.clear()
             self._queue.put(Left(self._membership.short, self.me.incarnation))
             self._ticks_to_gossip = 1
         return []
 
     def _finish_leave(self, leave_by: int) -> list[Outcome]:
-        self._ticks_to_gossip = 1  # a round in every tick: somebody waits
+        self._ticks_to_gossip = 1  # a round in every tick: the caller waits
         if self.now < leave_by and self._queue and self.table.live > 1:
             return []
         self._left = True
@@ -512,12 +511,12 @@ class Swim:
                     assert_never(message)
         held = self.table.find(sender)
         if held is not None and held.state is State.SUSPECT:
-            # The dead do not speak. We may have missed its refutation, so it is asked for it.
+            # A dead member sends nothing. We may have missed its refutation, so ask for it.
             self._prober.doubt(held.member, State.SUSPECT)
         return outcomes
 
     def _tell_users(self, new: Iterable[UserEvent]) -> list[Outcome]:
-        """Tell *new* events on at once, and users here when it is their turn."""
+        """Pass *new* events on at once, and deliver them here when it is their turn."""
         events = sorted(new, key=lambda event: event.clock)
         for event in events:
             self._queue.put(event)
@@ -534,7 +533,7 @@ class Swim:
         reply: list[Message] = [Ack(ping.sequence, self.me.incarnation)]
         if ping.incarnation < self.me.incarnation:
             reply.append(self.me)
-        # The buddy system the other way round: who pings us from the grave is told so.
+        # The buddy system the other way round: a member that we think dead is told when it pings.
         held = self.table.find(sender)
         if held is not None and held.state is not State.ALIVE:
             reply.append(self._membership.obituary(held))

@@ -1,4 +1,4 @@
-"""Sending datagrams, also to everybody on our own link (RFC 919)."""
+"""Sending datagrams, also as broadcasts on our own link (RFC 919)."""
 
 from __future__ import annotations
 

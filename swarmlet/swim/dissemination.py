@@ -130,7 +130,7 @@ class Queue:
         return taken, room - left
 
 
-#: Seconds of its rate that a quiet member has saved: whoever joins gets the whole table at once.
+#: Seconds of its rate that a quiet member has saved: a joiner gets the whole table at once.
 BURST = 5
 
 

@@ -1,7 +1,7 @@
 """Refused datagrams, as the kernel reports them: ip(7) IP_RECVERR, ipv6(7) IPV6_RECVERR.
 
-A UDP socket that is not connected hears of ICMP errors only by its error queue. Whoever can guess
-our ports can forge such an error, so the core takes it for evidence and asks others.
+A UDP socket that is not connected hears of ICMP errors only by its error queue. An attacker that
+guesses our ports can forge such an error, so the core takes it for evidence and asks others.
 """
 
 from __future__ import annotations

@@ -6,9 +6,9 @@ Pure. The shell performs actions in their order; none needs an answer before the
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
 from typing import TypeAlias
 
+from swarmlet.quickclass import dataclass
 from swarmlet.swim.config import Config
 from swarmlet.swim.messages import (
     Address,
@@ -47,7 +47,7 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Copied:
-    """Two that have the identity of *member* send packets in turn, one of them from *source*."""
+    """Two processes with the identity of *member* send packets in turn, one from *source*."""
 
     member: ShortId
     source: Address
@@ -55,7 +55,7 @@ class Copied:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """The host at *address* answered that nobody listens there (ICMP port unreachable)."""
+    """The host at *address* answered that no process listens there (ICMP port unreachable)."""
 
     address: Address
 
@@ -85,7 +85,7 @@ class StreamFailed:
 
 @dataclass(frozen=True, slots=True)
 class StreamPinged:
-    """Somebody pings us on a stream; answered with one Answer, if the ping is for us."""
+    """Another member pings us on a stream; answered with one Answer, if the ping is for us."""
 
     ping: Ping
 
@@ -133,7 +133,7 @@ class Join:
 
 @dataclass(frozen=True, slots=True)
 class Leave:
-    """Tell everybody that this member goes; LeaveComplete says when that is done."""
+    """Tell all members that this one leaves; LeaveComplete says when that is done."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +162,7 @@ class Configure:
 
 @dataclass(frozen=True, slots=True)
 class Doubt:
-    """Somebody outside has a reason to think that *member* is gone, or back: ask it now."""
+    """The daemon has a reason to think that *member* is gone, or back: probe it now."""
 
     member: MemberId
 
@@ -230,7 +230,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class OpenSync:
-    """Exchange tables with *member* at *address*; None: with whomever is there.
+    """Exchange tables with *member* at *address*; None: with any member that is there.
 
     Ends with a final Synced or with SyncFailed, always.
     """
@@ -253,7 +253,7 @@ class Reason(enum.Enum):
     JOINED = "joined"
     UNANSWERED = "probe unanswered"
     REFUSED = "connection refused"
-    STALLED = "connected, but nobody serves"
+    STALLED = "connected, but nothing answers"
     ACCUSED = "accused by others"
     REFUTED = "refuted"
     TIMEOUT = "suspicion timed out"
@@ -271,7 +271,7 @@ class Reason(enum.Enum):
 class Changed:
     """What this member holds of *member* changed. None: it was, or is, not in the table.
 
-    *by*: who said so first, where somebody did.
+    *by*: the member that said so first, if one did.
     """
 
     member: MemberId
@@ -293,7 +293,7 @@ class Refuted:
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """Two that are *member* are alive at different addresses, whatever they say of them.
+    """Two processes with *member*'s identity run at different addresses, whatever they claim.
 
     The node's identity was copied, or, with *other*, two names have one short id. The
     first address stands until an operator removes one of the two.

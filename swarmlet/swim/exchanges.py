@@ -68,7 +68,7 @@ class Exchanges:
         return [due - self._membership.now for due in self._due]
 
     def soon(self) -> None:
-        """Have one extra exchange: somebody came or died."""
+        """Have one extra exchange: a member joined or died."""
         now, extra = self._membership.now, self._config.sync_extra
         self._plan(max(now + self._rng.randint(0, extra), self._opened_at + extra))
 

@@ -74,6 +74,7 @@ from swarmlet.swim.messages import (
     short_id,
 )
 from swarmlet.swim.reports import Reports
+from swarmlet.swim.roundtrips import RoundTrips
 from swarmlet.swim.sealing import (
     PACKET_BYTES_MAX,
     BadPacket,
@@ -90,13 +91,9 @@ from swarmlet.swim.views import MemberView, Reachability, Statistics, Transition
 PACKETS_PER_TURN = 64
 #: Conversations of ours that run at a time; further ones fail at once.
 STREAMS_MAX = 32
-#: Pings whose time of sending is remembered, for the round trip time.
-PINGS_MAX = 256
-#: Weight of a new sample in the smoothed round trip time (as TCP's, RFC 6298).
-RTT_GAIN = 0.125
 #: Seconds of suspend (boot clock less monotonic clock) that are no rounding.
 SUSPEND_LEAST = 0.5
-#: Seconds between two deeds for packets that prove nothing.
+#: Seconds between two reactions to packets that prove nothing.
 HINT_EVERY = 1.0
 
 
@@ -161,8 +158,7 @@ class Gossip:
         self._reports = Reports(self._core.table)
         self._confirmations: dict[int, Confirmation] = {}
         self._confirm_sequence = secrets.randbelow(SEQUENCE_SPACE)
-        self._pings: dict[int, tuple[ShortId, float | None]] = {}
-        self._rtt: dict[ShortId, float] = {}
+        self._round_trips = RoundTrips()
         self._hinted_at = -HINT_EVERY
         self._left = trio.Event()
         self._faults = Faults()
@@ -176,7 +172,7 @@ class Gossip:
         self._counts: Counter[str] = Counter()
         self._rejected: Counter[str] = Counter()
 
-    # What others ask and say. Sync; call it from Trio's thread.
+    # What the daemon asks and tells. Sync; call it from Trio's thread.
 
     @property
     def members(self) -> Mapping[MemberId, MemberView]:
@@ -191,7 +187,7 @@ class Gossip:
         """The number of this start, as the group counts.
 
         Higher than the one given when our disk is older than the group's memory (a restored
-        backup). Whoever keeps the number keeps this one.
+        backup). The caller must store this one for the next start.
         """
         return boot_of(self._core.me.incarnation)
 
@@ -207,7 +203,7 @@ class Gossip:
         self._step(SetFacts(facts))
 
     def set_address(self, address: Address) -> None:
-        """Tell everybody that this member is reached at *address* now."""
+        """Tell all members that this member is reached at *address* now."""
         self._step(SetAddress(address))
 
     def configure(self, config: Config) -> None:
@@ -241,8 +237,8 @@ class Gossip:
     def subscribe(self) -> Iterator[trio.MemoryReceiveChannel[Transition]]:
         """Yield a channel of all transitions from now on.
 
-        A subscriber who is reports.WAITING_MAX behind misses the next ones. He has others to wake
-        him, so whoever looks at *members* after each misses nothing.
+        A subscriber that is reports.WAITING_MAX behind misses the next ones. Those that wait still
+        wake it, so it misses nothing if it looks at *members* after each.
         """
         with self._reports.subscribe() as channel:
             yield channel
@@ -383,8 +379,8 @@ class Gossip:
         """Give the core the ticks that have passed.
 
         First those in which it does nothing, so that what has come meanwhile counts from now.
-        Then, if it is time for more, all packets that have come: nobody is accused whose answer
-        waits. Then one Tick, which also says how many were missed since the planned one.
+        Then, if it is time for more, all packets that have come: no member is accused whose answer
+        waits here. Then one Tick, which also says how many were missed since the planned one.
         """
         assert self._socket is not None
         passed = int((trio.current_time() - self._ticked_at) / TICK + 1e-6)
@@ -451,13 +447,8 @@ class Gossip:
             confirmation = self._confirmations.get(message.sequence)
             if confirmation is not None and confirmation.target == sender:
                 confirmation.end(Reachability.ALIVE)
-            target, sent_at = self._pings.pop(message.sequence, (None, None))
-            if target == sender and sent_at is not None:
-                sample = trio.current_time() - sent_at
-                if sample > self._core.config.ack_timeout * TICK:
-                    continue  # it waited for a process that was stopped, theirs or this one
-                smoothed = self._rtt.get(sender, sample)
-                self._rtt[sender] = smoothed + RTT_GAIN * (sample - smoothed)
+            now = trio.current_time()
+            self._round_trips.answered(sender, message.sequence, now, self._core.config)
 
     def _may_hint(self) -> bool:
         """Whether to do something for a packet that proves nothing: not too often."""
@@ -468,13 +459,13 @@ class Gossip:
         return True
 
     def _meet(self, source: Address) -> None:
-        """Join whoever speaks under a key that is gone: it was away for long, and has moved since
-        if it is not heard otherwise. A stream proves who it is, and both learn of all others."""
+        """Join the sender of a packet under a key that is gone: it was away for long, and has moved
+        if no member is known there. A stream proves who it is, and both learn of all others."""
         if self._core.table.at(source) is None and self._may_hint():
             self._take(Join((source,)))
 
     def _hint(self, old: OldBoot, source: Address) -> None:
-        """Tell a member that was restored from a backup what start the group knows of."""
+        """Tell a member that was restored from a backup which start of it the group knows."""
         held = self._core.table.find(old.sender)
         if held is None or not self._may_hint():
             return
@@ -532,19 +523,14 @@ class Gossip:
             case _:
                 self._reports.announce(action)
                 if isinstance(action, Changed) and action.after is None:
-                    self._rtt.pop(short_id(action.member), None)
+                    self._round_trips.forget(short_id(action.member))
 
     def _send(self, send: Send) -> None:
         if self._socket is None:
             return
         for message in send.messages:
             if isinstance(message, Ping):
-                # A repeated ping gives no sample: its Ack may be the first one's (Karn, 1987).
-                repeated = message.sequence in self._pings
-                sent_at = None if repeated else trio.current_time()
-                self._pings[message.sequence] = (message.target, sent_at)
-                if len(self._pings) > PINGS_MAX:
-                    del self._pings[next(iter(self._pings))]
+                self._round_trips.sent(message, trio.current_time())
         for payload in self._payloads(send.messages):
             self._send_packet(self._socket, self._sealer.seal(payload), send.to)
 
@@ -592,7 +578,7 @@ class Gossip:
             address=held.address,
             facts=held.facts,
             since=(self._core.now - held.since) * TICK + self._asleep(),
-            rtt=self._rtt.get(held.short),
+            rtt=self._round_trips.of(held.short),
             reason=reason,
             by=by,
             accusers=tuple(name for name in accusers if name is not None),

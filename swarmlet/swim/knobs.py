@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 
-from swarmlet.swim.config import LAN, PRESETS, TICK, Config, configure
+from swarmlet.quickclass import dataclass
+from swarmlet.swim.config import AUTO, LAN, PRESETS, TICK, Config, configure
 
 #: The least and the most that each knob takes: times with their unit, the others are counts.
 BOUNDS: Mapping[str, tuple[str, str]] = {
@@ -67,6 +68,9 @@ def read_settings(preset: str, knobs: Mapping[str, str]) -> Settings:
         ValueError: no such preset or knob, or values that a knob does not take or that do not go
             together; the text names the knob, its value and the bound.
     """
+    if preset == AUTO:  # either may hold, at any time
+        read_settings("wan", knobs)
+        return read_settings("lan", knobs)
     given = _read(preset, knobs)
     for name, ticks in given.items():
         least, most = BOUNDS[name]
@@ -135,7 +139,7 @@ def _follow(preset: str, knobs: dict[str, int]) -> dict[str, int]:
 def _read(preset: str, knobs: Mapping[str, str]) -> dict[str, float]:
     """Return the ticks, or the count, of each knob that is not empty, within bounds or not."""
     if preset not in PRESETS:
-        raise ValueError(f"{preset!r} is none of the presets {', '.join(PRESETS)}")
+        raise ValueError(f"{preset!r} is not one of the presets {', '.join(PRESETS)}")
     unknown = sorted(set(knobs) - set(BOUNDS))
     if unknown:
         raise ValueError(f"no such knob: {', '.join(unknown)}; there are {', '.join(BOUNDS)}")

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
 
+from swarmlet.quickclass import dataclass
 from swarmlet.swim.antientropy import bucket_of, fold, record_hash
 from swarmlet.swim.messages import BUCKETS_MAX, Address, MemberId, ShortId, State, short_id
 
@@ -88,7 +88,7 @@ class Table:
         return None if member is None else self._members[member]
 
     def at(self, address: Address) -> Member | None:
-        """Return who was last heard to be at *address*."""
+        """Return the member that was last heard to be at *address*."""
         member = self._by_address.get(address)
         return None if member is None else self._members[member]
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import TypeAlias, assert_never
 
+from swarmlet.quickclass import dataclass
 from swarmlet.swim.awareness import Awareness
 from swarmlet.swim.config import Config, ticks
 from swarmlet.swim.dissemination import Queue
@@ -38,7 +38,7 @@ from swarmlet.swim.moves import Moved, Moves
 from swarmlet.swim.probing import ProbeFailed
 from swarmlet.swim.suspicion import Suspicion
 
-#: Ticks between two complaints about, or answers to, a copy of somebody's identity.
+#: Ticks between two complaints about, or answers to, a copy of a member's identity.
 CONFLICT_EVERY = ticks(10)
 REASONS = {
     Evidence.SILENT: Reason.UNANSWERED,
@@ -101,10 +101,10 @@ class Membership:
 
     @property
     def isolated(self) -> bool:
-        """Nobody was heard for so long that the fault is rather here.
+        """No member was heard for so long that the fault is probably here.
 
-        What we conclude then is for ourselves: told on after the cut has healed, it would
-        bury the living.
+        Our verdicts stay here then: sent on after the cut has healed, they would declare live
+        members dead.
         """
         silence = self.now - self.heard_at
         return silence > self._awareness.stretch(2 * self._config.probe_period)
@@ -112,7 +112,7 @@ class Membership:
     # This member.
 
     def become(self, address: Address, facts: bytes) -> None:
-        """Tell everybody of our new *address* or *facts*, in a new incarnation."""
+        """Tell all members of our new *address* or *facts*, in a new incarnation."""
         if (address, facts) != (self.me.address, self.me.facts):
             self.me = dataclasses.replace(self.me, address=address, facts=facts)
             self._outbid(self.me.incarnation)
@@ -120,7 +120,7 @@ class Membership:
     def believed(self, state: State, incarnation: int) -> list[Outcome]:
         """Others hold us for *state*: refute, if that is wrong and our latest word.
 
-        SWIM section 4.2; the score goes up because somebody found us slow (Lifeguard IV.A).
+        SWIM section 4.2; the score goes up because a member found us slow (Lifeguard IV.A).
         """
         if state is State.ALIVE or incarnation < self.me.incarnation or self.leaving:
             return []
@@ -141,7 +141,7 @@ class Membership:
             self._conflict_at = self.now
             self._outbid(alive.incarnation)
         if alive.address == self.me.address:
-            return []  # a copy that claims it, or a backup: whoever hears two tells us (copied)
+            return []  # a copy that claims it, or a backup: members hearing both tell us (copied)
         return [Conflict(self.me.member, self.me.address, alive.address)]
 
     def _outbid(self, incarnation: int) -> bool:
@@ -178,13 +178,13 @@ class Membership:
             refusal = self._refuse_newcomer(alive.member, alive.address)
             return self._take(alive, None, teller) if refusal is None else refusal
         if alive.address != held.address and held.state in LIVE:
-            # At the incarnation that we hold it is no news, but a sign of two with one identity.
+            # At the incarnation that we hold it is not news, but a sign of two with one identity.
             fresh = alive.incarnation >= held.incarnation
             return [*self._moves.begin(alive, held)] if fresh else []
         return self._take(alive, held, teller)
 
     def copied(self, member: ShortId, source: Address) -> list[Outcome]:
-        """Two are *member*, one of them at *source*. Tell both: they cannot hear each other."""
+        """Two processes are *member*, one at *source*. Tell both: they cannot hear each other."""
         held = self.table.find(member)
         if held is None or source == held.address or self.now - self._conflict_at < CONFLICT_EVERY:
             return []
@@ -266,7 +266,7 @@ class Membership:
         return self._suspect(held, held.incarnation, (self.short,), failed.evidence, reason)
 
     def expire(self) -> list[Outcome]:
-        """Declare dead whose suspicion has run out."""
+        """Declare members dead whose suspicion has run out."""
         if not self.suspicions or self._first_to_end() > self.now:
             return []
         others = self._others_to_confirm()
@@ -371,7 +371,7 @@ class Membership:
         return self._config.suspicion_bounds(self.table.live, self._awareness.score)
 
     def _tell(self, member: MemberId, verdict: Suspect | Dead) -> None:
-        """Tell on what we concluded ourselves, unless we may be the one who is lost."""
+        """Spread our own verdict, unless it may be this member that is cut off."""
         if self.isolated:
             self._queue.discard(short_id(member))
         else:
@@ -386,7 +386,7 @@ class Membership:
         return [self._changed(record, held, reason, by)]
 
     def forget(self, held: Member) -> list[Outcome]:
-        """Drop one who has been gone for long."""
+        """Drop a member that has been gone for long."""
         self.table.remove(held.member)
         self._queue.discard(held.short)
         return [
@@ -400,11 +400,11 @@ class Membership:
         return Record(held.member, held.incarnation, held.state, held.address, held.facts, age)
 
     def merge(self, record: Record, teller: ShortId | None) -> list[Outcome]:
-        """Take over what *teller*, if he is known, holds of a member.
+        """Take over what *teller*, if it is known, holds of a member.
 
-        Its word that somebody is dead is a doubt for us: we probe, and one failure is then
-        enough. One confused member must not bury others (memberlist's rule, but there the
-        suspicion goes to everybody, and here the living are not troubled).
+        If *teller* says that it is dead, we probe it, and one failure is then enough. One confused
+        member must not bury others (memberlist's rule, but there the suspicion goes to all members,
+        and here a live one has nothing to refute).
         """
         held = self.table.get(record.member)
         if (
@@ -444,7 +444,7 @@ class Membership:
         return []
 
     def _remember_gone(self, record: Record, teller: ShortId | None) -> list[Outcome]:
-        """Enter one who was gone before we came: whoever heals a cut pings it."""
+        """Enter a member that was gone before we came: it is pinged in case a cut heals."""
         if record.age > self._config.reap_after - REAP_MARGIN:
             return []
         refusal = self._refuse_newcomer(record.member, record.address)

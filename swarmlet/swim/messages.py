@@ -5,7 +5,7 @@ builds one from hostile bytes fails there and not inside the state machine. The 
 unions at the end is part of the protocol: append, never reorder.
 
 Rumours name their subject by eight bytes; only Alive and Record carry the whole name, because
-whoever does not know a member cannot use other news of it.
+a receiver that does not know a member cannot use other news of it.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ import enum
 import hashlib
 import ipaddress
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import NewType, Protocol, TypeAlias
+
+from swarmlet.quickclass import dataclass
 
 MemberId = NewType("MemberId", str)
 #: First eight bytes of the SHA-256 of a MemberId: what headers and rumours carry.
@@ -27,7 +28,7 @@ Address: TypeAlias = tuple[str, int]
 SHORT_ID_BYTES = 8
 #: "Whoever you are": the target of a ping that goes to an address, not to a member.
 ANYBODY = ShortId(b"")
-#: The host part of the address of everybody on our own link (RFC 919).
+#: The host part of our own link's broadcast address (RFC 919).
 BROADCAST = "255.255.255.255"
 MEMBER_ID_BYTES_MAX = 64
 FACTS_BYTES_MAX = 256
@@ -56,10 +57,10 @@ class State(enum.IntEnum):
 
 
 class Evidence(enum.IntEnum):
-    """What the failed probes of a suspect say beside that nobody answered.
+    """What the failed probes of a suspect say besides that no answer came.
 
-    SILENT: nothing. REFUSED: its host answered that nobody listens there, to two members at
-    least; the daemon is gone. STALLED: its host takes connections that nobody serves; the
+    SILENT: nothing. REFUSED: its host answered that no process listens there, to two members at
+    least; the daemon is gone. STALLED: its host takes connections that no process serves; the
     daemon is stopped or starved, and may go on.
     """
 
@@ -111,7 +112,7 @@ def check_member(member: str) -> None:
     if not 0 < len(member.encode(errors="replace")) <= MEMBER_ID_BYTES_MAX:
         raise ValueError(f"a member id of {len(member)} characters")
     if not member.isprintable():
-        raise ValueError("a member id that cannot be printed")
+        raise ValueError("a member id with characters that cannot be printed")
 
 
 def _check_short(member: bytes) -> None:
@@ -134,7 +135,7 @@ def _check_sequence(sequence: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """Probe: *target* answers with an Ack of the same sequence, anybody else is silent.
+    """Probe: *target* answers with an Ack of the same sequence, any other member is silent.
 
     It also says what the sender holds of the target, so that a suspect can refute at once
     (Lifeguard's buddy system) and a sender with old knowledge is told.
@@ -168,7 +169,7 @@ class Ack:
 class PingReq:
     """Please ping *target* for me (SWIM section 3.1).
 
-    Without an address: a helper pings only whom it knows, so nobody can aim it at a stranger.
+    Without an address: a helper pings only members it knows, so it cannot be aimed at a stranger.
     """
 
     sequence: int
@@ -186,7 +187,7 @@ class PingReq:
 class Nack:
     """A helper's "I tried": the asker is well connected (Lifeguard's local health).
 
-    *refused*: the target's host answered that nobody listens there.
+    *refused*: the target's host answered that no process listens there.
     """
 
     sequence: int

@@ -8,9 +8,9 @@ stands, and the operator hears of it.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import TypeAlias
 
+from swarmlet.quickclass import dataclass
 from swarmlet.swim.config import Config
 from swarmlet.swim.events import Action, Conflict, Send, Verify
 from swarmlet.swim.members import Member
@@ -84,7 +84,7 @@ class Moves:
         return outcomes
 
     def refused(self, address: Address) -> list[Outcome]:
-        """Nobody listens at *address*: no need to wait there for the end of the timeout."""
+        """No process listens at *address*: no need to wait there for the end of the timeout."""
         outcomes: list[Outcome] = []
         for move in list(self._moves.values()):
             move.held_refuses |= move.held == address

@@ -3,7 +3,7 @@
 Pure. A probe is first a ping. Without an answer in time it becomes indirect: some helpers ping
 the target, and so does a stream, which gets through where datagrams are dropped. Any one
 answer ends it well. The ping itself is repeated until the end: a lost packet must not cost a
-suspicion, which everybody has to hear of.
+suspicion, which all members have to hear of.
 
 One regular probe starts every period, round robin over a shuffled list. Probes out of turn look
 into a doubt: a suspicion or a death that others report, a refused packet, a closed session.
@@ -14,9 +14,10 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TypeAlias
 
+from swarmlet.quickclass import dataclass
 from swarmlet.swim.awareness import Awareness
 from swarmlet.swim.config import Config
 from swarmlet.swim.events import Action, Send, StreamPing
@@ -114,7 +115,7 @@ class Probe(Pinging):
 
     @property
     def evidence(self) -> Evidence:
-        # One refusal may be a firewall's between us two; that of a helper as well is none.
+        # One refusal may be a firewall's between us two; if a helper is refused too, it is not.
         if self.refused and (self.helper_refused or not self.helpers):
             return Evidence.REFUSED
         return Evidence.STALLED if self.connected else Evidence.SILENT

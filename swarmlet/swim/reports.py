@@ -1,4 +1,4 @@
-"""Who is told what this member noticed: the log, subscribers, and whoever asks later.
+"""Who is told what this member noticed: the log, subscribers, and callers that ask later.
 
 Sync. A subscriber never holds anything up: what does not fit into its channel is lost to it.
 """
@@ -26,8 +26,8 @@ logger = logging.getLogger(__name__)
 WAITING_MAX = 256
 #: Copied identities that are remembered.
 CONFLICTS_MAX = 64
-#: Seconds after its last sign for which one is reported. Each of the two is heard once in a round
-#: of probes, which takes as many seconds as there are members.
+#: Seconds for which a copied identity is reported after its last sign. Each of the two is heard
+#: once in a round of probes, which takes as many seconds as there are members.
 CONFLICT_LASTS = 120.0
 
 Report: TypeAlias = Changed | Refuted | Conflict | Paused | Delivered
@@ -80,7 +80,10 @@ class Reports:
                 self._announce_conflict(report)
             case Paused(missed):
                 self.pauses += 1
-                logger.warning("slept seconds=%.1f: accusing nobody for it", missed * TICK)
+                logger.warning(
+                    "this process was paused seconds=%.1f: no member is suspected for that time",
+                    missed * TICK,
+                )
             case Delivered(event):
                 logger.debug("user event name=%s clock=%d", event.name, event.clock)
                 self._publish(self._listeners, event)
@@ -96,8 +99,8 @@ class Reports:
         if is_known:
             return
         logger.warning(
-            "identity runs twice member=%s held=%s:%d claimed=%s:%d other=%s: stop one of the "
-            "two and remove its state directory before it joins again",
+            "two nodes have the same identity member=%s held=%s:%d claimed=%s:%d other=%s: "
+            "stop one of the two and remove its state directory before it joins again",
             conflict.member,
             *conflict.held,
             *conflict.claimed,

@@ -20,13 +20,14 @@ import struct
 import zlib
 from collections import OrderedDict
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from swarmlet.quickclass import dataclass
 from swarmlet.swim.config import PAYLOAD_BYTES_MAX
 from swarmlet.swim.messages import BOOT_MAX, SHORT_ID_BYTES, ShortId
 
@@ -241,7 +242,7 @@ class Opener:
         """Return what *packet* holds.
 
         Raises:
-            BadPacket: it is none for us; its kind says why.
+            BadPacket: it is not for us; its kind says why.
         """
         if not HEADER_BYTES + TAG_BYTES <= len(packet) <= PACKET_BYTES_MAX:
             raise BadPacket(f"{len(packet)} bytes")

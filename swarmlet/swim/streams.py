@@ -90,7 +90,7 @@ class Streams(Protocol):
         """Connect to *member* at *address*; to whichever member is there if it is None.
 
         Raises:
-            OSError: nobody there, or somebody who is not *member*. When the host refused
+            OSError: no answer, or from another than *member*. When the host refused
                 the connection, a ConnectionRefusedError is the error or among its causes.
         """
         ...
@@ -204,7 +204,7 @@ async def serve(
     """
     with trio.fail_after(SYNC_TIMEOUT):
         message = first if first is not None else await stream.receive()
-        # Paid afterwards: whoever calls does not ask whether we can afford it.
+        # Paid afterwards: a caller does not ask whether our budget allows it.
         step(Sending(HANDSHAKE_BYTES))
         match message:
             case Ping():
@@ -227,7 +227,7 @@ async def serve(
 
 
 def is_refusal(error: BaseException) -> bool:
-    """Tell whether somebody's host said that nobody listens, wherever in the chain of causes."""
+    """Tell whether a host refused the connection, wherever in the chain of causes it says so."""
     pending: list[BaseException] = [error]
     seen: set[int] = set()
     while pending:

@@ -1,7 +1,7 @@
 """The timer of one suspect (Lifeguard: dynamic suspicion timeout).
 
 It starts long and gets shorter with each member that finds the suspect unreachable as well,
-because one accuser is often the one who is ill.
+because a single accuser is often itself the faulty one.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from swarmlet.swim.messages import ACCUSERS_MAX, Evidence, ShortId
 def suspicion_ticks(*, confirmations: int, wanted: int, least: int, most: int) -> int:
     """Return the length of a suspicion that *confirmations* members have confirmed.
 
-    With nobody to confirm (*wanted* is 0) it is *least*.
+    With no member to confirm (*wanted* is 0) it is *least*.
     """
     if wanted <= 0:
         return least
@@ -27,7 +27,7 @@ class Suspicion:
     """Suspicion of one member at one incarnation.
 
     Args:
-        accusers: who accuses; the first one is no confirmation.
+        accusers: the members that suspect it; the first one does not count as a confirmation.
         wanted: confirmations that bring the timer down to *least*.
         now: the tick it starts at.
     """
@@ -95,7 +95,7 @@ class Suspicion:
     def add(self, accusers: Iterable[ShortId]) -> bool:
         """Count *accusers*; True when that is news worth telling others.
 
-        It is none when the timer has all the confirmations that it wants.
+        It is not when the timer has all the confirmations that it wants.
         """
         before = len(self.accusers)
         if before == self._room:
@@ -107,7 +107,7 @@ class Suspicion:
         return len(self.accusers) > before
 
     def refuse(self, deadline: int) -> bool:
-        """Take note that nobody listens at the suspect's address; True when that is news."""
+        """Take note that no process listens at the suspect's address; True when that is news."""
         if self._refused_by is not None:
             return False
         self._refused_by = deadline

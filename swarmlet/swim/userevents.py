@@ -1,6 +1,6 @@
 """Users' broadcasts: at most once, and in the order of Lamport's clock if they are not far apart.
 
-Pure. Whoever broadcasts has heard of an event at the reading before, so an event after a gap has
+Pure. A member that broadcasts has seen an event at the reading before, so an event after a gap has
 overtaken another one. It waits for that, but not for long: the other may be lost to us, or we are
 new here. As in Serf, what is older than the window is dropped unseen: it may have been delivered.
 """
@@ -24,9 +24,9 @@ HOLD_ROUNDS = 5
 class UserEvents:
     def __init__(self) -> None:
         self._clock = 0
-        self._delivered = 0  # the highest reading that was
+        self._delivered = 0  # the highest reading of a delivered event
         self._seen: dict[int, set[UserEvent]] = {}
-        self._held: list[tuple[UserEvent, int]] = []  # and until which tick
+        self._held: list[tuple[UserEvent, int]] = []  # each with the tick until which it waits
 
     @property
     def clock(self) -> int:
@@ -54,7 +54,7 @@ class UserEvents:
     def catch_up(self, clock: int) -> None:
         """Take over another member's *clock*, if it is ahead.
 
-        Who was started anew would else begin at readings that the others have passed, and they
+        A restarted member would else begin at readings that the others have passed, and they
         would take its events for old ones.
         """
         if self._clock < clock <= self._clock + JUMP_MAX:

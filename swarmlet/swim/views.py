@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from dataclasses import dataclass
 
+from swarmlet.quickclass import dataclass
 from swarmlet.swim.events import Conflict, Reason
 from swarmlet.swim.messages import Address, MemberId, State
 
@@ -18,8 +18,8 @@ class MemberView:
         since: seconds it has been in this state, as far as is known here.
         rtt: smoothed round trip time in seconds; None before the first answer.
         reason: why it is in this state.
-        by: who said so first; None when nobody did or he is unknown.
-        accusers: who suspects it.
+        by: the member that said so first; None if none did or it is unknown.
+        accusers: the members that suspect it.
     """
 
     state: State

@@ -11,6 +11,8 @@ import trio
 
 from swarmlet.codec import BadMessage
 from swarmlet.identity import BadCertificate, NodeCertificate, Refused
+from swarmlet.streams.addresses import format_address
+from swarmlet.streams.tls import TlsStream
 from swarmlet.transport.errors import (
     BROKEN,
     ConnectFailed,
@@ -21,12 +23,11 @@ from swarmlet.transport.errors import (
     explain_timeout,
     explain_tls,
 )
-from swarmlet.transport.protocols import Protocol, format_address
-from swarmlet.transport.tls import TlsStream
+from swarmlet.transport.protocols import Protocol
 from swarmlet.transport.verdict import receive_verdict
 
 #: A peer whose machine lost power says nothing: the kernel asks after 30 s, and gives up after a
-#: minute; data that nobody acknowledges are given up after a minute too (tcp(7)).
+#: minute; data without an acknowledgement are given up after a minute too (tcp(7)).
 _KEEPALIVE = (
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 30),
@@ -83,7 +84,7 @@ async def _enter(
         certificate = _identify(stream, address, protocol, check)
         await _wait_admitted(stream, address)
     except BaseException:
-        # Nothing is owed to who is not, or not yet, a peer: no farewell.
+        # The other end is not, or not yet, a peer: close without a farewell.
         await trio.aclose_forcefully(stream)
         raise
     return stream, certificate

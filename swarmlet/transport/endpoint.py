@@ -5,11 +5,11 @@ from __future__ import annotations
 import errno
 import itertools
 import logging
+import socket
 import typing
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 
 import trio
 
@@ -28,7 +28,10 @@ from swarmlet.identity import (
     ended,
     not_caught_up,
 )
-from swarmlet.transport.accepting import accept_all
+from swarmlet.quickclass import dataclass
+from swarmlet.streams.accepting import accept_all
+from swarmlet.streams.addresses import format_address
+from swarmlet.streams.tls import TlsStream
 from swarmlet.transport.dial import dial, keep_alive
 from swarmlet.transport.errors import BROKEN, EndOfStream, PeerRefused, explain_handshake
 from swarmlet.transport.framing import Codec, FrameStream, close
@@ -43,17 +46,20 @@ from swarmlet.transport.protocols import (
     STREAMS_PER_NODE_MAX,
     Peer,
     Protocol,
-    format_address,
 )
-from swarmlet.transport.tls import TlsStream
 from swarmlet.transport.verdict import encode_verdict, printable
 
 logger = logging.getLogger(__name__)
 
+#: What fits into the 1,280 bytes that every path of IPv6 carries, and nearly every one of IPv4.
+#: Behind a line that drops larger packets in silence a node would never get through the handshake.
+#: On Ethernet it costs a hundredth of the throughput.
+SEGMENT_BYTES_MAX = 1220
+
 #: No more files or memory just now: accept again a little later (accept(2)).
 _CAPACITY_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
 _CAPACITY_PAUSE = 0.1
-#: Refusals that the next word from the leader may take back.
+#: Refusals that the next news from the leader may reverse.
 _MAY_CHANGE = frozenset({Reason.UNKNOWN_NODE, Reason.NOT_CAUGHT_UP})
 #: What a speaker of plain HTTP is told, in its own language.
 _PLAIN_HTTP = (
@@ -70,7 +76,7 @@ class Admission(typing.Protocol):
         """Return the rights of the caller with *certificate*, or raise Refused."""
 
     def floor_for(self, certificate: NodeCertificate) -> float:
-        """Return the time before which the certificate of who answers us must not have ended."""
+        """Return the time before which an answering node's certificate must not have ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,7 +207,7 @@ class Transport:
         except* BROKEN as failures:
             logger.debug("connection lost reason=%s", _first(failures))
         except* Exception as failures:
-            # Once for each kind: whoever connects again and again shall not fill the log.
+            # Once for each kind: a caller that connects again and again must not fill the log.
             kind = type(_first(failures)).__name__
             if self._complaints.news("*", f"fault {kind}", trio.current_time()) is not None:
                 logger.error("connection failed", exc_info=failures)
@@ -211,7 +217,7 @@ class Transport:
     async def _receive(
         self, tcp: trio.SocketStream, address: tuple[str, int], handlers: Handlers
     ) -> tuple[Peer, TlsStream] | None:
-        """Shake hands with whoever connected and decide about it. None: it was turned away."""
+        """Shake hands with the caller and decide about it. None: it was turned away."""
         keep_alive(tcp)
         context = self._credentials().server_context([str(protocol) for protocol in Protocol])
         stream = TlsStream(tcp, context, server_side=True)
@@ -350,10 +356,10 @@ class Transport:
                 del self._connections[key]
 
     def recheck(self) -> int:
-        """Ask admission again about everyone who is connected, and cut off who lost its rights.
+        """Ask admission again about all connected nodes, and cut off those without rights.
 
-        Call it when nodes were removed or demoted. A certificate that ended meanwhile cuts nobody
-        off: the node renews over the connection it has. Returns how many were cut off.
+        Call it when nodes were removed or demoted. An expired certificate does not count: the node
+        renews it over the connection it has. Returns how many were cut off.
         """
         lost = 0
         for connection in list(self._connections.values()):
@@ -364,7 +370,9 @@ class Transport:
                 role = self._admission.admit(peer.certificate).role
                 check_role(peer.protocol, peer.certificate.node, role)
                 if RULES[peer.protocol].by_role and role.rank < peer.role.rank:
-                    raise Refused(Reason.WRONG_ROLE, f"node {peer.node} is no {peer.role} any more")
+                    raise Refused(
+                        Reason.WRONG_ROLE, f"node {peer.node} is not a {peer.role} any more"
+                    )
             except Refused as refusal:
                 lost += 1
                 connection.scope.cancel()
@@ -470,7 +478,7 @@ async def open_listeners(host: str, port: int) -> list[trio.SocketListener]:
         OSError: the port is taken, or the address is not of this host; the text says so.
     """
     try:
-        return await trio.open_tcp_listeners(port, host=host or None)
+        listeners = await trio.open_tcp_listeners(port, host=host or None)
     except OSError as exc:
         where = format_address((host or "*", port))
         if exc.errno == errno.EADDRINUSE:
@@ -480,6 +488,9 @@ async def open_listeners(host: str, port: int) -> list[trio.SocketListener]:
         else:
             raise
         raise OSError(exc.errno, text) from exc
+    for listener in listeners:  # which holds for both directions of what it accepts
+        listener.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SEGMENT_BYTES_MAX)
+    return listeners
 
 
 @contextmanager

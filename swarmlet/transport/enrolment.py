@@ -2,8 +2,8 @@
 
 The joiner trusts one thing, the digest in its token. So it first asks for the roots over TLS that
 verifies nothing and says nothing; holds them against the digest; and connects again, verified
-against just those roots, before it sends token and request. Whoever sits in between learns that
-somebody wants to join, and nothing else.
+against just those roots, before it sends token and request. An attacker in between learns that a
+host wants to join, and nothing else.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ from swarmlet.identity import (
     parse_token,
     pinned_untrusted,
 )
+from swarmlet.streams.addresses import format_address
 from swarmlet.transport.dial import dial
 from swarmlet.transport.errors import (
     ConnectFailed,
@@ -56,7 +57,7 @@ from swarmlet.transport.errors import (
 )
 from swarmlet.transport.framing import Codec, FrameStream
 from swarmlet.transport.limits import Buckets, TokenBucket
-from swarmlet.transport.protocols import CONNECT_TIMEOUT, Peer, Protocol, format_address
+from swarmlet.transport.protocols import CONNECT_TIMEOUT, Peer, Protocol
 
 logger = logging.getLogger(__name__)
 
@@ -95,7 +96,7 @@ class EnrolmentUnavailable(Exception):
 
 
 class Enrolment(typing.Protocol):
-    """What a manager decides about who wants to join or renew."""
+    """What a manager decides about a host that wants to join or renew."""
 
     def trust(self) -> TrustAnswer:
         """Return the cluster's id and its roots."""
@@ -140,7 +141,7 @@ async def fetch_trust(
     """Return the cluster at *address* with its roots, which the digest *pin* (hex) vouches for.
 
     Raises:
-        ConnectFailed: nobody answered, or (WrongPeer) another cluster than the pin's.
+        ConnectFailed: no answer, or (WrongPeer) one of another cluster than the pin's.
     """
     context = joining_context(Protocol.CA, None)
     stream, certificate = await dial(
@@ -321,7 +322,7 @@ class CertificateAuthorityService:
                 except EnrolmentRefused as exc:
                     return _refused(exc.fault, exc.text)
             case _:
-                raise BadMessage(f"a {type(question).__name__} is no question to the CA")
+                raise BadMessage(f"a {type(question).__name__} is not a question to the CA")
 
     async def _join(self, peer: Peer, request: JoinRequest) -> object:
         now = trio.current_time()
@@ -346,7 +347,7 @@ class CertificateAuthorityService:
             return _refused(JoinFault.TOKEN, str(exc))
         except BadRequest as exc:
             failures.take(now)
-            return _refused(JoinFault.REQUEST, f"the certificate request is no good: {exc}")
+            return _refused(JoinFault.REQUEST, f"the certificate request is invalid: {exc}")
         except EnrolmentUnavailable as exc:
             return _refused(JoinFault.UNAVAILABLE, str(exc))
         except EnrolmentRefused as exc:
@@ -376,7 +377,7 @@ class CertificateAuthorityService:
             public_key = check_request_untrusted(csr)
             issued = await self._enrolment.renew(peer.certificate, public_key)
         except BadRequest as exc:
-            return _refused(JoinFault.REQUEST, f"the certificate request is no good: {exc}")
+            return _refused(JoinFault.REQUEST, f"the certificate request is invalid: {exc}")
         except EnrolmentUnavailable as exc:
             return _refused(JoinFault.UNAVAILABLE, str(exc))
         except EnrolmentRefused as exc:
@@ -391,7 +392,7 @@ def _refused(fault: JoinFault, text: str) -> JoinRefused:
 
 
 def check_facts_untrusted(facts: JoinFacts) -> None:
-    """Raise BadRequest if a joiner says more about itself than anybody wants to keep."""
+    """Raise BadRequest if a joiner says more about itself than the store should keep."""
     fits = (
         0 < len(facts.name) <= NAME_LENGTH_MAX
         and facts.name.isprintable()

@@ -11,7 +11,8 @@ import ssl
 
 import trio
 
-from swarmlet.transport.protocols import format_address
+from swarmlet.streams.addresses import format_address
+from swarmlet.streams.tls import tls_error_of
 
 
 class EndOfStream(EOFError):
@@ -27,7 +28,7 @@ class ConnectFailed(OSError):
 
 
 class Unreachable(ConnectFailed):
-    """Nobody answered, or what answered is not a swarmlet node."""
+    """No answer, or not from a swarmlet node."""
 
 
 class Stalled(Unreachable):
@@ -35,7 +36,7 @@ class Stalled(Unreachable):
 
 
 class WrongPeer(ConnectFailed):
-    """Somebody answered who is not who was meant. Nothing was said to it."""
+    """What answered is not the node that was meant. Nothing was sent to it."""
 
 
 class PeerRefused(ConnectFailed):
@@ -48,22 +49,12 @@ class PeerRefused(ConnectFailed):
 
 #: OpenSSL's verify results that mean: no root of ours (x509_vfy.h).
 _FOREIGN_ROOTS = frozenset({18, 19, 20, 21})
-#: Reasons with which OpenSSL says that what it read is no TLS.
+#: Reasons with which OpenSSL says that what it read is not TLS.
 _NOT_TLS = frozenset(
     {"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG", "UNEXPECTED_MESSAGE"}
     | {"BAD_PACKET_LENGTH", "RECORD_LAYER_FAILURE", "UNEXPECTED_EOF_WHILE_READING"}
     | {"HTTPS_PROXY_REQUEST", "BAD_RECORD_TYPE", "UNKNOWN_PROTOCOL"}
 )
-
-
-def tls_error_of(error: BaseException) -> ssl.SSLError | None:
-    """Return the ssl module's error behind a trio.BrokenResourceError, if there is one."""
-    seen: BaseException | None = error
-    while seen is not None:
-        if isinstance(seen, ssl.SSLError):
-            return seen
-        seen = seen.__cause__ or seen.__context__
-    return None
 
 
 def explain_tcp(address: tuple[str, int], error: OSError) -> Unreachable:

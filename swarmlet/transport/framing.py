@@ -9,13 +9,14 @@ write in one piece (a TLS record for each small frame would cost 20 times as muc
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from types import TracebackType
 from typing import Any, Protocol
 
 import trio
 
 from swarmlet.codec import BadMessage
+from swarmlet.streams.tls import TlsStream, Wait
 from swarmlet.transport.errors import BROKEN, EndOfStream, StreamBroken
 from swarmlet.transport.protocols import (
     CLOSE_TIMEOUT,
@@ -25,11 +26,12 @@ from swarmlet.transport.protocols import (
     WRITE_TIMEOUT,
     Peer,
 )
-from swarmlet.transport.tls import TlsStream
 
 HEADER_BYTES = 4
 #: One receive takes so much at most: four TLS records.
 RECEIVE_BYTES = 64 * 1024
+#: The buffer for much at once. Larger blocks cost page faults at each use (daemon/malloc.py).
+BULK_BYTES = 64 * 1024
 #: Frames that are given out of one receive before other tasks have a turn: about a millisecond.
 AT_ONCE_MAX = 32
 
@@ -42,7 +44,7 @@ class Codec(Protocol):
 
 
 class FrameStream:
-    """One connection to *peer*. Whoever has it closes it: `async with stream:`."""
+    """One connection to *peer*. Its owner closes it: `async with stream:`."""
 
     def __init__(
         self,
@@ -85,7 +87,7 @@ class FrameStream:
         await self.send_bodies([self._codec.encode(message) for message in messages])
 
     def send_now(self, message: Any) -> bool:
-        """Send *message* without a turn of the loop; False if that cannot be: nothing was sent.
+        """Send *message* without a turn of the loop; False if it could not, and sent nothing.
 
         It cannot while anything else waits, nor after a failure: the next send() raises that. If
         something is *unsent* afterwards, a send_many() must follow soon; an empty one will do.
@@ -220,6 +222,48 @@ class FrameStream:
             raise EndOfStream(f"{self.peer} closed the connection")
         self._received += chunk
         self._at_once = 0
+
+    # In a worker thread, which has the stream for itself meanwhile. A turn of the loop for each TLS
+    # record, and the copies on the way there, cost three times as much as the bytes themselves.
+    @property
+    def is_for_threads(self) -> bool:
+        return isinstance(self._stream, TlsStream)
+
+    def take_bodies(self, size: int, take: Callable[[memoryview], None], wait: Wait) -> None:
+        """Give *take* the bodies of the next frames, *size* bytes together.
+
+        Its buffer is used again after each call. Raises trio.BrokenResourceError, BadMessage, and
+        what *take* and *wait* do.
+        """
+        buffer, filled, head = memoryview(bytearray(BULK_BYTES)), 0, bytearray(HEADER_BYTES)
+        while size:
+            self._take_into(memoryview(head), wait)
+            length = int.from_bytes(head, "big")
+            if not 0 < length <= min(size, self._frame_bytes_max):
+                raise BadMessage(f"a frame of {length} bytes, where {size} were to come")
+            size -= length
+            while length:
+                part = buffer[filled : filled + length]
+                self._take_into(part, wait)
+                filled, length = filled + len(part), length - len(part)
+                if filled == len(buffer):
+                    take(buffer)
+                    filled = 0
+        if filled:
+            take(buffer[:filled])
+
+    def _take_into(self, buffer: memoryview, wait: Wait) -> None:
+        assert isinstance(self._stream, TlsStream)
+        if early := self._received[: len(buffer)]:
+            buffer[: len(early)] = early
+            del self._received[: len(early)]
+        self._stream.read_into(buffer[len(early) :], wait)
+
+    def give_body(self, body: memoryview, wait: Wait) -> None:
+        """Send a frame with this *body*. Raises as take_bodies()."""
+        assert isinstance(self._stream, TlsStream)
+        head = len(body).to_bytes(HEADER_BYTES, "big")
+        self._stream.write_from((memoryview(head), body), wait)
 
     def _broken(self) -> StreamBroken:
         return StreamBroken(f"connection to {self.peer} lost: {self._failure}")

@@ -119,7 +119,7 @@ class Complaints:
         self._told: OrderedDict[tuple[str, str], tuple[float, int]] = OrderedDict()
 
     def news(self, source: str, kind: str, now: float) -> int | None:
-        """Return how often it happened unsaid since it was last told, None if it is no news.
+        """Return how often it happened without a line since the last one, None if it is not news.
 
         When more sources than are remembered complain at once, all of them are one source:
         an attacker's supply of addresses does not fill the log.

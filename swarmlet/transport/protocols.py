@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from dataclasses import dataclass
 from types import MappingProxyType
 
 from swarmlet.identity import NodeCertificate, Rights, Role
+from swarmlet.quickclass import dataclass
+from swarmlet.streams.addresses import format_address
 
 #: Not Docker's 7946, so that both can live on one host.
 PORT = 7947
@@ -31,9 +32,9 @@ class Protocol(enum.StrEnum):
 class Rule:
     """The bounds of one protocol."""
 
-    caller: Role | None  # the least role of who calls; None: anyone, even without a certificate
-    served_by: Role  # the least role of who answers
-    #: What a caller must have one of. Each ended certificate may come to sl-ca/1, which renews it.
+    caller: Role | None  # the least role of a caller; None: anyone, even without a certificate
+    served_by: Role  # the least role of a node that answers
+    #: A caller must have one of these. Any ended certificate may come to sl-ca/1, which renews it.
     rights: frozenset[Rights] = frozenset({Rights.FULL})
     #: Whether managers may ask more than workers: then a connection ends with its caller's role.
     by_role: bool = False
@@ -70,7 +71,7 @@ FRAME_TIMEOUT = 120.0
 WRITE_TIMEOUT = 60.0
 #: Seconds for a farewell to a peer that may not listen any more.
 CLOSE_TIMEOUT = 2.0
-#: Seconds of a whole connection of somebody without a certificate.
+#: Seconds of a whole connection of a caller without a certificate.
 STRANGER_LIFETIME = 60.0
 
 #: Bytes that wait to be written on one stream before senders have to wait as well.
@@ -101,8 +102,3 @@ class Peer:
     def __str__(self) -> str:
         host = format_address(self.address)
         return f"{self.node}@{host}" if self.node else host
-
-
-def format_address(address: tuple[str, int]) -> str:
-    host, port = address
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 
 import trio
 
@@ -25,10 +24,12 @@ from swarmlet.identity import (
     Vault,
 )
 from swarmlet.identity.authority import BACKDATE
+from swarmlet.quickclass import dataclass
+from swarmlet.streams.addresses import format_address
 from swarmlet.transport.endpoint import Transport
 from swarmlet.transport.enrolment import EnrolmentRefused, renew
 from swarmlet.transport.errors import ConnectFailed, PeerRefused, StreamBroken
-from swarmlet.transport.protocols import Protocol, format_address
+from swarmlet.transport.protocols import Protocol
 
 logger = logging.getLogger(__name__)
 
@@ -45,7 +46,7 @@ URGENT_MIN, URGENT_MAX = 1.0, 60.0
 #: Seconds after which the wall clock is looked at again: it may have been set meanwhile.
 LOOK_PERIOD = 600.0
 
-#: Refusals that another manager, or a later hour, may not give.
+#: Refusals that another manager, or the same one later, may not give.
 _PASSING = frozenset({JoinFault.BUSY, JoinFault.UNAVAILABLE})
 
 

@@ -31,7 +31,7 @@ def empty(epoch: int, index: int, *past: int) -> Assign:
     ids=[
         "the epoch that the node knows",
         "older than what the node has seen",
-        "another cluster, or one made anew",
+        "another cluster, or one made again",
         "one that an operator recovered from it",
         "recovered twice since",
         "recovered from another one",

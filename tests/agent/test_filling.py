@@ -5,6 +5,7 @@ from __future__ import annotations
 import multiprocessing
 import os
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -12,9 +13,11 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.filling import fill_volumes
 from swarmlet.agent.standalone import rootfs
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.model import Mount, MountType
+from swarmlet.model import ACCESS, ALL, Mount, MountType
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
+
+POWER_CUT = 9  # an exit code
 
 
 def fill(image: Path, data: Path, *, cut_at: str = "") -> None:
@@ -31,7 +34,7 @@ def fill(image: Path, data: Path, *, cut_at: str = "") -> None:
             nonlocal calls
             calls += 1
             if calls == 2:
-                os._exit(0)
+                os._exit(POWER_CUT)
             return act(*arguments)  # type: ignore[operator]
 
         return call
@@ -55,8 +58,33 @@ async def test_a_bind_whose_source_is_not_here_is_named(tmp_path: Path) -> None:
         ),
     )
     asked = [Mount(type=MountType.BIND, target=m.target, source=m.source) for m in spec.mounts]
-    with pytest.raises(UnusableTemplate, match="does not exist on this node: /no;"):
+    with pytest.raises(UnusableTemplate, match="bind source path does not exist: /no;"):
         await fill_volumes(asked, spec, Volumes(tmp_path), "task")
+
+
+async def test_a_part_of_a_volume_of_a_pod_is_made_but_never_outside(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path / "volumes")
+    data, outside = tmp_path / "volumes" / "t1-files" / "_data", tmp_path / "outside"
+    outside.mkdir()
+
+    async def mount(part: str, access: str) -> None:
+        spec = ContainerSpec(
+            process=Process(args=("true",)),
+            root=Root(layers=("/",)),
+            mounts=(runtime.Mount(target="/x", source=str(data), type="volume", subpath=part),),
+        )
+        options: dict[str, Any] = {"labels": {ACCESS: access}, "subpath": part, "no_copy": True}
+        asked = [Mount(type=MountType.VOLUME, target="/x", source="t1-files", **options)]
+        await fill_volumes(asked, spec, volumes, "t1.0")
+
+    await mount("a/b", ALL)
+    assert (data / "a" / "b").stat().st_mode & 0o777 == 0o777
+    (data / "link").symlink_to(outside)
+    with pytest.raises(OSError, match="symbolic link"):
+        await mount("link/c", ALL)
+    assert not list(outside.iterdir())
+    await mount("d", "1001")
+    assert ((data / "d").stat().st_gid, data.stat().st_gid) == (1001, 1001)
 
 
 @pytest.mark.parametrize("cut_at", ["copy", "move"])
@@ -67,11 +95,12 @@ def test_a_power_cut_leaves_no_volume_half_filled(tmp_path: Path, cut_at: str) -
     data.mkdir()
     for name in "abc":
         (image / "srv" / name).write_text(name)
-    process = multiprocessing.get_context("fork").Process(
+    process = multiprocessing.get_context("spawn").Process(
         target=fill, args=(image, data), kwargs={"cut_at": cut_at}
     )
     process.start()
     process.join()
+    assert process.exitcode == POWER_CUT
     fill(image, data)
     assert {path.name: path.read_text() for path in data.iterdir()} == {n: n for n in "abc"}
     assert data.stat().st_mode & 0o777 == 0o750

@@ -34,23 +34,25 @@ done
 @pytest.mark.parametrize(
     ("line", "parts"),
     [
-        ("http://:8080/ready?x=1", (True, "127.0.0.1", 8080, "/ready?x=1")),
-        ("http://localhost", (True, "127.0.0.1", 80, "/")),
-        ("tcp://10.0.0.1:5432", (False, "10.0.0.1", 5432, "/")),
+        ("http://:8080/ready?x=1", ("http", "127.0.0.1", 8080, "/ready?x=1")),
+        ("http://localhost", ("http", "127.0.0.1", 80, "/")),
+        ("https://", ("https", "127.0.0.1", 443, "/")),
+        ("grpc://:9/a.B", ("grpc", "127.0.0.1", 9, "/a.B")),
+        ("tcp://10.0.0.1:5432", ("tcp", "10.0.0.1", 5432, "/")),
         ("curl -f http://localhost/", None),
         ("http://:8080/ || exit 1", None),
     ],
 )
-def test_a_line_that_is_a_url_is_one(line: str, parts: tuple[bool, str, int, str] | None) -> None:
+def test_a_line_that_is_a_url_is_one(line: str, parts: tuple[str, str, int, str] | None) -> None:
     found = address_of(("CMD-SHELL", line))
-    assert (found and (found.is_http, found.host, found.port, found.path)) == parts
+    assert (found and (found.scheme, found.host, found.port, found.path)) == parts
 
 
 @pytest.mark.parametrize(
     "line",
     [
         "http://example.com/",
-        "https://:8443/",
+        "grpc://localhost",
         "tcp://:70000",
         "tcp://localhost",
         "tcp://300.1.1.1:5",

@@ -57,7 +57,7 @@ async def test_a_silent_registry_is_left_when_a_node_turns_out_to_have_the_image
         nursery.cancel_scope.cancel()
 
 
-async def test_the_nearest_node_is_asked_first(tmp_path: Path) -> None:
+async def test_the_nearest_node_is_asked_first(tmp_path: Path, autojump_clock: object) -> None:
     distances = {NodeId("h1"): 0.2, NodeId("h3"): math.inf, NodeId("h4"): 0.01}
     dialled: list[str] = []
 
@@ -73,8 +73,8 @@ async def test_the_nearest_node_is_asked_first(tmp_path: Path) -> None:
         records[ItemKey(Kind.NODE, id_)] = view
     images = Images(ImageStore(tmp_path), NodeId("h2"), dial, distances.__getitem__)
     images.assign(Assignment(records=records))
-    with trio.move_on_after(0.5):
-        await images.ensure(f"web:1@{DIGEST}")
+    with pytest.raises(ImageNotFound):
+        await images.ensure(f"web:1@{DIGEST}", ask_registry=False)
     assert dialled[:3] == ["h4", "h1", "h3"]
 
 
@@ -99,3 +99,30 @@ async def test_a_task_says_how_far_its_image_is(autojump_clock: object) -> None:
 
 async def _nobody(_: NodeView) -> FrameStream:
     raise AssertionError("no node has it")
+
+
+async def test_a_node_that_gave_an_image_away_does_not_send_all_others_to_the_registry(
+    tmp_path: Path, autojump_clock: object
+) -> None:
+    """The leader names a node that has just removed it, and soon after that the one that reads."""
+    reader = NodeView(id=NodeId("h3"), name="h3", address="10.0.0.3", port=7947)
+    dialled: list[str] = []
+
+    async def dial(node: NodeView) -> FrameStream:
+        dialled.append(node.name)
+        if node == reader:
+            await trio.sleep_forever()
+        raise OSError("it does not have it")
+
+    def assignment(view: ImageView) -> Assignment:
+        nodes = {ItemKey(Kind.NODE, node.id): node for node in (OTHER, reader)}
+        return Assignment(records={**nodes, ItemKey(Kind.IMAGE, DIGEST): view})
+
+    images = Images(ImageStore(tmp_path), NodeId("h2"), dial, near)
+    images.assign(assignment(HOLDER))
+    with trio.move_on_after(60):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(images.ensure, f"127.0.0.1:1/web:1@{DIGEST}")
+            await trio.sleep(1)
+            images.assign(assignment(ImageView(digest=DIGEST, reader=reader.id)))
+    assert dialled == ["h1", "h3"]

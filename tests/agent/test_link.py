@@ -16,6 +16,7 @@ from swarmlet.boundary import Boundary
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId, TaskState
 from swarmlet.session import (
     Assign,
+    Farewell,
     Hello,
     HostView,
     ManagerView,
@@ -71,6 +72,7 @@ def make_link(
         position=lambda: (0, 0),
         observations=seen,
         host=HostView,
+        applied=int,
         images=tuple,
         assign=take_none,
         begin=lambda *_: None,
@@ -110,6 +112,26 @@ async def test_what_happens_while_the_leader_thinks_reaches_it(autojump_clock: M
                 for _ in range(2):
                     answering.start_soon(answer, *await managers.next())
         nursery.cancel_scope.cancel()
+
+
+async def test_who_leaves_before_its_session_is_open_says_farewell(
+    autojump_clock: MockClock,
+) -> None:
+    managers = Managers()
+    link = make_link(managers, dict, [LEADER])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        _, stream = await managers.next()
+        assert isinstance(await stream.receive(), Hello)
+        nursery.start_soon(link.farewell, 0.0)
+        await trio.sleep(1)
+        await stream.send(WELCOME)
+        message: Any = None
+        while not isinstance(message, Farewell):
+            message = await stream.receive()
+        assert message.seconds == 0
+        await stream.aclose()  # and the link asks for no other session
+    assert managers.count == 1
 
 
 async def test_a_leader_that_ends_every_session_is_not_asked_without_a_pause(

@@ -9,12 +9,14 @@ from pathlib import Path
 import pytest
 import trio
 
-from overlay import NotConverged
+from overlay import NotConverged, Statistics
 from overlay.plan import Create
-from overlay.resources import Namespace
-from overlay.topology import Topology
+from overlay.resources import HOST, Namespace, Resource, Ruleset
+from overlay.topology import HostPort, Protocol, SandboxId, Topology
 from swarmlet.agent import network
 from swarmlet.agent.network import ATTACH_PATIENCE, HostNetwork, NetworkFailed
+from swarmlet.agent.sixports import SixPorts
+from swarmlet.agent.topology import LocalSandbox, LocalTopology
 from swarmlet.model import NodeId
 
 SLOW = 3 * ATTACH_PATIENCE
@@ -23,7 +25,12 @@ SLOW = 3 * ATTACH_PATIENCE
 class SlowKernel:
     """A reconciler for which each pass takes long, and that can never make "broken"."""
 
+    refused: Resource = Namespace("broken")
+
     def __init__(self, run_dir: Path) -> None: ...
+
+    def statistics(self) -> Statistics:
+        return Statistics(0, 0, 0, 0, 1500, 0.0, 1500)
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         task_status.started()
@@ -31,7 +38,7 @@ class SlowKernel:
 
     async def converge(self, topology: Topology) -> None:
         await trio.sleep(SLOW)
-        raise NotConverged([Create(Namespace("broken"))], [])
+        raise NotConverged([Create(self.refused)], [])
 
 
 class Names:
@@ -56,7 +63,7 @@ async def slow_host(folder: Path, patch: pytest.MonkeyPatch) -> AsyncIterator[Ho
     patch.setattr(host.surroundings, "run", trio.sleep_forever)
     async with trio.open_nursery() as nursery:
         await nursery.start(host.run)
-        host.join(NodeId("n1"), lambda: "10.0.0.1")
+        host.join(NodeId("n1"), lambda: "10.0.0.1", lambda: None)
         host.open()
         yield host
         nursery.cancel_scope.cancel()
@@ -78,3 +85,17 @@ async def test_a_sandbox_that_cannot_be_made_is_given_up_and_keeps_nobody(
         nursery.start_soon(host.attach, "sound")
         with pytest.raises(NetworkFailed, match="1 differences remain"):
             await host.attach("broken")
+
+
+async def test_a_container_whose_ports_the_kernel_refuses_does_not_start_without_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    monkeypatch.setattr(SlowKernel, "refused", Ruleset(HOST, "ip swl", ()))
+    monkeypatch.setattr(SixPorts, "update", lambda *_: ())
+    port = HostPort(protocol=Protocol.TCP, port=8080, sandbox=SandboxId("web"), target_port=80)
+    sandboxes = tuple(LocalSandbox(id=name, interface="eth0") for name in ("web", "quiet"))
+    async with slow_host(tmp_path, monkeypatch) as host:
+        host.set_local(LocalTopology(sandboxes=sandboxes, host_ports=(port,)))
+        await host.wait_attached("quiet")
+        with pytest.raises(NetworkFailed, match="ruleset ip swl"):
+            await host.wait_attached("web")

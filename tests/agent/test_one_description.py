@@ -7,14 +7,18 @@ body, the API reads it, and the agent builds the container on a host that is onl
 from __future__ import annotations
 
 import shlex
+from ipaddress import ip_network
 from typing import Any
 
 import pytest
 
 from swarmlet.agent import building, container
 from swarmlet.agent.hostfiles import HostFiles
-from swarmlet.agent.standalone.records import ContainerRecord
+from swarmlet.agent.standalone.container import Phase
+from swarmlet.agent.standalone.records import ContainerConfig, ContainerRecord
 from swarmlet.api import client
+from swarmlet.api.containers.found import Found
+from swarmlet.api.convert.containers import Around, write_container
 from swarmlet.api.convert.create import read_create
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.cli.entry import run
@@ -33,6 +37,7 @@ IMAGE = ImageConfig(
 )
 FILES = HostFiles(hosts="127.0.0.1 localhost\n", resolv_conf="nameserver 192.0.2.53\n")
 NETNS, VOLUMES, ADDRESS, RESOLVER = "/run/netns/x", "/volumes", "10.0.0.9", "127.0.0.11"
+GATEWAY = "192.0.2.1"
 
 
 class Typed:
@@ -53,29 +58,48 @@ class Typed:
         return self._bodies.pop()
 
 
-def as_task(body: Any) -> Any:
-    template = read_service_spec(body).task
-    task = TaskAssignment(
+def task_of(body: Any) -> TaskAssignment:
+    return TaskAssignment(
         id=TaskId("0123456789abcdef"),
         service=ServiceId("service"),
         service_name="web",
         slot=1,
         spec_version=1,
         desired=Desired.RUNNING,
-        template=template,
+        template=read_service_spec(body).task,
         node=NodeId("node"),
         service_labels={},
     )
-    host = container.Host(
-        node="node",
-        node_name="box",
-        volumes=VOLUMES,
-        netns=NETNS,
-        resolver=RESOLVER,
-        files=FILES,
-        address=ADDRESS,
+
+
+HOST = container.Host(
+    node="node",
+    node_name="box",
+    volumes=VOLUMES,
+    netns=NETNS,
+    resolver=RESOLVER,
+    files=FILES,
+    address=ADDRESS,
+    host_gateway=GATEWAY,
+)
+
+
+def as_task(body: Any) -> Any:
+    task = task_of(body)
+    config = container.configure(task, IMAGE, HOST)
+    return container.build(task, config, ("/layer",), HOST).to_json()
+
+
+def shown(config: ContainerConfig) -> Any:
+    """What `inspect` shows of a container that was not started yet."""
+    record = ContainerRecord(
+        id="0123456789abcdef", name="web", created_at=0, config=config, image="box", image_id=""
     )
-    return container.build(task, IMAGE, ("/layer",), host).to_json()
+    found = Found(record=record, phase=Phase.CREATED, runs=False, is_up=False, state=None)
+    around = Around(
+        networks={}, gateway=ip_network("192.0.2.0/24"), volumes=VOLUMES, now=0, image_of=str
+    )
+    return write_container(found, around, log_path="", execs=[])
 
 
 def as_container(body: Any) -> Any:
@@ -90,6 +114,7 @@ def as_container(body: Any) -> Any:
         resolver=RESOLVER,
         host_name="box",
         host=FILES,
+        host_gateway=GATEWAY,
         mounts=tuple(building.mount_of(point, VOLUMES) for point in config.mounts),
     )
     return building.build(record, around).to_json()
@@ -128,11 +153,13 @@ SAME = [
     ("--cpus 0.5", "--limit-cpu 0.5"),
     ("--pids-limit 50", "--limit-pids 50"),
     ("--ulimit nofile=10:20", ""),
+    ("--shm-size 128m", ""),
     ("--sysctl net.core.somaxconn=5", ""),
     ("--cap-add NET_ADMIN", ""),
     ("--cap-drop ALL", ""),
     ("--oom-score-adj 100", ""),
     ("--add-host db:10.0.0.5", "--host db:10.0.0.5"),
+    ("--add-host box:host-gateway", "--host box:host-gateway"),
     ("--dns-search shop.lan", ""),
     ("--dns-option ndots:2", ""),
     ("--mount type=volume,source=data,target=/data,readonly", ""),
@@ -160,4 +187,23 @@ def test_an_option_means_the_same_in_both(
 
     made = difference(own(""), own(by_hand))
     assert made, "the option changes nothing"
+    assert difference(task(""), task(in_service or by_hand)) == made
+
+
+@pytest.mark.parametrize(("by_hand", "in_service"), SAME)
+def test_inspect_shows_an_option_alike(
+    by_hand: str, in_service: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    typed = Typed(monkeypatch)
+
+    def task(options: str) -> Any:
+        body = typed.body(f"service create -d --name web {options} box")
+        return shown(container.configure(task_of(body), IMAGE, HOST))
+
+    def own(options: str) -> Any:
+        line = f"create --security-opt no-new-privileges {options} box"  # as services have it
+        return shown(building.merge(read_create(typed.body(line)), IMAGE))
+
+    made = difference(own(""), own(by_hand))
+    assert made, "the option is not shown"
     assert difference(task(""), task(in_service or by_hand)) == made

@@ -7,6 +7,7 @@ import pytest
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.templates import Place, check_content, contents, expand, fill_in
 from swarmlet.model import (
+    TEMPLATED,
     ContainerTemplate,
     Desired,
     FileReference,
@@ -131,5 +132,13 @@ def test_content_is_read_when_it_is_given() -> None:
 
 
 def test_steps_are_bounded() -> None:
-    with pytest.raises(UnusableTemplate, match="too long a text"):
+    with pytest.raises(UnusableTemplate, match="the result is too long"):
         expand("{{range .A}}{{range $.A}}{{if false}}{{end}}{{end}}{{end}}", {"A": [0] * 999}, "x")
+
+
+def test_arguments_are_no_templates_unless_a_label_says_so() -> None:
+    text = "--name={{.Task.Slot}}"
+    for labels, wanted in (({}, text), ({TEMPLATED: ""}, "--name=2")):
+        asked = task("X={{.Task.Slot}}", args=(text,), command=(text,), labels=labels)
+        container = fill_in(asked, PLACE).template.container
+        assert (container.args, container.command) == ((wanted,), (wanted,))

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from overlay.drafts import Drafts
-from overlay.topology import HostPort, Protocol, SandboxId, Topology
+from overlay.topology import Attachment, HostPort, Protocol, SandboxId, Topology
 from overlay.topology import NetworkId as OverlayId
 from swarmlet.agent.assignment import Assignment, load
 from swarmlet.agent.faulty import concerned, leave_out
@@ -178,8 +178,17 @@ def test_after_a_boot_without_a_manager_the_host_and_gossip_say_who_is_ready() -
 def test_names_mean_the_virtual_address_the_tasks_and_the_task() -> None:
     names = {n.name: [str(a) for a in n.addresses] for n in built(usual()).names}
     assert names["web"] == names["www"] == ["10.128.0.2"]
-    assert names["tasks.web"] == ["10.128.0.5", "10.128.0.6"]
+    assert names["tasks.web"] == names["tasks.www"] == ["10.128.0.5", "10.128.0.6"]
     assert names["web.7.t7"] == ["10.128.0.7"]
+
+
+def test_an_alias_may_be_that_of_one_task() -> None:
+    alias = "web-{{.Task.Ordinal}}.web"
+    networks = (ServiceNetwork(network=SHOP, address="10.128.0.2", aliases=(alias,)),)
+    named = replace(SERVICE, networks=networks)
+    names = {n.name: n.addresses for n in built(usual((Kind.SERVICE, "s1", named))).names}
+    assert [str(a) for a in names["web-4.web"]] == ["10.128.0.5"]
+    assert not any("{{" in name for name in names)
 
 
 def test_a_tasks_own_network_is_eth0_and_the_ingress_comes_after() -> None:
@@ -312,3 +321,98 @@ def test_a_faulty_record_keeps_only_its_own_tasks_from_their_network() -> None:
     assert {key.id for key in faults} == {"odd1", "t8.shop1"}
     assert built(rest) == built(usual())
     assert set(concerned(given, faults)) == {"t8"}
+
+
+def test_a_container_run_by_hand_is_on_the_swarms_network_as_tasks_are() -> None:
+    db = replace(
+        endpoint("d" * 64, "a", 9, ready=True), service=ServiceId(""), names=("db", "store")
+    )
+    attachments = tuple(
+        Attachment(network=OverlayId(on), address=ipaddress.ip_address(db.address), mac=db.mac)
+        for on in (SHOP, "gone")
+    )
+    mine = LocalSandbox(
+        id="d" * 64, attachments=(attachments[0], replace(attachments[1], interface="eth1"))
+    )
+    topology = built(
+        usual((Kind.ENDPOINT, f"{mine.id}.{SHOP}", db)),
+        local=LocalTopology(sandboxes=(replace(mine, interface="gw0"),)),
+        gateways=give_gateways(GATEWAY, {}, ["t5", mine.id]),
+    )
+    (sandbox,) = (s for s in topology.sandboxes if s.id == mine.id)
+    assert [a.network for a in sandbox.attachments] == [OverlayId(SHOP)], (
+        "a network that is gone is left out"
+    )
+    names = {n.name: [str(a) for a in n.addresses] for n in topology.names}
+    assert names["db"] == names["store"] == ["10.128.0.9"]
+    (vip,) = topology.virtual_ips
+    assert "10.128.0.9" not in map(str, vip.backends)
+
+
+def test_an_address_of_ipv6_has_the_place_that_the_other_one_has() -> None:
+    dual = replace(network(SHOP), subnet_ipv6="fd00:20::/64")
+    topology = built(usual((Kind.NETWORK, SHOP, dual)))
+    (sandbox,) = topology.sandboxes
+    assert [str(a.address_ipv6) for a in sandbox.attachments] == ["fd00:20::5", "None"]
+    on_b = [str(e.address) for e in topology.endpoints if e.mac == "02:00:00:00:00:06"]
+    assert on_b == ["10.128.0.6", "fd00:20::6"]
+    names = {n.name: [str(a) for a in n.addresses] for n in topology.names}
+    assert names["web.6.t6"] == ["10.128.0.6", "fd00:20::6"]
+    assert names["tasks.web"] == ["10.128.0.5", "fd00:20::5", "10.128.0.6", "fd00:20::6"]
+    of_ipv4, of_ipv6 = topology.virtual_ips
+    assert names["web"] == [str(of_ipv4.address), str(of_ipv6.address)]
+    assert [str(a) for a in of_ipv4.backends] == ["10.128.0.5", "10.128.0.6"]
+    assert [str(a) for a in of_ipv6.backends] == ["fd00:20::5", "fd00:20::6"]
+    # Its way out, between the host and it alone.
+    assert sandbox.gateway is not None
+    assert topology.gateway_ipv6 is not None
+    assert sandbox.gateway.address_ipv6 in topology.gateway_ipv6
+    assert topology.gateway_ipv6.is_private
+
+
+def test_addresses_of_every_subnet_have_one_of_ipv6_beside_them() -> None:
+    wide = replace(network(SHOP), subnet_ipv6="fd00:20::/64", more_subnets=("10.127.255.0/24",))
+    first = task("t5")
+    endpoint = replace(first.endpoints[1], address="10.127.255.9")
+    known = usual(
+        (Kind.NETWORK, SHOP, wide), (Kind.TASK, "t5", replace(first, endpoints=(endpoint,)))
+    )
+    ((attachment,),) = (sandbox.attachments for sandbox in built(known).sandboxes)
+    assert attachment.address_ipv6 == ipaddress.IPv6Network("fd00:20::/64")[9 - 256]
+
+
+def test_the_ports_of_encrypted_networks_stay_the_swarms_while_there_is_one() -> None:
+    def ports(encrypted: bool) -> list[int]:
+        vault = replace(network(SHOP), encrypted=encrypted)
+        listeners = built(usual((Kind.NETWORK, SHOP, vault))).listeners
+        return sorted(one.port for one in listeners if one.protocol is Protocol.UDP)
+
+    assert ports(encrypted=False) == [4789, 7947]
+    assert ports(encrypted=True) == [4789, 7947, 7948, 7949]
+
+
+@pytest.mark.parametrize(
+    ("hostname", "name"),
+    [
+        ("rabbit", "rabbit"),
+        ("{{.Service.Name}}-{{.Task.Slot}}.{{.Node.Hostname}}", "web-8.b"),
+        ("WWW", None),  # the service's alias stays its virtual address
+        ('{{index .Service.Labels "a"}}', None),
+        ("{{.Node.Platform.OS}}", None),
+        ("two words", None),
+        ("{{", None),
+    ],
+)
+def test_a_task_is_found_by_its_host_name(hostname: str, name: str | None) -> None:
+    plain = endpoint("t8", "b", 8, ready=False)
+    before = built(usual((Kind.ENDPOINT, "t8.shop1", plain)))
+    after = built(usual((Kind.ENDPOINT, "t8.shop1", replace(plain, hostname=hostname))))
+    added = {n.name: [str(a) for a in n.addresses] for n in set(after.names) - set(before.names)}
+    assert added == ({name: ["10.128.0.8"]} if name else {})
+
+
+def test_an_alias_may_stand_for_the_tasks_of_its_service() -> None:
+    network = replace(SERVICE.networks[0], aliases=("peers=tasks.web",))
+    topology = built(usual((Kind.SERVICE, "s1", replace(SERVICE, networks=(network,)))))
+    found = {name.name: name.addresses for name in topology.names}
+    assert found["peers"] == found["tasks.web"] != found["web"]

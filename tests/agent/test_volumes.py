@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import socket
+import threading
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -144,6 +146,30 @@ def test_another_volume_of_that_name_is_not_taken_for_it(tmp_path: Path) -> None
     for name, options in (("full", TMPFS), ("empty", {**TMPFS, "o": "size=1m"})):
         with pytest.raises(BadVolume, match=f"volume {name} is on this node already"):
             volumes.create(name, labels={}, options=options)
+
+
+def test_who_gets_a_volume_gets_it_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two tasks of a service may come at the same time, or the second after a power cut."""
+    volumes, mkdir, whole = Volumes(tmp_path / "volumes"), Path.mkdir, []
+
+    def want() -> None:
+        volumes.create("d", labels={}, options={})
+        whole.append(volumes.data("d").is_dir())
+
+    second = threading.Thread(target=want)
+
+    def mkdir_slowly(path: Path, *args: Any, **more: Any) -> None:
+        mkdir(path, *args, **more)
+        if path.name == "d" and not second.ident:
+            second.start()
+            second.join(0.2)
+
+    monkeypatch.setattr(Path, "mkdir", mkdir_slowly)
+    want()
+    second.join()
+    volumes.data("d").rmdir()
+    want()
+    assert whole == [True] * 3
 
 
 async def test_a_server_that_does_not_answer_holds_nobody_up(

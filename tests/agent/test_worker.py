@@ -6,6 +6,7 @@ import dataclasses
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
 
@@ -85,12 +86,17 @@ class Images:
     def __init__(self, *, slow: bool) -> None:
         self.slow = slow
 
+    def config(self, image: str) -> None:
+        raise ImageNotFound(f"{image} is gone")
+
     async def ensure(self, image: str, registry_auth: str = "", **_: bool) -> None:
         await trio.sleep(1e6 if self.slow else 1.0)
         raise ImageNotFound(f"{image} is gone")
 
 
 class Network:
+    gateway = ip_network("192.0.2.0/24")
+
     def adopt(self, sandboxes: object) -> None: ...
     def serve(self, task: str, ready: bool) -> None: ...
     def detach(self, sandbox: str) -> None: ...

@@ -8,7 +8,8 @@ placed. The nodes reach each other through memory streams served by the real HTT
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import replace
 from ipaddress import ip_network
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,6 +19,7 @@ import trio
 import trio.testing
 
 from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.container import config_in
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.surroundings import Surroundings
 from swarmlet.api.backend import (
@@ -28,11 +30,12 @@ from swarmlet.api.backend import (
     ManagerAddress,
     TaskContainer,
 )
+from swarmlet.api.calls.call import Route
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.http import serve_stream
-from swarmlet.api.calls.router import Route, Router
+from swarmlet.api.calls.router import Router
 from swarmlet.api.convert.task import task_name
-from swarmlet.api.server import ROUTES
+from swarmlet.api.server import LATE_ROUTES, ROUTES
 from swarmlet.api.sharing import Shared
 from swarmlet.boundary import Boundary
 from swarmlet.build.builder import Builder
@@ -53,9 +56,11 @@ from swarmlet.runtime.logs import read_logs
 from swarmlet.runtime.others.programs import Programs
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
+from swarmlet.session import NodeView
 from tests.api.fakecluster import H1, H2, H3, NAMES, NOW, FakeCluster
-from tests.api.gossipstate import FakeNeighbourhood
+from tests.api.gossipstate import FakeGossipState
 from tests.api.recovering import FakeRecovery
+from tests.doubles import no_swarm
 
 __all__ = ["H1", "H2", "H3", "NAMES", "NOW", "Fake"]
 
@@ -89,6 +94,7 @@ class FakeSupervisor:
         self.programs = Programs({})
         self.host, self.user_namespaces_refused = Host(), ""
         self._folder = self.state_dir = folder
+        self.table = self  # the engine asks it for the folder
         self.containers: dict[str, ContainerState] = {}
         self.killed: list[tuple[str, str]] = []
         self.ended: dict[str, trio.Event] = {}
@@ -96,7 +102,7 @@ class FakeSupervisor:
     def users_refused(self, runtime: str) -> str:
         return ""
 
-    def add(self, task: str, name: str, **changes: Any) -> ContainerState:
+    def add(self, task: str, name: str, *, id_: str = "", **changes: Any) -> ContainerState:
         spec = ContainerSpec(
             process=Process(args=("httpd", "-f")),
             root=Root(layers=("/nowhere",)),
@@ -105,7 +111,7 @@ class FakeSupervisor:
                 "com.docker.swarm.task.name": name,
             },
         )
-        id_ = f"{task}.0"
+        id_ = id_ or f"{task}.0"
         state = ContainerState(
             id=id_,
             spec=spec,
@@ -162,6 +168,8 @@ def engine_of(folder: Path, supervisor: Any, images: ImageStore) -> Engine:
     network: Any = SimpleNamespace(
         gateway=gateway,
         assignment=Assignment(),
+        topology=None,
+        node="",
         path_of=str,
         surroundings=Surroundings(gateway, folder),
         set_local=lambda *_: None,
@@ -175,6 +183,7 @@ def engine_of(folder: Path, supervisor: Any, images: ImageStore) -> Engine:
         publish=lambda *_: None,
         rng=random.Random(1),
         boundary=Boundary(folder),
+        swarm=no_swarm(),
     )
 
 
@@ -184,7 +193,10 @@ class FakeSharing:
     def find(self, name: str) -> Shared | None:
         return None
 
-    async def bring(self, name: str) -> bool:
+    def holders(self, digests: Collection[str]) -> tuple[NodeView, ...]:
+        return ()
+
+    async def bring(self, name: str, *, runs: bool = False) -> bool:
         return False
 
 
@@ -195,10 +207,10 @@ class FakeNode:
         self._fake = fake
         self.images: Any = ImageStore(fake.folder / NAMES[id_] / "images")
         self.supervisor: Any = FakeSupervisor(fake.folder / NAMES[id_] / "logs")
-        self.local: Any = engine_of(fake.folder / NAMES[id_], self.supervisor, self.images)
+        self.standalone: Any = engine_of(fake.folder / NAMES[id_], self.supervisor, self.images)
         folder = fake.folder / NAMES[id_]
         self.builder = Builder(
-            images=self.images, engine=self.local, state_dir=folder, start_soon=self.start_soon
+            images=self.images, engine=self.standalone, state_dir=folder, start_soon=self.start_soon
         )
         self.left: list[bool] = []
         self.joined: list[JoinRequest] = []
@@ -206,7 +218,7 @@ class FakeNode:
         self.containers: dict[TaskId, TaskContainer] = {}
         self.status = status_of(id_, active=active)
         self.events = EventBus(Boundary(fake.folder))
-        self.neighbourhood, self.recovery = fake.neighbourhood, fake.recovery
+        self.gossip_state, self.recovery = fake.gossip_state, fake.recovery
         self.sharing = FakeSharing()
 
     @property
@@ -280,6 +292,9 @@ class FakeNode:
     def task_containers(self) -> Mapping[TaskId, TaskContainer]:
         return self.containers
 
+    def note_end_by_hand(self, container: str) -> None:
+        self.ended_by_hand = container
+
     def task_container(self, container: str) -> TaskContainer | None:
         return next((c for c in self.containers.values() if c.container == container), None)
 
@@ -291,7 +306,7 @@ class Fake:
         self.folder = folder
         self.cluster = FakeCluster()
         #: what every node's gossip shows, and what it says of its log
-        self.neighbourhood, self.recovery = FakeNeighbourhood(), FakeRecovery()
+        self.gossip_state, self.recovery = FakeGossipState(), FakeRecovery()
         self.nursery: trio.Nursery | None = None
         #: routes of a test's own, on every node
         self.more_routes: tuple[Route, ...] = ()
@@ -306,7 +321,9 @@ class Fake:
     def router(self, node: NodeId) -> Router:
         """The node's one router: it remembers execs from call to call."""
         if node not in self._routers:
-            self._routers[node] = Router(self.nodes[node], (*ROUTES, *self.more_routes))
+            self._routers[node] = Router(
+                self.nodes[node], (*ROUTES, *self.more_routes), LATE_ROUTES
+            )
         return self._routers[node]
 
     async def open(self) -> None:
@@ -323,4 +340,5 @@ class Fake:
             name = task_name(task, service)
             state = node.supervisor.add(task.id, name)
             image = service.spec.task.container.image if service is not None else ""
-            node.containers[task.id] = TaskContainer(container=state.id, name=name, image=image)
+            config = replace(config_in(state.spec), image=image)
+            node.containers[task.id] = TaskContainer(container=state.id, name=name, config=config)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+import random
 from collections.abc import Collection, Mapping
 from typing import Any
 
 from swarmlet.identity import CertificateAuthority
-from swarmlet.manager import autolock, payloads
+from swarmlet.manager import autolock, containerendpoints, imagetags, payloads
+from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.control import settle_gossip
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
 from swarmlet.manager.payloads import P
@@ -18,9 +20,11 @@ from swarmlet.model import (
     ClusterId,
     ClusterSpec,
     Connection,
+    ContainerEndpoint,
     Desired,
     Endpoint,
     Global,
+    ImageTag,
     JoinToken,
     Network,
     NetworkId,
@@ -174,7 +178,7 @@ class FakeCluster:
         spec = self._resolve(spec)
         payloads.check_references(self.state, spec)
         if any(s.spec.name == spec.name for s in self.state.services.values()):
-            raise Conflicting(f"service {spec.name} exists already; choose another name")
+            raise Conflicting(f"service {spec.name} already exists; choose another name")
         ports = tuple(
             dataclasses.replace(port, published=port.published or 30000 + n)
             for n, port in enumerate(spec.endpoint.ports)
@@ -250,7 +254,7 @@ class FakeCluster:
     async def create_network(self, spec: NetworkSpec) -> Network:
         check_network_spec(spec)
         if any(n.spec.name == spec.name for n in self.state.networks.values()):
-            raise Conflicting(f"network {spec.name} exists already; choose another name")
+            raise Conflicting(f"network {spec.name} already exists; choose another name")
         return self.add_network(spec)
 
     async def remove_network(self, network: NetworkId) -> None:
@@ -308,6 +312,27 @@ class FakeCluster:
     async def remove_payload(self, cls: type[P], id_: str) -> None:
         draft = Draft(self.state)
         payloads.remove(self.state, draft, cls, id_=id_)
+        self.commit(draft)
+
+    async def put_image_tag(self, tag: ImageTag) -> None:
+        draft = Draft(self.state)
+        imagetags.put(self.state, draft, tag)
+        self.commit(draft)
+
+    async def remove_image_tags(self, ids: Collection[str], role: Role) -> None:
+        draft = Draft(self.state)
+        imagetags.remove(self.state, draft, ids, role)
+        self.commit(draft)
+
+    async def put_container_endpoint(self, asked: ContainerEndpoint) -> None:
+        draft = Draft(self.state)
+        allocator = Allocator(self.state, random.Random(1))
+        containerendpoints.put(self.state, draft, asked, allocator)
+        self.commit(draft)
+
+    async def remove_container_endpoints(self, ids: Collection[str], node: NodeId) -> None:
+        draft = Draft(self.state)
+        containerendpoints.remove(self.state, draft, ids, node)
         self.commit(draft)
 
     async def update_node(self, node: NodeId, spec: NodeSpec, *, version: int) -> Node:

@@ -14,7 +14,7 @@ from swarmlet.swim.messages import MemberId, UserEvent, short_id
 from tests.api.fakecluster import NAMES, NOW
 
 
-class FakeNeighbourhood:
+class FakeGossipState:
     def __init__(self) -> None:
         self.told: list[MemberNews | UserNews] = []
         self.conflict = ""

@@ -144,4 +144,4 @@ def test_absent_and_forbidden_daemons_say_what_to_do(path: Path, daemon: Client)
     with pytest.raises(Unreachable, match="start it with `swarmlet daemon`"):
         daemon.get("/info")
     refusal = PermissionError(errno.EACCES, os.strerror(errno.EACCES))
-    assert "run this as root" in client._unreachable("unix:///x", refusal)
+    assert "run this as root" in client.unreachable("unix:///x", refusal)

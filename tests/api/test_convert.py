@@ -12,10 +12,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmlet.api.calls.fields import Fields, parse_timestamp, timestamp
+from swarmlet.agent.standalone.records import BY_MOUNT, IoLimit, MountKind, MountPoint
 from swarmlet.api.cluster.masking import mask_service
+from swarmlet.api.convert.cluster import write_cluster
 from swarmlet.api.convert.containerspec import read_container, write_container
-from swarmlet.api.convert.limits import read_limits
+from swarmlet.api.convert.limits import discarded, read_limits
+from swarmlet.api.convert.mounts import read_tmpfs, write_points
 from swarmlet.api.convert.network import read_network_spec, write_network
 from swarmlet.api.convert.node import read_node_spec, write_node_spec
 from swarmlet.api.convert.service import read_service_spec, write_service, write_service_spec
@@ -23,15 +25,18 @@ from swarmlet.api.convert.swarm import (
     read_cluster_spec,
     read_init,
     read_join,
-    write_cluster,
     write_cluster_spec,
 )
+from swarmlet.docker.times import parse_timestamp, timestamp
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
 from swarmlet.identity import CertificateAuthority
 from swarmlet.model import (
     Availability,
     Cluster,
     ClusterId,
     ClusterSpec,
+    Companion,
     ContainerTemplate,
     EndpointMode,
     EndpointSpec,
@@ -48,6 +53,7 @@ from swarmlet.model import (
     NetworkSpec,
     NodeSpec,
     OfflinePolicy,
+    Overlap,
     Placement,
     PortConfig,
     Protocol,
@@ -58,6 +64,7 @@ from swarmlet.model import (
     RestartCondition,
     RestartPolicy,
     Role,
+    Schedule,
     Service,
     ServiceId,
     ServiceSpec,
@@ -66,7 +73,6 @@ from swarmlet.model import (
     UpdateConfig,
     UpdateOrder,
 )
-from swarmlet.model.validation import SpecError
 
 #: A few kinds of character each; the whole of Unicode is drawn in test_any_text_survives.
 text = st.text('a"\n,=é', max_size=3)
@@ -154,6 +160,15 @@ containers = st.builds(
 )
 reservations = st.builds(Resources, nano_cpus=counts, memory_bytes=counts)
 resources = st.builds(Resources, nano_cpus=counts, memory_bytes=counts, pids=counts)
+companions = st.builds(
+    Companion,
+    name=words,
+    container=containers,
+    limits=resources,
+    reservations=reservations,
+    init=st.booleans(),
+    restart=st.sampled_from(RestartCondition),
+)
 templates = st.builds(
     TaskTemplate,
     container=containers,
@@ -172,6 +187,8 @@ templates = st.builds(
     ),
     log_driver=st.none() | st.builds(LogDriver, name=text, options=maps),
     force_update=counts,
+    companions=st.lists(companions, max_size=1).map(tuple),
+    shares=st.sampled_from([(), ("ipc", "pid")]),
 )
 updates = st.builds(
     UpdateConfig,
@@ -212,15 +229,22 @@ services = st.builds(
 )
 
 
-def as_job(spec: ServiceSpec, mode: ReplicatedJob | GlobalJob) -> ServiceSpec:
+def as_job(
+    spec: ServiceSpec, mode: ReplicatedJob | GlobalJob, schedule: Schedule | None
+) -> ServiceSpec:
     restart = dataclasses.replace(spec.task.restart, condition=RestartCondition.ON_FAILURE)
     task = dataclasses.replace(spec.task, restart=restart)
     default = UpdateConfig()
-    return dataclasses.replace(spec, mode=mode, task=task, update=default, rollback=default)
+    return dataclasses.replace(
+        spec, mode=mode, task=task, update=default, rollback=default, schedule=schedule
+    )
 
 
 job_modes = st.builds(ReplicatedJob, completions=counts, concurrent=counts) | st.just(GlobalJob())
-services |= st.builds(as_job, services, job_modes)
+schedules = st.none() | st.builds(
+    Schedule, cron=words, time_zone=text, overlap=st.sampled_from(Overlap), deadline=seconds
+)
+services |= st.builds(as_job, services, job_modes, schedules)
 
 
 def wire(document: Any) -> Any:
@@ -272,6 +296,8 @@ def test_node_spec_survives_the_api(spec: NodeSpec) -> None:
         gossip_preset=words,
         gossip_key_life=seconds,
         gossip_knobs=maps,
+        # Anything but Docker's own default, which is not kept.
+        raft=st.dictionaries(st.sampled_from(["KeepOldSnapshots", "ElectionTick"]), st.just(3)),
     )
 )
 def test_cluster_spec_survives_the_api(spec: ClusterSpec) -> None:
@@ -377,7 +403,6 @@ def _parent(document: Any, path: str) -> tuple[Any, Any]:
         ("Isolation", "hyperv", "exists on Windows only"),
         ("Mounts", [{"Type": "npipe"}], "is not built; there are bind"),
         ("Mounts", [{"Source": "/s", "Target": "t"}], "'t' is not an absolute path"),
-        ("Privileges", {"SELinuxContext": {"Type": "x"}}, "SELinux is not built yet"),
         ("Privileges", {"Seccomp": {"Mode": "custom", "Profile": "e30"}}, "is not base64"),
         ("Privileges", {"Seccomp": {"Mode": "custom", "Profile": "e3t7"}}, "not JSON"),
         ("StopGracePeriod", -1, "-1 is less than 0"),
@@ -497,7 +522,7 @@ def test_masked_service_shows_no_value_of_env_or_options(
     service = Service(
         id=ServiceId("s"), spec=with_secrets(spec), previous_spec=with_secrets(previous)
     )
-    shown = write_service(mask_service(service))
+    shown = write_service(mask_service(service), {})
     assert "S3CRET" not in json.dumps(shown)
     env = shown["Spec"]["TaskTemplate"]["ContainerSpec"]["Env"]
     assert env == ["A=********", "B"]
@@ -512,7 +537,7 @@ def test_zero_is_gos_zero_time() -> None:
     assert timestamp(0.0) == "0001-01-01T00:00:00Z"
 
 
-@given(st.text(st.characters(exclude_categories=["Cs"])))
+@given(st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0")))
 def test_any_text_survives(value: str) -> None:
     container = ContainerTemplate(image="busybox", env=(value,), labels={value: value})
     assert read_container(Fields(wire(write_container(container)))) == container
@@ -525,4 +550,46 @@ def test_who_never_swaps_has_no_swap() -> None:
     assert read_limits(Fields(asked | {"MemorySwap": -1})).memory_swap_bytes == -1
     assert read_limits(Fields(asked | {"MemorySwappiness": -1})).memory_swap_bytes == 0
     with pytest.raises(SpecError, match="MemorySwappiness"):
-        read_limits(Fields({"MemorySwappiness": 60}))
+        read_limits(Fields({"MemorySwappiness": 101}))
+
+
+def test_what_this_kernel_lacks_is_discarded_with_a_warning() -> None:
+    disk = {"Path": "/dev/sda", "Weight": 20}
+    body = {"MemorySwappiness": 60, "BlkioWeightDevice": [disk], "CpuRealtimeRuntime": 9}
+    limits = read_limits(Fields(body))
+    assert (limits.swappiness, limits.io, limits.realtime_us) == (
+        60,
+        (IoLimit(path="/dev/sda", weight=20),),
+        9,
+    )
+    words = ["MemorySwappiness", "Weight", "CpuRealtimeRuntime"]
+    assert [text.split()[0] for text in discarded(limits, ())] == words
+    assert discarded(limits, ("memory.swappiness", "io.weight", "cpu.rt_runtime_us")) == []
+    usual = {"MemorySwappiness": -1, "BlkioWeightDevice": [], "BlkioWeight": 0}
+    assert discarded(read_limits(Fields(usual)), ()) == []
+    for wrong in ({"BlkioWeight": 9}, {"CpuRealtimeRuntime": 2, "CpuRealtimePeriod": 1}):
+        with pytest.raises(SpecError):
+            read_limits(Fields(wrong))
+
+
+def test_settings_of_raft_that_were_not_said_are_the_usual_ones() -> None:
+    raft = {"SnapshotInterval": 5000, "ElectionTick": 0, "HeartbeatTick": 0}
+    shown = write_cluster_spec(ClusterSpec(raft=raft))["Raft"]
+    assert (shown["SnapshotInterval"], shown["ElectionTick"], shown["HeartbeatTick"]) == (
+        5000,
+        10,
+        1,
+    )
+
+
+def test_a_volume_that_nobody_named_has_no_mode_as_in_docker() -> None:
+    volume = MountPoint(kind=MountKind.VOLUME, target="/data", source="v" * 64, anonymous=True)
+    by_mount = dataclasses.replace(volume, asked=BY_MOUNT)
+    named = dataclasses.replace(volume, anonymous=False, asked="v:/data")
+    shown = write_points((volume, by_mount, named), "/volumes")
+    assert [entry["Mode"] for entry in shown] == ["", "z", "z"]
+
+
+def test_a_tmpfs_takes_the_options_that_people_give_every_mount() -> None:
+    given = read_tmpfs("/tmp", "defaults,noatime,size=1m,rprivate")
+    assert (given.size_bytes, given.options) == (1 << 20, read_tmpfs("/tmp", "").options)

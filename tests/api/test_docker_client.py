@@ -179,10 +179,10 @@ async def test_what_is_not_built_is_refused_by_name(docker: Docker) -> None:
     assert (await docker.run("plugin ls -q")).strip() == ""
     text = await docker.run("plugin enable x", code=1)
     assert "plugins are not built yet" in text
-    text = await docker.run("network create -d macvlan solo", code=1)
-    assert "Driver: 'macvlan' is not built; there are bridge and overlay" in text
-    text = await docker.run("service create --generic-resource gpu=1 busybox", code=1)
-    assert "TaskTemplate.Resources.Reservations.GenericResources" in text
+    text = await docker.run("network create -d weave solo", code=1)
+    assert "Driver: 'weave' is not built; there are bridge, ipvlan, macvlan and overlay" in text
+    text = await docker.run("service create --credential-spec file://x busybox", code=1)
+    assert "CredentialSpec" in text
 
 
 async def test_a_locked_manager_is_unlocked(docker: Docker) -> None:
@@ -196,7 +196,7 @@ async def test_a_locked_manager_is_unlocked(docker: Docker) -> None:
     key = (await docker.run("swarm unlock-key -q")).strip()
     locked = docker.fake.nodes[H2]
     locked.status = dataclasses.replace(locked.status, state=LocalState.LOCKED)
-    assert "This manager is locked since it was started" in await docker.run(
+    assert "This manager has been locked since its start" in await docker.run(
         "node ls", on=H2, code=1
     )
     text = await docker.run("swarm unlock", on=H2, typed=b"SWLKEY-1-no\n", code=1)

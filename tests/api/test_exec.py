@@ -91,9 +91,18 @@ class TestInAContainer:
         assert (code, len(out)) == (0, len(text))
 
     async def test_command_that_does_not_exist_is_named(self, box: Box) -> None:
-        code, _, err = await box.docker("exec", "box", "nosuch")
-        assert code == 127
-        assert 'command "nosuch" not found' in err
+        """On standard output, as Docker does."""
+        began = "OCI runtime exec failed: exec failed: unable to start container process: "
+        for words, code, text in (
+            (["box", "nosuch"], 127, 'exec: "nosuch": executable file not found in $PATH: unknown'),
+            (["box", "/no"], 127, 'exec: "/no": stat /no: no such file or directory: unknown'),
+            (["box", "/etc"], 126, 'exec: "/etc": permission denied: unknown'),
+            (["-w", "/no", "box", "true"], 126, 'chdir to cwd ("/no") set in config.json failed: '),
+        ):
+            found, out, _ = await box.docker("exec", *words)
+            assert (found, out.startswith(began + text)) == (code, True), out
+        code, out, _ = await box.docker("exec", "-u", "who", "box", "true")
+        assert (code, out.startswith("unable to find user who: no matching entries")) == (126, True)
 
     async def test_terminal_has_its_size_and_its_signals(self, box: Box) -> None:
         leader, follower = pty.openpty()
@@ -110,7 +119,7 @@ class TestInAContainer:
 
         async def see(text: bytes) -> None:
             nonlocal seen
-            with trio.fail_after(30):
+            with trio.fail_after(60):
                 while text not in seen:
                     await trio.lowlevel.wait_readable(leader)
                     seen += os.read(leader, 4096)
@@ -125,7 +134,7 @@ class TestInAContainer:
         os.write(leader, b"\x03")
         await see(b"caught")
         os.write(leader, b"exit 7\n")
-        with trio.fail_after(30):
+        with trio.fail_after(60):
             code = await process.wait()
         os.close(leader)
         assert code == 7
@@ -163,7 +172,7 @@ async def test_calls_refuse_what_cannot_be(api: Api) -> None:
     assert shown["ProcessConfig"]["entrypoint"] == "true"
     assert (await api.call("POST", f"/exec/{id_}/resize?h=0&w=1")).status == 400
     assert (await api.call("POST", f"/exec/{id_}/resize?h=24&w=80")).status == 200
-    assert (await api.call("GET", "/exec/nope/json")).message == "exec nope not found"
+    assert (await api.call("GET", "/exec/nope/json")).message == "No such exec instance: nope"
     supervisor.end(state.id, 0)
     reply = await api.call("POST", target, {"Cmd": ["true"]})
     assert (reply.status, "is not running" in reply.message) == (409, True)

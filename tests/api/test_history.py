@@ -19,6 +19,7 @@ from swarmlet.model import (
     TaskId,
     TaskState,
 )
+from swarmlet.model.identifiers import row_id
 from swarmlet.state import Draft
 from tests.api.fake import H1, NOW
 from tests.api.serving import Api
@@ -82,6 +83,17 @@ async def test_each_end_is_a_row_of_its_own(api: Api) -> None:
     assert [row["ID"] for row in await rows(api, '{"desired-state":["running"]}')] == [id_]
 
 
+async def test_no_more_ends_are_listed_than_the_history_may_have(api: Api) -> None:
+    id_ = await task_of(api)
+    see(api, id_, ends=ends(id_, 8), attempt=8)
+    present, *past = await rows(api)
+    assert present["ID"] == id_
+    sources = [row["Status"]["ContainerStatus"]["ContainerID"] for row in past]
+    assert sources == [f"{id_}.{number}" for number in (7, 6, 5, 4, 3)]
+    # By its id an older one is still found.
+    assert (await api.call("GET", f"/tasks/{row_id(f'{id_}.0')}")).status == 200
+
+
 async def test_the_next_start_is_announced_with_the_reason(api: Api) -> None:
     id_ = await task_of(api, ready=False, restarts_at=NOW + 4.2)
     see(api, id_, ends=ends(id_, 1))
@@ -105,7 +117,11 @@ async def test_a_crash_loop_is_called_one_until_its_task_holds(api: Api) -> None
     error = (await rows(api))[0]["Status"]["Err"]
     assert error.startswith("crash loop: ended 3 times in ")
     assert error.endswith("; the last time with exit code 1: no such file")
-    see(api, id_, at=NOW - 3600)
+    see(api, id_, ends=tuple(dataclasses.replace(end, by_hand=True) for end in ends(id_, 3)))
+    now, *past = (row["Status"] for row in await rows(api))
+    assert "Err" not in now  # somebody stopped them
+    assert {status["Err"] for status in past} == {"task: non-zero exit (1)"}
+    see(api, id_, at=NOW - 3600, ends=ends(id_, 3))
     assert "Err" not in (await rows(api))[0]["Status"]
 
 

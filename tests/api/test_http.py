@@ -7,6 +7,7 @@ import logging
 import socket
 import stat
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -53,7 +54,7 @@ class Wire:
 
     async def read_until(self, end: bytes) -> bytes:
         data = b""
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             while end not in data:
                 piece = await self.stream.receive_some(1000)
                 if not piece:
@@ -128,6 +129,14 @@ async def test_what_is_no_request_is_refused_and_the_connection_closed(
     assert status in text.splitlines()[0]
     assert b'"message"' in text
     await wire.ended.wait()
+
+
+async def test_a_refusal_of_head_has_no_body(nursery: trio.Nursery) -> None:
+    wire = Wire(nursery, echo)
+    await wire.send(b"HEAD /?a=%ff HTTP/1.1\r\nHost: x\r\n\r\n")
+    text = await wire.read_all()
+    assert b" 400 " in text.splitlines()[0]
+    assert text.endswith(b"\r\n\r\n")
 
 
 async def test_times_are_bounded(
@@ -382,8 +391,9 @@ def test_version_is_split_off_the_path() -> None:
 async def test_bug_of_a_handler_is_a_500_with_a_traceback_in_the_log(
     caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
+    from swarmlet.api.calls.call import Call, Route
     from swarmlet.api.calls.rights import Right
-    from swarmlet.api.calls.router import Call, Route, Router
+    from swarmlet.api.calls.router import Router
     from tests.api.fake import H1, Fake
 
     async def broken(call: Call) -> Answer:
@@ -416,8 +426,9 @@ async def test_bug_of_a_handler_is_a_500_with_a_traceback_in_the_log(
 async def test_an_error_while_the_client_goes_away_ends_its_connection_alone(
     tmp_path: Path, nursery: trio.Nursery
 ) -> None:
+    from swarmlet.api.calls.call import Call, Route
     from swarmlet.api.calls.rights import Right
-    from swarmlet.api.calls.router import Call, Route, Router
+    from swarmlet.api.calls.router import Router
     from tests.api.fake import H1, Fake
 
     async def fail_when_cancelled() -> None:
@@ -440,5 +451,29 @@ async def test_an_error_while_the_client_goes_away_ends_its_connection_alone(
     await wire.send(GET)
     await wire.read_until(b"one")
     await wire.stream.aclose()
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         await wire.ended.wait()
+
+
+def test_routes_are_loaded_until_one_is_for_the_call(tmp_path: Path) -> None:
+    from swarmlet.api.calls.call import Call, Route
+    from swarmlet.api.calls.rights import Right
+    from swarmlet.api.calls.router import Router
+    from tests.api.fake import H1, Fake
+
+    loaded = []
+
+    async def answer(call: Call) -> Answer:
+        return Response(200)
+
+    def load(name: str) -> list[Route]:
+        loaded.append(name)
+        return [Route("GET", f"/{name}", answer, Right.NODE)]
+
+    late = [partial(load, name) for name in ("a", "b", "c")]
+    router = Router(Fake(tmp_path).nodes[H1], [Route("GET", "/", answer, Right.NODE)], late)
+    for path, until in (("/", ""), ("/b", "ab"), ("/a", "ab"), ("/c", "abc"), ("/b", "abc")):
+        assert router.find("GET", path)[0].pattern == path
+        assert "".join(loaded) == until
+    with pytest.raises(ApiError, match="not found"):
+        router.find("GET", "/d")

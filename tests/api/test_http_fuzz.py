@@ -10,7 +10,9 @@ import json
 import logging
 import os
 import random
+import socket
 from pathlib import Path
+from typing import Never
 
 import pytest
 import trio
@@ -19,7 +21,7 @@ import trio.testing
 from swarmlet.api.calls import proxy
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.http import serve_stream
-from swarmlet.api.server import ROUTES, make_router
+from swarmlet.api.server import LATE_ROUTES, ROUTES, make_router
 from swarmlet.model import NodeId, Role
 from tests.api.fake import H1, H2, H3, Fake
 from tests.api.test_convert import FULL
@@ -43,7 +45,7 @@ VALUES = ["web", "self", "x", "..", "%2e%2e%2f", "%00", "a" * 300, "*", "busybox
 
 
 def make_request(rng: random.Random) -> bytes:
-    route = rng.choice(ROUTES)
+    route = rng.choice((*ROUTES, *(route for load in LATE_ROUTES for route in load())))
     method = route.method if rng.random() < 0.8 else rng.choice(["GET", "POST", "X", "HEAD"])
     path = route.pattern
     while "{" in path:
@@ -96,6 +98,16 @@ def make_bytes(rng: random.Random) -> bytes:
             return make_request(rng)
 
 
+class NoNames(trio.abc.HostnameResolver):
+    """No name has an address: some requests would have a registry on the internet asked."""
+
+    async def getaddrinfo(self, *_: object, **__: object) -> Never:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    async def getnameinfo(self, *_: object) -> Never:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+
 async def _ask(fake: Fake, node: NodeId, peer: Peer | None, data: bytes) -> bytes:
     mine, theirs = trio.testing.memory_stream_pair()
     router = make_router(fake.nodes[node])
@@ -114,6 +126,7 @@ async def test_whatever_the_bytes(
 ) -> None:
     # Among the requests are some that make the leader leave; nobody is elected here.
     monkeypatch.setattr(proxy, "RETRY_SECONDS", 0.0)
+    trio.socket.set_custom_hostname_resolver(NoNames())
     seed = int(os.environ.get("SWARMLET_SEED", random.randrange(1 << 32)))
     print(f"replay with SWARMLET_SEED={seed}")
     rng = random.Random(seed)

@@ -11,7 +11,7 @@ from swarmlet.api.host.imagefilters import _is_meant, _read_pattern, choose
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest
-from swarmlet.images.store import ImageSummary
+from swarmlet.images.summaries import ImageSummary
 
 NOW = 1_000_000.0
 

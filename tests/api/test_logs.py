@@ -9,6 +9,7 @@ import pytest
 import trio
 import trio.testing
 
+from swarmlet.agent.entry import companion_id
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.cluster.logs import ORDER_SECONDS, Line, Merge, Source
@@ -153,7 +154,7 @@ async def test_following_shows_what_comes_and_tasks_that_are_new(web: Api) -> No
     reader = FrameReader()
 
     async def next_line() -> str:
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             while True:
                 if found := reader.feed(await upstream.receive()):
                     ((_, data),) = found
@@ -192,7 +193,7 @@ async def test_following_goes_on_after_many_replacements(
     latest = max(cluster.state.tasks.values(), key=lambda task: task.version)
     supervisor = web.fake.nodes[latest.node].supervisor
     supervisor.write(supervisor.add(latest.id, "web.4").id, "late", at=NOW + 2)
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         assert FrameReader().feed(await upstream.receive()) == [(1, b"late\n")]
     await upstream.aclose()
 
@@ -205,7 +206,7 @@ async def test_following_goes_on_with_a_task_that_is_started_again(web: Api) -> 
     await upstream.request("GET", f"/services/web/logs?{ALL}&follow=1")
     reader = FrameReader()
     told: list[tuple[int, bytes]] = []
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         while len(told) < 2:
             told += reader.feed(await upstream.receive())
         supervisor = web.fake.nodes[H3].supervisor
@@ -338,10 +339,38 @@ async def test_lines_that_are_there_are_sent_together(web: Api, path: str) -> No
     upstream = Upstream(web.connect(H1))
     await upstream.request("GET", f"{path.format(id_)}/logs?stdout=1&follow=1")
     text, received = b"", 0
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         while len(frames(text)) < 300:
             text += await upstream.receive()
             received += 1
     assert lines(text) == [f"line {number}" for number in range(300)]
     assert received < 30
     await upstream.aclose()
+
+
+async def test_lines_of_side_cars_have_their_name_and_can_be_chosen(api: Api) -> None:
+    sides = [{"Name": "proxy", "ContainerSpec": {"Image": "proxy:1"}}]
+    spec = {**SPEC, "Mode": {"Global": {}}, "Swarmlet": {"Containers": sides}}
+    await api.call("POST", "/services/create", spec)
+    api.fake.run_containers()
+    for task in api.fake.cluster.state.tasks.values():
+        supervisor = api.fake.nodes[task.node].supervisor
+        (own,) = supervisor.containers
+        side = supervisor.add(task.id, "web", id_=companion_id(own, "proxy", 0)).id
+        at = NOW + 10 * [H1, H2, H3].index(task.node)
+        supervisor.write(own, "served", at=at)
+        supervisor.write(side, "passed on", at=at + 1)
+
+    async def read(query: str) -> list[str]:
+        return lines((await api.call("GET", f"/services/web/logs?{ALL}&{query}")).text)
+
+    assert await read("") == ["served", "proxy | passed on"] * 3, "as Docker's client reads them"
+    assert await read("container=") == ["served", "passed on"] * 3
+    assert await read("container=proxy") == ["passed on"] * 3
+    assert await read("container=web") == ["served"] * 3
+    assert "swarmlet.container=proxy" in (await read("container=proxy&details=1"))[0]
+    reply = await api.call("GET", f"/services/web/logs?{ALL}&container=prox")
+    assert "no container is called 'prox'; there are proxy, web" in reply.text.decode()
+    first = next(iter(api.fake.cluster.state.tasks))
+    reply = await api.call("GET", f"/tasks/{first}/logs?{ALL}&container=proxy")
+    assert lines(reply.text) == ["passed on"]

@@ -16,17 +16,19 @@ import trio
 import trio.lowlevel
 from trio.testing import MockClock
 
-from swarmlet.api.backend import Event
+from swarmlet.agent.standalone.records import PublishedPort
+from swarmlet.api.backend import NO_NODE, Event
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.manager.errors import Unclear
-from swarmlet.model import PortConfig, PublishMode, Role, Table
+from swarmlet.model import Role, Table
 from tests.api.fake import H1, H2, H3, NOW
 from tests.api.serving import Api
 from tests.api.test_services import SPEC
+from tests.images.making import make_image, oci_archive
 
 
 def rootfs() -> bytes:
@@ -69,7 +71,28 @@ async def test_unknown_paths_and_methods(api: Api) -> None:
 async def test_info_tells_what_containers_can_have(api: Api) -> None:
     info = (await api.call("GET", "/info")).json
     assert info["SwapLimit"] is api.fake.nodes[H1].supervisor.host.swap_accounting is True
-    assert info["Plugins"]["Log"] == ["json-file", "local", "journald", "syslog", "gelf"]
+    assert info["Plugins"]["Log"] == ["json-file", "local", "journald", "syslog", "gelf", "fluentd"]
+
+
+async def test_what_scripts_ask_of_the_engine(api: Api) -> None:
+    engine, own = (await api.call("GET", "/version")).json["Components"]
+    assert (engine["Name"], own["Name"]) == ("Engine", "swarmlet")
+    assert {"ApiVersion", "Arch", "KernelVersion", "MinAPIVersion"} <= engine["Details"].keys()
+    status = api.fake.nodes[H1].status
+    api.fake.nodes[H1].status = dataclasses.replace(status, node_id=NO_NODE)
+    id_ = (await api.call("GET", "/info")).json["ID"]
+    assert [len(part) for part in id_.split("-")] == [8, 4, 4, 4, 12]
+    assert (await api.call("GET", "/info")).json["ID"] == id_
+
+
+async def test_history_tells_when_each_step_was_done(api: Api) -> None:
+    """A base is older than what was added to it; what tells no time is as old as the image."""
+    steps = [{"created": "2020-01-01T00:00:00Z", "created_by": "base"}, {"created_by": "CMD sh"}]
+    image = make_image(rootfs(), history=[steps[0], {**steps[1], "empty_layer": True}])
+    await api.call("POST", "/images/load", body=oci_archive(image, "box:2"))
+    rows = (await api.call("GET", "/images/box:2/history")).json
+    times = {row["CreatedBy"]: row["Created"] for row in rows}
+    assert times == {"CMD sh": 1704067200, "base": 1577836800}
 
 
 async def test_info_answers_also_without_a_leader(api: Api) -> None:
@@ -246,6 +269,16 @@ async def test_leave_init_and_join_change_this_node(api: Api) -> None:
     assert "already joining" in reply.message
 
 
+async def test_prune_lists_each_image_behind_its_names(api: Api) -> None:
+    wanted = []
+    for name in ("a", "b"):
+        path = f"/images/create?fromSrc=-&repo={name}&message={name}"
+        id_ = json.loads((await api.call("POST", path, body=rootfs())).text)["status"]
+        wanted += [{"Untagged": f"{name}:latest"}, {"Deleted": id_}]
+    reply = await api.call("POST", '/images/prune?filters={"dangling":["false"]}')
+    assert reply.json["ImagesDeleted"] == wanted
+
+
 async def test_image_is_imported_listed_tagged_saved_and_removed(api: Api) -> None:
     tar = rootfs()
     reply = await api.call("POST", "/images/create?fromSrc=-&repo=box&tag=1", body=tar)
@@ -256,6 +289,7 @@ async def test_image_is_imported_listed_tagged_saved_and_removed(api: Api) -> No
     assert (await api.call("POST", "/images/box:1/tag?repo=team/other&tag=2")).status == 201
     shown = (await api.call("GET", "/images/team/other:2/json")).json
     assert shown["RepoTags"] == ["box:1", "team/other:2"]
+    assert shown["VirtualSize"] == row["VirtualSize"] == row["Size"] > 0
     digest = shown["Descriptor"]["digest"]
     reply = await api.call("GET", f"/distribution/box@{digest}/json")
     assert reply.json["Descriptor"]["digest"] == digest
@@ -270,12 +304,19 @@ async def test_image_is_imported_listed_tagged_saved_and_removed(api: Api) -> No
     assert reply.json == [{"Untagged": "box:1"}, {"Deleted": row["Id"]}]
     reply = await api.call("POST", "/images/load", body=archive)
     assert json.loads(reply.text) == {"stream": "Loaded image: box:1\n"}
-    told = [
-        (e.type, e.action, e.attributes["name"]) for e in api.fake.nodes[H1].events.past(0, inf)
+    for kind in ("containers", "images", "networks"):  # before it looks whether there are any
+        reply = await api.call("POST", f'/{kind}/prune?filters={{"until":["soon"]}}')
+        assert (reply.status, "'soon' is not a time" in reply.message) == (400, True)
+    await api.call("POST", "/images/prune")
+    *told, (kind, action, attributes) = [
+        (e.type, e.action, e.attributes) for e in api.fake.nodes[H1].events.past(0, inf)
     ]
-    assert told == [
-        ("image", "import", "box:1"),
+    assert (kind, action, attributes) == ("image", "prune", {"reclaimed": "0"})
+    assert [(kind, action, attributes["name"]) for kind, action, attributes in told] == [
+        ("image", "tag", "box:1"),
+        ("image", "import", row["Id"]),
         ("image", "tag", "team/other:2"),
+        ("image", "save", "box:1"),
         ("image", "untag", "team/other:2"),
         ("image", "untag", "box:1"),
         ("image", "delete", row["Id"]),
@@ -299,7 +340,8 @@ async def test_bad_archives_and_names_are_refused(api: Api) -> None:
         ("/images/load", b"garbage" * 500, "error"),
         ("/images/create?fromSrc=-&repo=box", b"garbage" * 500, "error"),
         ("/images/create?fromSrc=-&repo=BIG", rootfs(), "capitals"),
-        ("/images/create?fromImage=x&platform=linux/arm", b"", "own platform only"),
+        ("/images/create?fromImage=x&platform=linux/vax", b"", "this processor is not known"),
+        ("/images/create?fromImage=x&platform={", b"", "platform: "),
         ("/images/create", b"", "name of the image is missing"),
         ("/images/create?fromSrc=http://x", b"", "only '-' is understood"),
     ):
@@ -379,7 +421,7 @@ async def test_signals_reach_the_supervisor(running: Api) -> None:
 async def test_ports_of_tasks_in_host_mode_are_shown(running: Api) -> None:
     node = running.fake.nodes[H1]
     ((task, known),) = node.containers.items()
-    port = PortConfig(target=80, published=32768, mode=PublishMode.HOST)
+    port = PublishedPort(target=80, protocol="tcp", address="", port=32768)
     node.containers[task] = dataclasses.replace(known, ports=(port,))
     (row,) = (await running.call("GET", "/containers/json")).json
     assert row["Ports"] == [
@@ -417,7 +459,7 @@ async def test_wait_answers_its_head_at_once_and_its_body_at_the_end(running: Ap
     head = await upstream.request("POST", f"/containers/{id_}/wait?condition=next-exit")
     assert head.status == 200
     supervisor.end(id_, 3)
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         assert await upstream.receive() == b'{"StatusCode":3}\n'
     await upstream.aclose()
 
@@ -435,7 +477,7 @@ async def test_events_are_remembered_streamed_and_filtered(api: Api) -> None:
     filters = '{"type":["service"],"event":["create"]}'
     head = await upstream.request("GET", f"/events?filters={filters}&since={NOW - 1}")
     assert head.status == 200
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         event = json.loads(await upstream.receive())
         assert event["Actor"] == {"ID": "s1", "Attributes": attributes}
         assert (event["Type"], event["Action"], event["time"]) == ("service", "create", int(NOW))

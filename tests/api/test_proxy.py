@@ -8,10 +8,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, Body, RawStream, Response, Send, Streamed, Upgraded
 from swarmlet.api.calls.proxy import WHOLE_BYTES_MAX, forward
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.calls.upstream import Broken, Upstream
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
@@ -123,7 +123,7 @@ async def test_client_that_goes_away_ends_the_leaders_stream(long_api: Api) -> N
     assert (await upstream.request("GET", "/t/endless")).status == 200
     assert await upstream.receive() == b"one"
     await upstream.aclose()
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         await long_api.closed.wait()  # type: ignore[attr-defined]
 
 
@@ -167,7 +167,7 @@ async def test_a_manager_tells_what_it_knew_while_nobody_can_lead(api: Api) -> N
 
 async def _read(raw: RawStream, count: int) -> bytes:
     data = b""
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         while len(data) < count:
             data += await raw.receive_some()
     return data

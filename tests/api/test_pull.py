@@ -44,11 +44,18 @@ async def test_image_is_pulled_by_name_and_by_digest(api: Api, tmp_path: Path) -
         await api.call("DELETE", f"/images/{name}:1")
         reply = await api.call("GET", f"/distribution/{name}:1/json")
         assert reply.json["Descriptor"]["digest"] == IMAGE.digest
+        assert reply.json["Platforms"] == [{"architecture": "amd64", "os": "linux"}]
         target = f"/images/create?fromImage={name}&tag={IMAGE.digest}"
         assert "error" not in told((await api.call("POST", target)).text)[-1]
         assert (await api.call("GET", f"/images/{name}@{IMAGE.digest}/json")).status == 200
         reply = await api.call("POST", f"/images/create?fromImage={name}&tag=none")
         assert "team/web:none" in told(reply.text)[-1]["error"]
+        push(archive, f"{registry.host}/team/web:2")
+        await api.call("DELETE", f"/images/{name}:1?force=1")
+        reply = await api.call("POST", f"/images/create?fromImage={name}")  # docker pull -a
+        assert "error" not in told(reply.text)[-1]
+        for tag in ("1", "2"):
+            assert (await api.call("GET", f"/images/{name}:{tag}/json")).json["Id"] == IMAGE.id
 
 
 async def test_credentials_of_the_client_are_used(api: Api, tmp_path: Path) -> None:

@@ -34,7 +34,7 @@ def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path / "logins"))
     with open_shell(tmp_path, monkeypatch) as opened:
         (tmp_path / "image.tar").write_bytes(oci_archive(IMAGE, "shop:1"))
-        assert opened.type("swarmlet image load -q image.tar") == (0, "", "")
+        assert opened.type("swarmlet image load -q image.tar") == (0, "Loaded image: shop:1\n", "")
         yield opened
 
 

@@ -7,7 +7,7 @@ import pytest
 from swarmlet.api.backend import LocalState, LocalStatus, ManagerAddress
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.rights import Decision, Forward, Refuse, Right, Serve, decide
-from swarmlet.api.server import ROUTES
+from swarmlet.api.server import LATE_ROUTES, ROUTES
 from swarmlet.model import NodeId, Role
 
 MANAGERS = (ManagerAddress(node=NodeId("n1"), address="10.0.0.1", port=2377, name="h1"),)
@@ -40,17 +40,17 @@ def word(decision: Decision) -> str:
 
 #: here and caller, then what becomes of a call of each right.
 TABLE = [
-    ("leader, own socket", LEADER, None, "serve serve serve serve serve"),
-    ("follower, own socket", FOLLOWER, None, "serve serve serve forward forward"),
-    ("worker, own socket", WORKER, None, "serve serve serve forward 503"),
-    ("leader, from a manager", LEADER, MANAGER_PEER, "serve 403 serve serve serve"),
-    ("follower, from a manager", FOLLOWER, MANAGER_PEER, "serve 403 serve 503 503"),
-    ("worker, from a manager", WORKER, MANAGER_PEER, "serve 403 serve 503 503"),
-    ("leader, from a worker", LEADER, WORKER_PEER, "serve 403 403 masked 403"),
-    ("follower, from a worker", FOLLOWER, WORKER_PEER, "serve 403 403 503 403"),
-    ("worker, from a worker", WORKER, WORKER_PEER, "serve 403 403 503 403"),
+    ("leader, own socket", LEADER, None, "serve serve serve serve serve serve"),
+    ("follower, own socket", FOLLOWER, None, "serve serve serve forward forward forward"),
+    ("worker, own socket", WORKER, None, "serve serve serve forward forward 503"),
+    ("leader, from a manager", LEADER, MANAGER_PEER, "serve 403 serve serve serve serve"),
+    ("follower, from a manager", FOLLOWER, MANAGER_PEER, "serve 403 serve 503 503 503"),
+    ("worker, from a manager", WORKER, MANAGER_PEER, "serve 403 serve 503 503 503"),
+    ("leader, from a worker", LEADER, WORKER_PEER, "serve 403 403 masked masked 403"),
+    ("follower, from a worker", FOLLOWER, WORKER_PEER, "serve 403 403 503 503 403"),
+    ("worker, from a worker", WORKER, WORKER_PEER, "serve 403 403 503 503 403"),
 ]
-RIGHTS = (Right.PUBLIC, Right.HOST, Right.NODE, Right.READ, Right.MANAGE)
+RIGHTS = (Right.PUBLIC, Right.HOST, Right.NODE, Right.READ, Right.OWN, Right.MANAGE)
 
 
 @pytest.mark.parametrize(("name", "here", "peer", "expected"), TABLE, ids=[r[0] for r in TABLE])
@@ -88,8 +88,9 @@ def test_workers_refusal_names_the_managers() -> None:
 
 def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> None:
     """The whole table by name, so that a new route is placed on purpose."""
+    routes = (*ROUTES, *(route for load in LATE_ROUTES for route in load()))
     by_right = {
-        right: sorted(f"{r.method} {r.pattern}" for r in ROUTES if r.right is right)
+        right: sorted(f"{r.method} {r.pattern}" for r in routes if r.right is right)
         for right in Right
     }
     assert by_right[Right.PUBLIC] == ["GET /_ping", "GET /version"]
@@ -115,8 +116,16 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /swarmlet/cluster",
         "GET /swarmlet/containers/{id}",
         "GET /swarmlet/images/{name...}",
+        "GET /swarmlet/registry",
+        "GET /swarmlet/registry/{name...}",
         "GET /tasks",
         "GET /tasks/{id}",
+    ]
+    assert by_right[Right.OWN] == [
+        "DELETE /swarmlet/endpoints",
+        "DELETE /swarmlet/registry/{name...}",
+        "PUT /swarmlet/endpoints/{container}",
+        "PUT /swarmlet/registry/{name...}",
     ]
     assert by_right[Right.MANAGE] == [
         "DELETE /configs/{id}",
@@ -127,6 +136,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /services/{id}/logs",
         "GET /swarm",
         "GET /swarm/unlockkey",
+        "GET /swarmlet/certificates",
         "GET /swarmlet/tokens",
         "GET /tasks/{id}/logs",
         "POST /configs/create",

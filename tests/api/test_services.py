@@ -6,6 +6,7 @@ import base64
 import dataclasses
 from typing import Any
 
+from swarmlet.api.host.system import file_system_of
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.model import NodeState, Outcome, Table, TaskState
 from tests.api.fake import H1, H2, H3, NOW
@@ -29,11 +30,14 @@ async def test_create_answers_201_and_passes_the_request_id(api: Api) -> None:
     reply = await api.call("POST", "/services/create", SPEC)
     assert (reply.status, reply.message) == (
         409,
-        "service web exists already; choose another name",
+        "service web already exists; choose another name",
     )
     unnamed = {key: value for key, value in SPEC.items() if key != "Name"}
     reply = await api.call("POST", "/services/create", unnamed)
     assert reply.status == 201
+    reply = await api.call("POST", "/services/create", {**unnamed, "name": "shop"})
+    assert reply.status == 201
+    assert (await api.call("GET", "/services/shop")).json["ID"] == reply.json["ID"]
 
 
 async def test_credentials_for_a_registry_are_shown_to_nobody(api: Api) -> None:
@@ -76,7 +80,6 @@ async def test_refusals_carry_the_path(api: Api) -> None:
         ({"Labels": {"a": 1}}, "Labels.a: must be text"),
         ({"Name": "a b"}, "name: 'a b' is not a valid name: use letters"),
         ({"TaskTemplate": {**TEMPLATE, "LogDriver": {"Name": "splunk"}}}, "'splunk' is not built"),
-        ({"TaskTemplate": {**TEMPLATE, "Networks": [{"Target": "bridge"}]}}, "way out by its host"),
     ):
         reply = await api.call("POST", "/services/create", {**SPEC, **changes})
         assert reply.status == 400
@@ -159,7 +162,7 @@ async def test_filters_choose_and_unknown_ones_are_refused(api: Api) -> None:
 
 
 async def test_tasks_are_filtered_by_service_node_state_and_version(api: Api) -> None:
-    id_ = await create(api, Mode={"Replicated": {"Replicas": 3}})
+    id_ = await create(api, Mode={"Replicated": {"Replicas": 3}}, Labels={"of": "all"})
 
     async def slots(filters: str) -> list[int]:
         reply = await api.call("GET", f"/tasks?filters={filters}")
@@ -169,6 +172,7 @@ async def test_tasks_are_filtered_by_service_node_state_and_version(api: Api) ->
     assert await slots('{"node":["h2"]}') == [2]
     assert await slots('{"service":["web"],"node":["h3"]}') == [3]
     assert await slots('{"name":["web.2"]}') == [2]
+    assert await slots('{"label":["of=all"]}') == [1, 2, 3]
     service = api.fake.cluster.state.services[id_]  # type: ignore[index]
     task = dataclasses.replace(service.spec.task, force_update=1)
     spec = dataclasses.replace(service.spec, task=task)
@@ -181,6 +185,11 @@ async def test_tasks_are_filtered_by_service_node_state_and_version(api: Api) ->
     assert reply.status == 400
     # Last tasks of a service that is gone are still found by its id.
     assert (await api.call("GET", '/tasks?filters={"service":["gone"]}')).json == []
+    reply = await api.call("GET", '/tasks?filters={"node":["gone"]}')
+    assert (reply.status, reply.message) == (404, "node gone not found")
+    for path, name in ("nodes", "role"), ("nodes", "membership"), ("networks", "type"):
+        reply = await api.call("GET", f'/{path}?filters={{"{name}":["x"]}}')
+        assert (reply.status, reply.message) == (400, f"invalid filter '{name}=x'")
 
 
 async def test_task_shows_why_it_is_pending(api: Api) -> None:
@@ -203,6 +212,30 @@ async def test_a_task_that_waits_to_be_started_again_does_not_run(api: Api) -> N
     assert service["ServiceStatus"]["RunningTasks"] == 0
 
 
+async def test_a_service_may_ask_for_the_default_bridge(api: Api) -> None:
+    """`docker service create --network bridge`: the client looks up the id first."""
+    id_ = (await api.call("GET", "/networks/bridge?scope=swarm")).json["Id"]
+    await create(api, TaskTemplate={**TEMPLATE, "Networks": [{"Target": id_}]})
+    shown = (await api.call("GET", "/services/web")).json
+    assert not shown["Spec"]["TaskTemplate"].get("Networks")
+
+
+async def test_a_bridge_of_the_swarm_takes_services(api: Api) -> None:
+    """`docker network create --driver bridge --scope swarm`."""
+    body = {"Name": "yard", "Driver": "bridge", "Scope": "swarm"}
+    assert (await api.call("POST", "/networks/create", body)).status == 201
+    shown = (await api.call("GET", "/networks/yard?scope=swarm")).json
+    assert (shown["Driver"], shown["Scope"]) == ("bridge", "swarm")
+    await create(api, TaskTemplate={**SPEC["TaskTemplate"], "Networks": [{"Target": "yard"}]})
+    (task,) = (await api.call("GET", "/tasks")).json
+    assert task["NetworksAttachments"][0]["Network"]["Spec"]["Name"] == "yard"
+    refused = await api.call("POST", "/networks/create", {**body, "Driver": "macvlan"})
+    assert (refused.status, "'macvlan' does not reach other nodes" in refused.message) == (
+        400,
+        True,
+    )
+
+
 async def test_network_is_created_used_shown_and_refused_removal(api: Api) -> None:
     body = {"Name": "shop", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.7.0.0/24"}]}}
     reply = await api.call("POST", "/networks/create", body)
@@ -217,6 +250,8 @@ async def test_network_is_created_used_shown_and_refused_removal(api: Api) -> No
     assert (reply.status, "in use by service web" in reply.message) == (409, True)
     names = [n["Name"] for n in (await api.call("GET", "/networks")).json]
     assert names == ["bridge", "host", "ingress", "none", "shop"]
+    # As Docker's manual does before it makes another one.
+    assert (await api.call("DELETE", "/networks/ingress")).status == 204
     for pattern, found in (("ho", ["host", "shop"]), ("^ho", ["host"]), ("^shop$", ["shop"])):
         reply = await api.call("GET", f'/networks?filters={{"name":["{pattern}"]}}')
         assert [n["Name"] for n in reply.json] == found
@@ -232,8 +267,9 @@ async def test_network_is_created_used_shown_and_refused_removal(api: Api) -> No
 async def test_a_name_is_one_network_whatever_its_driver(api: Api) -> None:
     for first, second in (("overlay", "bridge"), ("bridge", "overlay")):
         for driver, status in ((first, 201), (second, 409)):
-            body = {"Name": f"{first}-one", "Driver": driver}
-            assert (await api.call("POST", "/networks/create", body)).status == status
+            for name in ("Name", "name"):
+                body = {name: f"{first}-{name}", "Driver": driver}
+                assert (await api.call("POST", "/networks/create", body)).status == status
 
 
 async def test_options_that_mean_nothing_here_are_kept(api: Api) -> None:
@@ -245,21 +281,36 @@ async def test_options_that_mean_nothing_here_are_kept(api: Api) -> None:
         assert options.items() <= shown.items()
 
 
-ICC = "com.docker.network.bridge.enable_icc"
+GATEWAY_MODE = "com.docker.network.bridge.gateway_mode_ipv4"
+
+
+async def test_the_network_for_published_ports_may_go_while_there_is_none(api: Api) -> None:
+    for _ in range(2):
+        assert (await api.call("DELETE", "/networks/ingress")).status == 204
+    assert "ingress" in [n["Name"] for n in (await api.call("GET", "/networks")).json]
+
+
+TWO = [{"Subnet": "10.5.0.0/24"}, {"Subnet": "10.6.0.0/24"}]
 
 
 async def test_networks_that_cannot_be_are_refused_by_path(api: Api) -> None:
     for body, message in (
-        ({"Driver": "macvlan"}, "Driver: 'macvlan' is not built"),
-        ({"EnableIPv6": True}, "EnableIPv6: IPv6 inside a network is not built yet"),
-        ({"Driver": "bridge", "EnableIPv6": True}, "EnableIPv6: IPv6 inside a network"),
+        ({"Driver": "weave"}, "Driver: 'weave' is not built"),
+        ({"Driver": "bridge", "IPAM": {"Config": [{"Subnet": "fd00::/64"}]}}, "needs --ipv6"),
+        ({"EnableIPv4": False}, "needs --ipv6"),
+        ({"EnableIPv4": False, "EnableIPv6": True, "Ingress": True}, "ingress network has IPv4"),
         ({"Scope": "local"}, "Scope: 'local'"),
         ({"Driver": "bridge", "Scope": "global"}, "Scope: 'global' is not local or swarm"),
-        ({"Driver": "bridge", "Options": {ICC: "false"}}, f"Options.{ICC}: 'false' is not built"),
+        ({"Driver": "bridge", "Options": {GATEWAY_MODE: "routed"}}, f"{GATEWAY_MODE}: 'routed'"),
         ({"Driver": "bridge", "IPAM": {"Config": [{"Subnet": "x"}]}}, "subnet 'x'"),
-        ({"IPAM": {"Config": [{"IPRange": "x"}]}}, "IPAM.Config[0].IPRange"),
+        ({"IPAM": {"Config": [{"IPRange": "x"}]}}, "an IP range needs a subnet"),
+        (
+            {"Driver": "bridge", "IPAM": {"Config": TWO}},
+            "one subnet of IPv4; give one, or make an ov",
+        ),
+        ({"Ingress": True, "IPAM": {"Config": TWO}}, "the ingress network has one subnet"),
+        ({"IPAM": {"Config": [TWO[0], TWO[0]]}}, "10.5.0.0/24 overlaps 10.5.0.0/24"),
         ({"IPAM": {"Config": [{"Subnet": "10.0.0.1/24"}]}}, "ipam.config[0].subnet"),
-        ({"Options": {"encrypted": ""}}, "options.encrypted"),
     ):
         asked = {"Name": "n", "Driver": "overlay", **body}
         reply = await api.call("POST", "/networks/create", asked)
@@ -296,3 +347,10 @@ async def test_nodes_show_state_role_and_reachability(api: Api) -> None:
     assert [node["ID"] for node in reply.json] == [H3]
     assert (await api.call("DELETE", "/nodes/h2")).status == 200
     assert (await api.call("GET", "/nodes/h2")).message == "node h2 not found"
+
+
+async def test_info_names_the_file_system_below(api: Api) -> None:
+    status = dict((await api.call("GET", "/info")).json["DriverStatus"])
+    assert status["Supports d_type"] == "true"
+    assert file_system_of("/proc") == "proc"
+    assert file_system_of("/nosuch") == "unknown"

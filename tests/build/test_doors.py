@@ -66,7 +66,7 @@ async def test_docker_builds_with_its_classic_builder(yard: tuple[Box, Path]) ->
     (folder / "Dockerfile").write_text("FROM busybox\nRUN echo so; exit 7\n")
     failed = await build(check=False)
     assert failed.code == 7
-    assert "   2 | >>> RUN echo so; exit 7\n" in failed.stdout
+    assert "   2 | >>> RUN echo so; exit 7\n" in failed.stderr
     assert "The command '/bin/sh -c echo so; exit 7' returned a non-zero code: 7" in failed.stderr
 
 
@@ -88,10 +88,22 @@ async def test_our_client_builds_and_gives_files_out(yard: tuple[Box, Path]) -> 
     words = ("build", "-f", str(folder / "other"), "--secret", f"id=t,src={folder}/a", str(folder))
     failed = await b.swarmlet(*words, check=False)
     assert failed.code == 1
+    assert f"\n{folder}/other:\n--------------------\n" in failed.stderr
     assert failed.stderr.endswith(
         "   3 | >>> RUN exit 7\n--------------------\n"
         "swarmlet: The command '/bin/sh -c exit 7' returned a non-zero code: 7\n"
     )
+    (folder / "other").write_text("FROM busybox\nUSER\n")
+    failed = await b.swarmlet(*words, check=False)
+    assert failed.stderr.endswith(
+        f"swarmlet: {folder}/other:2:1: USER requires at least one argument\n"
+    )
+    # Of several platforms each has a folder.
+    await b.swarmlet("build", "--platform", "amd64,arm64", "-o", f"{folder}.both", str(folder))
+    for platform in ("linux_amd64", "linux_arm64"):
+        assert read(folder, f"both/{platform}/srv/menu") == "soup\n"
+    asked = await b.swarmlet("build", "--call", "outline", "--target", "kitchen", str(folder))
+    assert "\nDISH        soup" in asked.stdout
 
 
 @pytest.mark.skipif(not shutil.which("docker-registry"), reason="needs docker-registry")
@@ -122,9 +134,10 @@ async def test_the_examples_on_the_page_run_as_they_stand(tmp_path: Path) -> Non
 async def test_build_ends_when_its_client_goes(yard: tuple[Box, Path]) -> None:
     b, folder = yard
     (folder / "Dockerfile").write_text("FROM busybox\nRUN sleep 1000\n")
-    words = ("timeout", "--signal=INT", "3", "swarmlet", "build", str(folder))
-    gone = await b.host.run(*words, check=False)
-    assert "RUN sleep 1000" in gone.stderr
+    client = await b.host.popen("swarmlet", "build", str(folder))
+    await eventually(b.names, until=bool)
+    client.send(signal.SIGINT)
+    await client.wait()
     await eventually(lambda: b.names("-a"), until=lambda names: not names)
 
 

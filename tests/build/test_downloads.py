@@ -51,7 +51,7 @@ def repositories(tmp_path: Path) -> Iterator[str]:
     flags = ("--export-all", "--reuseaddr", "--listen=127.0.0.1", f"--port={port}")
     base = f"--base-path={shop.parent}"
     with subprocess.Popen(["git", "daemon", *flags, base], start_new_session=True) as server:
-        for _ in range(500):
+        for _ in range(3000):  # a minute: it is a program that starts
             with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)):
                 break
             time.sleep(0.02)
@@ -87,7 +87,13 @@ def test_context_is_a_tar_a_dockerfile_or_a_repository(
         entry.size = 1
         tar.addfile(entry, io.BytesIO(b"1"))
     (tmp_path / "site" / "plain").write_text("FROM scratch\n")
+    # A repository as files on a web server, which knows nothing of Git.
+    bare = tmp_path / "site" / "bare.git"
+    shop = tmp_path / "repositories" / "shop.git"
+    subprocess.run(["git", "clone", "-q", "--bare", str(shop), str(bare)], check=True)
+    subprocess.run(["git", "update-server-info"], cwd=bare, check=True)
     expected = {
+        f"{site}/bare.git#v1:docker": (None, ["Dockerfile"]),
         f"{site}/shop.tgz": (None, ["a"]),
         f"{site}/plain": (b"FROM scratch\n", []),
         repositories: (None, ["a", "docker"]),

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from swarmlet.build.hints import find_hints
+from swarmlet.build.errors import BuildError
+from swarmlet.build.hints import check, find_hints
 from swarmlet.build.reading import read_dockerfile
 
 
@@ -27,5 +28,17 @@ from swarmlet.build.reading import read_dockerfile
     ],
 )
 def test_each_hint_names_its_line_and_rule(text: str, rules: list[str]) -> None:
-    found = [hint.split(": ") for hint in find_hints(read_dockerfile(text.encode()))]
-    assert [f"{place.partition(':')[2]}: {rule}" for place, rule, *_ in found] == rules
+    found = find_hints(read_dockerfile(text.encode()))
+    assert [f"{hint.line}: {hint.rule}" for hint in found] == rules
+
+
+def test_dockerfile_may_leave_hints_out_or_insist_on_them() -> None:
+    body = "FROM a\nENV A 1\nCMD z\n"
+    (left,) = find_hints(read_dockerfile(f"# check=skip=JSONArgsRecommended\n{body}".encode()))
+    assert str(left).startswith("Dockerfile:3: LegacyKeyValueFormat: write ENV")
+    assert find_hints(read_dockerfile(f"# check=skip=all;error=true\n{body}".encode())) == []
+    (named, _) = find_hints(read_dockerfile(body.encode(), "docker/Web"))
+    assert str(named).startswith("docker/Web:2: ")
+    check(read_dockerfile(body.encode()))
+    with pytest.raises(BuildError, match="own check refuses it:\nDockerfile:3: Legacy"):
+        check(read_dockerfile(f"# check=error=true\n{body}".encode()))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import tarfile
 import tempfile
@@ -17,16 +18,16 @@ from trio.testing import memory_stream_pair
 from swarmlet.build.kit.control import BRIDGE, BUILD_ID, CONTROL
 from swarmlet.build.kit.files import DATA, DIFF_COPY, FIN, IS_FOLDER, REQUEST, STAT
 from swarmlet.build.kit.protocol import control, gateway, session
-from swarmlet.build.kit.sessions import CHECK_AGENT, FORWARD_AGENT, SECRET
+from swarmlet.build.kit.sessions import CHECK_AGENT, FORWARD_AGENT, SECRET, UPLOAD
 from swarmlet.grpc.connection import Call, Code, Connection, Status
-from tests.build.yard import Yard
+from tests.build.yard import Yard, archive
 from tests.standalone.box import box
 
-PLUGINS = (
-    Path.home() / ".docker/cli-plugins",
-    *map(Path, ("/usr/libexec/docker/cli-plugins", "/usr/lib/docker/cli-plugins")),
+#: Where scripts/test puts buildx and Compose.
+PLUGINS = Path(__file__).parents[2] / "build" / "plugins"
+needs_buildx = pytest.mark.skipif(
+    not (PLUGINS / "docker-buildx").exists(), reason="no buildx: see scripts/test"
 )
-BUILDX = next((path for path in PLUGINS if (path / "docker-buildx").exists()), None)
 
 
 class Client:
@@ -49,6 +50,12 @@ class Client:
             if session["GetSecretRequest"].FromString(await call.receive()).ID != "default":
                 raise Status(Code.NOT_FOUND, "no such agent")
             await call.send(b"")
+        elif call.path == UPLOAD:
+            assert call.metadata["urlpath"] == "/one"
+            sent = archive({"Dockerfile": "FROM busybox\nCOPY a /\n", "a": "sent\n"})
+            for at in range(0, len(sent), 3000):
+                message = session["BytesMessage"](data=sent[at : at + 3000])
+                await call.send(message.SerializeToString())
         elif call.path == FORWARD_AGENT:  # one that says everything back
             while data := await call.receive():
                 await call.send(data)
@@ -60,7 +67,7 @@ class Client:
             await call.send(session["Packet"](**packet).SerializeToString())
 
         only = call.metadata.get("followpaths")  # of several the last one
-        names = [name for name in sorted(files) if only is None or name == "Dockerfile"]
+        names = [name for name in sorted(files) if only is None or name in ("Dockerfile", "Web")]
         for name in names:
             mode = IS_FOLDER | 0o755 if name.endswith("/") else 0o644
             found = session["Stat"](path=name.rstrip("/"), mode=mode, size=len(files[name]))
@@ -148,6 +155,42 @@ async def test_client_is_asked_for_files_and_secrets(yard: Yard) -> None:
 
 
 @pytest.mark.level4
+async def test_context_comes_from_the_clients_standard_input(yard: Yard) -> None:
+    async with Client(yard, {}).connected() as connection:
+        options = {"context": "http://buildkit-session/one"}
+        await Client(yard, {}).build(connection, "docker.io/library/shop:1", **options)
+    assert await yard.files(yard.images.resolve("shop:1")) == {"a": "sent\n"}
+
+
+@pytest.mark.level4
+async def test_dockerfile_is_asked_without_a_build(yard: Yard) -> None:
+    client = Client(yard, {"dockerfile": {"Web": b"FROM busybox AS web\nARG A=1\nCMD top\n"}})
+
+    async def ask(connection: Connection, question: str) -> Mapping[str, bytes]:
+        options = {"requestid": f"frontend.{question}", "filename": "Web"}
+        wanted = gateway["SolveRequest"](Frontend="dockerfile.v0", FrontendOpt=options)
+        data = await connection.ask(f"{BRIDGE}Solve", wanted.SerializeToString(), [(BUILD_ID, "r")])
+        found: Mapping[str, bytes] = gateway["SolveResponse"].FromString(data).result.metadata
+        return found
+
+    async with client.connected() as connection, trio.open_nursery() as nursery:
+        solve = control["SolveRequest"](Ref="r", Session="s").SerializeToString()
+        nursery.start_soon(connection.ask, f"{CONTROL}Solve", solve)
+        found = await ask(connection, "lint")
+        (warning,) = json.loads(found["result.json"])["warnings"]
+        assert warning["ruleName"] == "JSONArgsRecommended"
+        assert warning["url"].endswith("/json-args-recommended/")
+        assert warning["location"]["ranges"] == [{"start": {"line": 3}, "end": {"line": 3}}]
+        assert found["result.statuscode"] == b"1"
+        assert found["result.txt"].startswith(b"Web:3: JSONArgsRecommended")
+        found = await ask(connection, "outline")
+        assert json.loads(found["result.json"])["args"][0]["value"] == "1"
+        found = await ask(connection, "targets")
+        assert json.loads(found["result.json"])["targets"][0]["name"] == "web"
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.level4
 async def test_agent_of_the_client_is_behind_a_socket(yard: Yard) -> None:
     client = Client(yard, {})
     folder = yard.folder / "agent"
@@ -179,37 +222,93 @@ async def test_what_cannot_be_built_is_said_to_the_client(yard: Yard) -> None:
         assert "did you mean RUN?" in await refusal(connection, f"{CONTROL}Solve", solve)
         solve = control["SolveRequest"](Ref="r", Session="s", Frontend="gateway.v0")
         assert "only Dockerfiles" in await refusal(connection, f"{CONTROL}Solve", solve)
-        exporter = control["Exporter"](Type="oci")
+        exporter = control["Exporter"](Type="gcr")
         solve = control["SolveRequest"](Ref="r", Exporters=[exporter])
-        assert "output type oci is not" in await refusal(connection, f"{CONTROL}Solve", solve)
+        assert "output type gcr is not" in await refusal(connection, f"{CONTROL}Solve", solve)
         assert "is not built" in await refusal(connection, f"{CONTROL}ListenBuildHistory", solve)
 
 
 @pytest.mark.level5
-@pytest.mark.skipif(BUILDX is None, reason="docker's buildx plugin is not installed")
+@needs_buildx
 async def test_docker_builds_with_buildx_and_compose() -> None:
-    assert BUILDX is not None
     async with box() as b:
         folder = Path(b.lab.folder) / "shop"
-        shutil.copytree(BUILDX, folder / "home/.docker/cli-plugins")
+        shutil.copytree(PLUGINS, folder / "home/.docker/cli-plugins")
         (folder / "Dockerfile").write_text("FROM busybox\nCOPY a /a\nCMD cat /a\n")
         (folder / "a").write_text("hello\n")
         (folder / "compose.yml").write_text("services:\n  web:\n    build: .\n    image: web:1\n")
         home = f"HOME={folder}/home"
         await b.host.run("env", home, "docker", "build", "-t", "shop:1", str(folder))
         assert await b.out("run", "--rm", "shop:1") == "hello"
+        # Of the same folder only what has changed is asked for, and the build has all of it.
+        (folder / "a").write_text("other\n")
+        await b.host.run("env", home, "docker", "build", "-t", "shop:1", str(folder))
+        assert await b.out("run", "--rm", "shop:1") == "other"
+        (folder / "a").write_text("hello\n")
+        pushed = ("docker", "build", "--push", "-t", "localhost:5000/shop:2", str(folder))
+        await b.host.run("env", home, *pushed)
+        seen = await b.host.run("curl", "-s", "localhost:5000/v2/shop/tags/list")
+        assert '"tags": ["2"]' in seen.stdout
         out = f"{folder}/out"
         await b.host.run("env", home, "docker", "build", "-o", out, str(folder))
         assert (folder / "out" / "a").read_text() == "hello\n"
         assert (folder / "out" / "bin" / "sh").exists()
-        await b.host.run(
-            "env", home, "docker", "build", "-o", f"type=tar,dest={out}.tar", str(folder)
-        )
+        both = ("--platform", "linux/amd64,linux/arm64", "-o", f"type=tar,dest={out}.tar")
+        await b.host.run("env", home, "docker", "build", *both, str(folder))
         with tarfile.open(f"{out}.tar") as tar:
-            assert "a" in tar.getnames()
+            assert {"linux_amd64/a", "linux_arm64/a"} < set(tar.getnames())
+        for kind in ("oci", "docker"):
+            to = f"type={kind},dest={out}.{kind}"
+            await b.host.run("env", home, "docker", "build", "-t", "x:3", "-o", to, str(folder))
+            loaded = await b.swarmlet("image", "load", f"{out}.{kind}")
+            assert "x:3" in loaded.stdout
+            await b.docker("rmi", "x:3")
+        # Steps go to a folder of the client's, and come from there after a clean-up.
+        cached = ["env", home, "docker", "build", "--progress=plain", "--cache-from"]
+        cached += [f"type=local,src={out}-cache", "--cache-to", f"type=local,dest={out}-cache"]
+        await b.host.run(*cached, str(folder))
+        for image in ("shop:1", "localhost:5000/shop:2"):
+            await b.docker("rmi", image)
+        await b.docker("image", "prune", "-f")
+        await b.docker("builder", "prune", "-f")
+        done = await b.host.run(*cached, "-t", "shop:4", str(folder))
+        assert "CACHED" in done.stderr
         # Of a build for its files alone no image is left.
         assert await b.out("images", "-q", "--filter", "dangling=true") == ""
-        if (BUILDX / "docker-compose").exists():
-            compose = ("docker", "compose", "--project-directory", str(folder), "build")
-            await b.host.run("env", home, *compose)
-            assert await b.out("run", "--rm", "web:1") == "hello"
+        compose = ("docker", "compose", "--project-directory", str(folder))
+        await b.host.run("env", home, *compose, "up", "--build")
+        assert await b.out("run", "--rm", "web:1") == "hello"
+        # What was just built is up to date.
+        first = await b.out("ps", "-aq")
+        await b.host.run("env", home, *compose, "up")
+        assert await b.out("ps", "-aq") == first != ""
+
+
+BAKE = """
+group "default" { targets = ["top", "beside"] }
+target "base" {}
+target "beside" { tags = ["beside"] }
+target "top" {
+  pull = true
+  tags = ["top"]
+  dockerfile-inline = "FROM base\\nCOPY --from=base /a /b\\nRUN echo $WHO >> /b"
+  contexts = { base = "target:base" }
+}
+"""
+
+
+@pytest.mark.level5
+@needs_buildx
+async def test_bake_builds_one_target_on_another() -> None:
+    async with box() as b:
+        folder = Path(b.lab.folder) / "shop"
+        shutil.copytree(PLUGINS, folder / "home/.docker/cli-plugins")
+        (folder / "Dockerfile").write_text("FROM busybox\nENV WHO=base\nCOPY a /a\n")
+        (folder / ".dockerignore").write_text("home\n")
+        (folder / "docker-bake.hcl").write_text(BAKE)
+        for text in ("first", "second"):
+            (folder / "a").write_text(f"{text}\n")
+            bake = f"cd {folder} && HOME=$PWD/home docker buildx bake --progress plain"
+            assert "error" not in (await b.host.run("sh", "-c", bake)).stderr.lower()
+            assert await b.out("run", "--rm", "top", "cat", "/b") == f"{text}\nbase"
+            assert await b.out("run", "--rm", "beside", "cat", "/a") == text

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmlet.build.patterns import BadPattern, read_ignore_file
+from swarmlet.build.patterns import BadPattern, read_ignore_file, read_patterns
 
 
 @pytest.mark.parametrize(
@@ -30,6 +30,12 @@ def test_last_pattern_that_matches_counts(
     assert [path for path in left_out + stays if ignored.leaves_out(path)] == left_out
 
 
+def test_a_file_of_powershell_leaves_out_the_same() -> None:
+    """`echo node_modules > .dockerignore` writes UTF-16 there."""
+    assert read_ignore_file("node_modules\r\n".encode("utf-16")).leaves_out("node_modules/a")
+    assert read_ignore_file(b"Entw\xfcrfe").leaves_out("Entw\udcfcrfe")  # a name in Latin-1
+
+
 def test_folder_is_entered_for_an_exception_in_it() -> None:
     ignored = read_ignore_file(b"a\nb\n!a/keep")
     assert ignored.may_spare_below("a")
@@ -40,3 +46,8 @@ def test_folder_is_entered_for_an_exception_in_it() -> None:
 def test_patterns_that_mean_nothing_are_refused(line: str) -> None:
     with pytest.raises(BadPattern):
         read_ignore_file(line.encode())
+
+
+def test_patterns_for_other_clients_are_relative() -> None:
+    data = b"# no\n/t/**\n! ./t/d/../a \n\n!\n*.log\n/\n"
+    assert read_patterns(data) == ["t/**", "!t/a", "*.log"]

@@ -6,7 +6,7 @@ import pytest
 
 from swarmlet.build.errors import BuildError, DockerfileError
 from swarmlet.build.evaluation import Evaluated, Folder, environment, evaluate
-from swarmlet.build.instructions import Copy, Mount, MountKind, Run
+from swarmlet.build.instructions import Copy, Device, Mount, MountKind, Run
 from swarmlet.build.plan import Plan, make_plan
 from swarmlet.build.reading import read_dockerfile
 from swarmlet.images.config import ImageConfig
@@ -44,6 +44,13 @@ def test_only_what_the_target_needs_is_built(target: str, needed: list[int]) -> 
     assert [stage.number for stage in plan(THREE, target).needed] == needed
 
 
+def test_mounts_begin_in_the_working_folder() -> None:
+    found = last("FROM a\nRUN --mount=source=go.mod,target=go.mod --mount=type=ssh go build\n")
+    run = found.steps[-1].work
+    assert isinstance(run, Run)
+    assert [mount.target for mount in run.mounts] == ["/srv/go.mod", ""]
+
+
 def test_arguments_before_from_name_the_base() -> None:
     text = "ARG V=1\nARG IMAGE=app:${V}\nFROM ${IMAGE}-${TARGETARCH} AS x\n"
     assert plan(text).target.image == "app:1-amd64"
@@ -57,9 +64,20 @@ def test_arguments_have_the_scope_of_their_stage() -> None:
     run = found.steps[-1]
     assert found.config.env == ("PATH=/bin", "A=", "B=2", "W=own")
     assert set(environment(run, made.arguments)) == {
-        *("PATH=/bin", "A=", "B=2", "W=own", "V=2", "HTTP_PROXY=p")
+        *("PATH=/bin", "A=", "B=2", "W=own", "V=2", "HTTP_PROXY=p", "http_proxy=p")
     }
     assert run.created_by == "RUN |2 V=2 W=2 /bin/sh -c x"
+
+
+def test_stage_has_the_arguments_of_the_one_below() -> None:
+    made = plan("ARG V=1\nFROM a AS one\nARG V\nARG W=2\nFROM one\nARG W=3\nRUN x\nFROM a\nRUN x\n")
+    one, two, three = made.stages
+    below = evaluate(made, one, BASE)
+    assert evaluate(made, two, below.config, below.arguments).steps[-1].arguments == {
+        "V": "1",
+        "W": "3",
+    }
+    assert evaluate(made, three, BASE).steps[-1].arguments == {}
 
 
 def test_shell_folder_and_user_hold_from_then_on() -> None:
@@ -121,6 +139,21 @@ def test_mounts_of_a_command() -> None:
     assert run.network == "none"
 
 
+def test_devices_of_a_command() -> None:
+    run = (
+        last(
+            "FROM a\nRUN --device=nvidia.com/gpu --device=a.com/b=*,required "
+            "--device=name=a.com/b=c,required=false make\n"
+        )
+        .steps[-1]
+        .work
+    )
+    assert isinstance(run, Run)
+    assert run.devices == (
+        *(Device("nvidia.com/gpu=0"), Device("a.com/b=all", required=True), Device("a.com/b=c")),
+    )
+
+
 def test_heredoc_alone_is_the_script() -> None:
     first, second, third = last(
         "FROM a\nRUN <<E\nset -e\nx\nE\nRUN cat <<E > /f\nhi\nE\nRUN <<E\n#!/bin/awk\nE\n"
@@ -137,15 +170,17 @@ def test_heredoc_alone_is_the_script() -> None:
         ("RUN x", (1, 1), "no build stage yet"),
         ("FROM a AS 1x", (1, 11), "invalid name for build stage"),
         ("FROM $X", (1, 6), "base name ($X) should not be blank"),
-        ("FROM --platform=windows/amd64 a", (1, 6), "own platform, linux/amd64"),
+        ("FROM --platform=windows/amd64 a", (1, 6), "is not a platform such as"),
         ("FROM a\nCOPY --form=b c /", (2, 6), "unknown flag: --form; COPY has --chmod"),
         ("FROM a\nCOPY --from=3 c /", (2, 8), "there are 0 stages before"),
-        ("FROM a AS b\nCOPY --from=b c /", (2, 8), "cannot take from itself"),
+        ("FROM a AS b\nCOPY --from=b c /", (2, 8), "cannot copy from itself"),
         ("FROM a\nCOPY c", (2, 1), "at least two arguments"),
         ("FROM a\nCOPY $X \\\n  /", (2, 6), "the name of a source is empty"),
         ("FROM a\nRUN --mount=type=disk,target=/x y", (2, 5), "'disk' is not bind, cache"),
-        ("FROM a\nRUN --mount=type=secret,id=a,env=A y", (2, 5), "as a variable is not built"),
+        ("FROM a\nRUN --mount=type=cache,target=/a,env=A y", (2, 5), "env= is for secrets"),
         ("FROM a\nRUN --mount=type=cache y", (2, 5), "it needs a target="),
+        ("FROM a\nRUN --device=/dev/kvm y", (2, 5), "it needs the name of a device"),
+        ("FROM a\nRUN --device=a.com/b=c,must y", (2, 5), "'must' is not an option of a device"),
         ("FROM a\nRUN --network=lan y", (2, 1), "default, none and host"),
         ("FROM a\nEXPOSE http", (2, 1), "'http' is not a port"),
         ("FROM a\nENV A=${B:?say B}", (2, 1), "B: say B"),

@@ -62,8 +62,10 @@ def test_newer_syntax_is_read_with_a_warning() -> None:
         ("", (1, 1), "no instructions"),
         ("FROM a\n  RNU x", (2, 3), "unknown instruction: RNU; did you mean RUN?"),
         ("FROM a\nWROKDIR /x", (2, 1), "did you mean WORKDIR?"),
+        ("FROM a\nRUN x\n  echo y", (3, 3), "the line above, that has to end with \\"),
         ("FROM a\nRUN", (2, 1), "RUN requires at least one argument"),
         ("FROM a\nRUN <<E\nx\n", (2, 5), "unterminated heredoc: no line is E"),
+        ("FROM a\nRUN <<E\nx\nE \n", (2, 5), "no line is E alone; one has spaces beside it"),
         ("# escape=x\nFROM a", (1, 1), "Must be"),
         ("# escape=`\n# escape=`\nFROM a", (2, 1), "only one escape"),
         ("# syntax=acme/own:1\nFROM a", (1, 1), "only docker/dockerfile is understood"),
@@ -81,3 +83,13 @@ def test_what_is_wrong_is_named_with_its_place(
 def test_bytes_that_are_no_text_are_named_by_their_line() -> None:
     with pytest.raises(DockerfileError, match="Dockerfile:2:1: it is not UTF-8"):
         read_dockerfile(b"FROM a\nRUN \xff")
+
+
+@pytest.mark.parametrize(
+    "text", ["", "\xff", "FROM a\nRNU x", "# escape=x", "# escape=`\n# escape=`", "# syntax=a/b"]
+)
+def test_messages_call_the_file_what_its_user_does(text: str) -> None:
+    with pytest.raises(DockerfileError, match=r"^docker/Web:\d+:\d+: "):
+        read_dockerfile(text.encode("latin-1"), "docker/Web")
+    warned = read_dockerfile(b"# syntax=docker/dockerfile:9.1\nFROM a", "docker/Web")
+    assert warned.warnings[0].startswith("docker/Web:1: syntax")

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import json
 import os
 import socket
 import tempfile
+from pathlib import Path
 
 import pytest
 import trio
 
-from swarmlet.build.errors import BuildError, StepFailed
+from swarmlet.agent.building import DEFAULT_PATH
+from swarmlet.agent.vendordevices import read_registry
+from swarmlet.build.bases import Bases
+from swarmlet.build.errors import BuildError, DockerfileError, StepFailed
+from swarmlet.build.events import Noted
+from swarmlet.images.errors import ImageNotFound, NoSpace
+from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import parse_reference
 from tests.build.yard import Yard
 
@@ -68,6 +76,50 @@ COPY --from=busybox /etc/group /
 """
 
 
+async def test_devices_are_the_host_s_and_must_be_allowed(
+    yard: Yard, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    device = {"name": "x", "containerEdits": {"env": ["DEVICE=yes"]}}
+    free = {"annotations": {"org.mobyproject.buildkit.device.autoallow": "true"}}
+    for kind, more in (("plant.com/laser", {}), ("plant.com/lamp", free)):
+        document = {"kind": kind, "devices": [device], **more}
+        (tmp_path / f"{kind[10:]}.json").write_text(json.dumps(document))
+    monkeypatch.setattr(read_registry, "__defaults__", ([tmp_path],))
+    text = "FROM busybox\nRUN --device=plant.com/{} echo =$DEVICE\n"
+
+    with pytest.raises(BuildError, match=r"needs --allow device=plant\.com/laser=x"):
+        await yard.build(text.format("laser=x,required"))
+    for allowed in ("device", "device=plant.com/laser", "device=plant.com/laser=x"):
+        await yard.build(text.format("laser"), allowed=(allowed,), no_cache=True)
+        assert yard.said == "=yes\n"
+    await yard.build(text.format("lamp=x"))
+    assert yard.said == "=yes\n"
+
+    with pytest.raises(BuildError, match=r"saw=all: this host has no such kind of device"):
+        await yard.build(text.format("saw=*,required"))
+    await yard.build(text.format("saw=*"))
+    assert yard.said == "=\n"
+    (note,) = (event.text for event in yard.events if isinstance(event, Noted))
+    assert note.startswith("Dockerfile:2: the command runs without the device plant.com/saw=all")
+
+
+async def test_misspelt_stage_is_named_where_it_is_asked_for(
+    yard: Yard, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    find = Bases.find
+
+    async def ask(bases: Bases, name: str, platform: Platform, *, is_base: bool = False) -> None:
+        if name == "biulder":  # no registry is asked
+            raise ImageNotFound("biulder: there is no such image")
+        await find(bases, name, platform, is_base=is_base)
+
+    monkeypatch.setattr(Bases, "find", ask)
+    text = "FROM busybox AS builder\nFROM busybox\nCOPY --from=biulder /x /x\n"
+    with pytest.raises(DockerfileError, match=r"did you mean the stage builder\?") as caught:
+        await yard.build(text)
+    assert (caught.value.line, caught.value.column) == (3, 13)
+
+
 async def test_stages_give_files_to_the_target_and_no_layers(yard: Yard) -> None:
     image = await yard.build(STAGES)
     assert len(image.manifest.layers) == 3
@@ -98,6 +150,13 @@ async def test_what_is_mounted_for_a_command_is_in_no_layer(yard: Yard) -> None:
     image = await yard.build(text, {"a": "file\n"}, secrets={"token": b"hush\n"})
     assert "hush\nfile\nt\n" in yard.said
     assert await yard.files(image) == {"made": ""}
+    assert image.config.env == (DEFAULT_PATH,)
+    await yard.build(
+        "FROM busybox\nRUN --mount=type=secret,id=token,env=T echo $T; ls /run/secrets || true\n",
+        secrets={"token": b"hush"},
+    )
+    assert "hush\n" in yard.said
+    assert "/run/secrets: No such file" in yard.said
     text = "FROM busybox\nRUN --mount=type=cache,target=/cache ls /cache"
     await yard.build(text)
     assert yard.said == "n\n"
@@ -162,6 +221,26 @@ async def test_build_that_is_given_up_leaves_nothing(yard: Yard) -> None:
     assert os.listdir(yard.folder / "build" / "run") == []
 
 
+async def test_full_disk_makes_room_for_a_retry(
+    yard: Yard, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kept = yard.folder / "build/contexts"
+
+    def refuse() -> Path:
+        raise NoSpace("the disk is full")
+
+    text = "FROM busybox\nRUN echo 1 > /one\nCOPY a /a\n"
+    await yard.build("FROM busybox\nRUN echo 1 > /one\n")
+    (kept / "of-another").mkdir(parents=True)
+    with monkeypatch.context() as patched:
+        patched.setattr(yard.images, "new_layer", refuse)
+        with pytest.raises(BuildError, match="Dockerfile:3:1: the disk is full"):
+            await yard.build(text, {"a": "1"})
+    assert not list(kept.iterdir())
+    await yard.build(text, {"a": "1"})
+    assert yard.done == ["FROM busybox", "COPY a /a"]
+
+
 async def test_what_builds_did_is_forgotten_on_demand(yard: Yard) -> None:
     await yard.build(STAGES)
     kept = yard.images.steps_size
@@ -175,3 +254,19 @@ async def test_what_builds_did_is_forgotten_on_demand(yard: Yard) -> None:
 async def test_images_that_cannot_be_are_named_by_their_line(yard: Yard) -> None:
     with pytest.raises(BuildError, match="Dockerfile:2:6: 'Shop': a repository has no capitals"):
         await yard.build("ARG X\nFROM Shop\n")
+
+
+async def test_what_a_step_wrote_is_not_unpacked_again(
+    yard: Yard, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "swarmlet.images.layers")
+    text = (
+        "FROM busybox\nCOPY a /d/a\nRUN mkdir /e && echo 1 > /e/f && chmod 700 / /e && cat /d/a\n"
+        "RUN ls -ld / /e /e/f && rm /e/f\nRUN ls -a /e\n"
+    )
+    await yard.build(text, {"a": "hello\n"})
+    unpacked = [line for line in caplog.messages if "unpacked" in line]
+    # busybox, and the one that hides a file.
+    assert len(unpacked) == 2, unpacked
+    assert "hello\ndrwxr-xr-x" in yard.said
+    assert yard.said.endswith(".\n..\n")

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import os
+import signal
 import stat
 import tarfile
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -13,10 +16,10 @@ import pytest
 import trio
 
 from swarmlet.agent.standalone.rootfs import Folder, Stored
-from swarmlet.build import work
+from swarmlet.build import copying, work
 from swarmlet.build.copying import Transfer
 from swarmlet.build.errors import BuildError
-from swarmlet.build.hands import lend_hands
+from swarmlet.build.hands import Lender
 
 pytestmark = pytest.mark.level4
 
@@ -60,6 +63,26 @@ def copy(context: Path, disk: Stored, *sources: str, target: str, **more: Any) -
         return [entry.name for entry in tar if not entry.isdir()]
 
 
+def test_large_files_come_whole_and_a_failure_of_the_second_thread_is_told(
+    context: Path, disk: Stored, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    contents = {f"large{n}": os.urandom(3 * copying.COPY_BYTES + n) for n in range(6)}
+    for name, content in contents.items():
+        (context / name).write_bytes(content)
+        (context / name).chmod(0o751)
+    assert copy(context, disk, "large*", target="/") == list(contents)
+    for name, content in contents.items():
+        made = Path(disk.upper, name)
+        assert (made.read_bytes(), stat.S_IMODE(made.stat().st_mode)) == (content, 0o751)
+
+    def no_room(*_: object) -> int:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(os, "sendfile", no_room)
+    with pytest.raises(OSError, match="No space left"):
+        copy(context, disk, "large0", target="/again")
+
+
 @pytest.mark.parametrize(
     ("sources", "target", "more", "expected"),
     [
@@ -88,20 +111,85 @@ def test_files_get_where_the_reference_says(
     assert copy(context, disk, *sources, target=target, **more) == expected
 
 
+def test_wildcard_may_mean_nothing(context: Path, disk: Stored) -> None:
+    assert copy(context, disk, "a.txt", "yarn.lock*", target="/w/") == ["w/a.txt"]
+    # A link to a folder around it is not gone into again and again.
+    for name in ("one", "two"):
+        (context / "src" / "deep" / name).symlink_to("..")
+    assert copy(context, disk, "**/x.c", target="/w/") == ["w/a.txt", "w/x.c"]
+
+
+def test_what_only_came_to_be_read_is_not_in_the_context(tmp_path: Path) -> None:
+    files = {
+        "docker/Web": "FROM a",
+        "docker/Web.dockerignore": "*\n!src",
+        ".dockerignore": "",
+        "src/a": "",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert work.read_dockerfile(str(tmp_path), "docker/Web", None) == b"FROM a"
+    assert sorted(path.name for path in tmp_path.rglob("*")) == ["a", "src"]
+
+
 def test_owner_and_mode_are_as_asked(context: Path, disk: Stored) -> None:
     copy(context, disk, "a.txt", target="/plain")
     copy(context, disk, "a.txt", target="/mine", owner="me", mode="u=rw,go=")
     plain, mine = (os.stat(f"{disk.upper}/{name}") for name in ("plain", "mine"))
     assert (plain.st_uid, plain.st_gid) == (0, 0)
     assert (mine.st_uid, mine.st_gid, stat.S_IMODE(mine.st_mode)) == (7, 8, 0o600)
+    copy(context, disk, "a.txt", target="/ours", owner=":8")
+    ours = os.stat(f"{disk.upper}/ours")
+    assert (ours.st_uid, ours.st_gid) == (0, 8)
     with pytest.raises(BuildError, match="--chown=you: the container's /etc/passwd has no 'you'"):
         copy(context, disk, "a.txt", target="/x", owner="you")
 
 
-@pytest.mark.parametrize("source", ["none", "*.none", "out", "../layer/etc/passwd"])
+def test_file_with_two_names_is_one_file(context: Path, disk: Stored) -> None:
+    os.link(context / "src/x.c", context / "src/deep/again")
+    copy(context, disk, "src", target="/src")
+    names = (f"{disk.upper}/src/{name}" for name in ("x.c", "deep/again"))
+    assert len({os.stat(name).st_ino for name in names}) == 1
+    (context / "more").symlink_to("src")
+    assert "y/x.c" in copy(context, disk, "more", "src", target="/y/")
+
+
+def test_folder_is_made_where_a_link_leads(context: Path, disk: Stored) -> None:
+    (Path(disk.layers[0]) / "gone").symlink_to("usr/../opt/new")
+    assert copy(context, disk, "a.txt", target="/gone/in/") == ["opt/new/in/a.txt"]
+    (Path(disk.layers[0]) / "loop").symlink_to("loop")
+    with pytest.raises(BuildError, match="/loop cannot be a folder"):
+        copy(context, disk, "a.txt", target="/loop/")
+
+
+@pytest.mark.parametrize("source", ["none", "out", "../layer/etc/passwd"])
 def test_what_is_not_in_the_context_is_not_found(context: Path, disk: Stored, source: str) -> None:
     with pytest.raises(BuildError, match="not found in the build context"):
         copy(context, disk, source, target="/x")
+
+
+def test_file_is_read_again_only_when_it_has_changed(
+    context: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    everything = (Transfer(origin=Folder(str(context)), sources=(".",), target="/"),)
+    before = work.digest(everything)
+    work.save_digests(str(tmp_path / "digests"))
+    read: list[str] = []
+    monkeypatch.setattr(copying, "digests", {})
+
+    def look(_: int, name: str) -> str:
+        read.append(name)
+        return "other"
+
+    monkeypatch.setattr(copying, "_sum", look)
+    work.load_digests(str(tmp_path / "digests"))
+    assert work.digest(everything) == before
+    changed = next(path for path in sorted(context.rglob("*")) if path.is_file())
+    changed.write_bytes(changed.read_bytes() + b"more")
+    assert work.digest(everything) != before
+    assert read == [changed.name]
+    work.load_digests(str(tmp_path / "none"))
 
 
 def test_digest_is_of_content_and_not_of_times(context: Path) -> None:
@@ -137,19 +225,49 @@ async def test_process_takes_the_context_and_says_what_is_wrong(
             tar.addfile(entry, io.BytesIO(b"abc"))
     folder = tmp_path / "context"
     folder.mkdir()
-    async with lend_hands() as (hands, pipe), trio.open_nursery() as nursery:
+    everything = Transfer(origin=Folder(str(folder)), sources=("d", "c"), target="/")
 
-        async def send() -> None:
-            async with pipe:
-                await pipe.send_all(archive.getvalue())
+    async def context() -> AsyncIterator[bytes]:
+        yield archive.getvalue()
 
-        nursery.start_soon(send)
-        everything = Transfer(origin=Folder(str(folder)), sources=("d", "c"), target="/")
-
-        async def use() -> None:
-            await hands.call(work.receive_context, hands.context, str(folder))
+    async def use() -> None:
+        async with trio.open_nursery() as nursery, Lender(nursery.start_soon).lend() as hands:
+            await hands.receive(context(), str(folder))
             await hands.call(work.digest, [everything])
 
-        with pytest.raises(BuildError, match=complaint):
-            await use()
+    with pytest.raises(ExceptionGroup) as failed:
+        await use()
+    assert failed.group_contains(BuildError, match=complaint)
     assert sorted(path.name for path in folder.rglob("*")) == ["a", "d"]
+
+
+async def test_a_process_serves_the_next_build_unless_something_went_wrong(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pids: list[int] = []
+
+    async def build(lender: Lender, *, fails: bool = False) -> int:
+        async with lender.lend() as hands:
+            pids.append(hands._process.pid)
+            await hands.call(work.digest, [])
+            if fails:
+                raise BuildError("a step failed")
+        return pids[-1]
+
+    async def is_there(pid: int) -> bool:
+        return await trio.Path(f"/proc/{pid}").exists()
+
+    async with trio.open_nursery() as nursery:
+        lender = Lender(nursery.start_soon)
+        first = await build(lender)
+        assert await build(lender) == first
+        with pytest.raises(ExceptionGroup):
+            await build(lender, fails=True)
+        assert not await is_there(first)
+        second = await build(lender)
+        os.kill(second, signal.SIGKILL)
+        await trio.to_thread.run_sync(os.waitid, os.P_PID, second, os.WEXITED | os.WNOWAIT)
+        monkeypatch.setattr("swarmlet.build.hands.SPARE_SECONDS", 0.05)
+        third = await build(lender)
+        assert third != second
+    assert not await is_there(third), "it waits no longer than that"

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmlet.api import plainjson
+from swarmlet import plainjson
 from swarmlet.cli import declare, main, table
 from swarmlet.cli.app import Failure
 from swarmlet.cli.container_options import create_body, read_env
@@ -136,12 +136,14 @@ def test_usual_commands_load_little(line: str, heavy: set[str]) -> None:
 def test_plain_json_is_json(value: Any) -> None:
     text = plainjson.dumps(value)
     assert text == json.dumps(value)
+    assert plainjson.dumps(value, tight=True) == json.dumps(value, separators=(",", ":"))
     assert plainjson.loads(f" {text}\n".encode()) == json.loads(text)
 
 
 def test_without_the_part_of_cpython_json_itself_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plainjson, "_scan", None)
     assert plainjson.loads(plainjson.dumps({"a": [1, None]}).encode()) == {"a": [1, None]}
+    assert plainjson.dumps({"a": [1, None]}, tight=True) == '{"a":[1,null]}'
 
 
 @pytest.mark.parametrize("text", ["", "{", "[1,", "{} x", '{"a" 1}', '"a', "nul"])

@@ -21,7 +21,8 @@ network rm, system df, system prune, system info, version, service create, servi
 service ls, service ps, service logs, service scale, service rollback, service rm, service inspect,
 node ls, node ps, node update, node inspect, node rm, node promote, node demote, swarm init,
 swarm join, swarm leave, swarm update, swarm ca, swarm join-token, secret create, secret ls,
-secret inspect, secret rm, config create, config ls, config inspect, config rm
+secret inspect, secret rm, config create, config ls, config inspect, config rm, stack deploy,
+stack ls, stack ps, stack services, stack rm, stack config
 """.replace("\n", " ").split(", ")
 FLAG = re.compile(r"^\s+(?:(-\w), )?(--[a-z0-9-]+)", re.MULTILINE)
 #: Of Docker's client itself, or of a daemon that runs Windows.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import io
 import os
 import pty
 import signal
@@ -17,6 +18,8 @@ import pytest
 from swarmlet.api import client
 from swarmlet.api.client import ClientError, socket_path
 from swarmlet.cli import app, daemon, main
+from swarmlet.cli.app import Failure
+from swarmlet.cli.base import read_password
 from swarmlet.cli.daemon import DEFAULTS, check_settings, read_config
 from swarmlet.cli.helping import command_help
 from swarmlet.cli.service_options import LISTED, SCALARS
@@ -138,7 +141,10 @@ def test_interrupt_leaves_the_operation_to_the_swarm(shell: Shell) -> None:
         shell.fake.cluster.set_down(id_)
     words = [sys.executable, "-m", "swarmlet.cli.main", "-H", f"unix://{shell.folder}/h1.sock"]
     process = subprocess.Popen(
-        [*words, "service", "create", "--name", "web", "busybox"], stdout=subprocess.PIPE, text=True
+        # What a shell starts in the background ignores it, and so would its children.
+        ["env", "--default-signal=INT", *words, "service", "create", "--name", "web", "busybox"],
+        stdout=subprocess.PIPE,
+        text=True,
     )
     assert process.stdout is not None
     with process:
@@ -287,9 +293,14 @@ def test_settings_of_the_daemon_come_from_file_and_flags(
     path.write_text('state-dir = "/a"\ndata_path_port = 4790\n')
     assert main.run(["daemon", "--config", str(path), "--state-dir", "/b"]) == 0
     assert started[1] == {**DEFAULTS, "state_dir": "/b", "data_path_port": 4790}
+    path.write_text('registry-mirrors = ["https://m.plant/", "ghcr.io=https://m.plant:5000"]')
+    assert main.run(["daemon", "--config", str(path), "--insecure-registry", "10.0.0.0/8"]) == 0
+    assert started[2]["registry_mirrors"] == ("m.plant", "ghcr.io=m.plant:5000")
+    assert started.pop()["insecure_registries"] == ("10.0.0.0/8",)
     for text, reason in (
         ("state-dirr = 1", "state-dirr: no such setting; did you mean state_dir?"),
-        ("data-path-port = '1'", "data-path-port: '1' is not a number"),
+        ("data-path-port = '1'", "data-path-port: '1' is not a number without quotes"),
+        ("# a\nlisten\u00a0= 'x'", "line 2 has a no-break space"),
         ("[a]", "a: no such setting; known are"),
         ("a =", "not TOML"),
     ):
@@ -308,4 +319,19 @@ def test_defaults_are_those_of_the_daemon() -> None:
     check_settings({**DEFAULTS, "insecure_registries": ("a:5000", "10.0.0.0/8", "fd00::/8")})
     with pytest.raises(ValueError, match=r"insecure_registries: '10.0.0.5/8' is not a host"):
         check_settings({**DEFAULTS, "insecure_registries": ("10.0.0.5/8",)})
+    check_settings({**DEFAULTS, "address_pools": ("10.80.0.0/16:24",)})
+    for wrong in ("10.80.0.0/16", "10.80.0.1/16:24", "10.80.0.0/16:12", "10.80.0.0/16:30"):
+        with pytest.raises(ValueError, match=r"address_pools: .* is not SUBNET:LENGTH"):
+            check_settings({**DEFAULTS, "address_pools": (wrong,)})
+    check_settings({**DEFAULTS, "wasmtime": "/opt/wasmtime"})
+    with pytest.raises(ValueError, match="wasmtime: 'wasmtime' is not an absolute path"):
+        check_settings({**DEFAULTS, "wasmtime": "wasmtime"})
     assert read_config("") == {}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_passwords_are_read_as_editors_save_them(encoding: str) -> None:
+    file = io.BytesIO(" pässword\r\n".encode(encoding))
+    assert read_password(file, "--password-stdin") == " pässword"
+    with pytest.raises(Failure, match="--password-stdin: line 1 is not in UTF-8"):
+        read_password(io.BytesIO("ä".encode("latin-1")), "--password-stdin")

@@ -22,10 +22,10 @@ from swarmlet.cli.parsing import (
     parse_mount,
     parse_network,
     parse_publish,
-    parse_size,
     parse_spread,
     parse_ulimit,
 )
+from swarmlet.docker.sizes import parse_size
 
 
 @pytest.mark.parametrize(
@@ -76,6 +76,7 @@ def port(target: int, published: int, **more: Any) -> dict[str, Any]:
         ("[::1]:8080:80", [port(80, 8080, IP="::1")]),
         ("8000-8001:80-81", [port(80, 8000), port(81, 8001)]),
         ("published=8080,target=80,mode=host", [port(80, 8080, PublishMode="host")]),
+        ("published=8080,target=80,protocol=TCP,mode=Host", [port(80, 8080, PublishMode="host")]),
         (
             "published=1,target=2,protocol=udp,ip=10.0.0.0/8,iface=eth0",
             [port(2, 1, Protocol="udp", IP="10.0.0.0/8", Interface="eth0")],

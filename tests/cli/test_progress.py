@@ -137,7 +137,7 @@ def test_slot_that_fails_again_and_again_is_given_up_with_the_reason() -> None:
     assert not look.error
     look = core.step(service(1), [*failed, waiting], NODES, 1.0)
     assert look.error.startswith(
-        "web.1 failed 3 times: exit code 127: no such file. The swarm goes on trying"
+        "web.1 failed 3 times: exit code 127: no such file. The swarm keeps trying"
     )
     assert "swarmlet service logs web" in look.error
     # A task that runs in the slot is hope, whatever came before.
@@ -160,7 +160,7 @@ def test_restart_policy_that_is_used_up_ends_the_wait(
     look = Convergence("web").step(service(1, policy=policy), failed, NODES, 0.0)
     assert bool(look.error) is gives_up
     if gives_up:
-        assert "Its restart policy starts it no more" in look.error
+        assert "Its restart policy does not start it again" in look.error
 
 
 def test_task_that_its_node_starts_again_and_again_never_counts_as_stable() -> None:
@@ -179,7 +179,8 @@ def test_task_that_its_node_starts_again_and_again_never_counts_as_stable() -> N
     assert not core.step(service(1), [attempt(2)], NODES, 9.0).done
     core.step(service(1), [attempt(2)], NODES, 9.1)
     look = core.step(service(1), [attempt(3)], NODES, 11.0)
-    assert look.error.startswith("web.1 failed 3 times: task: non-zero exit (3). The swarm goes on")
+    said = "web.1 failed 3 times: task: non-zero exit (3). The swarm keeps trying"
+    assert look.error.startswith(said)
     # Attempts of before the change are forgiven, and one that settles down has converged.
     core = Convergence("web", old_failures=count_failures([attempt(3)]))
     core.step(service(1), [attempt(3)], NODES, 0.0)

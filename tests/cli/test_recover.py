@@ -28,7 +28,7 @@ def test_it_names_what_is_lost_and_who_has_more() -> None:
         "h3 at h3:7947 cannot be asked: it does not answer",
         "WARNING: h2 has more than this one: run it there instead.",
         "The last 2 entries here may never have been confirmed; they are kept.",
-        "What only h3 had is lost; how much that is, nobody knows.",
+        "What only h3 had is lost; how much that is cannot be known.",
     ]
 
 
@@ -40,5 +40,5 @@ def test_a_later_term_counts_for_more_than_a_longer_log() -> None:
 def test_a_damaged_log_is_said_to_be_damaged() -> None:
     found = {"Here": raft(40, fault="no vote"), "Damage": "byte 7 has changed", "Others": []}
     text = "\n".join(describe(found))
-    assert "It takes no part now: no vote" in text
+    assert "It does not take part now: no vote" in text
     assert "ends before that: byte 7 has changed" in text

@@ -31,13 +31,13 @@ def test_script(
                     shell.fake.cluster.settle()
                     return []
                 case "silent":
-                    shell.fake.neighbourhood.lose(names[rest[0]])
+                    shell.fake.gossip_state.lose(names[rest[0]])
                     return []
                 case "put":
                     Path(rest[0]).write_text(" ".join(rest[1:]))
                     return []
                 case "copied":
-                    shell.fake.neighbourhood.conflict = "10.0.0.9:7947"
+                    shell.fake.gossip_state.conflict = "10.0.0.9:7947"
                     return []
                 case "containers":
                     shell.fake.run_containers()

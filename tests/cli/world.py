@@ -29,7 +29,7 @@ class Shell:
     def __init__(self, fake: Fake, paths: dict[NodeId, Path], folder: Path) -> None:
         self.fake = fake
         self.folder = folder
-        self._paths = paths
+        self.paths = paths
 
     def type(self, line: str) -> tuple[int, str, str]:
         """Return exit code, standard output and standard error."""
@@ -42,7 +42,7 @@ class Shell:
         out = io.TextIOWrapper(io.BytesIO(), encoding="utf-8", write_through=True)
         err = io.TextIOWrapper(io.BytesIO(), encoding="utf-8", write_through=True)
         with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
-            code = run(["--host", f"unix://{self._paths[node]}", *words[1:]])
+            code = run(["--host", f"unix://{self.paths[node]}", *words[1:]])
         stdout, stderr = (stream.buffer.getvalue().decode() for stream in (out, err))
         return code, stdout, stderr
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import io
+import select
 import tarfile
-import threading
 import time
 from collections.abc import Callable
 from functools import partial
@@ -30,16 +30,23 @@ from docker.types import (
     Ulimit,
     UpdateConfig,
 )
+from docker.utils.socket import next_frame_header, read_exactly
 
-from tests.clients.groups import run_groups
+from tests.clients.groups import PATIENCE, eventually, remove_containers, run_groups
 
 IMAGE = "busybox:latest"
-client = docker.from_env(timeout=30)
+client = docker.from_env(timeout=PATIENCE)
 api = client.api
 
 
 def sleeper(**more: Any) -> Any:
     return client.containers.run(IMAGE, ["sleep", "600"], detach=True, stop_signal="KILL", **more)
+
+
+def next_output(socket: Any) -> bytes:
+    """One frame, which may come in pieces."""
+    _, size = next_frame_header(socket)
+    return bytes(read_exactly(socket, size))
 
 
 def refusal(call: Callable[[], object]) -> Exception | None:
@@ -81,9 +88,9 @@ def exec_() -> None:
     assert api.exec_inspect(made)["ExitCode"] is None
     socket = api.exec_start(made, socket=True)
     getattr(socket, "_sock", socket).sendall(b"typed\n")
-    assert socket.read(13)[8:] == b"typed"[:5]
+    assert next_output(socket) == b"typed\n"
     socket.close()
-    made = api.exec_create(box.id, "sleep 5")["Id"]
+    made = api.exec_create(box.id, "sleep 600")["Id"]
     assert api.exec_start(made, detach=True) == ""
     assert api.exec_inspect(made)["Running"] is True
     assert made in box.client.api.inspect_container(box.id)["ExecIDs"]
@@ -116,7 +123,7 @@ def create() -> None:
     other = sleeper(name="other", volumes=["/shared"])
     box = client.containers.create(
         IMAGE,
-        ["sleep", "600"],
+        ["sleep 600"],
         name="/full",
         cap_add=["NET_ADMIN"],
         cap_drop=["MKNOD"],
@@ -198,12 +205,13 @@ def old_arguments() -> None:
     api.wait(made["Id"])
     assert b"eth0" not in api.logs(made["Id"])
     api.remove_container(made["Id"])
-    assert status_of(lambda: sleeper(links={"db": "base"})) == 400  # on the default bridge
+    # Not "db": the id of another container may begin like that.
+    assert status_of(lambda: sleeper(links={"nosuch": "base"})) == 400  # on the default bridge
     net = client.networks.create("linked")
     db = sleeper(name="db", hostname="db", network="linked")
     box = sleeper(name="web", links={"db": "base"}, network="linked")
     assert box.exec_run("ping -c 1 -W 5 base")[0] == 0
-    assert box.attrs["HostConfig"]["Links"] == ["/db:/web/base"]
+    assert box.attrs["HostConfig"]["Links"] == ["db:base"]
     box.remove(force=True)
     db.remove(force=True)
     net.remove()
@@ -229,37 +237,40 @@ def lives() -> None:
     assert box.wait()["StatusCode"] == 137
     assert box.wait(condition="not-running")["StatusCode"] == 137
     assert status_of(box.kill) == 409
-    ends: list[dict[str, Any]] = []
     for condition in ("next-exit", "removed"):
-        waiter = threading.Thread(target=lambda c=condition: ends.append(box.wait(condition=c)))
-        waiter.start()
-        time.sleep(0.3)
+        # The head of the answer says that the daemon has begun to wait.
+        url = f"{api.base_url}/containers/{box.id}/wait"
+        end = api.post(url, params={"condition": condition}, stream=True, timeout=PATIENCE)
         box.restart(timeout=0)
         box.stop(timeout=0)
         if condition == "removed":
-            assert len(ends) == 1
+            assert not select.select([end.raw], [], [], 0)[0]
             box.remove()
-        waiter.join(10)
-    assert [end["StatusCode"] for end in ends] == [137, 137], ends
+        assert end.json()["StatusCode"] == 137
     assert status_of(box.start) == 404
     assert client.containers.prune()["SpaceReclaimed"] >= 0
 
 
 def streams() -> None:
-    script = "echo one; echo two >&2; sleep 0.2; echo three"
+    script = "trap 'echo three; exit' USR1; echo one; echo two >&2; while :; do sleep 0.1; done"
     box = client.containers.run(IMAGE, ["sh", "-c", script], detach=True)
-    assert b"".join(box.logs(stream=True, follow=True)).count(b"\n") == 3
+    followed = box.logs(stream=True, follow=True)
+    # The two outputs are two pipes: which is read first is open.
+    assert {next(followed), next(followed)} == {b"one\n", b"two\n"}
+    box.kill("SIGUSR1")
+    assert b"".join(followed) == b"three\n"
     assert box.logs(stderr=False) == b"one\nthree\n"
     assert box.logs(tail=1) == b"three\n"
     assert box.logs(timestamps=True).startswith(b"20")
     assert box.logs(since=int(time.time()) + 100) == b""
-    assert box.attach(logs=True, stream=False) == b"one\ntwo\nthree\n"
+    assert box.attach(logs=True, stream=False) == box.logs()
+    assert box.wait()["StatusCode"] == 0
     box.remove()
     box = client.containers.create(IMAGE, "cat", stdin_open=True)
     socket = box.attach_socket(params={"stdin": 1, "stdout": 1, "stream": 1})
     box.start()
     getattr(socket, "_sock", socket).sendall(b"typed\n")
-    assert socket.read(14)[8:] == b"typed\n"
+    assert next_output(socket) == b"typed\n"
     socket.close()
     box.remove(force=True)
 
@@ -313,7 +324,7 @@ def networks() -> None:
         subnet="10.77.0.0/24",
         gateway="10.77.0.1",
         iprange="10.77.0.128/25",
-        aux_addresses={"printer": "10.77.0.129"},
+        aux_addresses={"printer": "10.77.0.128"},
     )
     pool = IPAMConfig(pool_configs=[subnet])
     net = client.networks.create(
@@ -334,7 +345,7 @@ def networks() -> None:
     net.reload()
     assert {c.name for c in net.containers} == {"n1", "n2"}
     addresses = {box["IPv4Address"] for box in net.attrs["Containers"].values()}
-    assert addresses == {"10.77.0.130/24", "10.77.0.9/24"}
+    assert addresses == {"10.77.0.129/24", "10.77.0.9/24"}
     assert client.networks.list(names=["net1"], greedy=True)[0].id == net.id
     assert client.networks.list(filters={"label": "a=b", "driver": "bridge"})
     assert status_of(net.remove) == 403
@@ -455,16 +466,16 @@ def services() -> None:
         cap_drop=["MKNOD"],
         sysctls={"net.ipv4.ip_forward": "0"},
     )
-    deadline = time.monotonic() + 30
 
     def own_volumes() -> list[str]:
         """Those of the mount without a name: a task's id and -1."""
         return [v.name for v in client.volumes.list() if v.name.endswith("-1")]
 
     def running(count: int) -> None:
-        while sum(t["Status"]["State"] == "running" for t in service.tasks()) != count:
-            assert time.monotonic() < deadline, service.tasks()
-            time.sleep(0.1)
+        eventually(
+            lambda: [task["Status"] for task in service.tasks()],
+            lambda found: sum(status["State"] == "running" for status in found) == count,
+        )
 
     running(2)
     assert client.services.list(filters={"name": "svc"}, status=True)[0].id == service.id
@@ -489,9 +500,8 @@ def services() -> None:
     made = api.create_service(template, name="low", mode="global")
     assert api.inspect_service(made["ID"], insert_defaults=True)["Spec"]["Mode"] == {"Global": {}}
     api.remove_service(made["ID"])
-    while own_volumes() or status_of(net.remove):  # tasks take theirs with them
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
+    # Tasks take theirs with them.
+    eventually(lambda: own_volumes() or status_of(net.remove), lambda left: not left)
     assert client.swarm.leave(force=True)
 
 
@@ -501,10 +511,5 @@ GROUPS = (
 )  # fmt: skip
 
 
-def clean() -> None:
-    for box in client.containers.list(all=True):
-        box.remove(force=True)
-
-
 if __name__ == "__main__":
-    run_groups(GROUPS, clean)
+    run_groups(GROUPS, partial(remove_containers, client))

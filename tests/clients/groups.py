@@ -6,6 +6,35 @@ import sys
 import time
 import traceback
 from collections.abc import Callable, Iterable
+from typing import Any
+
+#: Seconds after which a busy machine does not answer any more.
+PATIENCE = 120
+
+
+def eventually(look: Callable[[], Any], until: Callable[[Any], object] = bool) -> None:
+    """Look until what is seen is right."""
+    last: Any = None
+    end = time.monotonic() + PATIENCE
+    while time.monotonic() < end:
+        try:
+            last = look()
+            if until(last):
+                return
+        except (OSError, LookupError) as exc:  # it is not up yet
+            last = exc
+        time.sleep(0.2)
+    raise AssertionError(last)
+
+
+def remove_containers(client: Any) -> None:
+    """All that *client*, a docker-py, can see; one may go by itself meanwhile."""
+    for box in client.api.containers(all=True):
+        try:
+            client.api.remove_container(box["Id"], force=True)
+        except Exception as exc:
+            if getattr(exc, "status_code", 0) not in (404, 409):
+                raise
 
 
 def run_groups(groups: Iterable[Callable[[], None]], clean: Callable[[], None]) -> None:

@@ -121,7 +121,7 @@ async function host() {
 
 async function testcontainers() {
   const network = await new Network().start();
-  const serve = "echo It works. > /tmp/index.html; echo ready; exec httpd -f -p 80 -h /tmp";
+  const serve = "echo It works. > /tmp/index.html; httpd -p 80 -h /tmp; echo ready; exec sleep 600";
   const box = await new GenericContainer(image)
     .withCommand(["sh", "-c", serve])
     .withExposedPorts(80)

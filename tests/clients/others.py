@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import os
+from functools import partial
+from typing import Any
 
 import aiodocker
 import docker
 from python_on_whales import DockerClient
 
-from tests.clients.groups import run_groups
+from tests.clients.groups import PATIENCE, remove_containers, run_groups
 
 IMAGE = "busybox:latest"
 os.environ["TESTCONTAINERS_RYUK_DISABLED"] = "true"
+
+
+async def said(stream: Any, wanted: bytes) -> None:
+    """Read until *wanted* was said: a terminal gives a line in pieces."""
+    text = b""
+    while wanted not in text:
+        text += (await asyncio.wait_for(stream.read_out(), PATIENCE)).data
 
 
 async def use_aiodocker() -> None:
@@ -36,7 +45,7 @@ async def use_aiodocker() -> None:
             assert (await stream.read_out()).data == b"got typed\n"
         assert (await box.wait())["StatusCode"] == 0
         assert "".join(await box.log(stdout=True)) == "one\ngot typed\n"
-        while (event := await asyncio.wait_for(events.get(), 10))["Action"] != "die":
+        while (event := await asyncio.wait_for(events.get(), PATIENCE))["Action"] != "die":
             assert event["Type"]
         config = {"Image": IMAGE, "Cmd": ["sleep", "600"], "StopSignal": "SIGKILL"}
         box = await client.containers.create_or_replace("aio", config)
@@ -44,9 +53,9 @@ async def use_aiodocker() -> None:
         for tty in (False, True):
             made = await box.exec(["sh", "-c", "echo $0; cat"], stdin=True, tty=tty)
             async with made.start() as stream:
-                assert b"sh" in (await stream.read_out()).data
+                await said(stream, b"sh")
                 await stream.write_in(b"typed\n")
-                assert b"typed" in (await stream.read_out()).data
+                await said(stream, b"typed")
         await box.delete(force=True)
         config = {"Image": IMAGE, "Cmd": ["cat"], "OpenStdin": True, "StopSignal": "SIGKILL"}
         box = await client.containers.create_or_replace("aio", config)
@@ -56,7 +65,7 @@ async def use_aiodocker() -> None:
             await socket.send_bytes(text)
             echoed = b""
             while len(echoed) < len(text):
-                echoed += await socket.receive_bytes(timeout=10)
+                echoed += await socket.receive_bytes(timeout=PATIENCE)
             assert echoed == text
         await socket.close()
         stats = await box.stats(stream=False)
@@ -120,7 +129,7 @@ def containers() -> None:
     from testcontainers.core.network import Network
     from testcontainers.core.wait_strategies import LogMessageWaitStrategy
 
-    serve = "echo It works. > /tmp/index.html; echo ready; exec httpd -f -p 80 -h /tmp"
+    serve = "echo It works. > /tmp/index.html; httpd -p 80 -h /tmp; echo ready; exec sleep 600"
     with Network() as network:
         box = DockerContainer(IMAGE).with_command(["sh", "-c", serve]).with_exposed_ports(80)
         box = box.with_network(network).with_network_aliases("web").with_env("A", "b")
@@ -133,11 +142,5 @@ def containers() -> None:
                 assert other.exec("wget -q -O - http://web/").output == b"It works.\n"
 
 
-def clean() -> None:
-    client = docker.from_env()
-    for box in client.containers.list(all=True):
-        box.remove(force=True)
-
-
 if __name__ == "__main__":
-    run_groups((aio, whales, containers), clean)
+    run_groups((aio, whales, containers), partial(remove_containers, docker.from_env()))

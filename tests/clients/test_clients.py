@@ -5,10 +5,12 @@ They are installed by scripts/test, in an environment of their own: build/client
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
 
+from tests.clients.groups import PATIENCE
 from tests.standalone.box import box
 
 ROOT = Path(__file__).parents[2]
@@ -24,6 +26,10 @@ COMMANDS = {
     "docker_py": (PROGRAMS / "python", "-m", "tests.clients.docker_py"),
     "others": (PROGRAMS / "python", "-m", "tests.clients.others"),
     "node": (PROGRAMS / "node", HERE / "node_clients.js"),
+    "discovery": (PROGRAMS / "python", "-m", "tests.clients.discovery"),
+    # The one in PATH, and the distribution's, which may be years older.
+    "docker": ("sh", HERE / "docker_cli.sh", "docker"),
+    "older_docker": ("sh", HERE / "docker_cli.sh", PROGRAMS / "docker"),
     "ansible": (PROGRAMS / "ansible-playbook", HERE / "playbook.yml"),
 }
 
@@ -33,9 +39,12 @@ async def test_client(client: str) -> None:
     async with box() as b:
         variables = {
             "DOCKER_HOST": f"unix://{b.host.run_dir}/swarmlet.sock",
+            "HOME": b.lab.folder,
+            "PATH": f"{os.environ['PATH']}:{PROGRAMS}",
             "PYTHONPATH": ROOT,
             "NODE_PATH": CLIENTS / "node_modules",
             "TESTCONTAINERS_RYUK_DISABLED": "true",
+            "DOCKER_TIMEOUT": PATIENCE,
             "ANSIBLE_COLLECTIONS_PATH": CLIENTS,
             "ANSIBLE_HOME": f"{b.lab.folder}/ansible",
             "ANSIBLE_PIPELINING": "1",

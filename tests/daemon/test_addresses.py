@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+import socket
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
-from swarmlet.daemon.config import GATEWAY_SUBNET, Reach, Settings, check_apart, reach_of
+from swarmlet.daemon.config import (
+    GATEWAY_SUBNET,
+    Reach,
+    Settings,
+    check_apart,
+    present_address,
+    reach_of,
+)
 
 ANYWHERE = "0.0.0.0:7947"
 
@@ -18,9 +28,38 @@ def test_an_interface_stands_for_its_address_and_is_followed() -> None:
     assert reach_of("lo:7000", "lo", None).listen == "127.0.0.1:7000"
 
 
+@pytest.fixture
+def domains(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
+    """What the name server knows."""
+    known = {"shop.example": "10.9.9.9", "plant.example": "192.88.99.9"}
+
+    def look_up(name: str, *_: object, **__: object) -> list[tuple[object, ...]]:
+        if name not in known:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [(0, 0, 0, "", ("2001:db8::9", 0)), (0, 0, 0, "", (known[name], 0))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    return known
+
+
+def test_a_domain_stands_for_its_address_and_is_followed(domains: dict[str, str]) -> None:
+    """As of a line to which the provider gives another address each night."""
+    assert reach_of(ANYWHERE, "plant.example", None) == Reach(
+        listen=ANYWHERE, advertise="192.88.99.9", follows_address=True, interface="plant.example"
+    )
+    domains["plant.example"] = "192.88.99.10"
+    assert present_address("plant.example") == "192.88.99.10"
+
+
 @pytest.mark.parametrize("advertise", ["127.0.0.1", "127.0.0.1:7947", "127.0.0.1:2377"])
 def test_an_address_that_was_given_stays(advertise: str) -> None:
     assert reach_of(ANYWHERE, advertise, None) == Reach(listen=ANYWHERE, advertise="127.0.0.1")
+
+
+def test_a_public_address_may_be_translated_on_the_way() -> None:
+    settings = Settings(state_dir=Path("/s"), run_dir=Path("/r"), listen="127.0.0.3:7000")
+    reach = settings.reach("", "192.88.99.9", None)
+    assert reach == Reach(listen="127.0.0.3:7000", advertise="192.88.99.9")
 
 
 @pytest.mark.parametrize(
@@ -29,11 +68,13 @@ def test_an_address_that_was_given_stays(advertise: str) -> None:
         ("192.0.2.1", "192.0.2.1 is not an address of this host; it has .*127.0.0.1"),
         ("0.0.0.0", "0.0.0.0 is not an address of this host"),
         ("eth99", "neither an address of this host nor an interface"),
-        ("shop.example", "neither an address of this host nor an interface"),
-        ("::1", "IPv4 only"),
+        ("shop.example", "shop.example is 10.9.9.9, which is not an address of this host"),
+        ("nobody.example", "nor a name that is known"),
+        ("2001:db8::1", "2001:db8::1 is not an address of this host"),
         ("127.0.0.1:80", "listen on, here 7947"),
     ],
 )
+@pytest.mark.usefixtures("domains")
 def test_where_nobody_could_reach_it_is_refused(advertise: str, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         reach_of(ANYWHERE, advertise, None)
@@ -54,3 +95,25 @@ def test_a_host_does_not_live_where_its_containers_do() -> None:
     check_apart(GATEWAY_SUBNET, "172.31.10.5")
     with pytest.raises(ValueError, match=r"172.31.200.5, is in .* --gateway-subnet"):
         check_apart(GATEWAY_SUBNET, "172.31.200.5")
+
+
+LINK = "ip link add card type veth peer name other; ip link set card up; ip link set other up; "
+IPV4 = "ip address add 10.0.0.5/24 dev card; "
+IPV6 = "ip -6 address add fd00::5/64 dev card nodad; ip -6 route add default via fd00::1; "
+OWN_ADDRESS = "from swarmlet.daemon.config import own_address; print(own_address())"
+
+
+@pytest.mark.level4
+@pytest.mark.parametrize(
+    ("addresses", "found"),
+    [
+        pytest.param(IPV4, "10.0.0.5", id="a LAN without a router"),
+        pytest.param(IPV4 + IPV6, "10.0.0.5", id="the same, whose router has IPv6 alone"),
+        pytest.param(IPV6, "fd00::5", id="a host with IPv6 alone"),
+    ],
+)
+def test_a_host_is_reached_by_ipv4_if_it_has_any(addresses: str, found: str) -> None:
+    script = f'{LINK}{addresses}exec "$0" -c "{OWN_ADDRESS}"'
+    host = ["unshare", "--net", "sh", "-ec", script, sys.executable]
+    done = subprocess.run(host, capture_output=True, text=True, check=False)
+    assert done.stdout.strip() == found, done.stderr

@@ -19,19 +19,38 @@ LATER = {
     "http.client": 1.0,
     "difflib": 0.2,
     "swarmlet.images.registry": 0.3,
+    # What only a host in a swarm needs.
+    "cryptography": 3.0,
+    "raft": 2.5,
+    "swarmlet.identity": 0.5,
+    "swarmlet.manager.control": 1.5,
+    "swarmlet.swim": 1.0,
+    "swarmlet.transport": 0.5,
 }
 
 
-@pytest.fixture(scope="module")
-def loaded() -> set[str]:
-    script = "import sys, swarmlet.daemon.main; print(*sys.modules)"
+def loaded_by(module: str) -> set[str]:
+    script = f"import sys, {module}; print(*sys.modules)"
     run = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=True
     )
     return set(run.stdout.split())
 
 
+@pytest.fixture(scope="module")
+def loaded() -> set[str]:
+    return loaded_by("swarmlet.daemon.main")
+
+
 @pytest.mark.parametrize("module", LATER)
 def test_is_loaded_when_it_is_needed(module: str, loaded: set[str]) -> None:
     assert "swarmlet.daemon.daemon" in loaded
     assert module not in loaded
+
+
+def test_a_worker_loads_nothing_of_managers() -> None:
+    loaded = loaded_by("swarmlet.daemon.belonging, swarmlet.api.cluster.belonging")
+    assert "swarmlet.daemon.node" in loaded
+    of_managers = ("raft", "swarmlet.manager", "swarmlet.store")
+    found = {name for name in loaded if name.startswith(of_managers)}
+    assert found == {"swarmlet.manager", "swarmlet.manager.errors"}  # why a call is refused

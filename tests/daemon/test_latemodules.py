@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import compileall
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 SCRIPT = """
-import importlib, pathlib, shutil, sys
+import gc, importlib, pathlib, shutil, sys
 sys.path[:0] = [sys.argv[1]]
 import swarmlet.daemon.daemon
 from swarmlet.daemon.latemodules import LateModules, keep_late_modules
@@ -20,20 +23,29 @@ for package in ("swarmlet", "raft", "overlay"):
     shutil.rmtree(pathlib.Path(sys.argv[1], package))
 for name in late:
     importlib.import_module(name)
+assert gc.isenabled()
+assert gc.get_freeze_count() > len(late)
+assert not sys.modules["swarmlet.late"].looks_for_garbage
 print(*late)
 """
 
 
-def test_late_modules_are_there_when_the_files_are_gone(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_compiled", [True, False])
+def test_late_modules_are_there_when_the_files_are_gone(is_compiled: bool, tmp_path: Path) -> None:
     for package in ("swarmlet", "raft", "overlay"):
-        shutil.copytree(ROOT / package, tmp_path / package)
+        ignore = shutil.ignore_patterns("__pycache__")
+        shutil.copytree(ROOT / package, tmp_path / package, ignore=ignore)
+    late = "import gc\n\nlooks_for_garbage = gc.isenabled()\n"
+    (tmp_path / "swarmlet" / "late.py").write_text(late)
+    if is_compiled:
+        compileall.compile_dir(tmp_path, quiet=1)
     run = subprocess.run(
-        [sys.executable, "-P", "-c", SCRIPT, str(tmp_path)],
+        [sys.executable, "-BP", "-c", SCRIPT, str(tmp_path)],
         capture_output=True,
         text=True,
         timeout=60,
         check=False,
     )
     assert not run.returncode, run.stderr
-    needed = {"swarmlet.images.registry", "swarmlet.agent.standalone.archives"}
+    needed = {"raft", "swarmlet.images.registry", "swarmlet.manager.control"}
     assert needed <= set(run.stdout.split())

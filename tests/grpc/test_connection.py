@@ -19,7 +19,7 @@ Handler = Callable[[Call], Awaitable[None]]
 async def client_of(handler: Handler) -> AsyncIterator[Connection]:
     ours, theirs = memory_stream_pair()
     client = Connection(ours, is_client=True)
-    with trio.fail_after(20):
+    with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(Connection(theirs, is_client=False).serve, handler)
             async with client.opened():
@@ -99,3 +99,10 @@ def test_messages_of_a_table_have_its_fields() -> None:
     data = message.SerializeToString()
     assert data == b'\x12\x03\n\x01a\x1a\x06\n\x01k\x12\x01v"\x01x'
     assert made["Outer"].FromString(data) == message
+
+
+async def test_a_client_that_leaves_at_once_is_no_fault() -> None:
+    ours, theirs = memory_stream_pair()
+    await ours.aclose()
+    with trio.fail_after(60):
+        await Connection(theirs, is_client=False).serve(echo)

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from swarmlet.identity import (
@@ -219,7 +219,7 @@ def test_token_survives_text(token: Token) -> None:
     assert parse_token(text.upper()) == token
 
 
-@settings(derandomize=True)  # a check of 20 bits lets one in a million through
+@seed(0)  # a check of 20 bits lets one in a million through
 @given(tokens, st.data())
 def test_one_wrong_character_is_a_typing_error(token: Token, data: st.DataObject) -> None:
     """Whatever is mistyped, nobody is told that the token is wrong, old or foreign."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from contextlib import suppress
 from dataclasses import replace
 
@@ -17,7 +18,14 @@ from swarmlet.identity import (
     pinned_untrusted,
 )
 from swarmlet.identity.certificates import digest_of
-from swarmlet.identity.trust import CERTIFICATES_MAX, RETIRED_MAX, from_pem_untrusted, to_pem
+from swarmlet.identity.trust import (
+    CERTIFICATES_MAX,
+    RETIRED_MAX,
+    der_of,
+    from_pem_untrusted,
+    to_pem,
+)
+from tests.identity.damage import each_damaged
 from tests.identity.makers import NOW, Cluster
 
 CLUSTER = Cluster()
@@ -120,3 +128,17 @@ def test_changed_file_raises_only_bad_certificate(at: int, noise: bytes) -> None
     text = to_pem(LATE)
     with suppress(BadCertificate):
         from_pem_untrusted(text[:at] + noise + text[at + len(noise) :])
+
+
+def test_a_damaged_root_or_cross_is_refused_or_left_out() -> None:
+    pin = digest_of(R1.certificate)
+    for root in each_damaged(R2.certificate):
+        with suppress(BadCertificate):
+            der_of(ssl.DER_cert_to_PEM_cert(root).encode())
+        with suppress(UntrustedBundle):
+            offered = TrustBundle(roots=(R1.certificate, root))
+            assert pinned_untrusted(offered, pin).roots == (R1.certificate,)
+    for cross in each_damaged(CROSS2):
+        with suppress(UntrustedBundle):
+            offered = TrustBundle(roots=(R1.certificate, R2.certificate), crosses=(cross,))
+            assert R1.certificate in pinned_untrusted(offered, pin).roots

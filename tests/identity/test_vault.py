@@ -254,6 +254,28 @@ def test_another_unlock_key_opens_what_the_one_before_did_and_without_one_the_no
 # Crashes:
 
 
+def test_a_host_that_becomes_a_node_syncs_each_file_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    synced: list[Path] = []
+    real = os.fsync
+
+    def fsync(fd: int) -> None:
+        synced.append(Path(os.readlink(f"/proc/self/fd/{fd}")))
+        real(fd)
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    vault = Vault(tmp_path / "identity")
+    vault.begin()
+    join(vault)
+    vault.storage_key()
+    assert synced == []
+    vault.settle()
+    assert sorted(synced) == sorted([tmp_path, vault.folder, *vault.folder.iterdir()])
+    renew(vault)
+    assert synced.count(vault.folder) > 1, "a node's own changes are synced one by one"
+
+
 class PowerCut(BaseException):
     """The machine stops here."""
 

@@ -83,10 +83,11 @@ def make_image(
     variant: str = "",
     config: Mapping[str, Any] | None = None,
     diff_ids: Iterable[str] | None = None,
+    history: Iterable[Mapping[str, Any]] = (),
 ) -> MadeImage:
     """Make an OCI image of plain layer tars."""
     stored = [gzip.compress(layer, mtime=0) if compress else layer for layer in layers]
-    document = {
+    document: dict[str, Any] = {
         "architecture": architecture,
         "os": "linux",
         "created": "2024-01-01T00:00:00Z",
@@ -96,6 +97,8 @@ def make_image(
             "diff_ids": list(diff_ids or map(digest_of, layers)),
         },
     }
+    if steps := list(history):
+        document["history"] = steps
     if variant:
         document["variant"] = variant
     config_data = json.dumps(document).encode()

@@ -21,6 +21,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
+from urllib.request import urlopen
 
 import trio
 from cryptography import x509
@@ -45,10 +46,16 @@ class RunningRegistry:
 
     def requests(self) -> list[str]:
         """The requests so far, "GET /v2/…", without those of the fixture's own."""
+        # The log is behind: so one more is asked, and waited for.
+        mark, began = f"/v2/?{len(self.log)}", time.monotonic()
+        urlopen(f"http://{self.host}{mark}").close()
+        while not any(mark in line for line in self.log):
+            assert time.monotonic() < began + START_TIMEOUT, "".join(self.log)
+            time.sleep(0.01)
         found = []
         for line in self.log:
             method, uri = _value(line, "http.request.method"), _value(line, "http.request.uri")
-            if method and 'msg="response completed"' in line:
+            if method and 'msg="response completed"' in line and not uri.startswith("/v2/?"):
                 found.append(f"{method} {uri}")
         return found
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field
 
@@ -24,7 +24,12 @@ class Shelf:
 
     @asynccontextmanager
     async def open_blob(
-        self, digest: Digest, *, offset: int = 0, media_type: str | None = None
+        self,
+        digest: Digest,
+        *,
+        offset: int = 0,
+        media_type: str | None = None,
+        urls: Sequence[str] = (),
     ) -> AsyncIterator[BlobStream]:
         self.asked.append((digest, offset))
         if digest not in self.blobs:

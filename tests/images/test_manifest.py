@@ -31,6 +31,7 @@ from swarmlet.images.manifest import (
     Platform,
     chain_ids,
     decode_manifest_untrusted,
+    describe,
     encode_manifest,
     host_platform,
     rank,
@@ -69,18 +70,21 @@ def test_manifest_is_read() -> None:
     [
         ({"schemaVersion": 1}, "schema 1"),
         ({"schemaVersion": 3}, "schemaVersion"),
-        ({"schemaVersion": True}, "schemaVersion: a number is wanted, a truth value is there"),
+        ({"schemaVersion": True}, "schemaVersion: must be a whole number, not True"),
         ({"mediaType": DOCKER_MANIFEST}, "announced as"),
         ({"manifests": []}, "both an index and a manifest"),
-        ({"config": None}, "config: an object is wanted, nothing is there"),
+        ({"config": None}, "config.digest: is required"),
         ({"config": {"mediaType": OCI_CONFIG, "digest": A, "size": 1 << 30}}, "config: 10737"),
         ({"config": {"mediaType": "x/helm", "digest": A, "size": 1}}, "no container image"),
-        ({"layers": "x"}, "layers: a list is wanted, a string is there"),
+        ({"layers": "x"}, "layers: must be a list, not 'x'"),
         ({"layers": [{"mediaType": "x", "digest": B, "size": 1}]}, r"layers\[0\]: x is not a"),
-        ({"layers": [{"mediaType": OCI_LAYER, "digest": B, "size": -1}]}, r"layers\[0\].size: -1"),
-        ({"layers": [{"mediaType": OCI_LAYER, "digest": "../../x", "size": 1}]}, "no SHA-256"),
+        (
+            {"layers": [{"mediaType": OCI_LAYER, "digest": B, "size": -1}]},
+            r"layers\[0\].size: must be 0 to 1099511627776, not -1",
+        ),
+        ({"layers": [{"mediaType": OCI_LAYER, "digest": "../../x", "size": 1}]}, "not a SHA-256"),
         ({"layers": [{"mediaType": OCI_LAYER, "digest": B, "size": 1}] * 501}, "500 are allowed"),
-        ({"annotations": {"a": 1}}, r"annotations\['a'\]: a string is wanted"),
+        ({"annotations": {"a": 1}}, r"annotations.a: must be text, not 1"),
     ],
 )
 def test_bad_manifest_is_refused_by_its_path(changes: dict[str, Any], complaint: str) -> None:
@@ -256,11 +260,11 @@ def test_configuration_of_docker() -> None:
     ("config", "complaint"),
     [
         ({"config": {"Env": ["=x"]}}, r"config.Env\[0\]: a variable without a name"),
-        ({"config": {"Cmd": "sh"}}, "config.Cmd: a list is wanted"),
+        ({"config": {"Cmd": "sh"}}, "config.Cmd: must be a list"),
         ({"rootfs": {"type": "squash"}}, "rootfs.type"),
         ({"rootfs": {"diff_ids": ["sha512:00"]}}, r"rootfs.diff_ids\[0\]"),
-        ({"rootfs": {}, "history": {}}, "history: a list is wanted"),
-        ({}, "rootfs: an object is wanted, nothing is there"),
+        ({"rootfs": {}, "history": {}}, "history: must be a list, not an object"),
+        ({}, "rootfs: is required"),
     ],
 )
 def test_bad_configuration_is_refused_by_its_path(config: dict[str, Any], complaint: str) -> None:
@@ -325,6 +329,13 @@ def test_every_host_runs_its_own_best() -> None:
 
 
 def test_docker_index_is_read() -> None:
+    platform = {
+        "os": "linux",
+        "architecture": "arm",
+        "variant": "v7",
+        "os.version": "6.1",
+        "os.features": ["a"],
+    }
     value = {
         "schemaVersion": 2,
         "mediaType": DOCKER_INDEX,
@@ -333,13 +344,14 @@ def test_docker_index_is_read() -> None:
                 "mediaType": DOCKER_MANIFEST,
                 "digest": A,
                 "size": 1,
-                "platform": {"os": "linux", "architecture": "arm", "variant": "v7"},
+                "platform": platform,
             }
         ],
     }
     index = decode(value, DOCKER_INDEX)
     assert isinstance(index, Index)
-    assert index.manifests[0].platform == Platform("linux", "arm", "v7")
+    assert index.manifests[0].platform == Platform("linux", "arm", "v7", "6.1", ("a",))
+    assert describe(index.manifests[0])["platform"] == platform
 
 
 # Chain ids.

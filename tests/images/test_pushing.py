@@ -6,7 +6,7 @@ import random
 import shutil
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
@@ -14,11 +14,13 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from swarmlet.images.errors import (
+    BadManifest,
     ImageNotFound,
     RegistryDenied,
     RegistryError,
 )
 from swarmlet.images.http import Response
+from swarmlet.images.lists import push_list, read_images
 from swarmlet.images.manifest import OCI_INDEX, Platform
 from swarmlet.images.pushing import Departures, Pushed, find_address, find_names, push
 from swarmlet.images.reference import Reference, parse_reference
@@ -122,7 +124,7 @@ async def test_what_the_registry_has_is_not_sent(
     before, departures = len(registry.requests()), Departures()
     await push(store, named(registry, "team/twice:2"), departures=departures)
     assert states(departures) == ["Layer already exists"] * 3
-    assert not [line for line in registry.requests()[before + 1 :] if "uploads" in line]
+    assert not [line for line in registry.requests()[before:] if "uploads" in line]
 
 
 async def test_blobs_of_another_repository_are_mounted(
@@ -168,6 +170,39 @@ async def test_whole_index_is_pushed_and_of_a_part_the_manifest(
     again = named(registry, "team/part:1")
     await part.tag(INDEX.digest, str(again))
     assert (await push(part, again)).digest == IMAGE.digest
+
+
+async def test_images_at_a_registry_become_one_list(
+    tmp_path: Path, store: ImageStore, registry: RunningRegistry
+) -> None:
+    mine, pi = named(registry, "list/mine:1"), named(registry, "list/pi:1")
+    await load(store, mine)
+    await load(store, pi, oci_archive(ARM))
+    for name in (mine, pi):
+        await push(store, name)
+    policy, both = store.registries, named(registry, "list/both:1")
+    images = []
+    for name in (mine, pi):
+        data, (one,) = await read_images(name, policy, None, each=True)
+        assert (one.name, one.data) == (name, data)
+        images.append(one)
+    assert [one.target.platform for one in images] == [
+        Platform("linux", "amd64"),
+        Platform("linux", "arm64"),
+    ]
+    # A node without any of it has the registry take the blobs from its other repositories.
+    other = await new_store(tmp_path / "other")
+    digest = await push_list(other, both, images, policy, None)
+    data, found = await read_images(both, policy, None, each=True)
+    assert digest_of(data) == digest
+    assert [one.target.digest for one in found] == [IMAGE.digest, ARM.digest]
+    assert other.disk_usage().blob_bytes == 0
+    assert (await pull(other, both)).manifest_digest == IMAGE.digest
+    unsaid = replace(images[1], target=replace(images[1].target, platform=None))
+    with pytest.raises(BadManifest, match="does not say what it runs on"):
+        await push_list(other, both, [unsaid], policy, None)
+    with pytest.raises(RegistryError, match="is at another registry"):
+        await push_list(other, parse_reference("127.0.0.1:1/x"), images, policy, None)
 
 
 async def test_names_that_are_not_here(store: ImageStore, registry: RunningRegistry) -> None:

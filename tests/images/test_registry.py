@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import gzip
 import json
 import random
 import shutil
@@ -15,6 +16,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from swarmlet.images import pushing, searching
 from swarmlet.images.errors import (
     BlobNotFound,
     ImageNotFound,
@@ -22,8 +24,11 @@ from swarmlet.images.errors import (
     RegistryDenied,
     RegistryError,
     RegistryUnavailable,
+    WithoutTls,
 )
-from swarmlet.images.manifest import OCI_INDEX, Platform
+from swarmlet.images.http import READ_TIMEOUT
+from swarmlet.images.lookup import look_up
+from swarmlet.images.manifest import FOREIGN_LAYER, OCI_INDEX, OCI_LAYER, Platform
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Reference, parse_reference
 from swarmlet.images.registry import (
@@ -119,9 +124,19 @@ async def test_second_pull_asks_for_the_tag_alone(
     await pull(store, named(registry))
     before = len(registry.requests())
     await pull(store, named(registry))
-    async with Registry(named(registry)) as source:  # the log is behind; this is in it last
-        await source.resolve()
-    assert set(registry.requests()[before + 1 :]) <= {"HEAD /v2/team/web/manifests/1"}
+    assert set(registry.requests()[before:]) == {"HEAD /v2/team/web/manifests/1"}
+
+
+async def test_an_image_is_looked_at_and_not_fetched(
+    store: ImageStore, registry: RunningRegistry
+) -> None:
+    mirror = f"127.0.0.1:{free_port()}"  # nobody is there
+    policy = RegistryPolicy(mirrors={registry.host: (mirror,)})
+    image = await look_up(named(registry, "team/multi:1"), policy, "", store.platform)
+    assert (image.digest, image.id) == (INDEX.digest, IMAGE.id)
+    assert image.size == (await pull(store, named(registry, "team/multi:1"))).size
+    with pytest.raises(NoPlatform):
+        await look_up(named(registry, "team/multi:1"), policy, "", Platform("linux", "riscv64"))
 
 
 async def test_pull_by_digest(store: ImageStore, registry: RunningRegistry) -> None:
@@ -134,6 +149,16 @@ async def test_index_gives_this_platform(store: ImageStore, registry: RunningReg
     image = await pull(store, named(registry, "team/multi:1"))
     assert (image.digest, image.id) == (INDEX.digest, IMAGE.id)
     assert not store.has(ARM.digest)
+
+
+async def test_pull_and_push_for_other_nodes(store: ImageStore, registry: RunningRegistry) -> None:
+    arm, name = Platform("linux", "arm64"), named(registry, "team/multi:1")
+    assert (await pull(store, name, platform=arm)).id == ARM.id
+    await pull(store, name)
+    assert store.resolve(str(name)).id == IMAGE.id
+    await store.tag(str(name), str(named(registry, "team/pi:1")))
+    pushed = await pushing.push(store, named(registry, "team/pi:1"), platform=arm)
+    assert pushed.digest == ARM.digest
 
 
 async def test_index_without_this_platform(tmp_path: Path, registry: RunningRegistry) -> None:
@@ -168,7 +193,6 @@ async def test_peer_gives_what_it_has_and_the_registry_the_rest(
     before = len(registry.requests())
     async with Registry(named(registry)) as source:
         await store.fetch(IMAGE.digest, peer, source)
-        await source.resolve()
     asked = {line for line in registry.requests()[before:] if "/blobs/" in line}
     assert asked == {f"GET /v2/team/web/blobs/{noise}"}
     assert store.is_complete(IMAGE.digest)
@@ -261,10 +285,9 @@ async def test_registry_without_tls_is_refused_unless_named(
     store: ImageStore,
     registry: RunningRegistry,
     monkeypatch: pytest.MonkeyPatch,
-    impatient: None,
 ) -> None:
     monkeypatch.setattr("swarmlet.images.registry._is_loopback", lambda host: False)
-    with pytest.raises(RegistryError):
+    with pytest.raises(WithoutTls, match="not speak TLS; name it in insecure-registries"):
         await pull(store, named(registry))
     careless = RegistryPolicy(insecure=frozenset({registry.host}))
     store.registries = careless
@@ -280,6 +303,24 @@ async def test_broken_download_goes_on(store: ImageStore, registry: RunningRegis
     assert image.digest == IMAGE.digest
     assert not faults
     assert store.is_complete(IMAGE.digest)
+
+
+async def test_a_thread_takes_a_layer_as_far_as_it_comes(
+    registry: RunningRegistry, impatient: None
+) -> None:
+    digest, layer = next(item for item in IMAGE.blobs.items() if len(item[1]) > 1_000_000)
+    pieces: list[bytes] = []
+    faults = [Fault(answer=b"no TLS"), Fault(cut_after=1_000_000)]
+    async with (
+        faulty_proxy(registry.port, faults) as port,
+        Registry(named(port), rng=random.Random(0)) as source,
+        source.open_blob(digest, media_type=OCI_LAYER) as stream,
+    ):
+        assert stream.pour is not None
+        await trio.to_thread.run_sync(stream.pour, lambda piece: pieces.append(bytes(piece)))
+        assert 0 < len(b"".join(pieces)) < len(layer)
+        pieces += [chunk async for chunk in stream.chunks]
+    assert b"".join(pieces) == layer
 
 
 async def test_busy_registry_is_asked_again(store: ImageStore, registry: RunningRegistry) -> None:
@@ -309,6 +350,18 @@ async def test_busy_registry_is_asked_again(store: ImageStore, registry: Running
 async def test_nonsense_from_a_registry_is_an_error_with_a_reason(
     store: ImageStore, impatient: None, answer: bytes
 ) -> None:
+    reason = await ask_what_says(answer, store)
+    assert "127.0.0.1" in reason or "address" in reason
+
+
+async def test_a_page_that_asks_to_log_in_to_the_network_is_named(store: ImageStore) -> None:
+    page = b"<!DOCTYPE html><title>Welcome</title>"
+    head = f"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {len(page)}\r\n\r\n"
+    assert "answers with a web page" in await ask_what_says(head.encode() + page, store)
+
+
+async def ask_what_says(answer: bytes, store: ImageStore) -> str:
+    """Pull from a registry that says *answer* to all, and return the error."""
     async with trio.open_nursery() as nursery:
 
         async def serve(client: trio.SocketStream) -> None:
@@ -320,9 +373,35 @@ async def test_nonsense_from_a_registry_is_an_error_with_a_reason(
         port = listener.socket.getsockname()[1]
         with pytest.raises((RegistryError, BlobNotFound)) as caught:
             await pull(store, named(port))
-        assert "127.0.0.1" in str(caught.value) or "address" in str(caught.value)
         nursery.cancel_scope.cancel()
     assert store.images() == ()
+    return str(caught.value)
+
+
+async def test_images_are_found_by_a_part_of_their_name(
+    registry: RunningRegistry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found = await searching.search(f"{registry.host}/am/we", 25, RegistryPolicy(), None)
+    assert found == [searching.Hit(f"{registry.host}/team/web")]
+    assert not await searching.search(f"{registry.host}/nosuch", 25, RegistryPolicy(), None)
+
+    rows = [{"name": "nginx", "description": "A server", "star_count": 9, "is_official": True}]
+    asked: list[str] = []
+
+    class Index(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            asked.append(self.path)
+            answer = json.dumps({"results": [*rows, {"name": "me/nginx"}]}).encode()
+            self.send_response(200)
+            self.send_header("Content-Length", str(len(answer)))
+            self.end_headers()
+            self.wfile.write(answer)
+
+    with running_server(Index) as port:
+        monkeypatch.setattr(searching, "SEARCH_URL", f"http://127.0.0.1:{port}/v1/search")
+        found = await searching.search("ngin x", 2, RegistryPolicy(), None)
+    assert asked == ["/v1/search?q=ngin+x&n=2"]
+    assert found == [searching.Hit("nginx", "A server", 9, True), searching.Hit("me/nginx")]
 
 
 async def test_redirect_goes_without_credentials(
@@ -369,6 +448,42 @@ async def test_redirect_goes_without_credentials(
     assert set(seen_behind) == {None}
 
 
+async def test_a_layer_that_the_registry_may_not_give_comes_from_where_the_image_says(
+    store: ImageStore,
+) -> None:
+    layer = gzip.compress(tar_of(("licensed", b"bytes")))
+    document = json.loads(make_image(tar_of(("licensed", b"bytes"))).manifest)
+    blobs = make_image(tar_of(("licensed", b"bytes"))).blobs
+
+    class Plain(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(200 if self.path in paths else 404)
+            data = paths.get(self.path, b"")
+            self.send_header("Content-Length", str(len(data)))
+            self.end_headers()
+            if self.command == "GET":
+                self.wfile.write(data)
+
+        do_HEAD = do_GET  # noqa: N815
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    paths: dict[str, bytes] = {}
+    with running_server(Plain) as port:
+        [described] = document["layers"]
+        described |= {"digest": digest_of(layer), "size": len(layer)}
+        described |= {"mediaType": f"{FOREIGN_LAYER}+gzip"}
+        described |= {"urls": [f"http://127.0.0.1:{port}/gone", f"http://127.0.0.1:{port}/vendor"]}
+        manifest = json.dumps(document).encode()
+        config = document["config"]["digest"]
+        paths |= {f"/v2/a/manifests/{name}": manifest for name in ("1", digest_of(manifest))}
+        paths |= {f"/v2/a/blobs/{config}": blobs[config], "/vendor": layer}
+        image = await pull(store, named(port, "a:1"))
+    [top] = await store.unpack(image.digest)
+    assert (top / "licensed").read_bytes() == b"bytes"
+
+
 async def test_mirror_is_asked_first(store: ImageStore, registry: RunningRegistry) -> None:
     reference = parse_reference("registry.invalid/team/web:1")
     store.registries = RegistryPolicy(mirrors={"registry.invalid": (registry.host,)})
@@ -387,8 +502,11 @@ async def test_a_mirror_that_hangs_is_passed_over(
 
         listeners = await nursery.start(trio.serve_tcp, hang, 0)
         mirror = f"127.0.0.1:{listeners[0].socket.getsockname()[1]}"
-        tags = Tags(RegistryPolicy(mirrors={registry.host: (mirror,)}))
-        assert (await tags.resolve(named(registry))).digest == IMAGE.digest
+        policy = RegistryPolicy(mirrors={registry.host: (mirror,)})
+        assert (await Tags(policy).resolve(named(registry))).digest == IMAGE.digest
+        store.registries = policy
+        with trio.fail_after(0.5 * READ_TIMEOUT):  # nor is it asked for what the image is made of
+            await pull(store, named(registry))
         nursery.cancel_scope.cancel()
 
 

@@ -7,7 +7,7 @@ import gzip
 import json
 import lzma
 import os
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
@@ -23,7 +23,6 @@ from swarmlet.images.errors import (
     DigestMismatch,
     ImageInUse,
     ImageNotFound,
-    NoPlatform,
     NoSpace,
 )
 from swarmlet.images.manifest import OCI_INDEX, OCI_MANIFEST, Platform
@@ -379,7 +378,12 @@ async def test_stalled_source_is_given_up(
     class Stalls:
         @asynccontextmanager
         async def open_blob(
-            self, digest: Digest, *, offset: int = 0, media_type: str | None = None
+            self,
+            digest: Digest,
+            *,
+            offset: int = 0,
+            media_type: str | None = None,
+            urls: Sequence[str] = (),
         ) -> AsyncIterator[BlobStream]:
             async def chunks() -> AsyncGenerator[bytes, None]:
                 await trio.sleep_forever()
@@ -391,33 +395,6 @@ async def test_stalled_source_is_given_up(
     await store.fetch(image.digest, Stalls(), Shelf(image.blobs))
     assert trio.current_time() < 2 * STALL
     assert store.is_complete(image.digest)
-
-
-async def test_index_brings_the_image_of_this_host_only(store: ImageStore) -> None:
-    mine = make_image(tar_of(("a", b"amd64")))
-    other = make_image(tar_of(("a", b"arm64")), architecture="arm64")
-    index = make_index((other, "arm64/v8"), (mine, "amd64"))
-    image = await store.fetch(index.digest, Shelf(index.blobs))
-    assert (image.digest, image.id) == (index.digest, mine.id)
-    assert store.config(index.digest).architecture == "amd64"
-    assert not store.has(other.digest)
-    foreign = make_index((other, "arm64/v8"))
-    with pytest.raises(NoPlatform, match="it is for linux/arm64/v8"):
-        await store.fetch(foreign.digest, Shelf(foreign.blobs))
-
-
-async def test_archive_for_all_platforms_serves_every_node(tmp_path: Path) -> None:
-    mine = make_image(tar_of(("a", b"amd64")))
-    other = make_image(tar_of(("a", b"arm64")), architecture="arm64")
-    index = make_index((other, "arm64/v8"), (mine, "amd64"))
-    archive = oci_archive(index, "x:1", media_type="application/vnd.oci.image.index.v1+json")
-    manager = await open_store(tmp_path / "manager")
-    await manager.load(stream(archive))
-    await manager.collect([])
-    pi = ImageStore(tmp_path / "pi", platform=Platform("linux", "arm64", "v8"))
-    await pi.open()
-    image = await pi.fetch(manager.resolve("x:1").digest, manager)
-    assert (image.digest, image.id) == (index.digest, other.id)
 
 
 async def test_image_that_does_not_fit_is_refused_before_it_comes(tmp_path: Path) -> None:
@@ -496,6 +473,29 @@ async def test_remove_by_id_wants_force_for_many_names(store: ImageStore) -> Non
     assert removal.deleted == (image.id,)
 
 
+async def test_remove_by_id_leaves_the_image_of_a_running_container(store: ImageStore) -> None:
+    image = make_image(tar_of(("a", b"1")))
+    await store.load(stream(oci_archive(image, "x:1", "y:1")))
+    used = {image.digest}
+    with pytest.raises(ImageInUse, match="cannot be forced"):
+        await store.remove(image.id, force=True, pins=used, running=used)
+    assert store.images()[0].references == ("x:1", "y:1")
+    assert (await store.remove("x:1", force=True, pins=used, running=used)).untagged == ("x:1",)
+
+
+async def test_an_image_has_the_size_of_its_files(store: ImageStore) -> None:
+    """As in Docker: not that of the download."""
+    layer = tar_of(("a", b"1" * 5000), ("b", b"2" * 3000))
+    image = make_image(layer)
+    await store.load(stream(oci_archive(image, "x:1")))
+    (listed,) = store.images()
+    assert store.find(listed.digest).size < 2000  # it is compressed
+    assert 8000 < listed.size < len(layer)
+    await store.unpack(image.digest)
+    (listed,) = store.images()
+    assert listed.size == sum(listed.layers.values()) == 8000
+
+
 async def test_pinned_image_stays_whatever_is_asked(store: ImageStore) -> None:
     image = make_image(tar_of(("a", b"1")))
     await store.load(stream(oci_archive(image, "x:1")))
@@ -515,7 +515,9 @@ async def test_shared_layers_stay_for_the_other_image(store: ImageStore) -> None
     await store.load(stream(oci_archive(one, "x:1")))
     await store.load(stream(oci_archive(two, "x:2")))
     await store.unpack(two.digest)
-    await store.remove("x:1")
+    idle = store.idle_bytes({two.digest})
+    assert 0 < idle < store.idle_bytes({one.digest}) < store.idle_bytes(())
+    assert (await store.remove("x:1")).freed_bytes == idle
     assert store.is_complete(two.digest)
     assert len(store.layers(two.digest)) == 2
 
@@ -544,7 +546,12 @@ async def test_collect_spares_what_is_on_its_way(
     class Slow(Shelf):
         @asynccontextmanager
         async def open_blob(
-            self, digest: Digest, *, offset: int = 0, media_type: str | None = None
+            self,
+            digest: Digest,
+            *,
+            offset: int = 0,
+            media_type: str | None = None,
+            urls: Sequence[str] = (),
         ) -> AsyncIterator[BlobStream]:
             if len(self.asked) == 3:
                 arrived.set()

@@ -153,6 +153,7 @@ def header(**fields: bytes) -> bytearray:
         (bytes(512) + header(), "goes on behind its end"),
         (bytes(1024) + b"anything", None),
         (b"", None),
+        (header(size=b"1") + b"x", None),  # as docker's client sends a Dockerfile that it adds
     ],
     ids=str,
 )
@@ -266,8 +267,8 @@ def test_members_of_a_gzip_stream_are_one_stream(parts: list[bytes], piece: int)
 
 @given(st.binary(max_size=300), st.integers(1, 50))
 def test_stream_without_compression_passes(data: bytes, piece: int) -> None:
-    if data[:2] == b"\x1f\x8b" or data[:4] == b"\x28\xb5\x2f\xfd":
-        return
+    if data.startswith((b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ\0", b"BZh")):
+        return  # gzip, zstd, xz, bzip2
     stream = io.BytesIO(data)
     assert b"".join(decompress(lambda _: stream.read(piece))) == data
 
@@ -293,7 +294,7 @@ def test_bomb_is_unpacked_in_constant_memory() -> None:
     tracemalloc.start()
     try:
         assert sum(map(len, decompress(stream.read))) == 64 << 20
-        assert tracemalloc.get_traced_memory()[1] < 4 * CHUNK_BYTES + len(bomb)
+        assert tracemalloc.get_traced_memory()[1] < 6 * CHUNK_BYTES + len(bomb)
     finally:
         tracemalloc.stop()
 

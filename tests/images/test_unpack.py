@@ -362,7 +362,7 @@ def test_layer_larger_than_its_limit_is_refused(room: Path) -> None:
         unpack(room, ("a", bytes(200_000)), limits=limits)
     padded = tar_of(("b", b"")) + bytes(4 * CHUNK_BYTES)
     limits = Limits(layer_bytes_max=2 * CHUNK_BYTES, free_bytes_min=0)
-    with pytest.raises(BadLayer, match="larger than 524288 bytes"):
+    with pytest.raises(BadLayer, match=f"larger than {2 * CHUNK_BYTES} bytes"):
         unpack_layer(io.BytesIO(padded), room / "layer", [], limits)
 
 

@@ -8,7 +8,7 @@ namespace of a lab can be seen from it.
 
 A host is killed as a power cut kills: its first process gets SIGKILL, and the kernel ends all
 others of its PID namespace at the same moment, takes its mounts and its network away, and leaves
-the disk. `reboot` makes the namespaces anew.
+the disk. `reboot` makes the namespaces again.
 
     async with Lab(3) as lab:
         h1, h2, h3 = lab.hosts

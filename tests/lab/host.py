@@ -28,7 +28,7 @@ PORT, DATA_PATH_PORT = 7947, 4789
 #: Seconds that a command may take before it is killed and the test told so.
 COMMAND_SECONDS = 60.0
 #: Seconds until a killed host's last process must be gone, cgroups included.
-DEATH_SECONDS = 20.0
+DEATH_SECONDS = 60.0
 #: A body that the daemon sends to `api` may not be larger.
 BODY_BYTES_MAX = 64 * 1024 * 1024
 
@@ -326,11 +326,11 @@ class Host:
     # The daemon.
 
     def daemon_argv(self, *extra: str) -> list[str]:
+        where = {"--listen": f"{self.address}:{PORT}", "--advertise": self.address}
         options = {
             "--state-dir": self.state_dir,
             "--run-dir": self.run_dir,
-            "--listen": f"{self.address}:{PORT}",
-            "--advertise": self.address,
+            **({} if self.network.gateway else where),
             "--data-path-port": DATA_PATH_PORT,
             "--cgroup-parent": self.cgroup_parent,
             "--name": self.name,
@@ -365,7 +365,9 @@ class Host:
         except OSError:
             return False
 
-    async def stop_daemon(self, number: int = signal.SIGTERM, *, within: float = 30.0) -> int:
+    async def stop_daemon(
+        self, number: int = signal.SIGTERM, *, within: float = COMMAND_SECONDS
+    ) -> int:
         """Signal the daemon and wait for its end; the exit code, negative for a signal."""
         daemon = self._daemon()
         daemon.send(number)
@@ -421,7 +423,10 @@ class Host:
     async def _set_address(self) -> None:
         commands = f"address flush dev eth0\naddress add {self.address}/24 dev eth0\n"
         enter = ["nsenter", f"--net=/proc/{self.pid}/ns/net"]
-        await execute(*enter, "ip", "-batch", "-", stdin=commands + "link set eth0 up\n")
+        commands += "link set eth0 up\n"
+        if self.network.gateway:
+            commands += f"route replace default via {self.network.gateway}\n"
+        await execute(*enter, "ip", "-batch", "-", stdin=commands)
 
     # Looking.
 

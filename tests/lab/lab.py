@@ -14,6 +14,7 @@ from tests.lab import ownership
 from tests.lab.door import Door
 from tests.lab.host import Completed, Host
 from tests.lab.network import CLIENT, LabError, Network, address, between
+from tests.lab.router import Site
 
 #: Hosts that the addresses of a lab have room for; memory ends sooner.
 HOSTS_MAX = 100
@@ -22,16 +23,19 @@ HOSTS_MAX = 100
 class Lab:
     """*hosts* running hosts on one network, from `async with` on to its end.
 
-    With *kept* they outlive the process that made them, until `scripts/lab --remove`.
+    The last *behind* of them are each behind a router of its own. With *kept* they outlive the
+    process that made them, until `scripts/lab --remove`.
     """
 
-    def __init__(self, hosts: int = 3, *, kept: bool = False) -> None:
+    def __init__(self, hosts: int = 3, *, behind: int = 0, kept: bool = False) -> None:
         assert 0 <= hosts <= HOSTS_MAX, f"a lab has up to {HOSTS_MAX} hosts, not {hosts}"
         self.kept = kept
         self.number = 0
         self.folder = Path()
         self.hosts: list[Host] = []
         self._wanted = hosts
+        self._behind = behind
+        self.sites: list[Site] = []
         self._network: Network | None = None
 
     @property
@@ -51,8 +55,14 @@ class Lab:
         try:
             await self._network.up(kept=self.kept)
             ownership.write_handle(self.folder / "network", self._network.pid)
-            for _ in range(self._wanted):
-                self._furnish()
+            for number in range(self._wanted):
+                if number >= self._wanted - self._behind:
+                    site = Site(self._network, len(self.sites), self.folder)
+                    self.sites.append(site)
+                    await site.up(kept=self.kept)
+                    self._furnish(site)
+                else:
+                    self._furnish()
             async with trio.open_nursery() as nursery:
                 for host in self.hosts:
                     nursery.start_soon(host.boot)
@@ -84,10 +94,12 @@ class Lab:
         await host.boot()
         return host
 
-    def _furnish(self) -> Host:
+    def _furnish(self, site: Site | None = None) -> Host:
         number = len(self.hosts) + 1
         folder = self.folder / f"h{number}"
-        host = Host(self.number, number, folder, self.network, kept=self.kept)
+        host = Host(self.number, number, folder, site or self.network, kept=self.kept)
+        if site is not None:
+            host.address = site.address_of(1)
         (folder / "etc").mkdir(parents=True)
         names = "".join(
             f"{address(self.number, n)} h{n}\n" for n in range(1, max(self._wanted, number) + 1)
@@ -108,14 +120,16 @@ class Lab:
         finally:
             for host in self.hosts:
                 host.bury()
-            self.network.down()
+            for network in (*self.sites, self.network):
+                network.down()
             await trio.to_thread.run_sync(ownership.remove, self.number)
 
     def leave(self) -> None:
         """Let go of a kept lab: it goes on without this process."""
         for host in self.hosts:
             host.release()
-        self.network.release()
+        for network in (*self.sites, self.network):
+            network.release()
 
     # A machine on the LAN that is not a host.
 
@@ -156,6 +170,10 @@ class Lab:
         for host in hosts or self.hosts:
             self.network.losses[host.number] = percent
         await self.network.spoil()
+
+    async def narrow(self, host: Host, mtu_bytes: int) -> None:
+        """The line to *host* loses all that is larger, whatever its interface says."""
+        await self.network.narrow(host.number, mtu_bytes)
 
     async def mend(self) -> None:
         """End partitions, one-way cuts and losses. Pulled cables stay pulled: `host.heal`."""

@@ -78,6 +78,7 @@ class Network:
     def __init__(self, lab: int, folder: Path) -> None:
         self.lab = lab
         self.folder = folder
+        self.gateway = ""  # where its hosts send what is for others; "": nowhere
         self.cuts: set[Pair] = set()
         self.losses: dict[int, int] = {}
         self._holder: subprocess.Popen[bytes] | None = None
@@ -106,11 +107,10 @@ class Network:
             env={"PATH": os.defpath, MARK: str(self.lab)},
         )
         await read_line(self._holder, "ready")
-        gateway = address(self.lab, CLIENT)
         await self._ip(
             "link set lo up",
             "link add br0 type bridge stp_state 0 forward_delay 0",
-            f"address add {gateway}/24 dev br0",
+            f"address add {self.gateway or address(self.lab, CLIENT)}/24 dev br0",
             "link set br0 up",
         )
 
@@ -135,6 +135,10 @@ class Network:
     async def carrier(self, number: int, state: str) -> None:
         """Pull (`down`) or plug in (`up`) the cable of a host."""
         await self._ip(f"link set p{number} {state}")
+
+    async def narrow(self, number: int, mtu_bytes: int) -> None:
+        """Have a host's port drop larger packets in silence, but for the bytes of a VLAN's tag."""
+        await self._ip(f"link set p{number} mtu {mtu_bytes}")
 
     async def spoil(self) -> None:
         """Put the faults that are written down in `cuts` and `losses` into the kernel, at once."""

@@ -1,7 +1,8 @@
 """A folder whose server does not answer, as of an NFS server that has gone away.
 
 `python -m tests.lab.silent FOLDER` mounts an empty file system there by FUSE. Whoever looks for the
-name `silence` in it waits in the kernel, where no signal reaches him, until this process ends.
+name `silence` in it waits in the kernel, where no signal reaches him, until this process ends. It
+prints a line for each of them: before it has read the question, a signal still ends the wait.
 """
 
 from __future__ import annotations
@@ -54,6 +55,8 @@ def main() -> None:
         if (said := answer(operation, question[QUESTION.size :])) is not None:
             code, text = said
             os.write(device, ANSWER.pack(ANSWER.size + len(text), -code, number) + text)
+        elif operation == 1:
+            print("silent", flush=True)
 
 
 if __name__ == "__main__":

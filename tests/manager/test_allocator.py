@@ -6,6 +6,7 @@ import dataclasses
 
 import pytest
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import PORT_CHOICE, Allocator, Exhausted, refuse_on_ingress
 from swarmlet.model import (
     EndpointMode,
@@ -16,7 +17,9 @@ from swarmlet.model import (
     PublishMode,
     ServiceSpec,
 )
-from swarmlet.model.validation import SpecError
+from swarmlet.model.specs import Subnet
+from swarmlet.model.subnets import ipv6_beside
+from swarmlet.state import SCHEMA
 from tests.manager.world import World, addresses, on_network, service_spec
 
 
@@ -50,6 +53,20 @@ def test_an_address_just_left_is_the_last_to_be_given_again() -> None:
     assert len(set(seen)) == 30
 
 
+def test_addresses_come_of_the_range_and_none_is_one_that_is_reserved() -> None:
+    world = World(1)
+    shop = world.add_network("shop", subnet="10.9.0.0/24")
+    # Of IPv6 a task has the same place: the camera's is that of 10.9.0.131.
+    reserved = {"printer": "10.9.0.130", "camera": "fd00::83"}
+    spec = dataclasses.replace(shop.spec, ip_range="10.9.0.128/29", reserved=reserved)
+    world.write(dataclasses.replace(shop, spec=spec, subnet_ipv6="fd00::/64"))
+    web = world.add_service(on_network(service_spec(replicas=5), shop))
+    world.tick(5)
+    given = {address for _, address in addresses(world.tasks(web))}
+    given.add(world.state.services[web].virtual_addresses[0].address)
+    assert given == {f"10.9.0.{last}" for last in range(128, 136) if last not in (130, 131)}
+
+
 def test_a_full_network_says_so_and_its_tasks_wait() -> None:
     world = World(1)
     tiny = world.add_network("tiny", subnet="10.9.0.0/29")  # gateway, VIP: four are left
@@ -58,6 +75,23 @@ def test_a_full_network_says_so_and_its_tasks_wait() -> None:
     assert len(world.running(web)) == 4
     with pytest.raises(Exhausted, match=r"network tiny \(10.9.0.0/29\) has no free address"):
         Allocator(world.state, world.rng).address(tiny.id)
+
+
+def test_when_a_subnet_is_full_addresses_come_of_the_next() -> None:
+    world = World(1)
+    facts = dataclasses.replace(world.state.nodes[NodeId("n1")].facts, schema=SCHEMA)
+    world.edit_node("n1", facts=facts)
+    tiny = world.add_network("tiny", subnet="10.9.0.0/29")
+    second = Subnet(subnet="10.3.0.0/24", gateway="10.3.0.1", ip_range="10.3.0.128/25")
+    reserved = {"camera": str(ipv6_beside("10.3.0.128", tiny.subnet, "fd00::/64"))}
+    spec = dataclasses.replace(tiny.spec, more=(second,), reserved=reserved)
+    world.write(dataclasses.replace(tiny, spec=spec, subnet_ipv6="fd00::/64"))
+    web = world.add_service(on_network(service_spec(replicas=6), tiny))
+    world.tick(5)
+    given = sorted(address for _, address in addresses(world.tasks(web)))
+    assert given == ["10.3.0.129", "10.3.0.130", *(f"10.9.0.{last}" for last in range(3, 7))]
+    with pytest.raises(SpecError, match=r"10.3.0.0/16 overlaps 10.3.0.0/24 of network tiny"):
+        world.add_network("other", subnet="10.3.0.0/16")
 
 
 def test_networks_do_not_overlap_and_have_a_vni_each() -> None:

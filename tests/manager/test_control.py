@@ -10,11 +10,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.manager import reaper
 from swarmlet.manager.control import Control, Pinned
-from swarmlet.manager.errors import BadRequest, Conflicting, TooLarge
+from swarmlet.manager.errors import BadRequest, Conflicting, OutOfSequence, TooLarge
 from swarmlet.manager.leadership import Leadership
 from swarmlet.model import (
+    Availability,
     ClusterSpec,
     ContainerTemplate,
     JoinToken,
@@ -24,8 +26,10 @@ from swarmlet.model import (
     Replicated,
     Role,
     ServiceSpec,
+    UpdatePhase,
+    UpdateStatus,
 )
-from swarmlet.model.validation import SpecError
+from swarmlet.state import Draft
 from swarmlet.swim.knobs import read_settings
 from tests.manager.leading import lead
 from tests.manager.world import World, on_network, service_spec, with_task
@@ -58,6 +62,41 @@ async def test_a_service_that_is_as_large_as_may_be_can_be_changed() -> None:
         changed = spec(letter)
         service = await control.update_service(service.id, changed, version=service.version)
         assert service.spec.task == changed.task
+
+
+async def test_only_a_change_of_the_spec_puts_a_user_out_of_sequence() -> None:
+    leadership = lead(World(1))
+    control = control_of(leadership)
+    service = await control.create_service(service_spec())
+    node = leadership.store.state.nodes[NodeId("n1")]
+    update = UpdateStatus(phase=UpdatePhase.COMPLETED)
+    facts = dataclasses.replace(node.facts, hostname="renamed")
+    by_managers = Draft(leadership.store.state)
+    by_managers.put(dataclasses.replace(service, update=update))
+    by_managers.put(dataclasses.replace(node, facts=facts))
+    await leadership.commit(by_managers)
+    changed = dataclasses.replace(service.spec, labels={"a": "b"})
+    drained = dataclasses.replace(node.spec, availability=Availability.DRAIN)
+    await control.update_service(service.id, changed, version=service.version)
+    assert (await control.update_node(node.id, drained, version=node.version)).facts == facts
+    with pytest.raises(OutOfSequence):
+        await control.update_service(service.id, service.spec, version=service.version)
+    with pytest.raises(OutOfSequence):
+        await control.update_node(node.id, node.spec, version=node.version)
+
+
+async def test_any_change_counts_where_an_older_release_did_not_keep_that_of_the_spec() -> None:
+    leadership = lead(World(1))
+    stored = dataclasses.replace(leadership.store.state.nodes[NodeId("n1")], settled_after=-1)
+    for _ in range(2):
+        draft = Draft(leadership.store.state)
+        draft.put(stored)
+        await leadership.commit(draft)
+    latest = leadership.store.state.nodes[stored.id].version
+    control = control_of(leadership)
+    with pytest.raises(OutOfSequence):
+        await control.update_node(stored.id, stored.spec, version=latest - 1)
+    await control.update_node(stored.id, stored.spec, version=latest)
 
 
 async def test_a_full_network_is_a_conflict_and_says_what_to_do() -> None:

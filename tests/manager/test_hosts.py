@@ -6,6 +6,7 @@ import dataclasses
 
 import pytest
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import PORT_CHOICE, SPARE_POOLS, Allocator
 from swarmlet.manager.hosts import address_faults, faults_by_task, port_faults, usable_host
 from swarmlet.model import (
@@ -17,7 +18,6 @@ from swarmlet.model import (
     ServiceId,
     ServiceSpec,
 )
-from swarmlet.model.validation import SpecError
 from swarmlet.session import HeldPort, HostView, Surrounding
 from tests.manager.world import World, service_spec
 

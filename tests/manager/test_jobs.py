@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import dataclasses
+from datetime import UTC, datetime
+from typing import Any
 
+import pytest
+
+from swarmlet.fields.errors import SpecError
 from swarmlet.model import (
     ClusterSpec,
     Desired,
     GlobalJob,
+    Overlap,
     ReplicatedJob,
     RestartCondition,
     RestartPolicy,
+    Schedule,
     ServiceId,
     ServiceMode,
     ServiceSpec,
     TaskState,
 )
+from swarmlet.model.schedules import check_schedule, next_due
 from tests.manager.world import World, service_spec, with_task
 
 ON_FAILURE = RestartPolicy(condition=RestartCondition.ON_FAILURE, delay=0.0)
@@ -132,6 +140,69 @@ def test_a_global_job_runs_once_on_every_node_and_on_those_that_join() -> None:
     assert world.nodes_of(one) == ["late"]
     run_to_the_end(world, one, most=1)
     assert "late" in completed(world, one)
+
+
+def scheduled(overlap: Overlap = Overlap.ALLOW, **more: Any) -> ServiceSpec:
+    """A job for each full minute."""
+    schedule = Schedule(cron="* * * * *", overlap=overlap, **more)
+    return dataclasses.replace(job(ReplicatedJob()), schedule=schedule)
+
+
+def test_a_job_with_a_schedule_runs_when_it_is_due_and_not_before() -> None:
+    world = World(2)
+    one = world.add_service(scheduled(history=2))
+    world.tick(int(59 - world.now % 60))
+    assert not world.tasks(one)
+    for _ in range(4):
+        world.tick(5)
+        (task,) = world.running(one)
+        world.complete(task.id)
+        world.tick(55)
+    assert len([task for task in world.tasks(one) if task.completed]) == 2
+    world.update(one, scheduled(suspended=True))
+    run_to_the_end(world, one, most=1)
+    before = world.changes
+    world.tick(300)
+    assert world.changes == before
+    world.update(one, with_task(scheduled(suspended=True), force_update=1))
+    world.tick(5)
+    assert len(world.running(one)) == 1, "by hand it runs at once"
+
+
+@pytest.mark.parametrize(("overlap", "count"), [("allow", 3), ("forbid", 1), ("replace", 1)])
+def test_a_run_that_is_due_while_the_last_one_goes_on(overlap: str, count: int) -> None:
+    world = World(2)
+    one = world.add_service(scheduled(Overlap(overlap)))
+    world.tick(int(70 - world.now % 60))
+    first = world.running(one)
+    world.tick(120)
+    running = world.running(one)
+    assert len(running) == count
+    assert (first[0].id in {task.id for task in running}) == (overlap != "replace")
+
+
+def test_runs_that_were_missed_are_made_up_for_by_one() -> None:
+    world = World(1)
+    one = world.add_service(scheduled())
+    world.now += 3600
+    world.tick(5)
+    (task,) = world.running(one)
+    world.complete(task.id)
+    world.tick(5)
+    assert len(world.tasks(one)) == 1
+
+
+def test_a_schedule_follows_the_clocks_of_its_place() -> None:
+    night = Schedule(cron="30 2 * * *", time_zone="Europe/Berlin")
+    winter = datetime(2026, 1, 5, 12, tzinfo=UTC).timestamp()
+    summer = datetime(2026, 7, 5, 12, tzinfo=UTC).timestamp()
+    hours = [datetime.fromtimestamp(next_due(night, at), UTC).hour for at in (winter, summer)]
+    assert hours == [1, 0]
+    for bad in (Schedule(cron="* * *"), Schedule(cron="0 0 31 2 *"), Schedule(cron="@often")):
+        with pytest.raises(SpecError, match="is not a schedule"):
+            check_schedule(bad, "schedule")
+    with pytest.raises(SpecError, match="tzdata"):
+        check_schedule(Schedule(cron="@daily", time_zone="Europe/Atlantis"), "schedule")
 
 
 def test_a_removed_job_leaves_nothing() -> None:

@@ -7,15 +7,33 @@ import dataclasses
 import pytest
 
 from swarmlet.codec import BadMessage, pack
-from swarmlet.manager import levels
-from swarmlet.manager.errors import ControlError
+from swarmlet.manager import containerendpoints, levels, networks
+from swarmlet.manager.allocator import Allocator
+from swarmlet.manager.errors import ControlError, Denied
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.writing import Writer
-from swarmlet.model import Cluster, ClusterId, Config, NodeId, NodeSpec, Role, Table
+from swarmlet.model import (
+    Cluster,
+    ClusterId,
+    Config,
+    ContainerEndpoint,
+    ContainerTemplate,
+    Endpoint,
+    EndpointSpec,
+    Healthcheck,
+    Network,
+    NetworkSpec,
+    NodeId,
+    NodeSpec,
+    PortConfig,
+    Role,
+    Table,
+)
+from swarmlet.model.specs import Subnet
 from swarmlet.state import SCHEMA, SINCE, ClusterState, Draft
 from swarmlet.store import COMMAND_FORMAT, Store
 from tests.manager.leading import lead
-from tests.manager.world import World
+from tests.manager.world import World, on_network, service_spec, with_task
 
 
 def world_of(*schemas: int, level: int) -> World:
@@ -41,6 +59,74 @@ def test_the_level_rises_with_the_last_manager_and_never_falls() -> None:
     assert level_after(SCHEMA, SCHEMA - 1, level=SCHEMA) is None
     # This leader cannot speak for what it does not know itself.
     assert level_after(SCHEMA + 1, SCHEMA + 1, level=SCHEMA - 1) == SCHEMA
+
+
+def test_networks_with_what_an_older_leader_would_pass_over_wait_for_its_upgrade() -> None:
+    def create(level: int) -> str:
+        world = world_of(SCHEMA, level, level=level)
+        allocator = Allocator(world.state, world.rng)
+        spec = NetworkSpec(name="six", ipv6=True)
+        return networks.create(
+            world.state, Draft(world.state), spec, allocator, lead(world)
+        ).subnet_ipv6
+
+    assert create(SCHEMA).endswith("::/64")
+    with pytest.raises(ControlError, match=r"IPv6, .* upgrade n2 first"):
+        create(levels.POOLS - 1)
+
+
+@pytest.mark.parametrize(
+    "container",
+    [
+        ContainerTemplate(image="a", ready_check=Healthcheck(test=("CMD", "true"))),
+        ContainerTemplate(image="a", healthcheck=Healthcheck(test=("CMD-SHELL", "grpc://:9"))),
+    ],
+)
+def test_a_ready_check_is_for_nodes_that_ask_it(container: ContainerTemplate) -> None:
+    spec = with_task(service_spec(replicas=4), container=container)
+    with pytest.raises(ControlError, match=r"ready checks.* upgrade n1 first"):
+        levels.check_service(world_of(levels.CHECKS - 1, level=levels.CHECKS - 1).state, spec)
+    world = world_of(SCHEMA, level=SCHEMA)
+    web = world.add_service(spec)
+    world.tick(5)
+    assert {task.node for task in world.running(web)} == {"n1"}, "n2 is of the first release"
+
+
+def test_a_port_at_an_ipv6_address_waits_for_the_last_worker_too() -> None:
+    endpoint = EndpointSpec(ports=(PortConfig(target=80, ip="fd00::1"),))
+    spec = dataclasses.replace(service_spec(), endpoint=endpoint)
+    with pytest.raises(ControlError, match=r"IPv6 address .* upgrade n2 first"):
+        levels.check_service(world_of(SCHEMA, level=SCHEMA).state, spec)
+
+
+def test_a_network_of_several_subnets_is_for_nodes_that_know_all_of_them() -> None:
+    more = (Subnet(subnet="10.2.0.0/24"),)
+    spec = NetworkSpec(name="wide", subnet="10.1.0.0/24", more=more, attachable=True)
+
+    def create(world: World) -> Network:
+        draft, allocator = Draft(world.state), Allocator(world.state, world.rng)
+        made = networks.create(world.state, draft, spec, allocator, lead(world))
+        world.commit(draft.change())
+        return made
+
+    with pytest.raises(ControlError, match=r"several subnets .* upgrade n2 first"):
+        create(world_of(SCHEMA, levels.SUBNETS - 1, level=levels.SUBNETS - 1))
+    world = world_of(SCHEMA, level=SCHEMA)
+    wide = create(world)
+    assert [one.gateway for one in wide.subnets] == ["10.1.0.1", "10.2.0.1"]
+    web = world.add_service(on_network(service_spec(replicas=4), wide))
+    world.tick(5)
+    assert {task.node for task in world.running(web)} == {"n1"}, "n2 is of the first release"
+    asked = ContainerEndpoint(
+        id="c",
+        container="c",
+        node=NodeId("n2"),
+        endpoint=Endpoint(network=wide.id, address="", mac=""),
+    )
+    with pytest.raises(Denied, match="has several subnets, of which this node's release knows one"):
+        containerendpoints.put(
+            world.state, Draft(world.state), asked, Allocator(world.state, world.rng)
+        )
 
 
 async def test_a_table_that_an_older_manager_does_not_know_waits_for_its_upgrade(

@@ -8,6 +8,8 @@ import itertools
 from swarmlet.codec import pack
 from swarmlet.manager import reaper
 from swarmlet.manager.changes import changes_of
+from swarmlet.manager.decisions import straight
+from swarmlet.manager.orchestrator import TASKS_A_STEP, reconcile_in_steps
 from swarmlet.manager.placement import is_met, parse
 from swarmlet.model import (
     Availability,
@@ -34,6 +36,13 @@ def test_replicas_spread_over_the_nodes() -> None:
     web = world.add_service(service_spec(replicas=3))
     world.tick(5)
     assert world.nodes_of(web) == ["n1", "n2", "n3"]
+
+
+def test_a_look_at_many_services_lets_others_have_their_turn() -> None:
+    world = World(1)
+    for number in range(4):
+        world.add_service(service_spec(f"s{number}", replicas=TASKS_A_STEP // 2))
+    assert len(list(reconcile_in_steps(world.view, straight))) == 2
 
 
 def test_a_settled_cluster_writes_nothing() -> None:
@@ -323,10 +332,11 @@ def test_architectures_go_by_both_of_their_names() -> None:
     nodes = [world.state.nodes[NodeId(name)] for name in ("n1", "n2")]
 
     def met(text: str) -> list[bool]:
-        return [is_met(parse(text), node) for node in nodes]
+        return [any(is_met(one, node) for one in parse(text)) for node in nodes]
 
     assert met("node.platform.arch==x86_64") == met("node.platform.arch == AMD64") == [True, False]
     assert met("node.platform.arch!=x86_64") == met("node.platform.arch==aarch*") == [False, True]
+    assert met("node.role==none || node.platform.arch==x86_64") == [True, False]
 
 
 def test_a_pending_task_says_why() -> None:

@@ -7,6 +7,7 @@ import random
 
 import pytest
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.manager import payloads
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
 from swarmlet.model import (
@@ -18,7 +19,6 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
-from swarmlet.model.validation import SpecError
 from swarmlet.session import RECORDS_BYTES_MAX, RECORDS_MAX, Kind, in_pieces
 from swarmlet.state import Draft
 from tests.manager.test_assignments import of_kind, told
@@ -81,7 +81,7 @@ def test_what_a_service_uses_stays_until_its_update_has_ended() -> None:
 def test_what_cannot_be_kept_is_refused() -> None:
     world = World(1)
     add(world, "token")
-    with pytest.raises(Conflicting, match="secret token exists already"):
+    with pytest.raises(Conflicting, match="secret token already exists"):
         add(world, "token")
     for data in (b"", bytes(payloads.DATA_BYTES_MAX + 1)):
         with pytest.raises(SpecError, match="a secret has 1 to 512000"):

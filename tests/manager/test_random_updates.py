@@ -82,7 +82,7 @@ class Story:
                 world.change_leader()
 
     def _promise(self) -> None:
-        """All is as it was asked for: begin to count anew."""
+        """All is as it was asked for: begin to count again."""
         self.served, self.away = self.tasks, 0
 
     def check(self) -> None:

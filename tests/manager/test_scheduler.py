@@ -8,15 +8,21 @@ import pytest
 
 from swarmlet.model import (
     HOST_NETWORK,
+    Companion,
+    ContainerTemplate,
     EndpointSpec,
     NetworkAttachment,
     NodeId,
     Placement,
     PortConfig,
+    Protocol,
     PublishMode,
+    ServiceId,
     UpdateConfig,
     UpdateOrder,
 )
+from swarmlet.session import HostView
+from swarmlet.state import SCHEMA
 from tests.manager.world import World, service_spec, with_task
 
 
@@ -110,3 +116,60 @@ def test_what_failed_in_one_version_does_not_keep_the_next_one_away() -> None:
     world.update(web, service_spec(replicas=2))
     world.tick(60)
     assert world.nodes_of(web) == ["n1", "n2"]
+
+
+def test_a_node_of_an_older_release_gets_no_task_of_several_containers() -> None:
+    world = World(2)
+    node = next(iter(world.state.nodes.values()))
+    world.write(dataclasses.replace(node, facts=dataclasses.replace(node.facts, schema=SCHEMA)))
+    side = Companion(name="side", container=ContainerTemplate(image="side"))
+    one = world.add_service(with_task(service_spec(), companions=(side,)))
+    world.tick(3)
+    assert {task.node for task in world.tasks(one)} == {node.id}
+
+
+def test_tasks_go_where_the_kernel_speaks_the_protocol_of_their_ports() -> None:
+    world = World(3)
+    first, second, third = world.state.nodes
+    without = HostView(lacks=("sctp",))
+    world.hosts = {first: without, third: without}
+    port = PortConfig(target=5000, published=5000, protocol=Protocol.SCTP)
+    endpoint = EndpointSpec(ports=(port,))
+    web = world.add_service(dataclasses.replace(service_spec(replicas=2), endpoint=endpoint))
+    world.tick(3)
+    assert world.nodes_of(web) == [second, second]
+    world.hosts[second] = without
+    signal = dataclasses.replace(
+        service_spec("signal"),
+        endpoint=EndpointSpec(ports=(dataclasses.replace(port, published=5001),)),
+    )
+    world.add_service(signal)
+    world.tick(3)
+    assert set(world.explanations.values()) == {
+        "no suitable node (no SCTP in the kernel on 3 nodes)"
+    }
+
+
+def test_tasks_go_where_their_devices_are_and_share_none_of_their_own() -> None:
+    world = World(3)
+    first, second, _ = world.state.nodes
+    world.hosts = {
+        first: HostView(devices=("nvidia.com/gpu:1", "nvidia.com/gpu=0")),
+        second: HostView(devices=("nvidia.com/gpu:2", "nvidia.com/gpu=0", "nvidia.com/gpu=1")),
+    }
+
+    def service(name: str, device: str, replicas: int) -> ServiceId:
+        container = ContainerTemplate(image="a", devices=(device,))
+        return world.add_service(
+            with_task(service_spec(name, replicas=replicas), container=container)
+        )
+
+    named = service("named", "nvidia.com/gpu=1", 2)
+    own = service("own", "gpu:1", 4)
+    world.tick(5)
+    assert set(world.nodes_of(named)) == {second}
+    assert sorted(world.nodes_of(own)) == sorted([first, second, second])
+    (text,) = world.explanations.values()
+    assert text == (
+        "no suitable node (insufficient nvidia.com/gpu on 2 nodes, no device gpu:1 on 1 node)"
+    )

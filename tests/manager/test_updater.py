@@ -279,6 +279,21 @@ def test_a_rollback_keeps_the_tasks_that_the_update_had_not_come_to(order: Updat
     assert world.images(web) == ["busybox:2"] * 4
 
 
+def test_a_rollback_of_a_scaled_service_says_so_though_it_replaces_no_task() -> None:
+    world = World(3)
+    web = world.add_service(service_spec(replicas=1))
+    world.tick(6)
+    world.update(web, service_spec(replicas=3))
+    world.tick(6)
+    assert world.phase(web) is None
+    for replicas in (1, 3):
+        world.roll_back(web)
+        assert world.phase(web) is UpdatePhase.ROLLBACK_STARTED
+        world.tick(10)
+        assert world.phase(web) is UpdatePhase.ROLLBACK_COMPLETED
+        assert len(world.running(web)) == replicas
+
+
 def test_a_job_that_is_updated_back_runs_again() -> None:
     world = World(1)
     job = dataclasses.replace(service_spec(), mode=ReplicatedJob(completions=1))

@@ -94,7 +94,7 @@ class World:
     def _node(self, name: str) -> Node:
         facts = NodeFacts(hostname=name, architecture="amd64", nano_cpus=10**9, memory_bytes=GIB)
         spec = NodeSpec(role=Role.WORKER)
-        return Node(id=NodeId(name), spec=spec, facts=facts)
+        return Node(id=NodeId(name), spec=spec, facts=facts, settled_after=0)
 
     # What a user or the session server would do.
 
@@ -131,6 +131,7 @@ class World:
             virtual_addresses=allocator.virtual_addresses(spec, None),
             ports=allocator.ports(spec, None),
             created_at=self.now,
+            due_at=self.now,
         )
         self.write(row)
         return row.id
@@ -191,7 +192,7 @@ class World:
         return self.told._seen
 
     def change_leader(self) -> None:
-        """Another one leads: what was only in memory is gone, and the agents tell it anew."""
+        """Another one leads: what was only in memory is gone, and the agents tell it again."""
         before, self.told = self.told, Observations()
         for node in sorted(self.state.nodes.keys() - self.silent):
             mine = [Report(t, s) for t, s in before._seen.items() if before._node_of[t] == node]

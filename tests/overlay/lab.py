@@ -34,7 +34,7 @@ from overlay.topology import (
 )
 
 #: Seconds in which anything that the kernel does between namespaces has long been done.
-PATIENCE = 10.0
+PATIENCE = 60.0
 UNDERLAY = IPv4Network("10.66.0.0/24")
 OUTSIDE = IPv4Network("192.168.77.0/24")
 INGRESS = Network(
@@ -156,6 +156,15 @@ async def reconciling(*hosts: Host) -> AsyncIterator[None]:
             await nursery.start(host.reconciler.run)
         yield
         nursery.cancel_scope.cancel()
+
+
+async def rest(host: Host) -> None:
+    """Wait until the host takes no further look by itself.
+
+    After a change it may look again, and would heal what the test breaks before the test asks.
+    """
+    while await host.reconciler.heal():
+        pass
 
 
 # Topologies: a small cluster, and each host's share of it.

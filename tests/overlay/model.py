@@ -17,13 +17,14 @@ from overlay.resources import (
     Namespace,
     PortSettings,
     Resource,
+    Sublink,
     Veth,
     Vxlan,
 )
 from overlay.topology import Topology
 from tests.overlay import clusters
 
-LINKS = (Bridge, Vxlan, Veth)
+LINKS = (Bridge, Vxlan, Veth, Sublink)
 NAMES = Naming("swl")
 
 

@@ -82,7 +82,7 @@ def test_a_local_backend_has_two_shares_of_a_published_port() -> None:
         "meta l4proto tcp dnat ip to numgen inc mod 4 map "
         "{ 0 : 10.0.0.10 . 80, 1 : 10.0.0.11 . 80, 2 : 10.0.0.12 . 80, 3 : 10.0.0.10 . 80 }",
     )
-    assert chains["published"] == ("meta l4proto . th dport vmap { tcp . 8080 : goto tcp-8080 }",)
+    assert chains["published"] == ("tcp dport vmap { 8080 : goto tcp-8080 }",)
 
 
 def test_backends_on_a_host_thought_dead_leave_and_come_back() -> None:
@@ -105,9 +105,7 @@ def test_a_port_without_backends_is_refused_not_left_to_the_host() -> None:
     chains = rules(topology)
     assert "tcp-8080" not in chains
     assert chains["published"] == ()
-    assert chains["input"][-1] == (
-        "fib daddr type local meta l4proto . th dport vmap { tcp . 8080 : goto refuse }"
-    )
+    assert chains["input"][-1] == ("fib daddr type local tcp dport vmap { 8080 : goto refuse }")
 
 
 def test_restricted_ports_have_rules_of_their_own_before_the_map() -> None:
@@ -124,7 +122,7 @@ def test_restricted_ports_have_rules_of_their_own_before_the_map() -> None:
     second, first, last = chains["published"]
     assert first.startswith("ip daddr 192.168.1.0/24 tcp dport 8080 goto tcp-8080-")
     assert second.startswith('iifname "eth1" tcp dport 90 goto tcp-90-')
-    assert last.startswith("meta l4proto . th dport vmap")
+    assert last.startswith("tcp dport vmap")
     assert ". 81" in chains[first.split()[-1]][0]
 
 
@@ -161,6 +159,18 @@ def test_a_backend_that_is_no_endpoint_is_left_out() -> None:
     assert chain == Chain("vip-10.0.0.100", ("dnat ip to 10.0.0.11",))
 
 
+def test_a_port_of_a_virtual_ip_may_be_another_one_of_the_backends() -> None:
+    vip = VirtualIp(
+        network=INGRESS,
+        address=address_on(INGRESS, 100),
+        backends=(address_on(INGRESS, 11),),
+        translated=((Protocol.TCP, 80, 8080),),
+    )
+    chain = virtual_chains(replace(cluster(), virtual_ips=(vip,)))[INGRESS][vip.address]
+    assert chain is not None
+    assert chain.rules == ("tcp dport 80 dnat ip to 10.0.0.11:8080", "dnat ip to 10.0.0.11")
+
+
 # Tables.
 
 OLD = (
@@ -176,7 +186,7 @@ NEW = (
 
 
 def test_only_what_differs_is_changed_and_in_an_order_that_nft_takes() -> None:
-    assert difference("swl", OLD, NEW) == (
+    assert difference("ip swl", OLD, NEW) == (
         "add chain ip swl fresh\n"
         "flush chain ip swl base\n"
         "flush chain ip swl gone\n"
@@ -196,8 +206,8 @@ def test_one_address_more_changes_nothing_but_the_map() -> None:
             (("10.0.0.1", "accept"), ("10.0.0.2", "accept"), ("10.0.0.3", "drop")),
         )
     )
-    assert difference("swl", [new], [new]) == ""
-    assert difference("swl", [old], [new]) == (
+    assert difference("ip swl", [new], [new]) == ""
+    assert difference("ip swl", [old], [new]) == (
         "delete element ip swl base { 10.0.0.2 }\n"
         "add element ip swl base { 10.0.0.2 : accept, 10.0.0.3 : drop }\n"
     )
@@ -205,7 +215,7 @@ def test_one_address_more_changes_nothing_but_the_map() -> None:
 
 def test_another_hook_takes_the_whole_table() -> None:
     moved = (Chain("base", (), "type filter hook output priority filter"),)
-    assert difference("swl", OLD, moved) is None
+    assert difference("ip swl", OLD, moved) is None
 
 
 @FEW
@@ -226,7 +236,7 @@ def test_no_interface_name_can_become_a_rule(bad: str) -> None:
 
 
 def test_a_table_is_replaced_in_one_transaction() -> None:
-    assert whole("swl", NEW[:1]) == (
+    assert whole("ip swl", NEW[:1]) == (
         "add table ip swl\ndelete table ip swl\ntable ip swl {\nchain kept {\naccept\n}\n}\n"
     )
 
@@ -238,7 +248,7 @@ def test_a_range_of_ports_is_one_rule() -> None:
     )
     chains = rules(replace(cluster(), host_ports=ports))
     assert chains["udp-10000-20000"] == ("meta l4proto udp dnat ip to 172.30.0.10",)
-    assert "udp . 10000-20000 : goto udp-10000-20000" in chains["published"][-1]
+    assert "udp dport vmap { 10000-20000 : goto udp-10000-20000" in chains["published"][-1]
     assert sum(len(found) for found in chains.values()) < 40
 
 

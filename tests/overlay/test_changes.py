@@ -53,6 +53,7 @@ def looked_at(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 async def test_only_what_is_new_is_looked_at(lab: Lab, host: Host, looked_at: list[str]) -> None:
     async with reconciling(host):
         await host.reconciler.converge(topology_of(lab, host, [FIRST, SECOND]))
+        await host.reconciler.heal()  # new links of the host's own are looked at twice
         looked_at.clear()
         await host.reconciler.converge(topology_of(lab, host, [FIRST, SECOND, THIRD, FOURTH]))
         assert looked_at == [THIRD.name, FOURTH.name]

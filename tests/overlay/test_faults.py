@@ -24,6 +24,8 @@ pytestmark = pytest.mark.level4
 NEIGHBOUR, VICTIM = Task("neighbour", 0, (SHOP,), 11), Task("victim", 0, (SHOP,), 12)
 LATER = Task("later", 0, (SHOP,), 13)
 FEW = 12
+#: Seconds after which a story is left as the fault has made it.
+STUCK_AFTER = 10.0
 
 
 @pytest.fixture
@@ -74,7 +76,7 @@ async def test_each_step_fails_once(host: tuple[Lab, Host]) -> None:
             print(f"step {number} of {len(steps)}: {steps[number]} raises {kind}", flush=True)
             faults.arm(steps[number], kind)
             differing: frozenset[str] = frozenset()
-            with heeding(faults), trio.move_on_after(PATIENCE):
+            with heeding(faults), trio.move_on_after(STUCK_AFTER):
                 try:
                     await story()
                 except NotConverged as exc:

@@ -7,9 +7,22 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import trio
 
 from overlay import NotConverged, netns
-from tests.overlay.lab import Host, Lab, laboratory, reconciling, run_in, topology_of
+from overlay.reconciler import HEAL_SECONDS, NOTICE_SECONDS
+from overlay.topology import Topology
+from tests.lab import eventually
+from tests.overlay.lab import (
+    Host,
+    Lab,
+    laboratory,
+    reconciling,
+    refused_in,
+    rest,
+    run_in,
+    topology_of,
+)
 from tests.overlay.oracle import picture
 from tests.overlay.shop import SHOP, WEB, wanted
 
@@ -19,6 +32,8 @@ HOST = "swl-host1"
 SANDBOX = "web1"
 OVERLAY = f"overlay@{SHOP.id}"
 GATEWAY = "gateway@"
+#: The first needs the module br_netfilter; the second Linux 6.2, since the link is up.
+NOT_EVERYWHERE = ("sysctl -qw net.bridge.bridge-nf-call-iptables=1", "ip link set eth1 name other")
 
 
 @pytest.fixture(scope="module")
@@ -94,19 +109,75 @@ async def test_what_somebody_breaks_is_healed(
 ) -> None:
     async with reconciling(host):
         await host.reconciler.converge(wanted(lab, host))
+        await rest(host)
         before = picture(host)
         links = run_in(namespace(host, OVERLAY), "ip", "-br", "link")
         port = next(word for word in links.split() if word.startswith("p-")).partition("@")[0]
-        run_in(namespace(host, where), *shlex.split(damage.format(port=port)))
+        place, command = namespace(host, where), shlex.split(damage.format(port=port))
+        if damage not in NOT_EVERYWHERE:
+            run_in(place, *command)
+        elif refused_in(place, *command):
+            pytest.skip(f"this kernel does not let one: {damage}")
         assert picture(host) != before, "the damage shows"
         assert await host.reconciler.heal()
         assert picture(host) == before
         assert await host.reconciler.heal() == 0
 
 
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "nft flush ruleset",
+        "nft flush chain ip swl forward",
+        "ip link delete swl-ingress",
+        "ip link set swl-gw down",
+        "ip address flush dev swl-ingress",
+        "sysctl -qw net.ipv4.ip_forward=0",
+    ],
+)
+async def test_damage_that_the_kernel_tells_of_does_not_wait_for_the_next_look(
+    lab: Lab, host: Host, damage: str
+) -> None:
+    async with reconciling(host):
+        await host.reconciler.converge(wanted(lab, host))
+        await rest(host)
+        before = picture(host)
+        passes = host.reconciler.statistics().passes
+        run_in(host.namespace, *shlex.split(damage))
+        await eventually(
+            lambda: picture(host), until=lambda now: now == before, within=HEAL_SECONDS / 2
+        )
+        # What it did itself is no reason for another look.
+        await trio.sleep(2 * NOTICE_SECONDS)
+        assert host.reconciler.statistics().passes <= passes + 4
+
+
+async def test_damage_during_a_change_is_found_as_soon(
+    lab: Lab, host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with reconciling(host):
+        await host.reconciler.converge(wanted(lab, host))
+        await rest(host)
+        before = picture(host)
+        forget = host.reconciler._forget
+
+        async def meddle(topology: Topology) -> None:
+            monkeypatch.undo()
+            run_in(host.namespace, "nft", "flush", "ruleset")
+            await forget(topology)
+
+        # The last step of a change: all that the kernel tells of might be our own doing.
+        monkeypatch.setattr(host.reconciler, "_forget", meddle)
+        await host.reconciler.converge(wanted(lab, host))
+        await eventually(
+            lambda: picture(host), until=lambda now: now == before, within=HEAL_SECONDS / 2
+        )
+
+
 async def test_a_daemon_that_starts_anew_finds_nothing_to_do(lab: Lab, host: Host) -> None:
     async with reconciling(host):
         await host.reconciler.converge(wanted(lab, host))
+        await rest(host)
         before = picture(host)
     again = host.restarted()
     async with reconciling(again):
@@ -119,6 +190,7 @@ async def test_what_is_not_ours_is_not_touched(lab: Lab, host: Host) -> None:
     """Not even where it looks like ours, in the host's namespace and in a task's."""
     async with reconciling(host):
         await host.reconciler.converge(wanted(lab, host))
+        await rest(host)
         before = picture(host)
         for where, command in (
             (HOST, "ip link add swl-strange type bridge"),
@@ -170,6 +242,7 @@ async def test_a_name_that_a_stranger_has_is_reported_and_not_taken(tmp_path: Pa
 async def test_a_namespace_whose_file_was_lost_is_made_anew(lab: Lab, host: Host) -> None:
     async with reconciling(host):
         await host.reconciler.converge(wanted(lab, host))
+        await rest(host)
         before = picture(host)
         for name in (OVERLAY, SANDBOX, GATEWAY):
             netns.remove(host.run_dir / "netns" / name)

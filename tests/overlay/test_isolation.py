@@ -385,15 +385,15 @@ def test_nft_takes_every_table_and_every_way_from_one_to_another(
     def load(commands: str) -> str | None:
         def body() -> str | None:
             nft(commands)
-            return nftables.read(nft, "swl")
+            return nftables.read(nft, "ip swl")
 
         return netns.run_in_netns(scratch, body)
 
     for old, new in zip(tables_of(first), tables_of(second), strict=False):
-        load(whole("swl", old))
-        commands = difference("swl", old, new)
+        load(whole("ip swl", old))
+        commands = difference("ip swl", old, new)
         assert commands is not None
-        assert load(commands) == load(whole("swl", new))
+        assert load(commands) == load(whole("ip swl", new))
 
 
 def tables_of(topology: Topology) -> list[tuple[Chain, ...]]:

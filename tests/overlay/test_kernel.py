@@ -40,6 +40,14 @@ async def test_tasks_of_one_network_reach_each_other_on_any_host(cluster: Lab) -
             assert answer == f"{task.name} 10.1.0.11"
 
 
+async def test_many_connections_are_few_flows_for_the_hosts(cluster: Lab) -> None:
+    """A small box tracks some thousand flows, and drops all new ones when it has so many."""
+    for _ in range(200):
+        await ask_tcp(place(cluster, WEB[0]), WEB[-1].address(SHOP), 80)
+    flows = run_in(cluster.hosts[0].namespace, "cat", "/proc/sys/net/netfilter/nf_conntrack_count")
+    assert 0 < int(flows) < 200
+
+
 async def test_a_virtual_ip_is_every_task_in_turn_and_keeps_the_client(cluster: Lab) -> None:
     """Also the task that asks."""
     for ask in (ask_tcp, ask_udp):
@@ -110,6 +118,28 @@ async def test_a_host_port_is_one_task_of_this_host(cluster: Lab) -> None:
     assert (await ask_tcp(place(cluster, DESK), host.address, 81)).startswith("web1 ")
     with pytest.raises(ConnectionRefusedError):
         await ask_tcp(cluster.client, OUTSIDE[2], 81)
+
+
+@pytest.mark.parametrize("first", [79, 9079], ids=["the same ports", "other ports"])
+async def test_a_range_of_ports_leads_to_each_of_them(cluster: Lab, first: int) -> None:
+    host = cluster.hosts[0]
+    ports = [
+        HostPort(protocol=protocol, port=first + n, sandbox=SandboxId("web1"), target_port=79 + n)
+        for protocol in (Protocol.TCP, Protocol.UDP)
+        for n in range(3)
+    ]
+    closed = [
+        PublishedPort(protocol=Protocol.TCP, port=port, target_port=port, backends=())
+        for port in (7000, 7001)
+    ]
+    topology = wanted(cluster, host, host_ports=tuple(ports), published_ports=tuple(closed))
+    await host.reconciler.converge(topology)
+    assert await host.reconciler.heal() == 0
+    for ask in (ask_tcp, ask_udp):
+        assert await ask(cluster.client, OUTSIDE[1], first + 1) == f"web1 {OUTSIDE[100]}"
+    for port in (first, first + 2, 7001):  # the task listens on 80 alone
+        with pytest.raises(ConnectionRefusedError):
+            await ask_tcp(cluster.client, OUTSIDE[1], port)
 
 
 async def test_a_port_may_be_published_on_some_addresses_only(cluster: Lab) -> None:
@@ -301,7 +331,8 @@ async def test_an_address_with_another_mac_is_reached_at_once(cluster: Lab) -> N
         for e in topology.endpoints
     )
     await host.reconciler.converge(replace(topology, sandboxes=sandboxes, endpoints=endpoints))
-    assert await ask_tcp(client, WEB[2].address(SHOP), 80, seconds=2) == "web3 10.1.0.12"
+    # An old entry would be in use for longer than that before it is doubted.
+    assert await ask_tcp(client, WEB[2].address(SHOP), 80, seconds=5) == "web3 10.1.0.12"
     assert run_in(client, "ip", "neigh", "show", str(WEB[2].address(SHOP))) != before
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from ipaddress import IPv4Address, IPv4Network
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,16 @@ from overlay.desired import desired, overlay_mtu_bytes
 from overlay.naming import Naming, overlay_namespace
 from overlay.resources import Ruleset, Vxlan
 from overlay.topology import Attachment, Network, NetworkId, Sandbox, SandboxId, Topology, Underlay
-from tests.overlay.lab import Lab, answering, ask_tcp, laboratory, mac_of, reconciling, run_in
+from tests.overlay.lab import (
+    UNDERLAY,
+    Lab,
+    answering,
+    ask_tcp,
+    laboratory,
+    mac_of,
+    reconciling,
+    run_in,
+)
 
 YARD = Network(id=NetworkId("yard"), name="yard", vni=0, subnet=IPv4Network("172.20.0.0/16"))
 SHED = Network(id=NetworkId("shed"), name="shed", vni=0, subnet=IPv4Network("172.21.0.0/16"))
@@ -23,9 +33,10 @@ def box(name: str, network: Network, number: int) -> Sandbox:
     return Sandbox(id=SandboxId(name), attachments=(attachment,))
 
 
-def topology(lab: Lab, host: int, *sandboxes: Sandbox) -> Topology:
+def topology(lab: Lab | None, host: int, *sandboxes: Sandbox) -> Topology:
+    """That of a host of *lab*, or of none."""
     return Topology(
-        underlay=Underlay(address=lab.hosts[host].address),
+        underlay=Underlay(address=lab.hosts[host].address if lab else UNDERLAY[1]),
         gateway=IPv4Network("172.31.192.0/20"),
         networks=(YARD, SHED),
         sandboxes=sandboxes,
@@ -50,6 +61,12 @@ def test_two_local_networks_need_no_vni_and_make_no_device() -> None:
     ]
     assert guards == []
     assert overlay_mtu_bytes(1500, YARD) == 1500
+
+
+def test_a_narrow_underlay_does_not_take_ipv6_from_a_network() -> None:
+    overlay = replace(YARD, vni=4097)
+    assert overlay_mtu_bytes(1280, overlay) == 1230
+    assert overlay_mtu_bytes(1280, replace(overlay, subnet_ipv6=IPv6Network("fd00::/64"))) == 1280
 
 
 @pytest.mark.level4

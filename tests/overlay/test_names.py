@@ -13,6 +13,7 @@ from overlay import dns
 from overlay.dns import BadMessage, Rcode
 from overlay.names import NameView, views
 from overlay.topology import (
+    Alias,
     Attachment,
     Endpoint,
     Name,
@@ -77,6 +78,20 @@ def ask(name: str, kind: str = "A", view: NameView = VIEWS[BOTH]) -> dnslib.DNSR
 def data(record: dnslib.DNSRecord | None) -> set[str]:
     assert record is not None
     return {str(answer.rdata) for answer in record.rr}
+
+
+def test_an_alias_is_a_name_for_one_sandbox() -> None:
+    both, only = TOPOLOGY.sandboxes
+    aliases = (
+        Alias(SHOP.id, "Store", "web"),
+        Alias(SHOP.id, "gone", "nobody"),
+        Alias(OFFICE.id, "web", "desk"),
+    )
+    found = views(replace(TOPOLOGY, sandboxes=(replace(both, aliases=aliases), only)))
+    assert found[BOTH].addresses("store") == found[BOTH].addresses("store.shop") == (VIP,)
+    assert found[BOTH].addresses("gone") is None
+    assert found[BOTH].addresses("web") == (VIP, DESK)
+    assert found[SHOP_ONLY].addresses("store") is None
 
 
 def test_a_service_is_its_virtual_ip_and_its_tasks_are_theirs() -> None:
@@ -185,7 +200,7 @@ def test_a_reply_counts_only_if_it_is_to_our_number_and_question() -> None:
             dns.check_reply_untrusted(query, number, forged)
 
 
-@pytest.mark.parametrize("name", ["a b", "a..b", "x" * 64, "a." * 70 + "a", ""])
+@pytest.mark.parametrize("name", ["a b", "a..b", "x" * 64, "a." * 130 + "a", ""])
 def test_a_name_that_dns_cannot_carry_is_refused_at_the_door(name: str) -> None:
     with pytest.raises(ValueError, match="DNS"):
         Name(network=SHOP.id, name=name, addresses=())
@@ -211,6 +226,31 @@ def test_no_bytes_make_the_resolver_stumble() -> None:
         assert reply[:2] == packet[:2], f"seed {seed}"
         assert dns.check_reply_untrusted(query, query.id, reply) in set(Rcode), f"seed {seed}"
     assert all(outcomes.values()), f"seed {seed}: {outcomes}: the mutations reach nothing"
+
+
+def test_no_reply_from_outside_can_break_the_answer() -> None:
+    """Whatever a name server sends about a name that another one stands for."""
+    seed = random.randrange(1 << 32)
+    rng = random.Random(seed)
+    query = dns.parse_query_untrusted(dnslib.DNSRecord.question("db").pack())
+    whole = 0
+    for packet in mutations(rng, PACKETS):
+        try:
+            record = dnslib.DNSRecord.parse(packet)
+            record.add_answer(*dnslib.RR.fromZone("a.example 60 CNAME b.example"))
+            record.add_answer(*dnslib.RR.fromZone("b.example 60 A 192.0.2.1"))
+            reply = bytearray(record.pack())
+            reply[rng.randrange(len(reply))] = rng.randrange(256)
+        except Exception:
+            reply = bytearray(packet)
+        try:
+            answer = dns.as_own_untrusted(query, bytes(reply))
+        except BadMessage:
+            continue
+        found = dnslib.DNSRecord.parse(answer)
+        assert str(found.q.qname) == "db.", f"seed {seed}: {reply!r}"
+        whole += [str(one.rdata) for one in found.rr] == ["192.0.2.1"]
+    assert whole
 
 
 def mutations(rng: random.Random, count: int) -> list[bytes]:

@@ -51,13 +51,13 @@ def in_space(space: Path, work: Callable[[], T]) -> T:
 
 
 def replace(space: Path, nft: Nft, chains: tuple[Chain, ...], known: Known | None = None) -> Known:
-    return in_space(space, lambda: nftables.replace(nft, "swl", chains, known))
+    return in_space(space, lambda: nftables.replace(nft, "ip swl", chains, known))
 
 
 def verify(
     space: Path, nft: Nft, wanted: tuple[Chain, ...] | None, known: Known | None
 ) -> Known | None:
-    return in_space(space, lambda: nftables.verify(nft, "swl", wanted, known))
+    return in_space(space, lambda: nftables.verify(nft, "ip swl", wanted, known))
 
 
 def test_a_table_that_nobody_touched_is_known_without_a_look(space: Path, nft: Nft) -> None:
@@ -137,9 +137,9 @@ def test_what_a_machine_does_not_know_is_found_out_beforehand(nft: Nft) -> None:
 
 def test_a_table_that_is_gone_is_gone(space: Path, nft: Nft) -> None:
     known = replace(space, nft, OPEN)
-    in_space(space, lambda: nftables.remove(nft, "swl"))
+    in_space(space, lambda: nftables.remove(nft, "ip swl"))
     assert verify(space, nft, OPEN, known) is None
-    in_space(space, lambda: nftables.remove(nft, "swl"))
+    in_space(space, lambda: nftables.remove(nft, "ip swl"))
     assert run_in(space, "nft", "list", "ruleset") == ""
 
 
@@ -177,8 +177,8 @@ def change():
     known = None
     for number in range(250):  # more than the low numbers that are kept
         chains = (Chain("forward", (f"tcp dport {number} drop",)),)
-        known = nftables.replace(nft, "swl", chains, known)
-    return nftables.read(nft, "swl")
+        known = nftables.replace(nft, "ip swl", chains, known)
+    return nftables.read(nft, "ip swl")
 
 print(netns.run_in_thread(change))
 """

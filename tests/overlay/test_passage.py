@@ -14,13 +14,14 @@ from tests.overlay.lab import (
     ask_tcp,
     laboratory,
     reconciling,
+    rest,
     run_in,
 )
 from tests.overlay.shop import WEB, place, wanted
 
 pytestmark = pytest.mark.level4
 
-#: What dockerd's iptables calls leave, as far as it concerns others.
+#: What dockerd's iptables calls leave, as far as it concerns others; and those of ip6tables.
 DOCKER = """
 table ip filter {
     chain DOCKER-USER { counter return; }
@@ -30,6 +31,9 @@ table ip filter {
     }
 }
 """
+DOCKER += DOCKER.replace("table ip ", "table ip6 ")
+#: How it lists both.
+TABLES = "nft -s list table ip filter; nft -s list table ip6 filter"
 
 
 async def test_ports_and_the_way_out_work_beside_docker(tmp_path: Path) -> None:
@@ -40,18 +44,23 @@ async def test_ports_and_the_way_out_work_beside_docker(tmp_path: Path) -> None:
         host = lab.hosts[0]
         async with reconciling(host):
             await host.reconciler.converge(wanted(lab, host, published_ports=(port,)))
+            await rest(host)
             run_in(host.namespace, "nft", DOCKER)
-            before = run_in(host.namespace, "nft", "-s", "list", "table", "ip", "filter")
+            before = run_in(host.namespace, "sh", "-c", TABLES)
             assert await host.reconciler.heal()
             web1 = place(lab, WEB[0])
             async with answering(web1, "web1", 80), answering(lab.client, "outside", 99):
                 assert await ask_tcp(lab.client, OUTSIDE[1], 80) == f"web1 {OUTSIDE[100]}"
                 assert await ask_tcp(web1, OUTSIDE[100], 99) == f"outside {OUTSIDE[1]}"
             assert await host.reconciler.heal() == 0
-            # Somebody takes one of the two rules away.
-            run_in(host.namespace, "nft", "flush chain ip filter DOCKER-USER")
-            run_in(host.namespace, "nft", "add rule ip filter DOCKER-USER counter return")
-            assert await host.reconciler.heal()
-            assert await host.reconciler.heal() == 0
+            assert run_in(host.namespace, "sh", "-c", TABLES).count("swl") == 4
+            # Somebody takes the rules away.
+            for family in ("ip", "ip6"):
+                run_in(host.namespace, "nft", f"flush chain {family} filter DOCKER-USER")
+                run_in(
+                    host.namespace, "nft", f"add rule {family} filter DOCKER-USER counter return"
+                )
+                assert await host.reconciler.heal()
+                assert await host.reconciler.heal() == 0
         await host.reconciler.remove_all()
-        assert run_in(host.namespace, "nft", "-s", "list", "table", "ip", "filter") == before
+        assert run_in(host.namespace, "sh", "-c", TABLES) == before

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from overlay.desired import Designer, Parts, changes, together, within
+from overlay.modules import undoes_early_demux
 from overlay.plan import Create, Delete, doubtful, plan
 from overlay.resources import (
     HOST,
@@ -16,12 +18,14 @@ from overlay.resources import (
     LinkSettings,
     Namespace,
     Resource,
+    Sublink,
+    Sysctl,
     Veth,
     Vxlan,
 )
 from overlay.topology import Topology
 from tests.overlay import model
-from tests.overlay.clusters import FEW, topologies
+from tests.overlay.clusters import FEW, cluster, topologies
 
 VTEP = IPv4Address("10.66.0.1")
 
@@ -71,7 +75,7 @@ def test_what_stands_on_something_comes_after_it(
     links = {
         (link.namespace, link.name): place
         for place, link in enumerate(made)
-        if isinstance(link, (Bridge, Vxlan, Veth))
+        if isinstance(link, (Bridge, Vxlan, Veth, Sublink))
     }
     spaces = {r.namespace: place for place, r in enumerate(made) if isinstance(r, Namespace)}
     for place, resource in enumerate(made):
@@ -119,7 +123,7 @@ def test_settings_that_nobody_wants_are_left_alone() -> None:
 
 
 def _heal(topology: Topology, kernel: frozenset[Resource]) -> frozenset[Resource]:
-    """Look and apply twice: the second look finds what went with a link made anew."""
+    """Look and apply twice: the second look finds what went with a link made again."""
     for _ in range(2):
         kernel = model.apply(plan(model.wanted(topology), kernel), kernel)
     return kernel
@@ -154,3 +158,23 @@ def test_where_a_change_may_go_otherwise_is_looked_at(old: Topology, new: Topolo
     kernel = model.apply(operations, kernel)
     left = plan(whole, kernel)
     assert {operation.resource.namespace for operation in left} <= doubtful(operations)
+
+
+@pytest.mark.parametrize(
+    ("release", "is_new"),
+    [
+        ("5.14.0-503.el9.x86_64", False),
+        ("6.1.0-28-amd64", False),
+        ("6.6.74+rpt-rpi-v8", False),
+        ("6.12.43+deb13-arm64", True),
+        ("7.0.1", True),
+    ],
+)
+def test_only_where_a_wrong_socket_is_kept_none_is_looked_for_early(
+    release: str, *, is_new: bool
+) -> None:
+    designer = Designer(model.NAMES)
+    designer.undoes_early_demux = undoes_early_demux(release)
+    wanted = together(designer.design(cluster(), 1500))
+    settings = {resource.name for resource in wanted if isinstance(resource, Sysctl)}
+    assert ("ipv4/tcp_early_demux" in settings) is not is_new

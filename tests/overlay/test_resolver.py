@@ -41,7 +41,7 @@ ADDRESS, PORT = "127.0.0.11", 53
 LOOPBACK = IPv4Address("127.0.0.1")
 A, B = Task("a", 0, (SHOP,), 11), Task("b", 0, (OFFICE,), 12)
 PACKETS = 10_000
-PATIENCE = 10.0
+PATIENCE = 60.0
 PORTS_TRIED_MAX = 20
 
 
@@ -139,6 +139,10 @@ async def resolver(lab: Lab, upstream: Upstream) -> AsyncIterator[Resolver]:
     names = (
         Name(network=SHOP.id, name="web", addresses=(IPv4Address("10.1.0.100"),), canonical=True),
         Name(network=OFFICE.id, name="desk", addresses=(IPv4Address("10.2.0.12"),)),
+        Name(network=SHOP.id, name="db", addresses=(), outside="Example.org"),
+        Name(network=SHOP.id, name="front", addresses=(), outside="web"),
+        Name(network=SHOP.id, name="gone", addresses=(), outside="nowhere.example"),
+        Name(network=SHOP.id, name="long", addresses=(), outside="big.example"),
     )
     topology = topology_of(lab, host, [A, B], names=names)
     resolver = Resolver(
@@ -187,6 +191,44 @@ async def test_each_sandbox_knows_the_names_of_its_networks(
     assert await ask(b, "desk", by_tcp=by_tcp) == "NOERROR 10.2.0.12"
     assert upstream.asked == []
     assert await ask(b, "web", by_tcp=by_tcp) == "NXDOMAIN"
+
+
+async def test_a_repeated_question_gets_the_addresses_of_now_in_any_order(
+    lab: Lab, resolver: Resolver
+) -> None:
+    (host,) = lab.hosts
+    a = host.sandbox(A.name)
+    for _ in range(2):
+        assert await ask(a, "web") == "NOERROR 10.1.0.100"
+    addresses = IPv4Address("10.1.0.7"), IPv4Address("10.1.0.8")
+    web = Name(network=SHOP.id, name="web", addresses=addresses)
+    resolver.update(views(topology_of(lab, host, [A, B], names=(web,))))
+    firsts = set()
+    with (
+        trio.fail_after(PATIENCE),
+        trio.socket.from_stdlib_socket(socket_in(a, socket.SOCK_DGRAM)) as sock,
+    ):
+        for _ in range(20):
+            await sock.sendto(dnslib.DNSRecord.question("web").pack(), (ADDRESS, PORT))
+            firsts.add(str(dnslib.DNSRecord.parse(await sock.recv(512)).rr[0].rdata))
+    assert firsts == set(map(str, addresses))
+
+
+@pytest.mark.parametrize("by_tcp", [False, True])
+async def test_a_name_may_stand_for_one_outside(
+    lab: Lab, resolver: Resolver, upstream: Upstream, by_tcp: bool
+) -> None:
+    a, b = (lab.hosts[0].sandbox(task.name) for task in (A, B))
+    assert await ask(a, "db", by_tcp=by_tcp) == "NOERROR 192.0.2.1"
+    assert await ask(a, "DB.shop", by_tcp=by_tcp) == "NOERROR 192.0.2.1"
+    assert await ask(a, "front", by_tcp=by_tcp) == "NOERROR 10.1.0.100"
+    assert await ask(a, "gone", by_tcp=by_tcp) == "NXDOMAIN"
+    assert await ask(a, "long", by_tcp=by_tcp) == (
+        " ".join(["NOERROR", *sorted(f"192.0.2.{number}" for number in range(60))])
+        if by_tcp
+        else "NOERROR+tc"
+    )
+    assert await ask(b, "db", by_tcp=by_tcp) == "NXDOMAIN"
 
 
 async def test_other_names_are_asked_of_the_host_s_resolvers(

@@ -35,8 +35,8 @@ from swarmlet.identity import ClusterClock, Credentials, Gate, KeyPair, KnownNod
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.model import NodeId
 from swarmlet.session import ManagerView
+from swarmlet.streams.accepting import accept_all
 from swarmlet.transport import Framed, Protocol, Transport
-from swarmlet.transport.accepting import accept_all
 from tests.raft import kv
 
 CONFIGS = {"default": Config(), "lan": LAN, "wan": WAN, "edge": EDGE}

@@ -5,7 +5,7 @@ golden/release-<n>/ holds
     raft/           the log and a snapshot of a manager: six nodes, the first three in the snapshot
     messages.json   [kind, fields, body] of one message of each kind, with every field given
 
-They are never made anew: what breaks them breaks every cluster in the middle of an upgrade.
+They are never made again: what breaks them breaks every cluster in the middle of an upgrade.
 """
 
 from __future__ import annotations

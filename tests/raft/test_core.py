@@ -175,6 +175,23 @@ def test_a_learner_votes_for_a_candidate_who_knows_better() -> None:
     drain(raft, storage)
 
 
+def test_leadership_is_offered_again_until_the_transfer_ends() -> None:
+    raft, storage = core()
+    lead(raft, storage)
+    raft.transfer(B)
+
+    def offers_in(ticks: int) -> int:
+        for _ in range(ticks):
+            raft.tick()
+        sent = [one for ready in drain(raft, storage) for one in ready.messages]
+        return sent.count((B, TimeoutNow(raft.term)))
+
+    assert offers_in(0) == 1
+    assert offers_in(raft.config.heartbeat_ticks) == 1
+    offers_in(raft.config.election_ticks)
+    assert offers_in(raft.config.election_ticks) == 0
+
+
 def test_appends_are_limited_in_size_and_in_number() -> None:
     config = Config(
         pre_vote=False,

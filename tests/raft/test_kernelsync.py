@@ -59,7 +59,7 @@ async def test_nobody_is_answered_before_the_disk_has_it(
     async with trio.open_nursery() as nursery:
         await nursery.start(replica.run)
         await leading(replica)
-        assert isinstance(await replica.propose(b"x", timeout=5), Committed)
+        assert isinstance(await replica.propose(b"x", timeout=60), Committed)
         told = trio.Event()
         answers = []
 

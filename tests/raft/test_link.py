@@ -23,7 +23,7 @@ THIRD_HOST, BAD_LINK = f"{NETWORK}.3", f"{NETWORK}.4"
 async def test_a_follower_finds_out_that_its_leader_is_gone_without_a_timeout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It only ever answers, so it has to make the broken stream anew by itself to be refused."""
+    """It only ever answers, so it has to make the broken stream again by itself to be refused."""
     for_hours = Config(election_ticks=100_000)
     monkeypatch.setitem(node.CONFIGS, "patient", for_hours)
     nodes.make(tmp_path, HOSTS, preset="patient")

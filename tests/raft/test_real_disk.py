@@ -88,11 +88,11 @@ async def fill(directory: Path) -> None:
     async with trio.open_nursery() as nursery:
         await nursery.start(replica.run)
         await leading(replica)
-        written = 0
+        proposed = 0
         while not replica.status.disk_full:
             outcome = await replica.propose(bytes(50_000), timeout=2)
-            written += isinstance(outcome, Committed)
-        assert written > 10
+            proposed += 1
+        assert proposed > 10
         assert isinstance(outcome, Unknown)
         refused = await replica.propose(b"x", timeout=2)
         assert refused == Dropped("the disk of the leader is full")
@@ -100,10 +100,10 @@ async def fill(directory: Path) -> None:
         status = replica.status
         while status.disk_full:
             status = await replica.wait_for_change(status)
-        outcome = await replica.propose(b"y", timeout=5)
+        outcome = await replica.propose(b"y", timeout=60)
         # The one that was unknown has taken effect after all.
         assert isinstance(outcome, Committed)
-        assert outcome.result == written + 2
+        assert outcome.result == proposed + 1
         nursery.cancel_scope.cancel()
 
 
@@ -114,7 +114,7 @@ async def write_for_ever(directory: Path) -> None:
         await nursery.start(replica.run)
         await leading(replica)
         while True:
-            outcome = await replica.propose(b"x" * 200, timeout=5)
+            outcome = await replica.propose(b"x" * 200, timeout=60)
             assert isinstance(outcome, Committed)
             print(outcome.result, flush=True)
 

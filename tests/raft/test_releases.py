@@ -56,7 +56,7 @@ def test_a_log_and_a_snapshot_of_the_first_release_are_read_and_gone_on_with(
 def test_a_message_of_the_first_release_means_what_it_meant(kind: int, body: bytes) -> None:
     """Fields that came later have their defaults, and so are not even sent."""
     message = wire.decode_untrusted(body)
-    assert type(message) is wire.TYPES[kind]
+    assert type(message) is wire.all_types()[kind]
     assert wire.encode(message) == body
 
 

@@ -124,7 +124,7 @@ async def test_too_large_and_too_many_commands_are_dropped_with_the_reason(
                 reasons.append(outcome.reason)
 
         async with trio.open_nursery() as nursery:
-            for _ in range(WAITING_MAX + 5):
+            for _ in range(1 + WAITING_MAX + 5):  # the first goes into the log at once
                 nursery.start_soon(propose)
         assert reasons == ["too many commands are waiting"] * 5
 
@@ -315,6 +315,21 @@ async def test_reads_of_one_turn_share_a_round(autojump_clock: MockClock) -> Non
             for _ in range(500):
                 nursery.start_soon(lambda: leader.replica.read_index(timeout=1))
         assert c.wires.messages["Heartbeat"] - before <= 4
+
+
+async def test_a_read_asks_the_quickest_follower_and_others_if_it_is_silent(
+    autojump_clock: MockClock,
+) -> None:
+    async with cluster(3) as c:
+        leader = await c.leader()
+        for follower in await others(c, leader):
+            await leader.replica.read_index(timeout=1)
+            before = c.wires.messages["Heartbeat"]
+            await leader.replica.read_index(timeout=1)
+            assert c.wires.messages["Heartbeat"] == before + 1
+            c.wires.isolate(follower.server)
+            await leader.replica.read_index(timeout=0.05)
+            c.wires.heal()
 
 
 async def test_a_cut_off_leader_answers_no_reads(autojump_clock: MockClock) -> None:

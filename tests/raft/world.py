@@ -1,4 +1,4 @@
-"""A whole Raft cluster in one thread: no clock, no socket, one seed (STYLE B10).
+"""A whole Raft cluster in one thread: no clock, no socket, one seed.
 
 Cores are the real ones, and so are the WAL and the snapshots, on disks in memory that lose power
 in the middle of a write. The driver here is the plain form of raft/driver.py: one append job

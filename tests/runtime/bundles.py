@@ -19,6 +19,7 @@ from tests.runtime.lab import cgroup_roots, make_layer
 SAFE = ["nosuid", "noexec", "nodev"]
 CAPABILITIES = ["CAP_CHOWN", "CAP_KILL", "CAP_NET_BIND_SERVICE"]
 NAMESPACES = ("mount", "pid", "network", "ipc", "uts", "cgroup")
+IDS = [{"containerID": 0, "hostID": 100_000, "size": 65536}]
 #: The least that an engine would write.
 DOCUMENT: dict[str, Any] = {
     "ociVersion": "1.0.2",

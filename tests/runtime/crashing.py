@@ -44,7 +44,7 @@ async def recover(places: list[str]) -> None:
         for container_id, state in daemon.containers.items():
             print("found", state.status.value, flush=True)
             await daemon.remove(container_id, force=True)
-        print("zygote", daemon.zygote_pid, flush=True)
+        print("zygote", daemon.table.zygote_pid, flush=True)
         nursery.cancel_scope.cancel()
 
 

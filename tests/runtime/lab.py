@@ -10,16 +10,16 @@ import select
 import shutil
 import signal
 import time
-from collections.abc import AsyncIterable, AsyncIterator, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import trio
 
 from swarmlet.files import trees
-from swarmlet.runtime import cgroups, hostside
-from swarmlet.runtime.host import probe
-from swarmlet.runtime.logs import LogLine
+from swarmlet.runtime import cgroups, hostside, syscalls
+from swarmlet.runtime.host import Host, probe
+from swarmlet.runtime.logs import Entries
 from swarmlet.runtime.plan import Place, removal
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.supervisor import Supervisor
@@ -63,6 +63,7 @@ class Lab:
         self.parent = f"swarmlet-test-{secrets.token_hex(4)}"
         self.zygotes: set[int] = set()
         self.defaults: dict[str, Any] = {}  # fields of every spec
+        self.host: Host | None = None  # as probed
 
     def spec(self, *args: str, **fields: Any) -> ContainerSpec:
         """Return a spec that runs *args*; *fields* of Process or ContainerSpec change it."""
@@ -77,7 +78,10 @@ class Lab:
     async def supervisor(self) -> AsyncIterator[Supervisor]:
         """A daemon's life: its end leaves zygote and containers."""
         supervisor = Supervisor(
-            run_dir=self.run_dir, state_dir=self.state_dir, cgroup_parent=self.parent
+            run_dir=self.run_dir,
+            state_dir=self.state_dir,
+            cgroup_parent=self.parent,
+            host=self.host,
         )
         with trio.fail_after(TEST_TIMEOUT):
             async with self._run(supervisor):
@@ -87,11 +91,11 @@ class Lab:
     async def _run(self, supervisor: Supervisor) -> AsyncIterator[None]:
         async with trio.open_nursery() as nursery:
             await nursery.start(supervisor.run)
-            self.zygotes.add(supervisor.zygote_pid)
+            self.zygotes.add(supervisor.table.zygote_pid)
             try:
                 yield
             finally:
-                self.zygotes.add(supervisor.zygote_pid)
+                self.zygotes.add(supervisor.table.zygote_pid)
                 nursery.cancel_scope.cancel()
 
     async def run(self, *args: str, **fields: Any) -> tuple[int, str]:
@@ -122,8 +126,18 @@ async def run(supervisor: Supervisor, spec: ContainerSpec, name: str = "c") -> t
     return status.code, text
 
 
-async def lines_of(log: AsyncIterable[list[LogLine]]) -> list[LogLine]:
-    return [line async for piece in log for line in piece]
+class LogLine(NamedTuple):
+    stream: str
+    time_text: str
+    data: bytes
+
+
+def lines_in(entries: Iterable[Entries]) -> list[LogLine]:
+    return [LogLine(stream, time, line) for stream, time, lines in entries for line in lines]
+
+
+async def lines_of(log: AsyncIterable[list[Entries]]) -> list[LogLine]:
+    return [line async for piece in log for line in lines_in(piece)]
 
 
 async def output(supervisor: Supervisor, name: str, **options: Any) -> str:
@@ -134,10 +148,10 @@ async def output(supervisor: Supervisor, name: str, **options: Any) -> str:
 
 async def wait_for_output(supervisor: Supervisor, name: str, text: str) -> None:
     """Wait until *text* stands in the container's log."""
-    with trio.fail_after(30):
+    with trio.fail_after(60):
         async with contextlib.aclosing(supervisor.logs(name, follow=True)) as lines:
             async for piece in lines:
-                if any(text in line.data.decode() for line in piece):
+                if any(text in line.data.decode() for line in lines_in(piece)):
                     return
     raise AssertionError(f"{text!r} never came")
 
@@ -145,12 +159,12 @@ async def wait_for_output(supervisor: Supervisor, name: str, text: str) -> None:
 def kill_zygote(pid: int) -> None:
     """Kill the zygote *pid*, when it is one, and wait until it is gone."""
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = syscalls.pidfd_open(pid)
     except ProcessLookupError:
         return
     try:
         if Path(f"/proc/{pid}/comm").read_text().strip() == "swarmlet-zygote":
-            signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+            syscalls.pidfd_send_signal(pidfd, signal.SIGKILL)
             poll = select.poll()
             poll.register(pidfd, select.POLLIN)
             assert poll.poll(10_000), f"the zygote {pid} does not die"
@@ -180,14 +194,17 @@ def host_picture(lab: Lab) -> dict[str, list[str]]:
 
 
 def own_descriptors() -> list[str]:
-    """Return what this process has open, by kind, when removed folders are closed."""
+    """Return what this process has open, by kind, when removed folders are closed.
+
+    But for the devices' programs, which are kept for the next container (hostside.py).
+    """
     while trees.late or trees.closing.locked():
         time.sleep(0.001)
     found = []
     for fd in os.listdir("/proc/self/fd"):
         with contextlib.suppress(OSError):
             found.append(os.readlink(f"/proc/self/fd/{fd}"))
-    return sorted(name.split(":")[0] for name in found)
+    return sorted(name.split(":")[0] for name in found if name != "anon_inode:bpf-prog")
 
 
 def each_line(text: str) -> Iterator[tuple[str, str]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import marshal
 import os
 import stat
@@ -130,8 +131,8 @@ class Answers:
         return argument
 
     @staticmethod
-    def internet_socket(kernel: Recorder) -> SimpleNamespace:
-        return SimpleNamespace(fileno=lambda: 9, close=lambda: None)
+    def channel(kernel: Recorder) -> contextlib.AbstractContextManager[SimpleNamespace]:
+        return contextlib.nullcontext(SimpleNamespace(fileno=lambda: 9))
 
 
 class Reports(Exception):

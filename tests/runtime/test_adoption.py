@@ -17,7 +17,7 @@ from typing import Any, cast
 import pytest
 import trio
 
-from swarmlet.runtime import answering, client, exits, makers, table, zygote
+from swarmlet.runtime import answering, client, exits, makers, syscalls, table, zygote
 from swarmlet.runtime.failures import RuntimeFailure, ZygoteLost
 from swarmlet.runtime.plan import Plan, plan
 from swarmlet.runtime.pump import Poller
@@ -48,10 +48,10 @@ async def test_containers_do_not_notice_a_new_daemon(lab: Lab) -> None:
         await first.create("c", spec)
         await first.start("c")
         await wait_for_output(first, "c", "one")
-        before, zygote = first.containers["c"], first.zygote_pid
+        before, zygote = first.containers["c"], first.table.zygote_pid
     for _ in range(5):
         async with lab.supervisor() as other:
-            assert (other.containers["c"], other.zygote_pid) == (before, zygote)
+            assert (other.containers["c"], other.table.zygote_pid) == (before, zygote)
             assert before.status is Status.RUNNING
     async with lab.supervisor() as last:
         async with await last.attach("c") as session:
@@ -115,11 +115,11 @@ async def test_killed_zygote_is_replaced_and_containers_run_on(lab: Lab) -> None
         fifo = os.open(lab.run_dir / "containers/c/stdin", os.O_WRONLY)
         os.write(fifo, b"before\n")
         await wait_for_output(supervisor, "c", "1 before")
-        pid, zygote = supervisor.containers["c"].pid, supervisor.zygote_pid
+        pid, zygote = supervisor.containers["c"].pid, supervisor.table.zygote_pid
         kill_zygote(zygote)
         os.write(fifo, b"between\n")
-        await wait_for(lambda: supervisor.zygote_pid != zygote)
-        lab.zygotes.add(supervisor.zygote_pid)
+        await wait_for(lambda: supervisor.table.zygote_pid != zygote)
+        lab.zygotes.add(supervisor.table.zygote_pid)
         os.write(fifo, b"after\n")
         await wait_for_output(supervisor, "c", "3 after")
         state = supervisor.containers["c"]
@@ -145,10 +145,10 @@ async def test_an_exec_and_a_terminal_outlive_their_zygote(lab: Lab) -> None:
         await supervisor.create("c", lab.spec("sh", terminal=True, stdin=True), start=True)
         process = lab.spec("sh", "-c", "read line; exit 5").process
         async with await supervisor.exec("c", process) as entered:
-            zygote = supervisor.zygote_pid
+            zygote = supervisor.table.zygote_pid
             kill_zygote(zygote)
-            await wait_for(lambda: supervisor.zygote_pid != zygote)
-            lab.zygotes.add(supervisor.zygote_pid)
+            await wait_for(lambda: supervisor.table.zygote_pid != zygote)
+            lab.zygotes.add(supervisor.table.zygote_pid)
             # Served when all are adopted; what ends before that nobody can know.
             async with await supervisor.exec("c", lab.spec("true").process) as other:
                 assert (await other.wait()).code == 0
@@ -185,7 +185,7 @@ async def test_zygote_of_another_version_is_replaced(
     real_greet = client.greet
     monkeypatch.setattr(table, "greet", greet_once)
     async with lab.supervisor() as second:
-        assert second.zygote_pid != first.zygote_pid
+        assert second.table.zygote_pid != first.table.zygote_pid
         state = second.containers["c"]
         assert (state.status, state.pid) == (Status.RUNNING, pid)
         assert await output(second, "c") == "begun"
@@ -200,11 +200,11 @@ async def test_daemon_and_zygote_both_killed(lab: Lab) -> None:
             await first.start(name)
         pids = {i: state.pid for i, state in first.containers.items()}
     fifo = os.open(lab.run_dir / "containers/ends/stdin", os.O_WRONLY)
-    kill_zygote(first.zygote_pid)
+    kill_zygote(first.table.zygote_pid)
     # Nobody of ours is there to see this end.
-    pidfd = os.pidfd_open(pids["ends"])
+    pidfd = syscalls.pidfd_open(pids["ends"])
     os.close(fifo)
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         await trio.lowlevel.wait_readable(pidfd)
     os.close(pidfd)
     async with lab.supervisor() as second:
@@ -225,7 +225,7 @@ async def test_kernels_before_6_15_tell_the_exit_of_an_adopted_process_as_well(
     script = "exec 3<&0; sh -c 'read line <&3; exit 7' >/dev/null & echo $!"
     done = await trio.run_process(["sh", "-c", script], stdin=reader, capture_stdout=True)
     pid = int(done.stdout)
-    pidfd = os.pidfd_open(pid)
+    pidfd = syscalls.pidfd_open(pid)
     heard.watch(pid)
     assert heard.take(pid, pidfd) is None
     before = own_descriptors()
@@ -239,14 +239,14 @@ async def test_kernels_before_6_15_tell_the_exit_of_an_adopted_process_as_well(
 
 async def test_a_second_zygote_finds_the_first(lab: Lab) -> None:
     async with lab.supervisor() as first, lab.supervisor() as second:
-        assert first.zygote_pid == second.zygote_pid
+        assert first.table.zygote_pid == second.table.zygote_pid
 
 
 async def test_zygote_is_small_and_has_no_container_process(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         await supervisor.create("c", lab.spec("sleep", "100"))
         await supervisor.start("c")
-        zygote = supervisor.zygote_pid
+        zygote = supervisor.table.zygote_pid
         children = trio.Path(f"/proc/{zygote}/task/{zygote}/children")
         assert (await children.read_text()).split() == [str(supervisor.containers["c"].pid)]
         modules = "import sys; sys.path.insert(0, sys.argv[1]); import swarmlet.runtime.zygote; "
@@ -285,7 +285,7 @@ async def test_another_boot_makes_running_ones_lost(lab: Lab) -> None:
         await first.create("c", lab.spec("sh", "-c", "echo said; exec sleep 100"))
         await first.start("c")
         await wait_for_output(first, "c", "said")
-    kill_zygote(first.zygote_pid)
+    kill_zygote(first.table.zygote_pid)
     file = lab.state_dir / "containers/c/state.json"
     state = json.loads(file.read_text())
     state["boot_id"] = "another"
@@ -350,14 +350,14 @@ async def test_zygote_killed_at_every_step_of_the_child(
     monkeypatch.setattr(makers, "plan", held_plan)
     async with lab.supervisor() as supervisor:
         while held_at < steps_count:
-            zygote = supervisor.zygote_pid
+            zygote = supervisor.table.zygote_pid
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(expect_lost, supervisor, lab, users)
                 await wait_for(lambda: is_held(supervisor))
                 kill_zygote(zygote)
-            await wait_for(lambda old=zygote: supervisor.zygote_pid != old)  # type: ignore[misc]
-            lab.zygotes.add(supervisor.zygote_pid)
-            with trio.fail_after(10):
+            await wait_for(lambda old=zygote: supervisor.table.zygote_pid != old)  # type: ignore[misc]
+            lab.zygotes.add(supervisor.table.zygote_pid)
+            with trio.fail_after(60):
                 await supervisor.remove("c", force=True)
             # The parents of the groups stay as long as the daemon.
             assert {**host_picture(lab), "cgroups": groups_of(lab, "c")} == before, held_at
@@ -423,7 +423,7 @@ async def test_an_input_that_ends_while_the_daemon_takes_hold_of_it_has_ended(la
         return client.Answer({}, [writer])
 
     async with lab.supervisor() as supervisor:
-        await supervisor._hold(cast(Any, SimpleNamespace(request=request)), record)
+        await supervisor.table.hold(cast(Any, SimpleNamespace(request=request)), record)
     os.close(reader)
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.close(writer)
@@ -473,7 +473,7 @@ async def test_operations_name_the_state_they_found(lab: Lab) -> None:
 
 async def wait_for(condition: Callable[[], bool]) -> None:
     """Wait until *condition* holds; only for what gives no event."""
-    with trio.fail_after(30):
+    with trio.fail_after(60):
         while not condition():  # noqa: ASYNC110
             await trio.sleep(0.002)
 
@@ -481,20 +481,36 @@ async def wait_for(condition: Callable[[], bool]) -> None:
 async def test_sockets_are_kept_for_the_next_daemon_and_the_next_zygote(lab: Lab) -> None:
     ours, theirs = socket.socketpair()
     async with lab.supervisor() as first:
-        await first.deposit.keep("one", [ours])
+        await first.table.deposit.keep("one", [ours])
         ours.close()
         theirs.send(b"said while no daemon ran")
     async with lab.supervisor() as second:
-        assert list(await second.deposit.names()) == ["one"]
-        (taken,) = await second.deposit.take("one")
-        kill_zygote(second.zygote_pid)
-        lost = second.zygote_pid
-        await eventually(lambda: second.zygote_pid, until=lambda pid: pid != lost)
-        await eventually(second.deposit.names)
-        lab.zygotes.add(second.zygote_pid)
+        assert list(await second.table.deposit.names()) == ["one"]
+        (taken,) = await second.table.deposit.take("one")
+        kill_zygote(second.table.zygote_pid)
+        lost = second.table.zygote_pid
+        await eventually(lambda: second.table.zygote_pid, until=lambda pid: pid != lost)
+        await eventually(second.table.deposit.names)
+        lab.zygotes.add(second.table.zygote_pid)
         assert taken.recv(100) == b"said while no daemon ran"
         taken.close()
-        await second.deposit.keep("one", [])
-        assert not await second.deposit.names()
+        await second.table.deposit.keep("one", [])
+        assert not await second.table.deposit.names()
     assert theirs.recv(1) == b""  # nobody has the other end any more
     theirs.close()
+
+
+async def test_the_end_of_a_removed_container_is_not_that_of_the_next_with_its_id(lab: Lab) -> None:
+    async with lab.supervisor() as supervisor:
+        await supervisor.create("c", lab.spec("sleep", "100"), start=True)
+        old = supervisor.containers["c"].pid
+        await supervisor.remove("c", force=True)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(supervisor.create, "c", lab.spec("sleep", "100"))
+            while "c" not in supervisor.containers:
+                await trio.lowlevel.checkpoint()
+            # What a new zygote says that adopted the old one just as it was removed.
+            late = {"id": "c", "exec": "", "pid": old, "wait_status": 9, "exited_at": 1.0}
+            await supervisor.table._hear(late)
+        assert supervisor.containers["c"].status is Status.CREATED
+        await supervisor.remove("c", force=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -24,7 +25,6 @@ OPENED = {
     "mount",
     "fsopen",
     "open-tree",
-    "release-agent",
     "core-pattern",
     "kmsg",
     "bpf",
@@ -67,7 +67,7 @@ def results(found: dict[str, Any]) -> dict[str, str]:
 
 @pytest.mark.level4
 def test_all_is_held_by_default() -> None:
-    parent = "swarmlet-test-audit"
+    parent = f"swarmlet-test-audit-{os.getpid()}"
     found = audit("--cgroup-parent", parent, code=0)
     assert opened(found) == {}
     names = {f["name"] for f in found["findings"]}
@@ -83,8 +83,11 @@ def test_all_is_held_by_default() -> None:
 @pytest.mark.level4
 def test_privileged_shows_what_it_opens() -> None:
     """And so the audit is one that can fail."""
-    found = opened(audit("--privileged", "--cgroup-parent", "swarmlet-test-audit", code=1))
+    parent = f"swarmlet-test-audit-{os.getpid()}"
+    found = opened(audit("--privileged", "--cgroup-parent", parent, code=1))
     assert set(found) >= OPENED
+    has_v1 = " cgroup " in Path("/proc/mounts").read_text()
+    assert ("release-agent" in found) == has_v1
     assert "memory" not in found
     assert "processes" not in found
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import socket
+from pathlib import Path
 
 import pytest
 import trio
 import trio.testing
 
+from swarmlet.runtime import client as module
 from swarmlet.runtime.client import Client
 
 
@@ -27,3 +29,20 @@ async def test_what_is_handed_to_a_task_that_gives_up_is_closed() -> None:
         os.close(kept)
         with pytest.raises(OSError, match="Bad file descriptor"):
             os.fstat(handed)
+
+
+async def test_a_zygote_may_take_a_minute_to_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    """On a slow machine: a daemon that gave up would start the next one, which gives up, too."""
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+    listening: list[socket.socket] = []
+
+    async def start(_: Path) -> None:
+        await trio.sleep(60)
+        listening.append(ours)
+
+    monkeypatch.setattr(module, "_start", start)
+    monkeypatch.setattr(module, "_try_connect", lambda _: listening.pop() if listening else None)
+    with ours, theirs:
+        assert isinstance(await module.connect(tmp_path), Client)

@@ -83,15 +83,15 @@ async def test_what_was_answered_holds(
         before = picture(lab)
         for call in some_of(count, FEW):
             print(f"killed before call {call} of {count}")
-            zygote, done = supervisor.zygote_pid, dict[str, Any]()
+            zygote, done = supervisor.table.zygote_pid, dict[str, Any]()
             armed.write_text(str(call))
             with suppress(ZygoteLost):
                 await story(supervisor, lab, users, done)
             if armed.exists():
                 armed.unlink(missing_ok=True)
                 continue  # it got by with fewer calls this time
-            await wait_for(lambda old=zygote: supervisor.zygote_pid != old)  # type: ignore[misc]
-            lab.zygotes.add(supervisor.zygote_pid)
+            await wait_for(lambda old=zygote: supervisor.table.zygote_pid != old)  # type: ignore[misc]
+            lab.zygotes.add(supervisor.table.zygote_pid)
             await answers_hold(supervisor, done)
             await supervisor.remove("c", force=True)
             # The daemon may still be looking for what the lost zygote left: it opens files for it.

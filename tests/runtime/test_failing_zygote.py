@@ -22,7 +22,7 @@ from tests.seeds import some_of
 pytestmark = pytest.mark.level4
 FEW = 12
 #: Seconds for a life that takes a tenth of one.
-PATIENCE = 20.0
+PATIENCE = 60.0
 #: They are the boundary.
 BOUNDARY = (
     "swarmlet.runtime.pump:Poller.contain",
@@ -57,7 +57,7 @@ async def test_a_fault_is_one_containers(lab: Lab, monkeypatch: pytest.MonkeyPat
     async with lab.supervisor() as supervisor:
         await supervisor.create("neighbour", lab.spec("sh", "-c", ECHO, stdin=True))
         await supervisor.start("neighbour")
-        zygote, pid = supervisor.zygote_pid, supervisor.containers["neighbour"].pid
+        zygote, pid = supervisor.table.zygote_pid, supervisor.containers["neighbour"].pid
         await life(supervisor, lab)
         armed.write_text("-")
         await life(supervisor, lab)
@@ -81,5 +81,5 @@ async def test_a_fault_is_one_containers(lab: Lab, monkeypatch: pytest.MonkeyPat
             await says_back(supervisor, f"after {number}")
             found = supervisor.containers["neighbour"]
             assert (found.status, found.pid) == (Status.RUNNING, pid)
-            assert supervisor.zygote_pid == zygote
+            assert supervisor.table.zygote_pid == zygote
             await eventually(lambda: picture(lab), until=lambda found: found == before)

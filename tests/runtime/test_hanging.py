@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+import trio
 
 from swarmlet.runtime import hostside, supervisor, table
 from swarmlet.runtime.failures import RuntimeFailure
@@ -27,7 +28,8 @@ pytestmark = [
 def served(folder: Path) -> Iterator[subprocess.Popen[bytes]]:
     """Within the block a server that falls silent has *folder*."""
     folder.mkdir()
-    with subprocess.Popen([sys.executable, "-m", "tests.lab.silent", str(folder)]) as server:
+    command = [sys.executable, "-m", "tests.lab.silent", str(folder)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
         try:
             yield server
         finally:
@@ -47,9 +49,9 @@ async def test_what_hangs_in_the_kernel_is_said_and_removed(
             await eventually(folder.is_mount, until=bool)
             mounts = (Mount(target="/d", type="volume", source=str(folder)),)
             await s.create("hangs", lab.spec("cat", "/d/silence", mounts=mounts), start=True)
-            pid = s.containers["hangs"].pid
-            wait = Path(f"/proc/{pid}/wchan")
-            await eventually(wait.read_text, until=lambda said: "request_wait" in said)
+            assert server.stdout is not None
+            with trio.fail_after(60):
+                await trio.lowlevel.wait_readable(server.stdout)
 
             with pytest.raises(RuntimeFailure, match="was killed and does not end"):
                 await s.stop("hangs", grace=0.0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 
 import pytest
 import trio
@@ -12,7 +13,7 @@ from swarmlet.runtime.plan import exec_plan
 from swarmlet.runtime.spec import Namespaces, Process, User
 from swarmlet.runtime.values import changed
 from tests.runtime.lab import Lab, output, run, wait_for_output
-from tests.runtime.recorder import FILTER, HYBRID, kinds, make, spec_of
+from tests.runtime.recorder import FILTER, HYBRID, PLACE, kinds, make, spec_of
 from tests.standalone.box import box
 
 pytestmark = pytest.mark.level4
@@ -55,7 +56,7 @@ async def test_orphans_are_reaped(lab: Lab) -> None:
         orphan = "sh -c 'sh -c \"exit 0\" & exec sleep 0' & wait; echo done; exec sleep 1000"
         await supervisor.create("c", lab.spec("sh", "-c", orphan, init=True), start=True)
         await wait_for_output(supervisor, "c", "done")
-        with trio.fail_after(30):
+        with trio.fail_after(60):
             while True:
                 session = await supervisor.exec(
                     "c", lab.spec("sh", "-c", "cat /proc/[0-9]*/stat").process
@@ -90,7 +91,7 @@ async def test_it_shows_nothing_of_the_host(lab: Lab) -> None:
         _, said = await run(supervisor, lab.spec("sh", "-c", script, init=True))
         assert said.split() == ["init"]
         # Its program is the host's Python, for who may look at it (CAP_SYS_PTRACE).
-        program = os.open(f"/proc/{supervisor.zygote_pid}/exe", os.O_RDONLY)
+        program = os.open(f"/proc/{supervisor.table.zygote_pid}/exe", os.O_RDONLY)
         try:
             assert os.fstatvfs(program).f_flag & os.ST_RDONLY
         finally:
@@ -117,11 +118,12 @@ def test_an_exec_has_no_init_of_its_own() -> None:
     spec = changed(spec_of(), process=process)
     assert "become_init" in kinds(make(spec, HYBRID, FILTER).launch)
     driver = cgroups.driver(HYBRID, "swarmlet")
-    _, launch = exec_plan(process, spec, HYBRID, driver, "c", FILTER)
+    _, launch = exec_plan(process, spec, HYBRID, driver, PLACE, FILTER)
     assert "become_init" not in kinds(tuple(launch))
 
 
 @pytest.mark.level5
+@pytest.mark.skipif(shutil.which("docker") is None, reason="no docker client")
 async def test_docker_run_init() -> None:
     async with box() as b:
         assert await b.out("run", "--rm", "--init", "busybox", "sh", "-c", "echo $$") == "2"

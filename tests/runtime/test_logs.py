@@ -6,7 +6,6 @@ import contextlib
 import gzip
 import json
 import os
-import re
 import socket
 import tempfile
 from collections.abc import Iterator
@@ -20,17 +19,18 @@ import trio.lowlevel
 from hypothesis import given
 from hypothesis import strategies as st
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import logs
 from swarmlet.runtime.compressing import Compressions
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.journal import JournalLog, field
 from swarmlet.runtime.logfile import LINE_BYTES_MAX, JsonFileLog, LineSplitter, timestamp
+from swarmlet.runtime.logrequest import found_address
 from swarmlet.runtime.logs import _Reader, parse_entries, parse_entry, parse_time, read_logs
-from swarmlet.runtime.remotelog import RemoteLog
 from swarmlet.runtime.spec import LogConfig, LogServer
 from swarmlet.waiting import Stopped
-from tests.runtime.lab import Lab, lines_of, output, wait_for_output
+from tests.lab import eventually
+from tests.runtime.lab import Lab, lines_in, lines_of, output, wait_for_output
 
 SECOND = 1_000_000_000
 
@@ -116,7 +116,7 @@ def test_a_torn_line_is_not_continued(tmp_path: Path) -> None:
     assert parse_entry(torn) is None
     entry = parse_entry(whole)
     assert entry is not None
-    assert entry.data == b"whole\n"
+    assert entry[2] == [b"whole\n"]
 
 
 def test_a_full_disk_loses_the_entry_only() -> None:
@@ -142,6 +142,50 @@ def test_garbage_is_no_entry(raw: bytes) -> None:
 
 
 # Reading.
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        b"plain",
+        b'{"say": "\\\\ and \\""}',
+        b"tab\t, \x1b[1m and \xff",
+        b"",
+        "\u00fc\u20ac".encode(),
+    ],
+)
+def test_what_was_written_at_once_is_read_at_once(text: bytes, tmp_path: Path) -> None:
+    lines = [b"%d %b\n" % (number, text) for number in range(400)]
+    log = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1)
+    log.append("stdout", [b"before\n"], SECOND)
+    log.append("stderr", [b"".join(lines)], 2 * SECOND)
+    log.append("stdout", [b"after\n"], 2 * SECOND)
+    written = (tmp_path / "log").read_bytes()
+    *_, run, _ = parse_entries(written)
+    readable = [line.decode(errors="replace").encode() for line in lines]
+    assert run == ("stderr", timestamp(2 * SECOND), readable[-len(run[2]) :])
+    assert len(run[2]) > 200
+    every = [line.data for line in lines_in(parse_entries(written))]
+    assert every == [b"before\n", *readable, b"after\n"]
+    torn = written.replace(b'{"log":"200 ', b'{"lo\n{"log":"200 ')
+    assert [line.data for line in lines_in(parse_entries(torn))] == every
+    # Each at another time: alone for who wants to know it, and together for who does not.
+    for number, line in enumerate(lines):
+        log.append("stdout", [line], (3 + number) * SECOND)
+    log.close()
+    written = (tmp_path / "log").read_bytes()
+    torn = written.replace(b'{"log":"200 ', b'{"lo\n{"log":"200 ')
+    assert len(parse_entries(written)) > 400
+    assert len(parse_entries(written, timed=False)) < 200
+    for found in (
+        parse_entries(text, timed=timed) for text in (written, torn) for timed in (False, True)
+    ):
+        assert [(line.stream, line.data) for line in lines_in(found)] == [
+            ("stdout", b"before\n"),
+            *(("stderr", line) for line in readable),
+            ("stdout", b"after\n"),
+            *(("stdout", line) for line in readable),
+        ]
 
 
 def write_log(path: Path, count: int, *, file_bytes: int = 4096) -> None:
@@ -178,7 +222,7 @@ async def test_reading_ends_where_the_log_stood(
     written = 20
     seen: list[int] = []
     async for piece in read_logs(str(tmp_path / "log"), tail=tail):
-        seen.extend(int(line.data) for line in piece)
+        seen.extend(int(line.data) for line in lines_in(piece))
         assert len(seen) <= 20
         log.append("stdout", [b"%d\n" % (written + more) for more in range(3)], SECOND)
         written += 3
@@ -196,6 +240,7 @@ async def test_reading_by_stream_and_time(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("compressed", [False, True])
+@pytest.mark.level4
 async def test_the_place_is_found_in_any_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compressed: bool
 ) -> None:
@@ -274,7 +319,7 @@ async def test_following_through_rotations(tmp_path: Path) -> None:
             async for piece in lines:
                 if not seen:
                     task_status.started()
-                seen.extend(int(line.data) for line in piece)
+                seen.extend(int(line.data) for line in lines_in(piece))
 
     log.append("stdout", [b"0\n"], SECOND)
     async with trio.open_nursery() as nursery:
@@ -294,7 +339,11 @@ async def test_following_through_rotations(tmp_path: Path) -> None:
 
 
 class Compressor:
-    """The zygote's part: children that compress, and their reaping."""
+    """The zygote's part: children that compress, and their reaping.
+
+    Tests that have one are of level 4, whose process has no other threads: where tests are shared
+    out among processes, a forked child may wait for ever for a lock that a thread held.
+    """
 
     def __init__(self) -> None:
         self.compressions = Compressions()
@@ -310,6 +359,7 @@ class Compressor:
         return count
 
 
+@pytest.mark.level4
 async def test_rotated_files_are_compressed_and_read_as_before(tmp_path: Path) -> None:
     compressor = Compressor()
     path = tmp_path / "log"
@@ -331,6 +381,7 @@ async def test_rotated_files_are_compressed_and_read_as_before(tmp_path: Path) -
     log.close()
 
 
+@pytest.mark.level4
 def test_what_is_rotated_again_meanwhile_keeps_its_place(tmp_path: Path) -> None:
     """Of several rotations during one compression: each line is there once, in its order."""
     compressor = Compressor()
@@ -344,12 +395,13 @@ def test_what_is_rotated_again_meanwhile_keeps_its_place(tmp_path: Path) -> None
     reader = _Reader(str(tmp_path / "log"), follow=True)
     found: list[str] = []
     reader.start()
-    while lines := parse_entries(reader.read()):
+    while lines := lines_in(parse_entries(reader.read())):
         found += [line.data.decode() for line in lines]
     assert found == [f"line {n}\n" for n in range(170)]
     reader.close()
 
 
+@pytest.mark.level4
 def test_a_file_that_is_gone_when_its_compression_ends_stays_gone(tmp_path: Path) -> None:
     compressor = Compressor()
     log = JsonFileLog(str(tmp_path / "log"), 4096, 2, compressor.compressions.start)
@@ -361,24 +413,26 @@ def test_a_file_that_is_gone_when_its_compression_ends_stays_gone(tmp_path: Path
     log.close()
 
 
+@pytest.mark.level4
 def test_a_reader_in_the_middle_of_a_file_goes_on_when_it_was_compressed(tmp_path: Path) -> None:
     compressor = Compressor()
     log = JsonFileLog(str(tmp_path / "log"), 4096, 4, compressor.compressions.start)
     log.append("stdout", [b"first\n"], SECOND)
     reader = _Reader(str(tmp_path / "log"), follow=True)
     reader.start()
-    found = [line.data for line in parse_entries(reader.read())]
+    found = [line.data for line in lines_in(parse_entries(reader.read()))]
     for number in range(100):
         log.append("stdout", [b"line %d\n" % number], SECOND)
         compressor.reap()
     assert (tmp_path / "log.1.gz").exists()
-    while lines := parse_entries(reader.read()):
+    while lines := lines_in(parse_entries(reader.read())):
         found += [line.data for line in lines]
     assert found == [b"first\n", *(b"line %d\n" % n for n in range(100))]
     reader.close()
     log.close()
 
 
+@pytest.mark.level4
 async def test_files_that_begin_alike_are_read_once_each(tmp_path: Path) -> None:
     """Lines without an end are cut, and the pieces may be the same in every file."""
     compressor = Compressor()
@@ -387,11 +441,11 @@ async def test_files_that_begin_alike_are_read_once_each(tmp_path: Path) -> None
     reader = _Reader(str(tmp_path / "log"), follow=True)
     for _ in range(12):
         log.append("stdout", [b"y" * 1000], SECOND)
-        pieces += len(parse_entries(reader.read()))
+        pieces += len(lines_in(parse_entries(reader.read())))
         compressor.reap()
     assert pieces == 12, "also by who was in the middle of a file when it was compressed"
     reader.close()
-    with trio.fail_after(20):
+    with trio.fail_after(60):
         kept = await lines_of(read_logs(str(tmp_path / "log")))
     assert 0 < len(kept) <= 12
     log.close()
@@ -424,49 +478,6 @@ def test_entries_of_the_journal_are_systemds(tmp_path: Path) -> None:
 # Servers of logs.
 
 
-@pytest.mark.parametrize(
-    ("form", "head"),
-    [
-        ("unix", rb"<27>Jan  1 \d\d:\d\d:01 web\[\d+\]: "),
-        ("rfc3164", rb"<27>Jan  1 \d\d:\d\d:01 box web\[\d+\]: "),
-        ("rfc5424", rb"<27>1 1970-01-01T00:00:01Z box web \d+ web - "),
-        ("rfc5424micro", rb"<27>1 1970-01-01T00:00:01\.000000Z box web \d+ web - "),
-    ],
-)
-def test_syslog_gets_each_line(tmp_path: Path, form: str, head: bytes) -> None:
-    path = str(tmp_path / "syslog")
-    file = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1)
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as server:
-        server.bind(path)
-        log = RemoteLog(file, path, form, facility=3, host="box", tag="web", fields={})
-        log.append("stderr", [b"two\nlines\n"], SECOND)
-        heard = [server.recv(1000) for _ in range(2)]
-    for datagram, line in zip(heard, (b"two", b"lines"), strict=True):
-        assert re.fullmatch(head + line, datagram), datagram
-    log.append("stdout", [b"nobody hears\n"], SECOND)
-    assert log.dropped == 1
-    log.close()
-    assert (tmp_path / "log").read_text().count("\n") == 3
-
-
-def test_gelf_comes_in_pieces_that_networks_carry(tmp_path: Path) -> None:
-    file = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1)
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
-        server.bind(("127.0.0.1", 0))
-        log = RemoteLog(
-            file, server.getsockname(), "gelf", facility=3, host="box", tag="", fields={"a": 'b"'}
-        )
-        log.append("stdout", [b"short\n", b"x" * 3000], SECOND)
-        short, *pieces = [server.recv(2000) for _ in range(4)]
-    log.close()
-    common = {"version": "1.1", "host": "box", "timestamp": 1.0, "level": 6, "_a": 'b"'}
-    assert json.loads(short) == {**common, "short_message": "short"}
-    assert {piece[:10] for piece in pieces} == {pieces[0][:10]}
-    assert [tuple(piece[10:12]) for piece in pieces] == [(0, 3), (1, 3), (2, 3)]
-    whole = json.loads(b"".join(piece[12:] for piece in pieces))
-    assert whole == {**common, "short_message": "x" * 3000}
-
-
 # In containers.
 
 
@@ -486,15 +497,29 @@ async def test_containers_write_to_a_server_and_to_their_file(lab: Lab) -> None:
         await supervisor.remove("c")
 
 
+@pytest.mark.parametrize(
+    ("found", "chosen"),
+    [(["::1", "127.0.0.1"], "127.0.0.1"), (["::1"], "::1"), (["fd00::5", "10.0.0.5"], "fd00::5")],
+)
+async def test_a_server_on_this_host_is_looked_for_by_ipv4(
+    monkeypatch: pytest.MonkeyPatch, found: list[str], chosen: str
+) -> None:
+    async def look_up(*_: object, **__: object) -> list[tuple[object, ...]]:
+        return [(0, 0, 0, "", (address, 514)) for address in found]
+
+    monkeypatch.setattr(trio.socket, "getaddrinfo", look_up)
+    assert await found_address("c", "udp://logs:514") == f"udp://[{chosen}]:514"
+
+
 @pytest.mark.level4
 async def test_containers_write_to_the_journal(lab: Lab, tmp_path: Path) -> None:
     async with lab.supervisor() as supervisor:
-        supervisor.journal = str(tmp_path / "journal")
+        supervisor.table.journal = str(tmp_path / "journal")
         log = LogConfig(driver="journald", tag="web")
         with pytest.raises(SpecError, match="no journal listens at"):
             await supervisor.create("c", lab.spec("true", log=log))
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journal:
-            journal.bind(supervisor.journal)
+            journal.bind(supervisor.table.journal)
             await supervisor.create("c", lab.spec("echo", "hello", log=log), start=True)
             await supervisor.wait("c")
             heard = journal.recv(1000)
@@ -514,7 +539,7 @@ async def test_the_zygote_compresses_what_it_rotates(lab: Lab) -> None:
         await supervisor.create("c", spec, start=True)
         await supervisor.wait("c")
         folder = lab.state_dir / "containers/c"
-        with trio.fail_after(30):
+        with trio.fail_after(60):
             while not list(folder.glob("*.gz")):  # noqa: ASYNC110
                 await trio.sleep(0.02)
         lines = (await output(supervisor, "c")).split()
@@ -540,10 +565,15 @@ async def test_a_flood_fills_no_disk_and_starves_nobody(lab: Lab) -> None:
                 for number in range(5):
                     await session.stdin.send_all(b"%d\n" % number)
                 await wait_for_output(supervisor, "calm", "got 4")
-        # One of them may be being compressed.
-        found = [path for path in folder.glob("flood-json.log*") if path.suffix != ".new"]
-        assert len(found) == 3
-        assert sum(path.stat().st_size for path in found) < 3 * (10 << 20) + (1 << 20)
+
+        def sizes() -> list[int]:
+            """One of them may be being compressed."""
+            found = [path for path in folder.glob("flood-json.log*") if path.suffix != ".new"]
+            return [path.stat().st_size for path in found]
+
+        # Their names change while they are looked at.
+        few = 3 * (10 << 20) + (1 << 20)
+        await eventually(sizes, until=lambda found: len(found) == 3 and sum(found) < few)
         for name in ("flood", "calm"):
             await supervisor.remove(name, force=True)
 

@@ -14,10 +14,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import cgroups
 from swarmlet.runtime import steps as common
 from swarmlet.runtime import syscalls as linux
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.oci import arguments, bundleplan, steps
 from swarmlet.runtime.oci.bundlechild import BundleChild
 from swarmlet.runtime.oci.config import Config, read_config
@@ -78,15 +78,15 @@ def test_the_document_says_what_is_wanted() -> None:
 #: (field, value, what the error begins with). Each is one thing that an engine may get wrong.
 MALFORMED: list[tuple[str, Any, str]] = [
     ("ociVersion", None, "ociVersion: is required"),
-    ("ociVersion", 1, "ociVersion: must be text, not a whole number"),
+    ("ociVersion", 1, "ociVersion: must be text, not 1"),
     ("ociVersion", "2.0.0", "ociVersion: '2.0.0' is not supported"),
     ("root", None, "root.path: is required"),
     ("root", [], "root: must be an object, not a list"),
     ("root__path", "", "root.path: must not be empty"),
-    ("root__readonly", "yes", "root.readonly: must be true or false, not text"),
+    ("root__readonly", "yes", "root.readonly: must be true or false, not 'yes'"),
     ("hostname", 7, "hostname: must be text"),
-    ("process", "sh", "process: must be an object, not text"),
-    ("process__args", "sh", "process.args: must be a list, not text"),
+    ("process", "sh", "process: must be an object, not 'sh'"),
+    ("process__args", "sh", "process.args: must be a list, not 'sh'"),
     ("process__args", ["a", 1], "process.args[1]: must be text"),
     ("process__args", ["a\0b"], "process.args[0]: holds a NUL byte"),
     ("process__args", [], "process.args: must not be empty"),
@@ -152,10 +152,14 @@ MALFORMED: list[tuple[str, Any, str]] = [
     ),
     ("hooks", {"prestart": [{}]}, "hooks.prestart[0].path: is required"),
     ("hooks", {"poststop": [{"path": "x"}]}, "hooks.poststop[0].path: must be an absolute"),
-    ("hooks", {"poststart": [{"path": "/x", "timeout": 0}]}, "hooks.poststart[0].timeout: must"),
+    (
+        "hooks",
+        {"poststart": [{"path": "/x", "timeout": 0}]},
+        "hooks.poststart[0].timeout: 0 is less",
+    ),
     ("hooks", {"poststart": [{"path": "/x", "env": ["a"]}]}, "hooks.poststart[0].env[0]: must be"),
     ("annotations", {"a": 1}, "annotations.a: must be text"),
-    ("linux", None, "linux.namespaces: a mount namespace is required"),
+    ("linux__namespaces", [{"type": "user"}], "linux.uidMappings: a new user"),
     ("linux__namespaces", [{"type": "mnt"}], "linux.namespaces[0].type: there is no 'mnt'"),
     ("linux__namespaces", [{"type": "pid"}] * 2, "linux.namespaces[1].type: the pid namespace is"),
     ("linux__namespaces", [{"type": "pid", "path": "x"}], "linux.namespaces[0].path: must be an"),
@@ -166,9 +170,8 @@ MALFORMED: list[tuple[str, Any, str]] = [
     ("linux__resources__cpu__cpus", "all", "linux.resources.cpu.cpus: must be like"),
     ("linux__resources__cpu__shares", 1, "linux.resources.cpu.shares: must be 2 to"),
     ("linux__resources__cpu__period", 10, "linux.resources.cpu.period: must be 1000 to"),
-    ("linux__resources__cpu__realtimeRuntime", 1, "linux.resources.cpu.realtimeRuntime: is not"),
-    ("linux__resources__cpu__burst", 1000, "linux.resources.cpu.burst: is not"),
-    ("linux__resources__blockIO", {"weight": 9}, "linux.resources.blockIO.weight: is not"),
+    ("linux__resources__cpu__realtimeRuntime", 1, "linux.resources.cpu.realtimeRuntime: needs"),
+    ("linux__resources__blockIO", {"leafWeight": 9}, "linux.resources.blockIO.leafWeight: is not"),
     (
         "linux__resources__network",
         {"priorities": [{"name": "eth0", "priority": 1}]},
@@ -177,7 +180,7 @@ MALFORMED: list[tuple[str, Any, str]] = [
     (
         "linux__resources__memory__disableOOMKiller",
         True,
-        "linux.resources.memory.disableOOMKiller: is not",
+        "linux.resources.memory.disableOOMKiller: needs cgroup v1",
     ),
     ("linux__resources__pids__limit", [], "linux.resources.pids.limit: must be a whole number"),
     (
@@ -211,11 +214,6 @@ MALFORMED: list[tuple[str, Any, str]] = [
     ("linux__rootfsPropagation", "up", "linux.rootfsPropagation: there is no 'up'"),
     ("linux__cgroupsPath", "/a/../../b", "linux.cgroupsPath: '/a/../../b' leads out"),
     ("linux__seccomp", {"syscalls": []}, "linux.seccomp.defaultAction: is required"),
-    (
-        "linux__seccomp",
-        {"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": [""], "action": "x"}]},
-        "linux.seccomp.syscalls[0].names[0]: must not be empty",
-    ),
     ("linux__seccomp", {"defaultAction": "x", "listenerPath": "/s"}, "linux.seccomp.listenerPath"),
     ("linux__intelRdt", {}, "linux.intelRdt: is not supported"),
     ("linux__personality", {"domain": "LINUX"}, "linux.personality: is not supported"),
@@ -268,6 +266,34 @@ def test_anything_anywhere_is_a_config_or_one_clear_error(
         read_config(made, "/bundle")
 
 
+def test_a_limit_of_the_kernels_memory_is_passed_over() -> None:
+    """Engines of old write it, and no kernel has it any more."""
+    resources = read(linux__resources={"memory": {"kernel": 1 << 26}}).resources
+    assert resources == read().resources
+
+
+def test_limits_of_one_file_go_where_the_host_has_it() -> None:
+    config = read(
+        linux__resources={
+            "memory": {"swappiness": 0, "disableOOMKiller": False},
+            "cpu": {"burst": 5000, "idle": 0},
+        }
+    )
+    with pytest.raises(SpecError, match=r"resources.memory.swappiness: needs cgroup v1"):
+        plan_of(config)
+    written = [s for s in plan_of(config, HYBRID).prepare if isinstance(s, common.SetLimit)]
+    assert written == [
+        common.SetLimit("/cg/memory/p/c/memory.swappiness", "0"),
+        common.SetLimit("/cg/cpu,cpuacct/p/c/cpu.cfs_burst_us", "5000"),
+    ]
+    unified = read(linux__resources={"cpu": {"burst": 5000}, "unified": {"memory.high": "max"}})
+    written = [s for s in plan_of(unified).prepare if isinstance(s, common.SetLimit)]
+    assert [(s.path.rpartition("/")[2], s.value) for s in written] == [
+        ("cpu.max.burst", "5000"),
+        ("memory.high", "max"),
+    ]
+
+
 def test_systemds_paths_are_understood() -> None:
     assert read(linux__cgroupsPath="a-b.slice:libpod:7").cgroups_path == (
         "a.slice/a-b.slice/libpod-7.scope"
@@ -299,8 +325,6 @@ def test_each_step_has_a_method_of_the_same_parameters() -> None:
     for kind in (
         steps.Synchronize,
         steps.CallHooks,
-        steps.EnsureNode,
-        steps.EnsureLink,
         steps.MountCopy,
         steps.CheckCommand,
     ):

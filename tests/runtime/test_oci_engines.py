@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.runtime.host import probe
 from tests.runtime.lab import make_layer
 
 pytestmark = pytest.mark.level5
@@ -67,6 +68,7 @@ class Podman:
         configuration = base / "containers.conf"
         configuration.write_text(
             '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\n'
+            'runtime_supports_json = ["swarmlet-oci"]\n'
             f'[engine.runtimes]\nswarmlet-oci = ["{runtime}"]\n'
         )
         folders = ["--root", f"{base}/root", "--runroot", f"{base}/run", "--tmpdir", f"{base}/tmp"]
@@ -113,7 +115,8 @@ def test_podman_runs_containers(podman: Podman) -> None:
     assert podman(*run, "busy:1", "sh", "-c", "echo hello; exit 7", code=7) == "hello"
     assert podman(*run, "-i", "busy:1", "cat", given="through") == "through"
     assert podman(*run, "-t", "busy:1", "tty") == "/dev/pts/0"
-    assert "not found in the image" in podman(*run, "busy:1", "nosuch", code=127)
+    missing = podman(*run, "busy:1", "nosuch", code=127)
+    assert missing.startswith('Error: swarmlet-oci: command "nosuch" not found in the image')
     assert "not executable" in podman(*run, "busy:1", "/etc/passwd", code=126)
     confined = ("--read-only", "--tmpfs", "/data", "--user", "1000", "--hostname", "box")
     script = "id -u; hostname; touch /data/x && echo wrote; touch /x"
@@ -129,6 +132,11 @@ def test_podman_shows_limits_and_layers_volumes(podman: Podman, tmp_path: Path) 
     # Its containers have no cgroup namespace on a host with v1: programs still see their limits.
     limits = "cat /sys/fs/cgroup/memory/memory.limit_in_bytes /sys/fs/cgroup/memory.max 2>/dev/null"
     assert podman(*run, "--memory", "64m", "busy:1", "sh", "-c", f"{limits} || true") == "67108864"
+    if probe().hybrid:  # podman itself refuses both on cgroup v2
+        more = ("--memory-swappiness", "10", "--oom-kill-disable")
+        script = "cd /sys/fs/cgroup/memory; cat memory.swappiness; head -n 1 memory.oom_control"
+        said = podman(*run, "--memory", "64m", *more, "busy:1", "sh", "-c", script)
+        assert said.split() == ["10", "oom_kill_disable", "1"]
     (tmp_path / "below").mkdir()
     volume = ("--volume", f"{tmp_path}/below:/data:O")
     assert podman(*run, *volume, "busy:1", "sh", "-c", "touch /data/x; ls /data") == "x"
@@ -191,6 +199,17 @@ def test_containerd_runs_containers(ctr: list[str], runtime: Path) -> None:
         call(*run, "--rm", image, f"once-{CONTAINER}", "sh", "-c", "echo hello; exit 5", code=5)
         == "hello\n"
     )
+    # Its own end must be a terminal, too.
+    terminal = " ".join((*ctr, *run, "--rm", "-t", image, f"tty-{CONTAINER}", "tty"))
+    done = subprocess.run(
+        ["script", "-qec", terminal, "/dev/null"],
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE,
+        check=True,
+    )
+    assert "/dev/pts/0" in done.stdout
     call(*run, "-d", image, CONTAINER, "sleep", "1000")
     assert call("task", "exec", "--exec-id", "e", CONTAINER, "echo", "in") == "in\n"
     call("task", "pause", CONTAINER)

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import seccomp
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.oci.filters import KEPT_MAX, filter_of
 

@@ -13,15 +13,15 @@ from typing import Any
 import pytest
 from hypothesis import assume, given, settings
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import cgroups
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.oci.config import read_config
 from swarmlet.runtime.others import maker, programs
 from swarmlet.runtime.others.calls import create
 from swarmlet.runtime.others.document import config_of
 from swarmlet.runtime.others.maker import explain
-from swarmlet.runtime.others.programs import Programs
+from swarmlet.runtime.others.programs import Programs, notices
 from swarmlet.runtime.spec import (
     ContainerSpec,
     File,
@@ -125,6 +125,8 @@ def test_the_runtimes_of_a_host(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) 
     assert programs.find("crun") == programs.find(f"{tmp_path}/crun") == f"{tmp_path}/crun"
     assert programs.users_refused("") == programs.users_refused("crun") == ""
     assert programs.users_refused("mine") == "mine joins none (crun and runc do)"
+    assert "has users of its own" in programs.users_refused("vm")
+    assert [bool(notices(name)) for name in ("vm-emulated", "vm", "")] == [True, False, False]
     with pytest.raises(SpecError, match="no 'kata' on this host; there are swarmlet, broken, crun"):
         programs.find("kata")
     with pytest.raises(SpecError, match="other cannot be executed"):
@@ -214,7 +216,7 @@ async def test_users_secrets_and_names_are_the_images(lab: Lab, program: str) ->
     """What the child does for the runtime: accounts by name, secrets in memory, texts of ours."""
     script = (
         "id; stat -c '%u %a' /run/key; cat /run/key /etc/hosts; "
-        "hostname; cat /proc/sys/kernel/domainname"
+        "hostname; cat /proc/sys/kernel/domainname; /greet"
     )
     async with lab.supervisor() as supervisor:
         spec = lab.spec(
@@ -223,7 +225,10 @@ async def test_users_secrets_and_names_are_the_images(lab: Lab, program: str) ->
             script,
             runtime=program,
             user=User(user="app"),
-            files=(File(path="/run/key", content=b"horse\n", uid=1000, mode=0o400),),
+            files=(
+                File(path="/run/key", content=b"horse\n", uid=1000, mode=0o400),
+                File(path="/greet", content=b"#!/bin/sh\necho hello\n", mode=0o555),
+            ),
             hosts="127.0.0.1 localhost\n",
             hostname="box",
             domainname="yard",
@@ -231,7 +236,7 @@ async def test_users_secrets_and_names_are_the_images(lab: Lab, program: str) ->
         assert await run(supervisor, spec) == (
             0,
             "uid=1000(app) gid=1000(app) groups=1000(app),2000(extra)\n1000 400\nhorse\n"
-            "127.0.0.1 localhost\nbox\nyard\n",
+            "127.0.0.1 localhost\nbox\nyard\nhello\n",
         )
 
 
@@ -300,7 +305,7 @@ async def test_adopted_after_daemon_and_zygote_were_killed(lab: Lab, program: st
         pid = first.containers["c"].pid
         # An input that nobody holds ends with the zygote.
         fifo = os.open(lab.run_dir / "containers/c/stdin", os.O_WRONLY)
-    kill_zygote(first.zygote_pid)
+    kill_zygote(first.table.zygote_pid)
     os.write(fifo, b"between\n")
     async with lab.supervisor() as second:
         state = second.containers["c"]

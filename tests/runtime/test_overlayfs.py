@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from swarmlet.fields.reader import Field
 from swarmlet.runtime.oci.mounts import read_mount
-from swarmlet.runtime.oci.reader import Node
 from swarmlet.runtime.overlayfs import mount_options
 
 
@@ -29,4 +29,4 @@ def test_layers_are_whole_under_any_users() -> None:
 )
 def test_an_overlay_of_a_bundle_is_whole_unless_it_says_otherwise(given: str, more: str) -> None:
     document = {"destination": "/x", "type": "overlay", "options": given.split(",")}
-    assert read_mount(Node(document, "mounts[0]"), "/bundle").data == given + more
+    assert read_mount(Field(document, "mounts[0]"), "/bundle").data == given + more

@@ -227,7 +227,7 @@ def test_files_lie_on_a_tmpfs_that_holds_them() -> None:
 def test_exec_enters_everything_and_is_as_confined() -> None:
     spec = spec_of(resources=Resources(pids_max=5))
     driver = cgroups.driver(HYBRID, "swarmlet")
-    birth, launch = exec_plan(spec.process, spec, HYBRID, driver, "c", FILTER)
+    birth, launch = exec_plan(spec.process, spec, HYBRID, driver, PLACE, FILTER)
     assert [step.path for step in birth if isinstance(step, steps.JoinCgroup)] == [
         "/cg/memory/swarmlet/c",
         "/cg/pids/swarmlet/c",
@@ -278,7 +278,7 @@ def test_users_of_the_image() -> None:
     ],
 )
 def test_a_broken_passwd_is_a_user_not_found(passwd: bytes) -> None:
-    with pytest.raises(LaunchError, match='user "web" not found in the image'):
+    with pytest.raises(LaunchError, match="unable to find user web"):
         resolve("web", passwd)
 
 

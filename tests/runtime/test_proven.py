@@ -35,6 +35,7 @@ from swarmlet.runtime.spec import (
     User,
 )
 from swarmlet.runtime.supervisor import Supervisor
+from tests.lab import eventually
 from tests.runtime.lab import (
     SCALE,
     Lab,
@@ -96,8 +97,9 @@ async def test_a_disk_is_written_no_faster_than_its_limit(lab: Lab) -> None:
     assert times[1] >= WRITTEN / RATE - 1, times
 
 
-async def test_half_a_core_is_half_a_core(lab: Lab) -> None:
-    resources = Resources(cpu_quota_us=50_000)
+async def test_a_twentieth_of_a_core_is_no_more(lab: Lab) -> None:
+    """So little that a busy machine gives it, too."""
+    resources = Resources(cpu_quota_us=5_000)
     async with lab.supervisor() as supervisor:
         spec = lab.spec("sh", "-c", "echo go; while :; do :; done", resources=resources)
         await supervisor.create("c", spec, start=True)
@@ -108,7 +110,7 @@ async def test_half_a_core_is_half_a_core(lab: Lab) -> None:
         elapsed = time.monotonic() - began
         used = after[0].group.cpu_usage_us - before[0].group.cpu_usage_us
         # One period may be in each end of the measurement.
-        assert used / 1e6 <= 0.5 * (elapsed + 0.2), (used, elapsed)
+        assert used / 1e6 <= 0.05 * (elapsed + 0.2), (used, elapsed)
         assert after[0].group.throttled_periods > before[0].group.throttled_periods
         await supervisor.remove("c", force=True)
 
@@ -186,14 +188,15 @@ async def _leave_nothing(lab: Lab, specs: list[tuple[Any, dict[str, Any]]]) -> N
     before = host_picture(lab)
     async with lab.supervisor() as supervisor:
         await run(supervisor, lab.spec("true"))  # what is made once
-        ours, zygotes = own_descriptors(), descriptors(supervisor.zygote_pid)
+        ours, zygotes = own_descriptors(), descriptors(supervisor.table.zygote_pid)
         for command, changes in specs:
             await _one_life(supervisor, lab.spec(*command, **changes), ends=command[0] != "sleep")
         gc.collect()
         assert own_descriptors() == ours
-        # On a slow machine it held some of the first container's still.
-        assert descriptors(supervisor.zygote_pid) <= zygotes
-        assert children(supervisor.zygote_pid) == []
+        # Of the dead it is told without waiting for its answer: also when it was counted first.
+        zygote = supervisor.table.zygote_pid
+        await eventually(lambda: descriptors(zygote), until=lambda count: count <= zygotes)
+        assert children(zygote) == []
     assert host_picture(lab) == before
 
 
@@ -217,17 +220,21 @@ async def test_nothing_grows_in_a_loop(lab: Lab) -> None:
             assert await run(supervisor, spec, f"c{number}") == (0, "hello\n")
             if number in (LOOP // 4, LOOP - 1):
                 gc.collect()
-                zygote = supervisor.zygote_pid
+                zygote = supervisor.table.zygote_pid
                 sizes.append(
                     {
-                        "descriptors": (len(own_descriptors()), descriptors(zygote)),
+                        "own": len(own_descriptors()),
+                        "descriptors": descriptors(zygote),
                         "picture": host_picture(lab),
                         "memory": (resident("self"), resident(zygote)),
                     }
                 )
         first, last = sizes
         print(f"resident after {LOOP // 4} and {LOOP}: {first['memory']}, {last['memory']}")
-        assert last["descriptors"] == first["descriptors"]
+        assert last["own"] == first["own"]
+        # Of the dead it is told without waiting for its answer.
+        fewer = first["descriptors"]
+        await eventually(lambda: descriptors(zygote), until=lambda count: count <= fewer)
         assert last["picture"] == first["picture"]
         grown = [b - a for a, b in zip(first["memory"], last["memory"], strict=True)]
         assert max(grown) <= GROWTH_BYTES_MAX, grown
@@ -268,7 +275,9 @@ async def test_many_containers_at_once(lab: Lab) -> None:
                 nursery.start_soon(live, f"c{number}")
         states = supervisor.containers.values()
         assert sum(state.status.running for state in states) == AT_ONCE
-        print(f"resident with {AT_ONCE}: {resident('self')}, {resident(supervisor.zygote_pid)}")
+        print(
+            f"resident with {AT_ONCE}: {resident('self')}, {resident(supervisor.table.zygote_pid)}"
+        )
         assert len(await supervisor.stats()) == AT_ONCE
         async with trio.open_nursery() as nursery:
             for number in range(AT_ONCE):

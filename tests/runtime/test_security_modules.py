@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import apparmor
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.spec import Capabilities, PathRule, Process, Seccomp

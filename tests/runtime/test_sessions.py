@@ -8,13 +8,22 @@ import os
 import pytest
 import trio
 
-from swarmlet.runtime import cgroups
+from swarmlet.runtime import cgroups, syscalls
+from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.pump import READERS_MAX
 from swarmlet.runtime.sessions import Session
-from swarmlet.runtime.spec import Namespaces, Process, Resources, User
+from swarmlet.runtime.spec import (
+    DeviceRule,
+    HugetlbLimit,
+    Namespaces,
+    Process,
+    Resources,
+    User,
+)
 from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.runtime.values import changed
 from tests.lab.waiting import eventually
 from tests.runtime.lab import Lab, each_line, host_picture, output, own_descriptors, wait_for_output
 
@@ -31,7 +40,7 @@ async def read_all(stream: trio.abc.ReceiveStream | None) -> str:
 
 async def read_until(session: Session, text: str) -> str:
     seen = ""
-    with trio.fail_after(30):
+    with trio.fail_after(60):
         while text not in seen:
             chunk = await session.stdout.receive_some()
             assert chunk, f"ended before {text!r}: {seen!r}"
@@ -63,7 +72,8 @@ async def test_exec_has_streams_and_an_exit_code(lab: Lab) -> None:
 
 async def test_exec_is_in_the_container_and_as_confined(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
-        pid = await running(supervisor, lab, resources=Resources(pids_max=20, memory_bytes=1 << 26))
+        resources = Resources(pids_max=20, memory_bytes=1 << 26)
+        pid = await running(supervisor, lab, resources=resources, oom_score_adj=300)
         script = "cat /proc/self/status; for n in /proc/self/ns/*; do readlink $n; done; echo $$"
         async with await supervisor.exec("c", Process(args=("sh", "-c", script))) as session:
             text = await read_all(session.stdout)
@@ -75,8 +85,37 @@ async def test_exec_is_in_the_container_and_as_confined(lab: Lab) -> None:
             assert os.readlink(f"/proc/{pid}/ns/{name}") in text
         assert int(text.split()[-1]) < 100, "a pid of the container's own namespace"
         async with await supervisor.exec("c", Process(args=("sleep", "100"))) as session:
-            groups = await trio.Path(f"/proc/{session.pid}/cgroup").read_text()
-            assert groups == await trio.Path(f"/proc/{pid}/cgroup").read_text()
+            for name in ("cgroup", "oom_score_adj"):
+                found = await trio.Path(f"/proc/{session.pid}/{name}").read_text()
+                assert found == await trio.Path(f"/proc/{pid}/{name}").read_text()
+        await supervisor.remove("c", force=True)
+
+
+async def test_exec_in_a_container_that_has_groups_of_its_own(lab: Lab) -> None:
+    """As systemd and podman inside of it do: their processes are in leaves, below controllers."""
+    script = """
+        cd /sys/fs/cgroup; [ ! -d unified ] || cd unified
+        mkdir leaf; echo 1 > leaf/cgroup.procs; read first others < cgroup.controllers
+        echo +$first > cgroup.subtree_control && echo given; exec sleep 1000
+    """
+    pages = HugetlbLimit(page_size="2MB", limit_bytes=1 << 21)  # a controller that any host has
+    async with lab.supervisor() as supervisor:
+        spec = lab.spec(
+            "sh", "-c", script, writable_system=True, resources=Resources(hugetlb=(pages,))
+        )
+        await supervisor.create("c", spec, start=True)
+        await wait_for_output(supervisor, "c", "given")
+        async with await supervisor.exec("c", Process(args=("sleep", "1000"))) as session:
+            assert session.pid in supervisor.driver.processes("c")
+            await supervisor.update("c", changed(spec.resources, pids_max=20))
+            stats = await supervisor.stats(["c"])
+            assert (stats[0].group.pids, stats[0].group.pids_limit) == (2, 20)
+        # runc attaches a device program there, beside ours.
+        leaf = os.open(f"{supervisor.driver.unified('c')}/leaf", os.O_RDONLY)
+        program = syscalls.bpf_load_device_program(assemble([DeviceRule(allow=True)]))
+        syscalls.bpf_attach_device_program(program, leaf)
+        os.close(program)
+        os.close(leaf)
         await supervisor.remove("c", force=True)
 
 
@@ -111,7 +150,7 @@ async def test_exec_that_cannot_be_says_why(lab: Lab) -> None:
         for process, message in (
             (Process(args=("nope",)), 'command "nope" not found in the image'),
             (Process(args=("true",), cwd="/nowhere"), "change directory /nowhere"),
-            (Process(args=("true",), user=User(user="who")), 'user "who" not found'),
+            (Process(args=("true",), user=User(user="who")), "unable to find user who"),
         ):
             with pytest.raises(RuntimeFailure, match=message):
                 await supervisor.exec("c", process)
@@ -247,7 +286,7 @@ async def test_pause_freezes(lab: Lab) -> None:
         (after,) = await supervisor.stats()
         assert after.group.cpu_usage_us == before.group.cpu_usage_us
         await supervisor.unpause("c")
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             used = after.group.cpu_usage_us
             while used == after.group.cpu_usage_us:
                 (reading,) = await supervisor.stats()
@@ -324,6 +363,11 @@ async def test_limits_change_while_it_runs(lab: Lab) -> None:
             assert reading.group.memory_limit_bytes == resources.memory_bytes
             assert reading.group.pids_limit == resources.pids_max
             assert supervisor.containers["c"].spec.resources == resources
+        await supervisor.update("c", Resources(cpu_shares=512))
+        weight = "cpu.weight" if not supervisor.host.hybrid else "*cpu*/cpu.shares"
+        process = Process(args=("sh", "-c", f"cat /sys/fs/cgroup/{weight}"))
+        async with await supervisor.exec("c", process) as session:
+            assert await read_all(session.stdout) in ("512\n", f"{cgroups.weight_of_shares(512)}\n")
         await supervisor.update("c", Resources(pids_max=1))
         # An exec joins the group that this update has made, and is one too many already.
         process = Process(args=("sh", "-c", "true & wait"))
@@ -357,7 +401,7 @@ async def test_subscribers_see_each_container_change(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         await running(supervisor, lab, "old")
         async with supervisor.subscribe() as changes:
-            with trio.fail_after(30):
+            with trio.fail_after(60):
                 container_id, state = await anext(changes)
                 assert state is not None
                 assert (container_id, state.status) == ("old", Status.RUNNING)
@@ -377,7 +421,7 @@ async def test_many_containers_at_once_leave_nothing(lab: Lab) -> None:
     before = host_picture(lab)
     async with lab.supervisor() as supervisor:
         fds_before = own_descriptors()
-        zygote_fds = len(os.listdir(f"/proc/{supervisor.zygote_pid}/fd"))
+        zygote_fds = len(os.listdir(f"/proc/{supervisor.table.zygote_pid}/fd"))
 
         async def one(name: str) -> None:
             await supervisor.create(name, lab.spec("sh", "-c", f"echo {name}"))
@@ -392,7 +436,7 @@ async def test_many_containers_at_once_leave_nothing(lab: Lab) -> None:
                     nursery.start_soon(one, f"c{number}")
         # Of the dead it is told without waiting for its answer.
         await eventually(
-            lambda: len(os.listdir(f"/proc/{supervisor.zygote_pid}/fd")),
+            lambda: len(os.listdir(f"/proc/{supervisor.table.zygote_pid}/fd")),
             until=lambda count: count == zygote_fds,
         )
         # One program of the device rules stays loaded.

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import defaults
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.spec import (
     Capabilities,
     ContainerSpec,
@@ -39,10 +39,10 @@ def test_json_holds_only_what_is_not_default() -> None:
     ("changes", "message"),
     [
         ({"process": {"args": []}}, "process.args: must not be empty"),
-        ({"process": {"args": "true"}}, "process.args: must be a list, not str"),
-        ({"process": {"args": [1]}}, "process.args[0]: must be text, not int"),
+        ({"process": {"args": "true"}}, "process.args: must be a list, not 'true'"),
+        ({"process": {"args": [1]}}, "process.args[0]: must be text, not 1"),
         ({"process": {}}, "process.args: is required"),
-        ({"process": None}, "process: must be an object, not null"),
+        ({"process": None}, "process: is required"),
         ({"process": {"args": ["a\0b"]}}, "process.args[0]: holds a NUL byte"),
         ({"process": {"args": ["a"], "env": ["x"]}}, "process.env[0]: must be NAME=VALUE, not 'x'"),
         ({"process": {"args": ["a"], "cwd": "tmp"}}, "process.cwd: must be an absolute path"),
@@ -68,13 +68,17 @@ def test_json_holds_only_what_is_not_default() -> None:
         ({"colour": "red"}, "colour: is not a known field"),
         ({"mounts": [{"target": "/x", "sauce": ""}]}, "mounts[0].sauce: is not a known field"),
         ({"mounts": [{"target": "/"}]}, "mounts[0].target: / belongs to the runtime"),
+        (
+            {"mounts": [{"source": "/srv", "target": "/dev"}]},
+            "mounts[0].target: /dev belongs to the runtime; only the host's /dev can be bound",
+        ),
         ({"mounts": [{"target": "/proc/x"}]}, "mounts[0].target: /proc/x belongs to the runtime"),
         ({"mounts": [{"target": "/x"}]}, "mounts[0].source: must be an absolute path, not ''"),
         (
             {"mounts": [{"target": "/x", "type": "nfs"}]},
             "mounts[0].type: must be one of bind, volume, tmpfs, not 'nfs'",
         ),
-        ({"files": [{"path": "/x", "content": "?"}]}, "files[0].content: must be base64 text"),
+        ({"files": [{"path": "/x", "content": "?"}]}, "files[0].content: is not base64"),
         ({"namespaces": {"pid": "mine"}}, "namespaces.pid: must be private, host or an absolute"),
         (
             {"namespaces": {"user": "private", "pid": "/proc/7/ns/pid"}},
@@ -128,7 +132,7 @@ def test_nonsense_is_named_by_path(changes: dict[str, Any], message: str) -> Non
 
 @pytest.mark.parametrize("value", [None, [], "x", 5])
 def test_a_spec_is_an_object(value: object) -> None:
-    with pytest.raises(SpecError, match=r"^spec: must be an object"):
+    with pytest.raises(SpecError, match=r"is required|must be an object"):
         ContainerSpec.from_json(value)
 
 

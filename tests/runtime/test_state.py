@@ -13,7 +13,7 @@ from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status, read_state, write_state
 
-#: As release 1 wrote them, with every field given somewhere. Never made anew.
+#: As release 1 wrote them, with every field given somewhere. Never made again.
 RELEASE_1 = Path(__file__).parent / "golden/release-1/states.json"
 
 

@@ -13,9 +13,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from overlay import netns
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import steps
 from swarmlet.runtime import syscalls as linux
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.idranges import (
@@ -23,6 +23,7 @@ from swarmlet.runtime.idranges import (
     RANGE_SIZE,
     IdRanges,
     file_system_of,
+    is_shared,
     is_visible,
     read_ranges,
     refusal,
@@ -172,8 +173,19 @@ def test_file_systems_that_cannot_be_mapped_are_named() -> None:
     assert file_system_of("/srv/my data/x", mountinfo) == "nfs4"
     assert file_system_of("/srv/my datax", mountinfo) == "ext4"
     assert file_system_of("/running", mountinfo) == "ext4"
+    assert file_system_of("", "") == ""
     assert "5.19" in refusal(Host(user_namespaces=False), "/")
     assert "on proc, whose owners kernel 6.1 cannot map" in refusal(Host(), "/proc/self")
+
+
+def test_a_mount_is_shared_if_its_own_line_says_so() -> None:
+    mountinfo = (
+        "1 0 8:1 / / rw,relatime shared:1 - ext4 /dev/sda rw\n"
+        "2 1 0:9 / /run rw - tmpfs tmpfs rw\n3 1 0:8 / /mnt rw master:1 - tmpfs tmpfs rw\n"
+    )
+    assert is_shared("/srv", mountinfo)
+    assert not is_shared("/run/home", mountinfo)
+    assert not is_shared("/mnt", mountinfo)
 
 
 def test_a_covered_proc_is_no_place_for_user_namespaces() -> None:
@@ -284,13 +296,18 @@ async def test_confined_as_any_other(lab: Lab) -> None:
 
 @pytest.mark.level4
 async def test_secrets_users_and_exec(lab: Lab) -> None:
-    files = (File(path="/run/secret", content=b"s3cret", uid=1000, gid=1000, mode=0o400),)
+    files = (
+        File(path="/run/secret", content=b"s3cret", uid=1000, gid=1000, mode=0o400),
+        File(path="/greet", content=b"#!/bin/sh\necho hello\n", mode=0o555),
+    )
     before = own_descriptors()
     async with lab.supervisor() as supervisor:
         spec = lab.spec("sleep", "100", namespaces=PRIVATE, files=files, resources=LIMITS)
         await supervisor.create("c", spec)
         await supervisor.start("c")
-        script = "id; cat /run/secret; echo again > /dev/stdout; readlink /proc/self/ns/user"
+        script = (
+            "id; cat /run/secret; echo again > /dev/stdout; /greet; readlink /proc/self/ns/user"
+        )
         inside = Process(args=("sh", "-c", script), user=User(user="app"))
         async with await supervisor.exec("c", inside) as session:
             assert session.stderr is not None
@@ -301,6 +318,7 @@ async def test_secrets_users_and_exec(lab: Lab) -> None:
         assert text.splitlines() == [
             "uid=1000(app) gid=1000(app) groups=1000(app),2000(extra)",
             "s3cretagain",
+            "hello",
             os.readlink(f"/proc/{pid}/ns/user"),
         ]
         terminal = Process(args=("sh", "-c", "tty; id -u"), terminal=True)
@@ -466,7 +484,7 @@ async def test_failures_leave_nothing(lab: Lab, tmp_path: Path) -> None:
                 {"namespaces": Namespaces(user="private", network="/no")},
                 "network namespace /no is gone",
             ),
-            ({"user": User(user="nobody-here")}, 'user "nobody-here" not found'),
+            ({"user": User(user="nobody-here")}, "unable to find user nobody-here"),
             ({"root": Root(layers=(str(tmp_path / "none"),))}, "hold tree"),
             ({"root": Root(layers=("/proc/sys",))}, "file system cannot map owners"),
         ):

@@ -30,7 +30,8 @@ def build(task: TaskAssignment) -> ContainerSpec:
         address="10.0.0.9",
         payloads={reference.id: b"a" for reference in (*files.secrets, *files.configs)},
     )
-    spec = container.build(fill_in(task, Place("n1", "n1", "x86_64")), IMAGE, ("/layer",), host)
+    task = fill_in(task, Place("n1", "n1", "x86_64"))
+    spec = container.build(task, container.configure(task, IMAGE, host), ("/layer",), host)
     plan(spec)
     return spec
 

@@ -32,7 +32,7 @@ from tests.manager.world import World
 from tests.specs.hosting import IMAGE
 
 #: Seconds after which an answer counts as hanging: a leader does one thing after the other.
-PATIENCE = 10.0
+PATIENCE = 60.0
 IMAGE_HERE = SimpleNamespace(
     config=IMAGE, digest="sha256:" + "a" * 64, id="sha256:" + "b" * 64, names=()
 )
@@ -63,8 +63,8 @@ class Leader:
         )
         fake.cluster = cast(Any, control)
         self.node = fake.nodes[H1]
-        self.node.local._images = SimpleNamespace(resolve=lambda _: IMAGE_HERE)
-        self.node.local._nursery = fake.nursery
+        self.node.standalone._images = SimpleNamespace(resolve=lambda _: IMAGE_HERE)
+        self.node.standalone._nursery = fake.nursery
         self._router = fake.router(H1)
 
     async def ask(

@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 
 import pytest
 
-from swarmlet.api.calls.fields import Fields
+from swarmlet.fields.reader import Fields
 
 #: Where a value is: keys of objects and positions in lists.
 Place: TypeAlias = tuple[str | int, ...]
@@ -27,7 +27,7 @@ TEXTS = (
     "{{.Nobody}}", "%s", "$(id)", "`id`", "'", '"', "\\", "--help", "*", "true", "none", "host",
     "bridge", "default", "unconfined", "10.0.0.0/8", "0.0.0.0/0", "255.255.255.255", "::1", "1.2.3",
     "127.0.0.1", "224.0.0.1", "10.128.0.0/29", "1" * 5000, "SIGKILL", "SIGNOPE", "99", "[]", "{}",
-    "null", "\u202eabc", "😀", "node.role==manager", "node.id!=", "1s", "1h1m", "ro", "rw,Z",
+    "null", "\u202eabc", "😀", "node.role==manager", "node.id!=", "1s", "1h1m", "²", "ro", "rw,Z",
 )  # fmt: skip
 NUMBERS = (
     0, 1, -1, 2, 3, 7, 80, 511, 65_535, 65_536, 10_001, 2**31 - 1, 2**31, 2**32, 2**53 + 1, 2**62,
@@ -43,7 +43,7 @@ ODD = (*TEXTS, *NUMBERS, *OTHERS)
 #: Objects with so much in them that their name says nothing.
 GROUPS = {"TaskTemplate", "ContainerSpec", "HostConfig", "Spec"}
 #: Fields that refusals speak of in other words.
-ALIKE = {"Source": "volume", "Command": "args"}
+ALIKE = {"Source": "volume", "Command": "args", "IPRange": "ip range"}
 #: Parts of names that are in many of them.
 VAGUE = {"add", "config", "mode", "options", "name", "type", "host"}
 

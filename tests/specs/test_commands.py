@@ -32,6 +32,52 @@ LINES = (
     "service ls {}",
     "service ps {} good",
     "ps {}",
+    "node ls {}",
+    "node ps {} h1",
+    "node inspect {} h1",
+    "service inspect {} good",
+    "network ls {}",
+    "network prune -f {}",
+    "network connect {} ingress absent",
+    "secret ls {}",
+    "token ls {}",
+    "stack ls {}",
+    "stack ps {} absent",
+    "images {}",
+    "image history {} busybox:1",
+    "image prune -f {}",
+    "volume ls {}",
+    "volume prune -f {}",
+    "container prune -f {}",
+    "container update {} absent",
+    "stop {} absent",
+    "kill {} absent",
+    "logs {} absent",
+    "exec {} absent true",
+    "commit {} absent",
+    "inspect {} good",
+    "info {}",
+    "system df {}",
+)
+#: The same for arguments.
+ARGUMENTS = (
+    "service scale -d good={}",
+    "service scale -d -- {}",
+    "service inspect -- {}",
+    "service ps -- {}",
+    "service create -d --name odd busybox:1 {}",
+    "node inspect -- {}",
+    "network inspect -- {}",
+    "volume inspect -- {}",
+    "secret rm -- {}",
+    "token rm -- {}",
+    "stack ps -- {}",
+    "images -- {}",
+    "image tag -- busybox:1 {}",
+    "inspect -- {}",
+    "port -- absent {}",
+    "rename -- absent {}",
+    "rm -- {}",
 )
 #: What can be typed: an argument of a program has no NUL, and may be no UTF-8.
 VALUES = ("\udcff", *(t for t in TEXTS if "\0" not in t and t != "\ud800" and len(t) < 100_000))
@@ -64,6 +110,9 @@ def lines(rng: random.Random) -> Iterator[str]:
         for option, value in pairs if every else rng.sample(pairs, min(COUNT, len(pairs))):
             words = f"{max(option.opts, key=len)}={value}"
             yield f"swarmlet {line.format(shlex.quote(words))}"
+    for line in ARGUMENTS:
+        for value in VALUES if every else rng.sample(VALUES, COUNT):
+            yield f"swarmlet {line.format(shlex.quote(value))}"
 
 
 @pytest.fixture
@@ -73,12 +122,31 @@ def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
         yield opened
 
 
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("service create -d --entrypoint 'a\\' busybox:1", "ends in a backslash"),
+        ("service update -d --entrypoint '\"' good", "an unclosed quote"),
+        ('service update -d --args "it\'s" good', "an unclosed quote"),
+        ("service update -d --publish-rm ² good", "²"),
+        (f"service update -d --publish-rm {'1' * 5000} good", "111"),
+        ("service create -d --publish 000080000:80 busybox:1", "000080000"),
+    ],
+    ids=lambda value: value[:40],
+)
+def test_what_cannot_be_split_or_counted_is_refused(shell: Shell, line: str, said: str) -> None:
+    assert shell.type("swarmlet service create -d --name good busybox:1")[0] == 0
+    code, _, stderr = shell.type(f"swarmlet {line}")
+    assert code in (1, 2)
+    assert said in stderr
+
+
 def test_odd_values_are_taken_or_refused_in_words(shell: Shell) -> None:
     (seed,) = fresh("odd command lines")
     assert shell.type("swarmlet service create -d --name good busybox:1")[0] == 0
     for line in lines(random.Random(seed)):
         code, _, stderr = shell.type(line)
-        assert code in (0, 1, 2), line
+        assert code in (0, 1, 2) or (code == 125 and "exec" in line.split()[:3]), line
         assert "a bug" not in stderr, f"{line}\n{stderr}"
         assert "Traceback" not in stderr, f"{line}\n{stderr}"
         assert bool(stderr.strip()) or code == 0, f"{line!r} fails and says nothing"

@@ -18,7 +18,7 @@ from swarmlet.api.convert.swarm import read_cluster_spec, read_init, read_join
 from swarmlet.model import ClusterSpec
 from tests.seeds import fresh
 from tests.specs import documents
-from tests.specs.odd import asked_of, values_in
+from tests.specs.odd import asked_of, put, values_in
 
 #: The fields of Docker's documents (API 1.50) that ask for something; each object by its path.
 #: Left out is what has a meaning on Windows alone.
@@ -144,3 +144,27 @@ def test_names_are_taken_in_any_case(kind: str) -> None:
         target.clear()
         target.update({rng.choice((str.lower, str.upper, str))(name): v for name, v in items})
     assert read(changed) == read(document)
+
+
+#: What Docker's engine reads in any case, too: words of which there is a list.
+WORDS = ("Role", "Availability", "Condition", "FailureAction", "Order", "Protocol", "PublishMode")
+
+
+@pytest.mark.parametrize("kind", ["service", "node"])
+def test_words_of_a_list_are_taken_in_any_case(kind: str) -> None:
+    read, document, _ = KINDS[kind]
+    changed = copy.deepcopy(document)
+    written = [(place, value) for place, value in values_in(changed) if isinstance(value, str)]
+    words = [one for one in written if one[0][-1] in WORDS or one[0][-3::2] == ("Mounts", "Type")]
+    for place, value in words:
+        put(changed, place, value.upper())
+    assert words
+    assert read(changed) == read(document)
+
+
+def test_protocol_of_a_port_is_taken_in_any_case() -> None:
+    def ports(key: str) -> object:
+        host = {"PortBindings": {key: [{"HostPort": "5300"}]}}
+        return read_create({**documents.CONTAINER, "HostConfig": host, "ExposedPorts": {key: {}}})
+
+    assert ports("53/UDP") == ports("53/udp")

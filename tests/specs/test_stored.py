@@ -21,8 +21,9 @@ from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.node import read_node_spec
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.codec import pack
+from swarmlet.fields.errors import SpecError
 from swarmlet.model import Network, NetworkId, Node, NodeId, Service, ServiceId, Table
-from swarmlet.model.validation import SpecError, check_network_spec, check_node, check_service
+from swarmlet.model.validation import check_network_spec, check_node, check_service
 from swarmlet.state import Change, Guard, Put
 from tests.seeds import fresh
 from tests.specs import documents

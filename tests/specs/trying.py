@@ -17,8 +17,8 @@ from swarmlet.api.convert.service import read_service_spec
 from swarmlet.api.convert.standalone_network import read_local_network
 from swarmlet.api.convert.swarm import read_cluster_spec
 from swarmlet.codec import pack, unpack_untrusted
+from swarmlet.fields.errors import SpecError
 from swarmlet.model import ClusterSpec
-from swarmlet.runtime.spec import SpecError
 from tests.specs import documents
 from tests.specs.hosting import build
 from tests.specs.leader import Leader
@@ -133,7 +133,7 @@ async def try_container(leader: Leader, document: Any, places: Places) -> str:
     status, shown = await leader.ask("GET", "/containers/box/json")
     if status != 200:
         return f"inspect answers {status}: {shown}"
-    (container,) = leader.node.local.containers.values()
+    (container,) = leader.node.standalone.containers.values()
     record = container.record
     if unpack_untrusted(type(record), pack(record)) != record:
         return "it is read back as another one"

@@ -13,6 +13,7 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.boundary import Boundary
 from swarmlet.images.store import ImageStore
+from tests.doubles import no_swarm
 from tests.images.busybox import busybox_rootfs
 from tests.runtime.lab import Lab, make_layer
 
@@ -40,6 +41,7 @@ async def open_engine(folder: Path) -> AsyncIterator[tuple[Engine, ImageStore, t
                 publish=lambda *_: None,
                 rng=random.Random(1),
                 boundary=Boundary(folder),
+                swarm=no_swarm(),
             )
             await engine.load()
             await nursery.start(engine.run)

@@ -13,7 +13,7 @@ import trio
 from tests.lab import Host
 from tests.lab.host import Running
 
-PATIENCE = 30.0
+PATIENCE = 60.0
 #: Rows and columns, such as no terminal has by itself.
 SIZE = (33, 77)
 

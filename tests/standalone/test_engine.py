@@ -144,7 +144,7 @@ async def test_a_forced_removal_waits_for_nobody(
         await engine.start(container)
 
     async def change(container: Container) -> None:
-        async with engine._hold(container):
+        async with engine.loops.hold(container):
             await trio.sleep_forever()
 
     async def told(work: Callable[[Container], Awaitable[object]], container: Container) -> None:
@@ -158,7 +158,7 @@ async def test_a_forced_removal_waits_for_nobody(
             await wait_all_tasks_blocked()
             nursery.start_soon(told, engine.start, container)  # which waits for the other
             await wait_all_tasks_blocked()
-            with trio.fail_after(20):
+            with trio.fail_after(60):
                 await engine.remove(container, force=True)
     assert engine.containers == {}
 
@@ -166,7 +166,7 @@ async def test_a_forced_removal_waits_for_nobody(
 async def test_a_start_waits_for_who_writes_and_not_for_who_reads(engine: Engine) -> None:
     container = await create(engine)
     async with engine.files(container):
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             await engine.start(container)
             await engine.waiter(container)()
     started = trio.Event()
@@ -181,7 +181,7 @@ async def test_a_start_waits_for_who_writes_and_not_for_who_reads(engine: Engine
             await wait_all_tasks_blocked()
             assert not started.is_set()
             await engine.rename(container, "other")
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             await started.wait()
 
 

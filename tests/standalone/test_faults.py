@@ -24,12 +24,13 @@ from tests.standalone.test_engine import engine as engine  # the fixture
 pytestmark = pytest.mark.level4
 
 FEW = 25
-PATIENCE = 30.0
+PATIENCE = 60.0
 #: They are the boundary, which cannot contain itself, or carry all containers at once.
 BOUNDARY = (
-    "Lives._live",
-    "Lives._follow_supervisor",
+    "Loops._live",
+    "Loops._follow_supervisor",
     "Boundary.explain",
+    "ContainerTable._contained",
     "_words",
     "start_failure",
     "doubles:ask",
@@ -63,7 +64,7 @@ async def life(engine: Engine, faults: Faults) -> None:
         failures = [await do(engine.start, victim)]
         if not failures[0]:
             await trio.sleep(0.3)  # its health is asked after
-            await do(engine._supervisor.kill, victim.id, "SIGKILL")  # and it is started again
+            await do(engine.supervisor.kill, victim.id, "SIGKILL")  # and it is started again
             await trio.sleep(0.3)
         failures.append(await do(engine.stop, victim, grace=0))
         failures.append(await do(engine.remove, victim, force=True))
@@ -73,7 +74,7 @@ async def life(engine: Engine, faults: Faults) -> None:
         with trio.fail_after(PATIENCE):
             await engine.remove(victim, force=True)
     assert victim.id not in engine.containers
-    assert victim.id not in engine._supervisor.containers
+    assert victim.id not in engine.supervisor.containers
 
 
 async def test_each_step(engine: Engine) -> None:

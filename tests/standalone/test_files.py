@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import os
 import tarfile
+import time
 from functools import partial
 from pathlib import Path
 
@@ -54,13 +55,11 @@ async def test_cp_carries_files_folders_and_links_both_ways(client: str, tmp_pat
         # A volume is the container's at its place, running or not.
         await b.docker("cp", str(source / "run.sh"), "live:/data/in-volume")
         assert (b.host.state_dir / "volumes" / "data" / "_data" / "in-volume").exists()
-        assert "No such path in the container: /nosuch" in await b.refused(
-            "cp", "live:/nosuch", "-"
-        )
+        assert "Could not find the file /nosuch in" in await b.refused("cp", "live:/nosuch", "-")
         for more in ((), ("-L",)):
             assert "No such container: nosuch" in await b.refused("cp", *more, "nosuch:/x", "-")
         await b.docker("exec", "live", "ln", "-s", "loop", "/loop")
-        assert "No such path" in await b.refused("cp", "live:/loop/x", "-")
+        assert "Could not find the file" in await b.refused("cp", "live:/loop/x", "-")
         said = await b.refused("cp", str(source / "run.sh"), "live:/nosuch/folder/")
         assert "no such" in said
         await b.docker("run", "-d", "--name", "fixed", "--read-only", "busybox", "sleep", "1000")
@@ -133,7 +132,7 @@ async def test_hostile_archives_are_refused_and_stay_inside() -> None:
             assert not outside.exists()
         assert "cannot be read" in (await b.put_archive("one", "/tmp", b"no tar" * 200)).stdout
         done = await b.put_archive("one", "/tmp/nosuch", archive([]))
-        assert "No such path" in done.stdout
+        assert "Could not find the file" in done.stdout
         assert "not a directory" in (await b.put_archive("one", "/etc/passwd", archive([]))).stdout
         assert await b.state("one") == "running"
 
@@ -168,7 +167,15 @@ async def test_diff_export_and_commit_say_what_a_container_changed(tmp_path: Pat
         )
         shown = await b.inspect("made:1")
         assert shown["Id"] == id_
+        span = ("--since", "10m", "--until", str(int(time.time()) + 1), "--filter", "event=tag")
+        name = "{{.Actor.Attributes.name}}"
+        assert "made:1" in (await b.out("events", *span, "--format", name)).splitlines()
         assert (shown["Comment"], shown["Author"]) == ("a word", "me")
+        steps = await b.out("history", "--no-trunc", "--format", "{{.CreatedBy}}", "made:1")
+        assert "cat /new" not in steps  # it is to run; the container did something else
+        cut = ("history", "--format", "{{.CreatedBy}}", "made:1")
+        assert (await b.swarmlet(*cut)).stdout.strip() == await b.out(*cut)
+        assert "…" in await b.out(*cut)
         assert await b.out("run", "--rm", "made:1") == "new"
         assert await b.out("run", "--rm", "made:1", "ls", "/etc", "/d") not in ("", "group")
         lacks = await b.docker("run", "--rm", "made:1", "cat", "/etc/group", check=False)
@@ -216,11 +223,11 @@ async def test_a_task_with_users_of_its_own_owns_what_is_copied_in(tmp_path: Pat
         assert await b.out("run", "--rm", "made", "stat", "-c", "%u", "/own", "/etc/mine") == "7\n5"
         config = (await b.inspect("made"))["Config"]
         assert (config["Cmd"], config["Entrypoint"]) == (["sleep", "1000"], None)
-        assert (config["User"], config["WorkingDir"]) == ("", "/")
+        assert (config["User"], config["WorkingDir"]) == ("", "")
         assert await b.out("top", name) != ""
 
 
-#: Deletes and makes anew what its image has, and ends when it is told to.
+#: Deletes and makes again what its image has, and ends when it is told to.
 CHANGES = (
     "rm -r /d /etc/group; mkdir /d; echo new > /d/new; chmod 4711 /bin/busybox; chown 5:6 /d/new;"
     "ln /d/new /d/again; mkfifo /pipe; echo own > /data/own; touch /done;"

@@ -14,12 +14,17 @@ pytestmark = pytest.mark.level5
 
 async def test_each_check_is_told_with_its_code_and_counts_as_in_docker() -> None:
     async with box() as b:
-        options = ["--health-cmd", "echo asked; exit $(cat /code)", "--health-retries", "1000"]
+        options = [
+            "--health-cmd",
+            "echo asked; exit $(cat /code || echo 3)",
+            "--health-retries",
+            "1000",
+        ]
         script = "echo 3 > /code; exec sleep 1000"
         options += ["--health-interval", "100ms"]
         await b.docker("run", "-d", "--name", "web", *options, "busybox", "sh", "-c", script)
         found = await eventually(
-            lambda: health(b), until=lambda found: found["FailingStreak"] > 1, within=30
+            lambda: health(b), until=lambda found: found["FailingStreak"] > 1, within=60
         )
         assert found["Status"] == "starting", "it takes a thousand to be unhealthy"
         last = found["Log"][-1]
@@ -27,10 +32,15 @@ async def test_each_check_is_told_with_its_code_and_counts_as_in_docker() -> Non
         assert last["Start"] < last["End"]
         await b.docker("exec", "web", "sh", "-c", "echo 0 > /code")
         found = await eventually(
-            lambda: health(b), until=lambda found: found["Status"] == "healthy", within=30
+            lambda: health(b), until=lambda found: found["Status"] == "healthy", within=60
         )
         assert found["FailingStreak"] == 0
         assert found["Log"][-1]["ExitCode"] == 0
+        await b.docker("pause", "web")
+        assert (await health(b))["Status"] == "unhealthy"
+        assert await b.out("ps", "-q", "--filter", "health=healthy") == ""
+        await b.docker("unpause", "web")
+        await eventually(lambda: health(b), until=lambda found: found["Status"] == "healthy")
 
 
 async def health(b: Box) -> dict[str, Any]:

@@ -38,7 +38,7 @@ async def test_top_and_stats_show_what_runs_and_what_it_uses(client: str) -> Non
         found = await eventually(row, until=lambda r: float(r["CPUPerc"].rstrip("%")) > 1)
         assert found["MemUsage"].endswith("/ 64MiB")
         assert found["PIDs"] == "2"
-        assert found["Name"] == "busy"
+        assert (found["Name"], found["Container"]) == ("busy", "busy")
         assert "/" in found["NetIO"]
         said = await b.out("stats", "--no-stream", "--no-trunc", "-a")
         assert "busy" in said
@@ -65,10 +65,13 @@ async def test_volumes_are_made_used_kept_and_pruned(client: str) -> None:
         said = await b.out("volume", "prune", "-f")
         assert "Deleted Volumes" in said
         assert await b.out("volume", "ls", "-q") == "data"
+        # One with options stays, too: a container that names it later would get an empty folder.
+        await b.docker("volume", "create", "-o", "type=tmpfs", "-o", "device=tmpfs", "shared")
         await b.docker("volume", "prune", "-f", "-a", "--filter", "label!=k=v")
-        assert await b.out("volume", "ls", "-q") == "data"
+        assert await b.out("volume", "ls", "-q") == "data\nshared"
+        await b.docker("volume", "rm", "shared")
         assert await b.out("volume", "rm", "data") == "data"
-        assert "No such volume: data" in await b.refused("volume", "inspect", "data")
+        assert "get data: no such volume" in await b.refused("volume", "inspect", "data")
         assert "not a name for a volume" in await b.refused("volume", "create", "a/b")
         said = await b.refused("volume", "create", "-o", "type=nfs", "net")
         assert "volume option device: is missing" in said
@@ -90,6 +93,8 @@ async def test_df_counts_and_prune_gives_back_what_nothing_needs(client: str) ->
         assert by_type["Containers"]["Active"] == "1"
         assert "3.1" in by_type["Containers"]["Size"]
         assert by_type["Images"]["Active"] == "1"
+        assert by_type["Images"]["Reclaimable"] == "0B (0%)"  # prune would remove nothing
+        assert by_type["Build Cache"]["Size"] == "0B"
         assert "done" in await b.out("system", "df", "-v")
         assert "3.15MB" in await b.out("ps", "-a", "-s", "--filter", "name=done")
         # An image without a name that a container was made of stays; one that nothing needs goes.

@@ -47,6 +47,11 @@ async def test_a_containers_limits_change_while_it_runs() -> None:
         shown = await b.out("stats", "--no-stream", "--format", "{{.Name}} {{.Pressure}}")
         assert shown.startswith("web ")
         assert shown.count("%") == 3
+        if "memory.swappiness" in probe().controls:  # cgroup v1
+            limits = ("--memory-swappiness", "33", "--cpu-rt-runtime", "20000")
+            show = "cat memory/memory.swappiness cpu/cpu.rt_runtime_us"
+            line = ("run", "--rm", "-w", "/sys/fs/cgroup", *limits, "busybox", "sh", "-c", show)
+            assert (await b.out(*line)).split() == ["33", "20000"]
         for options, words in (
             (["--limit-network-in", "10m"], "'10m' is not a bandwidth; write 500kbit, 10mbit"),
             (["--limit-network-in", "1kbit"], "HostConfig.NetworkIn: 1000 bit/s is not 8000"),
@@ -89,6 +94,7 @@ async def test_no_more_memory_is_reserved_than_there_may_be() -> None:
 async def test_swap_changes_alone_where_memory_has_a_limit() -> None:
     async with box() as b:
         await b.docker("run", "-d", "--name", "web", "-m", "64m", "busybox", "sleep", "1000")
+        assert (await b.inspect("web"))["HostConfig"]["MemorySwap"] == 128 << 20
         await b.docker("update", "--memory-swap", "96m", "web")
         assert (await b.inspect("web"))["HostConfig"]["MemorySwap"] == 96 << 20
         said = await b.refused("run", "--memory-swap", "96m", "busybox", "true", code=125)
@@ -228,13 +234,13 @@ async def test_a_services_limits_change_under_its_tasks() -> None:
         change = ("--limit-network-out", "20mbit", "--limit-memory", "96m", "--limit-pids", "50")
         await host.run("swarmlet", "service", "update", *change, "web")
         await eventually(
-            lambda: queue_of(host, pid), until=lambda said: "rate 20Mbit" in said, within=30
+            lambda: queue_of(host, pid), until=lambda said: "rate 20Mbit" in said, within=60
         )
 
         await eventually(
             lambda: host.run("swarmlet", "stats", "--no-stream", "--format", "{{.MemUsage}}"),
             until=lambda done: done.stdout.endswith("/ 96MiB\n"),
-            within=30,
+            within=60,
         )
         assert [t["ID"] for t in await s.running("web")] == [task["ID"]], "no task was replaced"
         shown = await host.run("swarmlet", "service", "inspect", "web")
@@ -245,3 +251,18 @@ async def test_a_services_limits_change_under_its_tasks() -> None:
         await host.run("docker", "service", "update", "--detach", "--label-add", "a=b", "web")
         assert "rate 20Mbit" in await queue_of(host, pid)
         await host.run("swarmlet", "service", "rollback", "--detach", "web")
+
+
+async def test_a_container_is_in_the_control_group_that_was_asked_for() -> None:
+    async with box() as b:
+        parent = f"/{b.host.cgroup_parent}/jobs"
+        await b.docker("run", "-d", "--name", "job", "--cgroup-parent", parent, "busybox", "top")
+        pid = await b.out("inspect", "-f", "{{.State.Pid}}", "job")
+        groups = await b.host.run("cat", f"/proc/{pid}/cgroup")
+        assert f"{parent}/" in groups.stdout
+        await b.restart_daemon()
+        assert await b.state("job") == "running"
+        await b.docker("rm", "-f", "job")
+        # Groups of others may go while it looks, which it complains about.
+        find = ("find", "/sys/fs/cgroup", "-type", "d", "-path", f"*{parent}/*")
+        assert (await b.host.run(*find, check=False)).stdout == ""

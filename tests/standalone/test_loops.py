@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 
 import pytest
@@ -55,10 +56,10 @@ async def test_who_follows_what_restarts_always_gets_the_log() -> None:
 async def test_kill_ends_a_row_of_crashes_also_between_two_of_them(client: str) -> None:
     async with box(client) as b:
         await b.docker("run", "-d", "--name", "one", "--restart", "always", "busybox", "false")
-        pause = "{{.RestartCount}} {{.State.Status}}"
-        # From the sixth on there are seconds between them.
-        await eventually(partial(b.out, "inspect", "-f", pause, "one"), until="6 restarting".__eq__)
+        look = partial(b.out, "inspect", "-f", "{{.RestartCount}} {{.State.Status}}", "one")
+        # From the seventh on there are six seconds between them, and more each time.
+        found = await eventually(look, until=re.compile(r"([7-9]|\d\d) restarting").fullmatch)
         assert await b.out("kill", "one") == "one"
         assert await b.out("wait", "one") == "1"
-        assert await b.out("inspect", "-f", pause, "one") == "6 exited"
+        assert await look() == found.replace("restarting", "exited")
         assert "is not running" in await b.refused("kill", "one")

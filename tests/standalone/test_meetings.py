@@ -41,7 +41,7 @@ Act = Callable[[Engine, Container], Awaitable[object]]
 #: Moments of each pair: a moment is a step of any task, of which two operations take 8 to 200.
 MOMENTS = 5 if os.environ.get("SWARMLET_LONG") else 1
 #: Seconds after which an operation, or a forced removal, hangs.
-HANGS_AFTER = 20.0
+HANGS_AFTER = 60.0
 
 
 async def export(engine: Engine, container: Container) -> None:
@@ -89,6 +89,7 @@ ACTS: dict[str, Act] = {
     "still": commit,
     "size_of": lambda e, c: e.size_of(c),
     "rename": lambda e, c: e.rename(c, "other"),
+    "unlink": lambda e, c: e.unlink(c, "db"),
     "update": lambda e, c: e.update(c, limits=Limits(pids=7), restart=None),
     "remove": lambda e, c: e.remove(c, force=True),
     "connect": lambda e, c: e.connect(c, "bridge", Attachment(network="bridge")),
@@ -138,7 +139,7 @@ async def meet(engine: Engine, config: ContainerConfig, acts: list[Act], moment:
     container = await engine.create(config, name="web")
     await engine.start(container)
     removed = engine.waiter(container, "removed")
-    driver = engine._supervisor.driver
+    driver = engine.supervisor.driver
     end = End(moment, lambda: driver.kill(container.id))
 
     async def do(act: Act) -> None:
@@ -159,7 +160,7 @@ async def meet(engine: Engine, config: ContainerConfig, acts: list[Act], moment:
         await engine.remove(container, force=True)
         await removed()
     assert container.id not in engine.containers
-    assert engine._supervisor.state_of(container.id) is None
+    assert engine.supervisor.state_of(container.id) is None
 
 
 def test_every_operation_is_tried() -> None:

@@ -41,7 +41,8 @@ async def test_memory_and_clocks_are_shared_by_name() -> None:
             "run", "-d", "--name", "one", "--time", "private", "busybox", "sh", "-c", script
         )
         options = ("--ipc", "container:one", "--time", "container:one")
-        script = "cat /dev/shm/a; readlink /proc/self/ns/time"
+        script = "until test -s /dev/shm/a; do sleep 0.1; done; cat /dev/shm/a"
+        script += "; readlink /proc/self/ns/time"
         said = await b.out("run", "--rm", *options, "busybox", "sh", "-c", script)
         own = await b.out("exec", "one", "readlink", "/proc/self/ns/time")
         assert said.split() == ["mine", own]
@@ -74,21 +75,25 @@ async def test_users_of_its_own_when_asked(tmp_path: Path) -> None:
         assert "--privileged is over the host" in said
 
 
-async def test_who_shares_a_network_has_its_names() -> None:
+async def test_who_shares_a_network_has_its_names_and_settings() -> None:
     async with box() as b:
-        await b.docker("run", "-d", "--name", "one", "-h", "web", "busybox", "sleep", "1000")
+        port = "net.ipv4.ip_unprivileged_port_start"
+        options = ("--name", "one", "-h", "web", "--sysctl", f"{port}=90")
+        await b.docker("run", "-d", *options, "busybox", "sleep", "1000")
         script = "hostname; echo $HOSTNAME; cat /etc/hostname; sleep 1000"
         shared = ("--name", "two", "--network", "container:one")
         await b.docker("run", "-d", *shared, "busybox", "sh", "-c", script)
         await eventually(lambda: b.out("logs", "two"), until=lambda said: said == "web\nweb\nweb")
         assert await b.out("inspect", "-f", "{{.Config.Hostname}}", "two") == "web"
+        assert await b.out("exec", "two", "sysctl", "-n", port) == "90"
 
 
 async def test_a_privileged_container_makes_groups_of_its_own() -> None:
     """As an init or a container engine in it does; they go with it."""
     async with box() as b:
         script = """
-            test -d /sys/fs/cgroup/unified && cd /sys/fs/cgroup/unified || cd /sys/fs/cgroup
+            cd /sys/fs/cgroup
+            if test -d unified; then mkdir devices/own && cd unified || exit; fi
             mkdir -p own/deeper && echo 0 > own/deeper/cgroup.procs && echo made
             while :; do sleep 1; done
         """
@@ -98,7 +103,39 @@ async def test_a_privileged_container_makes_groups_of_its_own() -> None:
             return await b.out("logs", "init") == "made"
 
         await eventually(made)
-        assert "sleep 1" in await b.out("top", "init")
+        await eventually(lambda: b.out("top", "init"), until=lambda said: "sleep 1" in said)
         await b.docker("rm", "-f", "init")
         script = "cd /sys/fs/cgroup; test -d unified && cd unified; mkdir own"
         await b.refused("run", "--rm", "busybox", "sh", "-c", script, code=1)
+
+
+async def test_the_hosts_dev_and_sys_are_bound_as_programs_for_hardware_ask() -> None:
+    async with box() as b:
+        # On a mount of the lab's host alone: the rest of its /dev is the machine's.
+        nodes = "mount -t tmpfs own /dev/shm; cd /dev/shm; mknod plugged c 1 5; mknod disk b 7 0"
+        await b.host.run("sh", "-ec", nodes)
+        binds = ["-v", "/dev:/dev", "-v", "/sys:/sys:ro", "-v", "/proc:/proc"]
+        for number, how in enumerate(([], ["--userns", "private"], ["--runtime", "crun"])):
+            name = f"near{number}"
+            await b.swarmlet("run", "-dt", "--name", name, *how, *binds, "busybox", "sleep", "1000")
+            assert await b.out("exec", name, "ls", "/dev/shm") == "disk\nplugged"
+            assert "/dev/pts/" in await b.out("exec", "-t", name, "tty")
+            # To see a device is not to be let at it.
+            said = await b.refused("exec", name, "head", "-c1", "/dev/shm/disk", code=1)
+            assert "not permitted" in said or "denied" in said
+        await b.docker("rm", "-f", "near0", "near1", "near2")
+        said = await b.refused("run", "--rm", "-v", "/etc:/dev", "busybox", "true", code=125)
+        assert "only the host's /dev can be bound there" in said
+
+
+async def test_a_container_is_found_by_its_host_name_and_by_a_new_name() -> None:
+    async with box() as b:
+        await b.docker("network", "create", "yard")
+        long = ".".join(["x" * 63] * 2)  # too long to be the answer to a reverse question
+        options = ["--network", "yard", "--hostname", "rabbit-1"]
+        await b.docker("run", "-d", "--name", "one", *options, "busybox", "sleep", "1000")
+        await b.docker("run", "-d", "--name", long, "--network", "yard", "busybox", "sleep", "1000")
+        await b.docker("exec", long, "ping", "-c", "1", "rabbit-1")
+        await b.docker("rename", "one", "first")
+        await b.docker("exec", long, "ping", "-c", "1", "first")
+        assert "bad address" in await b.refused("exec", long, "ping", "-c", "1", "one", code=1)

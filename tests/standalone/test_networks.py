@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import json
+import time
 from dataclasses import replace
 
 import pytest
 
+from overlay.sockets import has_sctp
+from overlay.sublinks import knows
+from overlay.topology import IPNetwork
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.errors import Conflict
 from swarmlet.agent.standalone.records import (
+    DEFAULT_NETWORK,
     Attachment,
     ContainerConfig,
     ContainerRecord,
     LocalNetwork,
 )
-from tests.standalone.box import box
+from tests.lab import eventually
+from tests.standalone.box import Box, box
 
 YARD = LocalNetwork(
     id="a" * 64, name="yard", created_at=0.0, subnet="172.20.0.0/22", gateway="172.20.0.1"
@@ -35,11 +42,28 @@ def test_a_network_that_was_made_anew_is_the_one_of_its_name() -> None:
     assert (attachment.network, attachment.address) == (again.id, "172.20.0.2")
 
 
+def test_interfaces_are_called_as_their_networks_say() -> None:
+    lan = replace(YARD, id="b" * 64, name="lan", options={nets.PREFIX_OPTION: "lan"})
+    named = Attachment(network=DEFAULT_NETWORK, options={nets.NAME_OPTION: "eth0"})
+    asked = record(named, Attachment(network=YARD.id), Attachment(network=lan.id))
+    found = nets.attach(asked, {YARD.id: YARD, lan.id: lan}, ()).config.attachments
+    assert [a.interface for a in found] == ["eth0", "eth1", "lan0"]
+
+
 @pytest.mark.parametrize(("name", "shown"), [("yard", "yard"), ("", YARD.id[:12])])
 def test_a_network_that_is_gone_is_named_with_the_way_out(name: str, shown: str) -> None:
     stopped = record(Attachment(network=YARD.id, name=name))
     with pytest.raises(Conflict, match=f"{shown} was removed .* `network disconnect {shown} web`"):
         nets.attach(stopped, {}, ())
+
+
+def test_subnets_come_from_the_pools_that_the_daemon_was_given() -> None:
+    pools = nets.pools_of(("10.80.0.0/23:24", "10.90.0.0/16:22"))
+    taken: list[IPNetwork] = []
+    for wanted in ("10.80.0.0/24", "10.80.1.0/24", "10.90.0.0/22"):
+        taken.append(nets.choose_subnet(pools, taken))
+        assert str(taken[-1]) == wanted
+    assert nets.pools_of(()) == nets.POOLS
 
 
 @pytest.mark.level5
@@ -61,3 +85,180 @@ async def test_only_running_containers_keep_a_network() -> None:
         await b.docker("network", "connect", "bridge", "web")
         await b.docker("network", "disconnect", "yard", "web")
         await b.docker("start", "web")
+
+
+SERVE = ("httpd", "-f", "-h", "/etc")
+
+
+async def _page(b: Box, place: str) -> str:
+    """The host name of the container that serves there, once it does."""
+    ask = ("curl", "-sS", "-m", "5", f"http://{place}/hostname")
+    return (await eventually(lambda: b.host.run(*ask))).stdout.strip()
+
+
+@pytest.mark.level5
+async def test_containers_have_ipv6_beside_ipv4_where_asked() -> None:
+    async with box() as b:
+        subnets = ("--subnet", "192.0.2.0/24", "--subnet", "fd00:20::/64")
+        create = ("swarmlet", "network", "create", "--ipv6", "--subnet")
+        for odd in (("fd00:20::%x/64",), ("fd00:20::/64", "--gateway", "fd00:20::1%x")):
+            assert "%x" in (await b.host.run(*create, *odd, "yard", check=False)).stderr
+        await b.docker("network", "create", "--ipv6", *subnets, "--gateway", "FD00:20:0::1", "yard")
+        await b.docker("run", "-d", "--name", "web", "--network", "yard", "busybox", *SERVE)
+        own = ("--network", "yard", "--ip6", "fd00:20::77")
+        await b.docker("run", "-d", "--name", "desk", *own, "busybox", "sleep", "1000")
+        found = json.loads(
+            await b.out("inspect", "-f", "{{json .NetworkSettings.Networks}}", "web")
+        )
+        assert found["yard"]["GlobalIPv6Address"] == "fd00:20::2"
+        assert "fd00:20::2" in await b.out("exec", "desk", "nslookup", "web")
+        hostname = await _page(b, "[fd00:20::2]")
+        url = "http://[fd00:20::2]/hostname"
+        assert await b.out("exec", "desk", "wget", "-q", "-O", "-", url) == hostname
+        assert hostname == (await b.inspect("web"))["Id"][:12]
+        said = await b.refused("run", "--rm", *own, "busybox", "true", code=125)
+        assert "fd00:20::77 is taken" in said
+        # They reach the host by it, too, and go out by it.
+        await b.docker("exec", "desk", "ping", "-c", "1", "fd00:20::1")
+        assert "default via fd" in await b.out("exec", "desk", "ip", "-6", "route")
+
+
+@pytest.mark.level5
+async def test_a_network_may_have_ipv6_alone() -> None:
+    async with box() as b:
+        assert "needs --ipv6" in await b.refused("network", "create", "--ipv4=false", "lane")
+        await b.docker("network", "create", "--ipv4=false", "--ipv6", "lane")
+        shown = "{{.EnableIPv4}} {{.EnableIPv6}} {{len .IPAM.Config}}"
+        assert await b.out("network", "inspect", "-f", shown, "lane") == "false true 1"
+        on_lane = ("--network", "lane", "busybox")
+        ports = ("-p", "9000:80")
+        await b.docker("run", "-d", "--name", "web", *ports, *on_lane, *SERVE, "-p", "[::]:80")
+        id_ = (await b.inspect("web"))["Id"][:12]
+        for host in ("127.0.0.1", "[::1]"):
+            assert await _page(b, f"{host}:9000") == id_
+        assert await b.out("run", "--rm", *on_lane, "wget", "-qO-", "http://web/hostname") == id_
+        (endpoint,) = (await b.inspect("web"))["NetworkSettings"]["Networks"].values()
+        assert endpoint["IPAddress"] == ""
+        assert endpoint["GlobalIPv6Address"].startswith("fd")
+        said = await b.refused("run", "--rm", "--ip", "10.9.9.9", *on_lane, "true", code=125)
+        assert "network lane has no IPv4" in said
+        more = ("--link-local-ip", "169.254.34.68")
+        assert "169.254.34.68/16" in await b.out("run", "--rm", *more, *on_lane, "ip", "address")
+
+
+@pytest.mark.level5
+@pytest.mark.skipif(knows("ipvlan") and has_sctp(), reason="this kernel has both")
+async def test_what_the_kernel_lacks_is_refused_in_one_sentence() -> None:
+    async with box() as b:
+        lan = ("-o", "parent=eth0", "--subnet", "192.0.2.0/24")
+        if not knows("ipvlan"):
+            said = await b.refused("network", "create", "-d", "ipvlan", *lan, "lan")
+            assert "the kernel of this host has no ipvlan" in said
+        if not has_sctp():
+            said = await b.refused("run", "-p", "5000:5000/sctp", "busybox", "true", code=125)
+            assert "port 5000/sctp: the kernel of this host has no SCTP" in said
+
+
+async def _links_are_names_of_one_container(b: Box) -> None:
+    """*three* and *four* are on the network yard."""
+    await b.docker("run", "-d", "--name", "guest", "busybox", "sleep", "1000")
+    await b.docker("network", "connect", "--link", "three:db", "yard", "guest")
+    await b.docker("exec", "guest", "ping", "-c", "1", "db")
+    said = await b.refused("exec", "four", "ping", "-c", "1", "db")
+    assert "bad address" in said
+    of_run = ("--network", "yard", "--link", "four:other")
+    await b.docker("run", "--rm", *of_run, "busybox", "ping", "-c", "1", "other")
+    await b.docker("network", "connect", "--link-local-ip", "169.254.34.68", "yard", "one")
+    near = ("run", "--rm", "--network", "yard", "--link-local-ip", "169.254.0.9", "busybox")
+    await b.docker(*near, "ping", "-c", "1", "169.254.34.68")
+    await b.docker("network", "disconnect", "yard", "one")
+    await b.docker("rm", "-f", "guest")
+
+
+async def _an_open_network_shows_its_addresses(b: Box) -> None:
+    """A machine on the LAN answers a container there only once it has a route to it."""
+    masquerade = "com.docker.network.bridge.enable_ip_masquerade=false"
+    await b.docker("network", "create", "--subnet", "192.0.2.0/24", "-o", masquerade, "open")
+    ping = ("run", "--rm", "--network", "open", "busybox", "ping", "-c", "1", "-W", "1")
+    await b.refused(*ping, b.lab.client_address)
+    await b.lab.client("ip", "route", "add", "192.0.2.0/24", "via", b.host.address)
+    await b.docker(*ping, b.lab.client_address)
+    await b.lab.client("ip", "route", "del", "192.0.2.0/24")
+    await b.docker("network", "rm", "open")
+
+
+@pytest.mark.level5
+async def test_who_reaches_whom_on_a_host() -> None:
+    """As with Docker: the host everybody, the default bridge itself, a network only its own."""
+    async with box() as b:
+        await b.docker("network", "create", "yard")
+        apart = ("-o", "com.docker.network.bridge.enable_icc=false")
+        await b.docker("network", "create", *apart, "cells")
+        addresses = {}
+        for name, network in (
+            ("one", "bridge"),
+            ("two", "bridge"),
+            ("three", "yard"),
+            ("four", "yard"),
+            ("five", "cells"),
+            ("six", "cells"),
+        ):
+            await b.docker("run", "-d", "--name", name, "--network", network, "busybox", *SERVE)
+            form = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"
+            addresses[name] = await b.out("inspect", "-f", form, name)
+            assert await _page(b, addresses[name]) == (await b.inspect(name))["Id"][:12]
+
+        async def reached_by(name: str) -> set[str]:
+            ping = "for a in $0 $@; do ping -c 1 -W 1 $a >/dev/null && echo $a; done; true"
+            answers = await b.out("exec", name, "sh", "-c", ping, *addresses.values())
+            return {other for other, address in addresses.items() if address in answers.split()}
+
+        key = (await b.inspect("three"))["NetworkSettings"]["SandboxKey"]
+        entered = await b.host.run("nsenter", f"--net={key}", "ip", "-o", "address")
+        assert f"{addresses['three']}/" in entered.stdout
+        assert await reached_by("one") == {"one", "two"}
+        assert await reached_by("three") == {"three", "four"}
+        assert await reached_by("five") == {"five"}
+        form = "{{(index .IPAM.Config 0).Gateway}}"
+        gateway = await b.out("network", "inspect", "-f", form, "yard")
+        await b.docker("exec", "three", "ping", "-c", "1", gateway)
+        await b.docker("run", "--rm", "--link", "one:db", "busybox", "ping", "-c", "1", "db")
+        await _links_are_names_of_one_container(b)
+        await _an_open_network_shows_its_addresses(b)
+        lan = ("-d", "macvlan", "-o", "parent=eth0", "--subnet", "192.0.2.0/24")
+        await b.docker("network", "create", *lan, "--ip-range", "192.0.2.64/27", "lan")
+        routes = await b.out("run", "--rm", "--network", "lan", "busybox", "ip", "route")
+        assert "default via 192.0.2.1 dev eth0" in routes
+        assert "src 192.0.2.64" in routes
+        said = await b.refused("network", "create", "-d", "macvlan", "-o", "parent=nosuch", "x")
+        assert "this host has no interface 'nosuch'" in said
+        await b.host.run("ip", "link", "add", "lan0", "type", "bridge")
+        lost = ("-d", "macvlan", "-o", "parent=lan0", "--subnet", "198.51.100.0/24")
+        await b.docker("network", "create", *lost, "lost")
+        await b.host.run("ip", "link", "del", "lan0")
+        said = await b.refused("run", "--network", "lost", "busybox", "true", code=125)
+        assert "this host has no interface 'lan0'" in said
+        binding = "com.docker.network.bridge.host_binding_ipv4=127.0.0.1"
+        await b.docker("network", "create", "-o", binding, "own")
+        ports = ("-p", "8080:80", "-v", "data:/data")
+        await b.docker(
+            "run", "-d", "--name", "seven", "--network", "own", *ports, "busybox", *SERVE
+        )
+        assert await b.out("port", "seven") == "80/tcp -> 127.0.0.1:8080"
+        await b.docker("rm", "-f", "seven")
+        now = int(time.time())
+        span = ("--since", str(now - 60), "--until", str(now + 1), "--format", "{{.Action}}")
+        said = await b.out("events", *span, "--filter", "network=own")
+        assert said.split() == ["create", "connect", "disconnect"]
+        span = (*span[:-1], "{{.Action}}{{.Status}}")
+        said = (await b.swarmlet("events", *span, "--filter", "network=own")).stdout
+        assert said.split() == ["create", "connect", "disconnect"]
+        done = await b.swarmlet("events", *span[:-1], "{{.Nosuch}}", check=False)
+        assert "there is no field 'Nosuch'" in done.stderr
+        assert "Traceback" not in done.stderr
+        span = (*span[:-1], "{{.Action}}")
+        assert (await b.out("events", *span, "--filter", "volume=data")).split() == [
+            "create",
+            "mount",
+            "unmount",
+        ]

@@ -36,7 +36,7 @@ async def test_a_file_system_is_there_while_somebody_uses_it() -> None:
         assert await mounts(b) == [], "nobody uses them yet"
 
         volumes = ("-v", "disk:/disk", "-v", "fast:/fast", "-v", "plain:/plain")
-        script = "cat /disk/old; echo new > /disk/new; echo shared > /fast/x; sleep 1000"
+        script = "cat /disk/old; echo shared > /fast/x; echo new > /disk/new; sleep 1000"
         await b.docker("run", "-d", "--name", "one", *volumes, "busybox", "sh", "-c", script)
         assert await mounts(b) == ["disk", "fast"]
         await eventually(lambda: b.out("logs", "one"), until=lambda said: said == "kept")

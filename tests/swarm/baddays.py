@@ -27,8 +27,9 @@ GOOD: Final = "good"
 GOOD_PORT: Final = 8080
 #: Seconds for which balancers may still send to the tasks of a host that lost its power.
 DEAD_BACKEND: Final = 5.0
-#: Seconds within which a wrong object must be gone once somebody removes it.
-REMOVED_WITHIN: Final = 20.0
+#: Seconds within which a wrong object must be gone once somebody removes it. Programs alone have
+#: taken twenty to start.
+REMOVED_WITHIN: Final = 60.0
 PATIENCE: Final = 90.0
 #: A machine boots for longer than this. One that is back at once would seem never to have been off.
 BOOT_SECONDS: Final = 4.0

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -13,11 +14,18 @@ from tests.lab import Door, Host
 ANSWER_WITHIN: Final = 5.0
 
 
+class Place(NamedTuple):
+    """Where to ask, if it is no host."""
+
+    name: str
+    address: str
+
+
 @dataclass(frozen=True)
 class Failure:
     """A request that was not answered."""
 
-    host: Host = field(repr=False)
+    host: Host | Place = field(repr=False)
     name: str
     began: float
     at: float
@@ -29,7 +37,7 @@ class Client:
     """Asks a published port through every host in turn, and counts."""
 
     door: Door
-    hosts: list[Host]
+    hosts: Sequence[Host | Place]
     port: int
     every: float = 0.05  # seconds between two requests
     answered: int = 0
@@ -42,7 +50,7 @@ class Client:
                     nursery.start_soon(self._ask, host)
                     await trio.sleep(self.every)
 
-    async def _ask(self, host: Host) -> None:
+    async def _ask(self, host: Host | Place) -> None:
         began = time.monotonic()
         reason = f"no answer within {ANSWER_WITHIN:g} s"
         with trio.move_on_after(ANSWER_WITHIN):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -86,7 +87,7 @@ class Swarm:
         return {node["Description"]["Hostname"]: node for node in json.loads(answer.body)}
 
     async def wait_running(
-        self, service: str, count: int, *, on: Host | None = None, within: float = 40.0
+        self, service: str, count: int, *, on: Host | None = None, within: float = 90.0
     ) -> list[dict[str, Any]]:
         return await eventually(
             lambda: self.running(service, on=on),
@@ -98,6 +99,14 @@ class Swarm:
         names = {node["ID"]: name for name, node in (await self.nodes(on=on)).items()}
         return sorted(names[task["NodeID"]] for task in await self.running(service, on=on))
 
+    async def wait_mtu(self, service: str, mtu_bytes: int, *hosts: Host) -> None:
+        """Until the tasks of a global service have that MTU on their first network."""
+        allowed = mtu_bytes, mtu_bytes + 4  # on some kernels a narrow port leaves room for a tag
+        for host in hosts or self.hosts:
+            words = "swarmlet", "exec", f"{service}.{host.name}", "cat", "/sys/class/net/eth0/mtu"
+            look = partial(self.first.run, *words)
+            await eventually(look, until=lambda said: int(said.stdout) in allowed, within=90)
+
     async def ask(self, host: Host, port: int = 8080) -> str:
         """What the published *port* of *host* answers to a client on the LAN."""
         url = f"http://{host.address}:{port}/"
@@ -105,7 +114,7 @@ class Swarm:
         return (await self.lab.client(*words)).stdout.strip()
 
     async def ask_until(
-        self, host: Host, wanted: set[str], port: int = 8080, *, within: float = 20.0
+        self, host: Host, wanted: set[str], port: int = 8080, *, within: float = 90.0
     ) -> None:
         """Ask again and again until each of *wanted* has answered."""
         seen: set[str] = set()

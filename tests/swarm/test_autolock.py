@@ -69,7 +69,7 @@ async def test_a_swarm_that_began_locked_can_be_left_without_its_key() -> None:
         await host.wait_ready()
         assert "Role:           manager" in (await host.run("swarmlet", "info")).stdout
         refused = await host.run("docker", "node", "ls", check=False)
-        assert "This manager is locked since it was started" in refused.stderr
+        assert "This manager has been locked since its start" in refused.stderr
         await host.run("swarmlet", "leave", "--force")
         await host.run("swarmlet", "init")
         await voters(host, 1)

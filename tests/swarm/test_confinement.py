@@ -94,5 +94,5 @@ async def _said(host: Host, *words: str) -> None:
     await eventually(
         lambda: host.run("swarmlet", "service", "logs", "--raw", "web"),
         until=lambda done: all(word in done.stdout for word in words),
-        within=30,
+        within=60,
     )

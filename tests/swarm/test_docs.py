@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import pytest
 
@@ -15,19 +16,21 @@ SERVICES, OPERATING, GOSSIP = (DOCS / f"{n}.md" for n in ("services", "operating
 
 
 @pytest.mark.level5
-async def test_the_examples_of_services_run_as_they_stand() -> None:
+async def test_the_examples_of_services_run_as_they_stand(tmp_path: Path) -> None:
     async with swarm(1, 2) as s:
-        await run_examples(s.first, SERVICES.read_text())
+        await run_examples(s.first, SERVICES.read_text(), tmp_path)
 
 
 @pytest.mark.level5
-async def test_the_examples_of_gossip_run_as_they_stand() -> None:
+async def test_the_examples_of_gossip_run_as_they_stand(tmp_path: Path) -> None:
     async with swarm(1, 1, image=False) as s:
-        await run_examples(s.first, GOSSIP.read_text())
+        await run_examples(s.first, GOSSIP.read_text(), tmp_path)
 
 
 @pytest.mark.level5
-async def test_the_examples_of_operating_run_and_the_disk_holds_what_it_says() -> None:
+async def test_the_examples_of_operating_run_and_the_disk_holds_what_it_says(
+    tmp_path: Path,
+) -> None:
     async with swarm(1, 1) as s:
         await s.create("web", "--replicas", "2", "--mount", "type=volume,source=d,target=/d")
         await s.first.run("swarmlet", "run", "--rm", "busybox", "true")
@@ -35,7 +38,7 @@ async def test_the_examples_of_operating_run_and_the_disk_holds_what_it_says() -
         rows = OPERATING.read_text().partition("| below `state-dir` |")[2].partition("\n\n")[0]
         told = {name for row in rows.splitlines() for name in re.findall(r"`([\w.]+)`", row[:40])}
         assert found == told
-        await run_examples(s.first, OPERATING.read_text())
+        await run_examples(s.first, OPERATING.read_text(), tmp_path)
 
 
 def test_every_setting_of_the_daemon_is_told() -> None:

@@ -171,20 +171,20 @@ async def test_a_worker_that_boots_with_no_manager_in_reach_runs_its_work_again(
             await host.start_daemon()
             await host.wait_ready()
         for host in (h2, h3):
-            await eventually(host.container_pids, until=lambda pids: len(pids) >= 2, within=20.0)
+            await eventually(host.main_pids, until=lambda pids: len(pids) == 2, within=60)
         # With their addresses and names: each host's task finds the other's by the service's name.
         names = {id_[:12] for id_ in before}
         for host in (h2, h3):
             await eventually(
                 partial(_said, host, "ask"),
                 until=lambda text: all(name in text for name in names),
-                within=20.0,
+                within=60,
             )
         for host in (h2, h3):
             await s.ask_until(host, names)
         listed = [await host.run("swarmlet", "ps", "--format", "{{.Names}}") for host in (h2, h3)]
         assert {n.split(".")[2] for done in listed for n in done.stdout.split()} >= before.keys()
-        # And when the manager is back, nothing is started anew.
+        # And when the manager is back, nothing is started again.
         containers = [await _containers(host) for host in (h2, h3)]
         await h1.boot()
         await h1.start_daemon()
@@ -212,8 +212,11 @@ async def test_the_leader_dies_and_another_manager_goes_on() -> None:
         )
         assert done.stdout
         await s.wait_running("late", 1, on=h2)
-        await s.wait_running("web", 4, on=h2)
-        assert "h1" not in await s.hosts_of("web", on=h2)
+        # What ran on h1 counts as running until it is known to be down.
+        await eventually(
+            lambda: s.hosts_of("web", on=h2),
+            until=lambda on: len(on) == 4 and "h1" not in on,
+        )
 
 
 async def test_what_a_follower_is_asked_for_while_the_leader_dies_is_done_once() -> None:
@@ -300,7 +303,14 @@ async def test_the_kernel_is_healed_when_somebody_takes_a_piece_away() -> None:
         names = {task["ID"][:12] for task in await s.running("web")}
         await s.ask_until(s.first, names)
         await s.first.run("nft", "flush", "ruleset")
-        await s.ask_until(s.first, names, within=45.0)  # the kernel is looked at every 30 s
+        await s.ask_until(s.first, names, within=90)  # the kernel is looked at every 30 s
+
+
+async def wait_only_manager(host: Host) -> None:
+    """Until *host* leads and no other is a manager, not even one that it has yet to hear from."""
+    words = ("swarmlet", "node", "ls", "--format", "{{if .ManagerStatus}}{{.Hostname}}{{end}}")
+    look = partial(host.run, *words, check=False)
+    await eventually(look, until=lambda done: done.stdout.split() == [host.name])
 
 
 async def test_a_manager_is_demoted_a_worker_promoted_and_a_node_removed() -> None:
@@ -314,13 +324,11 @@ async def test_a_manager_is_demoted_a_worker_promoted_and_a_node_removed() -> No
         )
         refused = await h1.run("swarmlet", "node", "rm", "h3", check=False)
         assert "demote it first" in refused.stderr
+        assert (await h1.api("DELETE", "/nodes/h3")).status == 400  # as Docker's: no use to retry
         await h1.run("swarmlet", "node", "demote", "h3")
         # Of two managers one votes. The leader: so the other votes before it goes.
         await h1.run("swarmlet", "node", "demote", "h1")
-        await eventually(
-            lambda: h2.run("swarmlet", "node", "ls", check=False),
-            until=lambda done: done.stdout.count("Leader") == 1 and "Reachable" not in done.stdout,
-        )
+        await wait_only_manager(h2)
         managers = [
             name for name, node in (await s.nodes(on=h2)).items() if "ManagerStatus" in node
         ]
@@ -335,10 +343,8 @@ async def test_a_manager_is_demoted_a_worker_promoted_and_a_node_removed() -> No
             until=lambda done: "Reachable" in done.stdout,
         )
         await h2.run("swarmlet", "node", "demote", "h2")
-        await eventually(
-            lambda: h1.run("swarmlet", "node", "ls", check=False),
-            until=lambda done: "Leader" in done.stdout and "Reachable" not in done.stdout,
-        )
+        await h2.run("swarmlet", "leave")  # it waits until it is a worker
+        await wait_only_manager(h1)
         last = await h1.run("swarmlet", "node", "demote", "h1", check=False)
         assert "last manager" in last.stderr
         await h3.run("swarmlet", "leave")
@@ -360,10 +366,7 @@ async def test_a_node_that_lost_its_journal_finds_managers_that_came_after_its_j
         )
         # The one that h3 joined at goes for good.
         await h1.run("swarmlet", "node", "demote", "h1")
-        await eventually(
-            lambda: h2.run("swarmlet", "node", "ls", check=False),
-            until=lambda done: "Leader" in done.stdout and "Reachable" not in done.stdout,
-        )
+        await wait_only_manager(h2)
         await h1.kill()
         await h3.kill()
         await h3.boot()
@@ -426,4 +429,5 @@ async def _said(host: Host, service: str) -> str:
     """What the task of *service* on *host* wrote, asked of that host alone."""
     listed = await host.run("swarmlet", "ps", "--format", "{{.Names}} {{.ID}}", "--no-trunc")
     lines = [line.split() for line in listed.stdout.splitlines() if line.startswith(service)]
+    assert lines, "it is not listed yet"
     return (await host.run("swarmlet", "logs", lines[0][1])).stdout

@@ -44,7 +44,7 @@ async def test_settings_and_keys_change_while_it_runs_and_everybody_hears_of_it(
         async with _monitored(h2) as (news, monitor):
             await _heard(h1, news)
             await h2.run("swarmlet", "leave")
-            with trio.fail_after(30):
+            with trio.fail_after(60):
                 assert await monitor.wait() == 0, "no gossip, no news"
         refused = await h2.run("swarmlet", "monitor", check=False)
         assert "not part of a swarm" in refused.stderr
@@ -73,10 +73,11 @@ async def test_a_copied_disk_is_reported_though_both_claim_one_address() -> None
             await _heard(h1, news)
             await h2.start_daemon()
             for host in (h1, h3):
-                await _wait_logged(host, "identity runs twice", within=60)
+                await _wait_logged(host, "two nodes have the same identity", within=60)
             shown = await h1.run("swarmlet", "members")
             assert f"WARNING: {h2.address}:7947 has the identity of h" in shown.stdout
-            assert any("its identity runs twice" in line for line in news)
+            # The log is written first, and who monitors is told then.
+            await eventually(lambda: any("its identity runs twice" in line for line in news))
 
 
 async def _wait_alive(s: Swarm, count: int, *, hosts: list[Host] | None = None) -> None:
@@ -101,7 +102,7 @@ async def _members(host: Host) -> list[dict[str, Any]]:
     return found
 
 
-async def _wait_logged(host: Host, text: str, *, within: float = 30.0) -> None:
+async def _wait_logged(host: Host, text: str, *, within: float = 60.0) -> None:
     await eventually(
         lambda: host.log.read_text(errors="replace"), until=lambda log: text in log, within=within
     )

@@ -34,16 +34,20 @@ async def test_tasks_have_their_hosts_ports_names_and_addresses(tmp_path: Path) 
         )
         shown = await h1.run("docker", "service", "inspect", "--pretty", "web")
         assert "Networks: host" in shown.stdout
-        listed = await h1.run("docker", "ps", "--format", "{{.Networks}}")
-        assert listed.stdout.strip() == "host"
+        listed = await h1.run("docker", "ps", "--format", "{{.Networks}} {{.Image}}")
+        assert listed.stdout.strip() == "host busybox:latest"
         # A daemon that comes back finds them as it left them.
         before = {task["ID"] for task in await s.running("web")}
+        container = (await h1.run("docker", "ps", "--quiet", "--no-trunc")).stdout.strip()
+        inspect = ("docker", "inspect", "--format", "{{json .Config}}", container)
+        shown = await h1.run(*inspect)
         await h1.stop_daemon()
         await h1.start_daemon()
         await h1.wait_ready()
         await s.wait_running("web", 2)
         await s.ask_until(h1, {"h1"}, port=80)
         assert {task["ID"] for task in await s.running("web")} == before
+        assert (await h1.run(*inspect)).stdout == shown.stdout
         # The old task leaves the port to the new one.
         await h1.run("swarmlet", "service", "scale", "--detach", "web=2")
         update = ("--update-order", "start-first", "--update-monitor", "1s", "--env-add", "X=1")
@@ -65,3 +69,14 @@ async def test_a_task_without_a_network_has_a_loopback() -> None:
         shown = await s.first.run("swarmlet", "exec", "alone.1", "ip", "-o", "-4", "address")
         assert len(shown.stdout.splitlines()) == 1
         assert "127.0.0.1/8" in shown.stdout
+        # One that names no network has the host's bridge, as with Docker.
+        await s.create("plain")
+        form = "{{range $name, $on := .NetworkSettings.Networks}}{{$name}} {{$on.IPAddress}}{{end}}"
+        listed = await s.first.run("docker", "ps", "-q", "--filter", "name=plain")
+        shown = await s.first.run("docker", "inspect", "-f", form, listed.stdout.strip())
+        name, address = shown.stdout.split()
+        assert name == "bridge"
+        await s.first.run("curl", "-sSf", "--max-time", "5", f"http://{address}/")
+        form = "{{range .Containers}}{{.IPv4Address}}{{end}}"
+        shown = await s.first.run("docker", "network", "inspect", "-f", form, "bridge")
+        assert shown.stdout.startswith(f"{address}/")

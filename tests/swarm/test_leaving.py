@@ -12,7 +12,7 @@ from tests.standalone.box import Box, box
 pytestmark = pytest.mark.level5
 #: Longer than a host has ever waited that gave up.
 WORK_SECONDS = 11
-SLOW_END = f"""trap 'sleep {WORK_SECONDS}; echo done > /data/work; exit' TERM
+SLOW_END = f"""trap 'touch /data/ends; sleep {WORK_SECONDS}; echo done > /data/work; exit' TERM
 touch /data/ready; while :; do sleep 0.1; done"""
 
 
@@ -32,10 +32,11 @@ async def test_who_leaves_gives_each_task_its_time() -> None:
         refused = await b.refused("leave")
         assert "--force" in refused
         assert "Waiting" not in refused
+        assert (await b.host.api("POST", "/swarm/leave")).status == 503  # as Docker's
         async with trio.open_nursery() as nursery:
             # A second request hears of the same end.
             nursery.start_soon(b.swarmlet, "leave", "--force")
-            await trio.sleep(2)
+            await eventually((b.host.state_dir / "volumes/data/_data/ends").exists)
             done = await b.swarmlet("leave", "--force")
         assert done.stderr == "Waiting for 1 container to end, 60 s at most.\n"
         assert (b.host.state_dir / "volumes/data/_data/work").read_text() == "done\n"
@@ -46,8 +47,14 @@ async def test_who_leaves_gives_each_task_its_time() -> None:
 async def test_what_a_swarm_has_left_over_can_be_removed() -> None:
     async with box() as b:
         await begin(b)
-        (name,) = await b.names()
-        assert "scale down its service" in await b.refused("rm", "-f", name)
+        before = await b.out("ps", "-q", "--no-trunc")
+        assert "stop it first" in await b.refused("rm", before)
+        await b.docker("rm", "-f", before)
+        await eventually(
+            lambda: b.out("ps", "-q", "--no-trunc"), until=lambda now: now not in ("", before)
+        )
+        await b.docker("rm", before)
+        assert before not in await b.out("ps", "-aq", "--no-trunc")
         await b.host.stop_daemon(9)
         Membership.forget(b.host.state_dir)
         await b.host.start_daemon()

@@ -48,9 +48,12 @@ async def test_a_leader_that_dies_between_commit_and_answer_is_not_noticed() -> 
             body = json.dumps(document).encode() if document is not None else b""
             answer = await asked.api(method, target, body)
             assert answer.status < 300, (method, target, answer.body)
-            assert leader.daemon is not None
-            assert await leader.daemon.wait() == -9
-            await start_dying(leader, folder)
+            # That one, or the next, if there was an election just then.
+            dead = await eventually(lambda: [h for h in s.hosts if h.daemon and h.daemon.code])
+            for host in dead:
+                assert host.daemon is not None
+                assert host.daemon.code == -9
+                await start_dying(host, folder)
             return json.loads(answer.body) if answer.body else None
 
         async def look(target: str) -> Any:

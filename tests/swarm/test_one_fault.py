@@ -29,7 +29,9 @@ async def test_one_fault_is_one_objects() -> None:
         await b.swarmlet("init")
         await b.swarmlet("service", "create", "--detach", "--name", "neighbour", *SLEEP)
         await b.swarmlet("run", "-d", "--name", "by-hand", *SLEEP)
-        running = await eventually(lambda: _pids(b), until=lambda pids: len(pids) == 2)
+        # A container that is just being made has a process, too.
+        await eventually(lambda: b.out("ps", "-q"), until=lambda text: len(text.split()) == 2)
+        running = await _pids(b)
 
         await restart_with(b, "victim", "swarmlet.agent.worker:Worker._create", "KeyError")
         await b.swarmlet("service", "create", "--detach", "--name", "victim", *SLEEP)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+from functools import partial
 
 import pytest
 
@@ -70,6 +71,7 @@ async def test_a_secret_reaches_its_container_and_no_disk() -> None:
 
 async def files_with(host: Host, text: str) -> list[str]:
     """Files of the host's disk in which *text* is."""
-    found = await host.run("grep", "-rlaF", "-e", text, str(host.state_dir), check=False)
-    assert found.code in (0, 1), found
+    search = partial(host.run, "grep", "-rlaF", "-e", text, str(host.state_dir), check=False)
+    # With 2 it ends if a file went that it had just found: the daemon lives.
+    found = await eventually(search, until=lambda done: done.code in (0, 1))
     return found.stdout.split()

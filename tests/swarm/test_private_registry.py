@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 import shutil
 from pathlib import Path
 
@@ -21,16 +22,18 @@ pytestmark = [
 ]
 
 
-def configure_registry(host: Host, folder: Path) -> str:
-    """Return the configuration of one on port 5000 that lets in max with hunter2 alone."""
+def configure_registry(host: Host, folder: Path, *, locked: bool = True) -> str:
+    """Return the configuration of one on port 5000; *locked* it lets in max with hunter2 alone."""
     folder.mkdir()
     (folder / "htpasswd").write_text(HTPASSWD)
     configuration = {
         "version": "0.1",
         "storage": {"filesystem": {"rootdirectory": str(folder / "data")}},
         "http": {"addr": f"{host.address}:5000"},
-        "auth": {"htpasswd": {"realm": "r", "path": str(folder / "htpasswd")}},
+        "log": {"accesslog": {"disabled": True}},
     }
+    if locked:
+        configuration["auth"] = {"htpasswd": {"realm": "r", "path": str(folder / "htpasswd")}}
     path = folder / "config.yml"
     path.write_text(json.dumps(configuration))  # YAML reads JSON
     return str(path)
@@ -93,3 +96,33 @@ async def test_a_login_lets_every_node_of_a_service_pull(tmp_path: Path) -> None
         assert [t["ID"] for t in await s.running("web")] == [task["ID"]]
         await h1.run("swarmlet", "logout", registry)
         assert "hunter2" not in (await h1.run("sh", "-c", "cat ~/.docker/config.json")).stdout
+
+
+async def test_nodes_of_a_service_read_their_registry_once(tmp_path: Path) -> None:
+    async with Lab(3) as lab:
+        s = Swarm(lab)
+        h1, *others = lab.hosts
+        registry = f"{h1.address}:5000"
+        configuration = configure_registry(h1, tmp_path / "registry", locked=False)
+        with (tmp_path / "log").open("w") as log:
+            await h1.popen("docker-registry", "serve", configuration, stderr=log)
+        for host in lab.hosts:
+            await host.start_daemon("--insecure-registry", registry)
+            await host.wait_ready()
+        await h1.run("swarmlet", "init")
+        for host in others:
+            await s.join(host, "worker")
+        await s.load_busybox()
+        (tmp_path / "large").mkdir()
+        (tmp_path / "large/noise").write_bytes(random.Random(1).randbytes(30_000_000))
+        (tmp_path / "large/Dockerfile").write_text("FROM busybox\nCOPY noise /\n")
+        image = f"{registry}/large:1"
+        await h1.run("swarmlet", "build", "--push", "-t", image, str(tmp_path / "large"))
+        await h1.run("swarmlet", "image", "rm", image)
+        create = ("service", "create", "--name", "all", "--mode", "global", "--constraint")
+        await h1.run("swarmlet", *create, "node.role==worker", image, "sleep", "1000")
+        assert len(await s.running("all")) == 2
+        lines = (tmp_path / "log").read_text().splitlines()
+        read = [line for line in lines if "method=GET" in line and "/blobs/sha256" in line]
+        blobs = [line.partition("/blobs/")[2][:71] for line in read if "completed" in line]
+        assert len(blobs) == len(set(blobs)) == 3, "the configuration and two layers"

@@ -114,7 +114,7 @@ async def test_a_manager_whose_log_is_gone_says_so_and_begins_anew() -> None:
         assert "is gone" in said["Error"]
         assert "swarmlet node promote" in said["Error"]
         assert (await raft(h3))["Fault"] == said["Error"]
-        assert "manager takes no part" in h3.last_words(200)
+        assert "manager does not take part" in h3.last_words(200)
         # And every manager shows it, to both clients.
         for host, client in ((h1, "swarmlet"), (h2, "swarmlet"), (h2, "docker")):
             await eventually(

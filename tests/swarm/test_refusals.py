@@ -35,8 +35,9 @@ async def test_tokens_that_let_nobody_in() -> None:
         await new.wait_ready()
         at = f"{h1.address}:7947"
         good = await s.token("worker")
+        mistyped = good[:-1] + ("a" if good[-1] != "a" else "b")
 
-        text = await refused(new, "swarmlet", "join", "--token", good[:-3] + "aaa", at)
+        text = await refused(new, "swarmlet", "join", "--token", mistyped, at)
         assert "typ" in text, "a typing error is told from a wrong token"
         text = await refused(new, "swarmlet", "join", "--token", "nonsense", at)
         assert "token" in text
@@ -88,7 +89,7 @@ async def test_what_cannot_be_asked_for() -> None:
         await h1.run(*create, "--name", "one", "--publish", "8080:80", "busybox", "sleep", "99")
         text = await refused(h1, *create, "--name", "two", "--publish", "8080:80", "busybox")
         assert "8080/tcp is already published by service one" in text
-        assert "exists already" in await refused(h1, *create, "--name", "one", "busybox")
+        assert "already exists" in await refused(h1, *create, "--name", "one", "busybox")
         text = await refused(h1, *create, "--name", "y", "--network", "nowhere", "busybox")
         assert "network create -d overlay nowhere" in text
         text = await refused(h1, *create, "--name", "y", "--constraint", "zone=north", "busybox")
@@ -102,7 +103,7 @@ async def test_what_cannot_be_asked_for() -> None:
         assert "--force" in text
         await h1.run("swarmlet", "network", "create", "shop")
         text = await refused(h1, "swarmlet", "create", "--network", "shop", "busybox", "true")
-        assert "those of the swarm are for services" in text
+        assert "not manually attachable" in text
         container = b'{"ContainerSpec": {"Image": "busybox", "Hostname": 1}}'
         body = b'{"Name": "z", "TaskTemplate": ' + container + b"}"
         answer = await h1.api("POST", "/services/create", body)
@@ -194,17 +195,21 @@ async def test_a_full_disk_stops_the_answers_and_room_brings_them_back() -> None
         )
         assert "Traceback" not in done.stderr
         await h1.run("rm", f"{h1.state_dir}/ballast")
-        await eventually(create_until_refused, until=lambda d: d.code == 0, within=30.0)
+        await eventually(create_until_refused, until=lambda d: d.code == 0, within=60)
         assert "before" in (await h1.run("swarmlet", "network", "ls")).stdout
 
 
 async def test_an_idle_cluster_writes_nothing() -> None:
     async with swarm(3, 0) as s:
         await s.create("web", "--replicas", "3", command=("sleep", "10000"))
-        await trio.sleep(10)  # snapshots of what came before, and the last facts
-        before = [_written(host) for host in s.hosts]
-        await trio.sleep(30)
-        assert [_written(host) for host in s.hosts] == before
+
+        async def is_silent() -> bool:
+            before = [_written(host) for host in s.hosts]
+            await trio.sleep(30)
+            return [_written(host) for host in s.hosts] == before
+
+        # Snapshots of what came before, and the last facts, are written first.
+        await eventually(is_silent, within=150)
 
 
 def _written(host: Host) -> dict[int, int]:

@@ -32,10 +32,16 @@ async def test_a_new_root_takes_over_without_a_gap_also_for_who_was_away() -> No
         # As the docker client does it; ours has the same words.
         rotated = await h1.run("docker", "swarm", "ca", "--rotate", "--detach")
         assert rotated.code == 0
+        seen = json.loads((await h1.api("GET", "/swarm")).body)
         await eventually(
             lambda: h1.api("GET", "/swarm"),
             until=lambda answer: not json.loads(answer.body)["RootRotationInProgress"],
         )
+        # Its steps are in nobody's way who changes the settings meanwhile; another change is.
+        target = f"/swarm/update?version={seen['Version']['Index']}"
+        settings = json.dumps(seen["Spec"]).encode()
+        statuses = [(await h1.api("POST", target, settings)).status for _ in range(2)]
+        assert statuses == [200, 409]
         second = await root_of(h1)
         assert second != first
         nodes = await s.nodes()

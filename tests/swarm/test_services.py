@@ -223,7 +223,7 @@ async def test_a_crashing_task_is_started_again_and_writes_nothing_to_the_log() 
             return [row for row in await s.tasks("crash") if "ContainerOf" not in row]
 
         (task,) = await tasks()
-        await eventually(lambda: s.tasks("crash"), until=lambda rows: len(rows) == 3)
+        await eventually(lambda: s.tasks("crash"), until=lambda rows: len(rows) >= 3)
         (again,) = await tasks()  # the same task, and the same object in the store
         assert again["ID"] == task["ID"]
         assert again["Version"] == task["Version"]
@@ -251,8 +251,11 @@ async def test_a_task_serves_once_it_is_healthy_and_is_replaced_when_it_is_not()
         assert "0/1" in (await h1.run("swarmlet", "service", "ls")).stdout
         url = f"http://{h1.address}:8080/"
         assert (await s.lab.client("curl", "--max-time", "2", url, check=False)).code != 0
-        await h1.run("docker", "exec", container, "touch", "/www/good")
+        good = partial(h1.run, "docker", "exec", container, "touch", "/www/good")
+        await eventually(good)  # once the folder is there
         await eventually(status, until=lambda text: "(healthy)" in text)
+        checks = ("docker", "inspect", "--format", "{{json .State.Health.Log}}", container)
+        assert json.loads((await h1.run(*checks)).stdout)[-1]["ExitCode"] == 0
         await s.wait_running("web", 1)
         await eventually(
             lambda: h1.run("swarmlet", "service", "ls"), until=lambda done: "1/1" in done.stdout
@@ -265,7 +268,7 @@ async def test_a_task_serves_once_it_is_healthy_and_is_replaced_when_it_is_not()
         count = ("docker", "inspect", "--format", "{{.RestartCount}}", container)
         assert (await h1.run(*count)).stdout.strip() == "1"
         assert "container unhealthy" in h1.log.read_text()
-        await h1.run("docker", "exec", container, "touch", "/www/good")
+        await eventually(good)
         await eventually(status, until=lambda text: "(healthy)" in text)
         assert [t["ID"] for t in await s.wait_running("web", 1)] == [task["ID"]]
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from tests.lab import Lab, eventually
@@ -38,3 +40,74 @@ async def test_run_takes_the_image_from_the_node_that_has_it() -> None:
         missing = await h2.run("swarmlet", "run", "--rm", "localhost/none", "true", check=False)
         assert missing.code == 125
         assert "image load" in missing.stderr
+
+
+async def test_loss_of_a_node_does_not_take_the_only_copy_along() -> None:
+    async with Lab(3) as lab:
+        s = Swarm(lab)
+        h1, h2, h3 = lab.hosts
+        for host in lab.hosts:
+            await host.start_daemon()
+            await host.wait_ready()
+        await h1.run("swarmlet", "init")
+        await s.join(h2, "worker")
+        await s.join(h3, "worker")
+        await s.load_busybox(h2)
+        await h2.run("swarmlet", "image", "tag", "busybox", "localhost/shop:2")
+        here = ("--name", "shop", "--constraint", "node.hostname==h2")
+        create = ("swarmlet", "service", "create", *here, "localhost/shop:2", "sleep", "1000")
+        await eventually(lambda: h1.run(*create))  # once the leader has heard of the image
+
+        async def copies() -> int:
+            listed = [await host.run("swarmlet", "images", "-q") for host in (h1, h3)]
+            return sum(len(one.stdout.split()) for one in listed)
+
+        assert await copies() == 0
+        assert await eventually(copies, within=120, every=1) == 1
+        await h2.kill()
+        await h1.run("swarmlet", "service", "update", "--constraint-rm", here[-1], "shop")
+        await eventually(lambda: s.running("shop"))
+
+
+async def test_a_node_that_keeps_images_unpacked_fetches_layers_when_they_are_needed() -> None:
+    async with Lab(2) as lab:
+        s = Swarm(lab)
+        h1, h2 = lab.hosts
+        await h1.start_daemon()
+        await h2.start_daemon("--keep-images", "unpacked")
+        for host in lab.hosts:
+            await host.wait_ready()
+        await h1.run("swarmlet", "init")
+        await h1.run("swarmlet", "update", "--image-copies", "1")
+        await s.join(h2, "worker")
+        await s.load_busybox()
+        name, context = "localhost/shop:2", Path(lab.folder) / "context"
+        await h1.run("swarmlet", "image", "tag", "busybox", name)
+        context.mkdir()
+        (context / "Dockerfile").write_text(f"FROM {name}\nENV A=b\n")
+
+        async def is_whole() -> bool:
+            blobs = await h2.run("find", f"{h2.state_dir}/images/blobs", "-size", "+100k")
+            return bool(blobs.stdout)
+
+        for use in (
+            f"save -o {lab.folder}/saved.tar {name}",
+            "commit kept",
+            f"build {context}",
+            f"image tag {name} localhost/other",
+        ):
+            await h2.run("swarmlet", "run", "--name", "kept", name, "true")
+            assert not await is_whole()
+            await h2.run("swarmlet", *use.split())
+            assert await is_whole(), use
+            await h2.run("swarmlet", "system", "prune", "--all", "--force")
+
+        there = ("--name", "shop", "--constraint", "node.hostname==h2")
+        await h1.run("swarmlet", "service", "create", *there, name, "sleep", "1000")
+        await h2.run("swarmlet", "run", "--rm", name, "true")
+        assert not await is_whole()
+        await h1.kill()
+        await h2.stop_daemon()
+        await h2.start_daemon("--keep-images", "unpacked")
+        await h2.wait_ready()
+        await h2.run("swarmlet", "run", "--rm", name, "true")

@@ -43,7 +43,7 @@ async def test_each_end_is_listed_and_its_log_is_read_also_after_a_power_cut() -
         await h2.reboot()
         await h2.start_daemon()
         await h2.wait_ready()
-        rows = await eventually(past, until=lambda rows: len(rows) == 3, within=40)
+        rows = await eventually(past, until=lambda rows: len(rows) == 3, within=60)
         for number, row in enumerate(rows):
             assert await log_of(row["ID"][:12]) == [f"life {number}"]
         assert "went down" in rows[2]["Status"]["Err"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from pathlib import Path
 
@@ -19,6 +20,9 @@ pytestmark = pytest.mark.level5
 RELEASED = "5115e5fb1e86"
 
 
+@pytest.mark.skipif(
+    not hasattr(os, "memfd_create"), reason="the first release does not run with conda's Python"
+)
 async def test_an_upgrade_moves_no_task_and_loses_no_request(tmp_path: Path) -> None:
     """The release's own faults are excused, on each host until it is upgraded.
 

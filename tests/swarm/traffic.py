@@ -11,6 +11,7 @@ from functools import partial
 
 import trio
 
+from tests.lab import eventually
 from tests.swarm.client import Client
 from tests.swarm.cluster import Swarm
 
@@ -81,11 +82,13 @@ async def traffic(s: Swarm) -> AsyncIterator[Excuses]:
         for client in clients:
             nursery.start_soon(client.run)
         yield excuses
+        # On a busy machine each request takes its time.
+        await eventually(lambda: min(client.answered for client in clients) > 500)
+        await eventually(lambda: _written(s), until=lambda written: len(written) > 100)
         nursery.cancel_scope.cancel()
     assert await _tasks(s) == before
     for client in clients:
         client.door.close()
-        assert client.answered > 500
     epoch = time.time() - time.monotonic()
     lost = [
         f"{datetime.fromtimestamp(epoch + failure.began, UTC)} port {client.port} {failure}"
@@ -104,11 +107,15 @@ async def traffic(s: Swarm) -> AsyncIterator[Excuses]:
             elif asked > excuses.names.get(words[1].partition("@")[2], 0):
                 lost.append(line)
     assert not lost, "\n".join(lost)
-    answer = await s.lab.client("curl", "-s", f"{s.first.address}:{STORE}/written")
-    written = [int(number) for number in answer.stdout.split()]
-    assert len(written) > 100
+    written = await _written(s)
     assert written == sorted(set(written)), "a second writer was there"
     assert {int(number) for number in kept if number != "|"} <= set(written)
+
+
+async def _written(s: Swarm) -> list[int]:
+    """What the writer's store was given."""
+    answer = await s.lab.client("curl", "-s", f"{s.first.address}:{STORE}/written")
+    return [int(number) for number in answer.stdout.split()]
 
 
 async def _tasks(s: Swarm) -> list[tuple[str, str]]:

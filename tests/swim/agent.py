@@ -20,13 +20,13 @@ from typing import get_args
 
 import trio
 
-from swarmlet.kinds import Kinds
 from swarmlet.swim.config import PRESETS
 from swarmlet.swim.gossip import Gossip
 from swarmlet.swim.messages import Address, MemberId, Message, StreamMessage
 from swarmlet.swim.sealing import Keyring
 from swarmlet.swim.streams import STREAM_ERRORS
 from swarmlet.swim.views import Transition
+from swarmlet.wire import Kinds
 
 KEYS = Keyring(b"group", {1: bytes(range(32))}, 1)
 FRAME_BYTES_MAX = 1 << 20

@@ -137,7 +137,7 @@ def test_presets_are_what_the_design_says() -> None:
 def test_configure() -> None:
     assert configure("fast", {"helpers": 5}).helpers == 5
     assert configure("lan", {}) == LAN
-    with pytest.raises(ValueError, match="none of the presets lan, fast, wan, edge"):
+    with pytest.raises(ValueError, match="not one of the presets lan, fast, wan, edge"):
         configure("lann", {})
     with pytest.raises(ValueError, match="no such knob: helper"):
         configure("lan", {"helper": 5})

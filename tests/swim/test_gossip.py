@@ -39,17 +39,18 @@ async def test_members_find_each_other(autojump_clock: trio.testing.MockClock) -
         assert a.gossip.members[b.gossip.member].rtt is not None
 
 
+@pytest.mark.parametrize("late", [0.15, 0.35, 0.7])
 async def test_a_slow_link_is_measured_all_the_same(
-    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, late: float
 ) -> None:
-    """A ping that was repeated gives no sample, so the first one must not be repeated too soon."""
+    """Also one where each ping is repeated before its answer comes."""
     async with group() as members, trio.open_nursery() as nursery:
         a = await members.start("a")
         b = await members.start("b")
         send = b.gossip._send_packet
 
         async def send_late(*packet: Any) -> None:
-            await trio.sleep(0.15)
+            await trio.sleep(late)
             send(*packet)
 
         monkeypatch.setattr(b.gossip, "_send_packet", partial(nursery.start_soon, send_late))
@@ -58,7 +59,7 @@ async def test_a_slow_link_is_measured_all_the_same(
         rtt = a.gossip.members[b.gossip.member].rtt
         nursery.cancel_scope.cancel()
     assert rtt is not None
-    assert 0.15 <= rtt < 0.2
+    assert rtt == pytest.approx(late, abs=0.05)
 
 
 async def test_who_was_stopped_is_not_far_away(

@@ -44,7 +44,7 @@ def test_a_shorter_probe_period_takes_ack_timeout_with_it_unless_that_is_set() -
 @pytest.mark.parametrize(
     ("preset", "knobs", "complaint"),
     [
-        ("lann", {}, "'lann' is none of the presets lan, fast, wan, edge"),
+        ("lann", {}, "'lann' is not one of the presets lan, fast, wan, edge"),
         ("lan", {"probe_period": "2"}, "probe_period: '2' is not a duration of 200ms to 5m, such"),
         ("lan", {"probe_period": "-2s"}, "not a duration"),
         ("lan", {"probe_period": "30d"}, "probe_period: 30d is more than 5m, the most that"),

@@ -8,16 +8,15 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 import trio.testing
 
-from swarmlet.kinds import Kinds
+from swarmlet.quickclass import dataclass
 from swarmlet.swim.messages import Message, Ping, State
-from swarmlet.wire import TYPES
+from swarmlet.wire import Kinds, all_types
 from tests.swim.group import eventually, group
 
-PING = next(kind for kind, cls in TYPES.items() if cls is Ping)
+PING = next(kind for kind, cls in all_types().items() if cls is Ping)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +58,8 @@ class Codec:
 async def test_two_releases_gossip_with_each_other(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    older = Codec(TYPES, newer=False)
-    newer = Codec({**TYPES, PING: NewerPing, 250: Chime}, newer=True)
+    older = Codec(all_types(), newer=False)
+    newer = Codec({**all_types(), PING: NewerPing, 250: Chime}, newer=True)
     async with group() as members:
         codecs = {"a": older, "b": newer, "c": older, "d": newer}
         agents = [await members.start(name, codec=codec) for name, codec in codecs.items()]

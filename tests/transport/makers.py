@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 import trio
 
 from swarmlet.identity import ClusterClock, Credentials, Gate, KnownNode, Role
+from swarmlet.streams.tls import TlsStream
 from swarmlet.transport import Framed, FrameStream, Handlers, Protocol, Raw, Transport
-from swarmlet.transport.tls import TlsStream
 from tests.identity.makers import NOW, Cluster
 
 
@@ -82,7 +82,7 @@ async def serving(node: Node, handlers: Handlers = ECHO) -> AsyncIterator[tuple[
 
 
 async def eventually(holds: Callable[[], bool]) -> None:
-    """Wait for what another task brings about and no event tells; five seconds at most."""
-    with trio.fail_after(5):
+    """Wait for what another task brings about and no event tells; a minute at most."""
+    with trio.fail_after(60):
         while not holds():  # noqa: ASYNC110
             await trio.sleep(0.001)

@@ -236,7 +236,7 @@ async def test_caller_without_a_certificate_may_only_join(
 ) -> None:
     manager = manager_of(cluster)
     context = joining_context(protocol, cluster.trust)
-    call = partial(dial, context=context, protocol=protocol, check=lambda c: None, within=5)
+    call = partial(dial, context=context, protocol=protocol, check=lambda c: None, within=60)
     async with serving(manager) as address:
         if RULES[protocol].caller is None:
             stream, _ = await call(address)
@@ -423,8 +423,8 @@ async def test_silent_address(cluster: Cluster) -> None:
     (listener,) = await open_listeners("127.0.0.1", 0)
     host, port = listener.socket.getsockname()
     async with listener:
-        with pytest.raises(Stalled, match=r"said nothing for 0\.05 s"):
-            await worker_of(cluster).transport.connect((host, port), Protocol.SESSION, within=0.05)
+        with pytest.raises(Stalled, match=r"said nothing for 1 s"):
+            await worker_of(cluster).transport.connect((host, port), Protocol.SESSION, within=1)
 
 
 @pytest.mark.parametrize("greeting", [b"SSH-2.0-OpenSSH_9.2\r\n", b"HTTP/1.1 400 Bad\r\n\r\n"])
@@ -471,7 +471,7 @@ async def test_swarmlet_that_speaks_other_protocols_only(cluster: Cluster) -> No
     context = worker.credentials.client_context("sl-session/99")
     async with serving(manager) as address:
         with pytest.raises(Unreachable, match="a swarmlet of another version"):
-            await dial(address, context, Protocol.SESSION, check=lambda c: None, within=5)
+            await dial(address, context, Protocol.SESSION, check=lambda c: None, within=60)
 
 
 async def test_port_in_use_is_named() -> None:

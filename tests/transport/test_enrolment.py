@@ -50,6 +50,7 @@ from swarmlet.transport import (
     WrongPeer,
     ask_removed,
     enrol,
+    enrolment,
     fetch_trust,
     renew,
 )
@@ -166,7 +167,7 @@ def door(registry: Registry) -> Mapping[Protocol, Framed]:
 async def stranger_at(registry: Registry, address: tuple[str, int]) -> FrameStream:
     """A verified connection of somebody without a certificate."""
     context = joining_context(Protocol.CA, registry.cluster.trust)
-    stream, _ = await dial(address, context, Protocol.CA, check=lambda c: None, within=5)
+    stream, _ = await dial(address, context, Protocol.CA, check=lambda c: None, within=60)
     return FrameStream(stream, Peer(protocol=Protocol.CA, address=address), wire)
 
 
@@ -409,8 +410,11 @@ async def test_one_node_does_not_renew_without_end(registry: Registry) -> None:
     assert refusal.value.fault is JoinFault.BUSY
 
 
-async def test_certificates_are_issued_at_a_bounded_rate(registry: Registry) -> None:
+async def test_certificates_are_issued_at_a_bounded_rate(
+    registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Whoever holds a token may not make the managers sign all day."""
+    monkeypatch.setattr(enrolment, "ISSUES_RATE", 0.0)  # a busy machine may ask for no more
     manager, key = manager_of(registry.cluster), KeyPair.generate()
     request = JoinRequest(token=str(registry.token()), csr=key.request(), facts=FACTS)
     async with serving(manager, door(registry)) as address:

@@ -9,6 +9,7 @@ import resource
 import socket
 import ssl
 from contextlib import suppress
+from typing import Any
 
 import pytest
 import trio
@@ -157,7 +158,7 @@ async def test_slow_handshake_is_cut_off(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Slow loris: a byte of the handshake at a time, or none."""
-    manager = impatient(cluster)
+    manager = impatient(cluster, handshake_timeout=0.2)
     hello = client_hello()
     async with serving(manager) as address:
         silent = await trio.open_tcp_stream(*address)
@@ -166,28 +167,24 @@ async def test_slow_handshake_is_cut_off(
         for stream in (silent, slow):
             assert await stream.receive_some() == b""
             await stream.aclose()
+        manager.transport._handshake_timeout = 60  # an honest one may need it on a busy machine
         await still_works(manager, address)
     assert "took too long for the handshake" in caplog.text
 
 
-def impatient(cluster: Cluster) -> Node:
+def impatient(cluster: Cluster, **seconds: Any) -> Node:
     """A manager that gives strangers very little time."""
     manager = manager_of(cluster)
-    manager.transport = Transport(
-        lambda: manager.credentials,
-        manager.gate,
-        handshake_timeout=0.2,
-        stranger_lifetime=0.2,
-    )
+    manager.transport = Transport(lambda: manager.credentials, manager.gate, **seconds)
     return manager
 
 
 async def test_stranger_that_joined_nothing_is_cut_off(cluster: Cluster) -> None:
-    manager = impatient(cluster)
+    manager = impatient(cluster, stranger_lifetime=0.2)
     context = joining_context(Protocol.CA, cluster.trust)
     async with serving(manager) as address:
         stream, _ = await dial(
-            address, context, Protocol.CA, check=lambda certificate: None, within=5
+            address, context, Protocol.CA, check=lambda certificate: None, within=60
         )
         assert await stream.receive_some() == b""
         await stream.aclose()

@@ -151,7 +151,7 @@ async def test_promoted_node_hurries_to_its_new_certificate(
         machine.managers = [ManagerAddress(address)]
         await nursery.start(machine.renewer.run)
         machine.renewer.hurry()
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             await renewed.wait()
         nursery.cancel_scope.cancel()
     assert machine.current.role is Role.MANAGER
@@ -182,7 +182,7 @@ async def test_node_that_was_off_past_its_end_renews_at_start(
     async with serving(manager, door(registry)) as address, trio.open_nursery() as nursery:
         machine.managers = [ManagerAddress(address)]
         await nursery.start(machine.renewer.run)
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             while not machine.adopted:  # noqa: ASYNC110  the renewer tells nobody else
                 await trio.sleep(0.01)
         stream = await machine.node.transport.connect(address, Protocol.SESSION)

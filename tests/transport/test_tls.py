@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import socket
+import ssl
+from contextlib import suppress
 
 import pytest
 import trio
 
 from swarmlet.session import Heartbeat
+from swarmlet.streams.tls import TlsStream
 from swarmlet.transport import Protocol, Raw
-from swarmlet.transport.tls import TlsStream
 from tests.identity.makers import Cluster
 from tests.transport.makers import manager_of, serving
 
@@ -58,6 +60,29 @@ async def test_what_came_together_is_received_together(cluster: Cluster) -> None
         await received.wait()
         assert [len(chunk) for chunk in chunks] == [100, 50]
         await stream.aclose()
+
+
+async def test_an_end_that_came_with_the_last_words_is_noticed(cluster: Cluster) -> None:
+    manager, other = manager_of(cluster), manager_of(cluster)
+    all_sent, received = trio.Event(), trio.Event()
+    chunks = []
+
+    async def read(peer: object, stream: TlsStream) -> None:
+        await all_sent.wait()
+        chunks.extend([await stream.receive_some() for _ in range(3)])
+        received.set()
+
+    async with serving(manager, {Protocol.API: Raw(read)}) as address:
+        _, stream = await other.transport.connect_raw(address, Protocol.API)
+        assert stream.send_now(b"12345")
+        with suppress(ssl.SSLWantReadError):
+            stream._tls.unwrap()  # it says that it has ended, and goes on reading
+        assert stream._push()
+        all_sent.set()
+        with trio.fail_after(60):
+            await received.wait()
+        await stream.aclose()
+    assert chunks == [b"12345", b"", b""]
 
 
 async def test_messages_sent_at_once_keep_their_order(cluster: Cluster) -> None:

@@ -10,15 +10,15 @@ The life of one container:
    name. `Engine.create` (engine.py) merges it with the image's own words, gives it an id and a
    name, makes its anonymous volumes, and leaves a `ContainerRecord` on the disk. No process yet.
 2. `start` (starting.py) unpacks the image, fills new volumes from it (volumes.py, rootfs.py), gives
-   it ports and a sandbox of the host's network (networks.py), writes a runtime spec (specs.py) and
-   has the supervisor make it. Who attached before the start is given the streams first.
-3. Its one loop waits for the end, and lifecycle.py, which is pure, says what follows: another start
-   after a pause, rest, or removal (`--rm`).
+   it ports and a sandbox of the host's network (networks.py), builds the spec (agent/building.py)
+   and has the supervisor make it. Clients that attached before the start get the streams first.
+3. Its one loop (loops.py) waits for the end, and lifecycle.py, which is pure, says what follows:
+   another start after a pause, rest, or removal (`--rm`).
 4. After a restart of the daemon the loop takes over the process that is there; after a reboot the
    same function says which containers come back. No manager is asked for either.
 5. Files go in and out as tar streams (archives.py, tarin.py, tarout.py), below the container's root
    whatever it does meanwhile; changes.py says what differs from the image, commits.py makes a new
-   one of it. Archives carry the container's owners (owners.py). Who only reads changes nothing, and
+   one of it. Archives carry the container's owners (owners.py). Reading changes nothing, and
    reads the same of a container that runs and of one that does not.
 6. `remove` takes the record away last, so that a removal that was cut off is found and finished.
 
@@ -42,17 +42,16 @@ Invariants:
   rest, so a container that dies every minute does not wear the disk.
 - A container has a stage (lifecycle.py), which only the holder of its lock changes; whether its
   process lives only the runtime says. An end is noted before anything else is done.
-- Nothing holds the lock for as long as a user takes: who copies files is a visitor, whom a removal
-  turns out. `rm -f` waits for nobody.
-- A container's network stays while another one shares it; who shares what a restart makes anew
+- Nothing holds the lock for as long as a user takes: a copy of files is a visitor, which a removal
+  cancels. `rm -f` waits for no other call.
+- A container's network stays while another one shares it; one that shares more than that
   (`--ipc`, `--pid`) is started again with its owner (sandboxes.py).
 - A container's id is the supervisor's id and the sandbox's name: what is found after a crash says
   whose it is.
 - No path that a user gives is followed outside of the container's root (rootfs.py): the kernel
   resolves it below a descriptor.
 
-Where we differ from Docker: containers on the default bridge reach the world and are reached by
-published ports, but not each other (that is what networks are for, and they bring names); a network
-of one host has no address of the host's; the writable layer is not sized; a stopped container keeps
-its log across starts, within the log's bound.
+Where we differ from Docker: containers on the default bridge reach each other by way of the host,
+which is a hop, and so do the host and those on its networks; the writable layer is not sized; a
+stopped container keeps its log across starts, within the log's bound.
 """

@@ -14,7 +14,6 @@ import json
 import os
 import stat
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from posixpath import basename, dirname, join, normpath, relpath
@@ -37,6 +36,7 @@ from swarmlet.agent.standalone.rootfs import (
 from swarmlet.agent.standalone.tarin import extract
 from swarmlet.agent.standalone.tarout import TarOut, unread_in, write_all
 from swarmlet.agent.standalone.users import find_user
+from swarmlet.quickclass import dataclass
 
 T = TypeVar("T")
 
@@ -121,7 +121,7 @@ def _check_sendable(view: View, path: str, found: os.stat_result) -> None:
             f"{path} is made up by the kernel: there is no file to copy; read it inside, with exec"
         )
     if stat.S_ISSOCK(found.st_mode):
-        raise Invalid(f"{path} is a socket: a copy would lead to nobody")
+        raise Invalid(f"{path} is a socket: a copy would connect to nothing")
     if stat.S_ISCHR(found.st_mode) or stat.S_ISBLK(found.st_mode):
         raise Invalid(f"{path} is a device node: those are given with --device, not copied")
 
@@ -136,7 +136,7 @@ def _unread(view: View) -> frozenset[int]:
 
 
 def _follows(path: str) -> bool:
-    """A path that ends so means the folder, whatever link leads to it."""
+    """Whether *path* ends as one that means a link's target, and not the link."""
     return path.endswith(("/", "/."))
 
 
@@ -163,7 +163,7 @@ async def _in_view(subject: Subject, path: str, work: Callable[[int, View], Path
         return await _seen(subject, see)
     except OSError as exc:
         if exc.errno in NOWHERE:
-            raise NoSuch("path in the container", path) from exc
+            raise NoSuch("path", path) from exc
         raise
 
 
@@ -198,17 +198,24 @@ async def send_path(subject: Subject, path: str, send: Send) -> None:
     await _seen(subject, lambda view: _send(view, partial(work, view), send))
 
 
-async def send_root(view: View, send: Send) -> None:
-    """Send all of *view*. Of a container's disk that is what `docker export` gives."""
+async def send_root(view: View, send: Send, *, below: str = "", is_last: bool = True) -> None:
+    """Send all of *view*. Of a container's disk that is what `docker export` gives.
+
+    In the archive it is the folder *below* if that is given. Not *is_last*: more roots follow.
+    """
 
     def work(root: int, write: Callable[[bytes], None]) -> None:
         out = TarOut(write)
         folder = open_in(root, "/", READ_DIRECTORY)
         try:
-            out.add_children(folder)
+            if below:
+                out.add(folder, ".", below)
+            else:
+                out.add_children(folder)
         finally:
             os.close(folder)
-        out.finish()
+        if is_last:
+            out.finish()
 
     await _send(view, work, send)
 
@@ -224,7 +231,7 @@ async def _send(
         try:
             look(view, lambda root: work(root, write_all(writer)))
         except BrokenPipeError:
-            pass  # nobody wants it any more
+            pass  # the reader is gone
         except Exception as exc:
             failures.append(exc)
 
@@ -287,13 +294,13 @@ async def receive_path(
                 try:
                     await stream.send_all(data)
                 except trio.BrokenResourceError:
-                    break  # the thread has had enough: it says why
+                    break  # the thread has given up: it raises the reason
     if failures:
         failure = failures[0]
         if isinstance(failure, ProcessLookupError):
             raise Conflict("the container has just stopped: copy it again") from failure
         if isinstance(failure, OSError) and failure.errno in NOWHERE:
-            raise NoSuch("path in the container", path) from failure
+            raise NoSuch("path", path) from failure
         raise failure
 
 

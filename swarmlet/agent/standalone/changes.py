@@ -11,7 +11,6 @@ import enum
 import os
 import stat
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
@@ -19,8 +18,9 @@ from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY, Stored
 from swarmlet.agent.standalone.tarout import DEPTH_MAX, TarOut, header_of
 from swarmlet.images.placing import OPAQUE, OPAQUE_XATTRS, WHITEOUT, find_below, is_whiteout
+from swarmlet.quickclass import dataclass
 
-#: Nobody reads a list of more changes than that.
+#: Changes that are listed at most; the rest is left out.
 CHANGES_MAX = 200_000
 #: What the runtime mounts over: it makes the places, and they are no change of the container's.
 RUNTIME_PLACES = (
@@ -105,7 +105,7 @@ def _without_idle_folders(found: list[Changed]) -> list[Changed]:
 
 
 def _hidden(lower: Sequence[Path], folder: int, path: str) -> list[Changed]:
-    """What the image has in a folder that was made anew."""
+    """What the image has in a folder that was made again."""
     names: set[str] = set()
     for layer in lower:
         place = f"{layer}{path}"

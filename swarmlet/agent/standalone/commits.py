@@ -35,9 +35,10 @@ async def commit(
     *config* says how it starts.
 
     Raises:
-        ImageError: the base is gone, a change cannot be, or the disk is full.
+        ImageError: the base is gone, a change is invalid, or the disk is full.
     """
     record = images.find(base)
+    command = " ".join(config.argv)  # what ran, whatever the image is to run
     config = apply_changes(config, changes)
     with images.holding() as hold:
         for blob in record.manifest.layers:
@@ -47,7 +48,7 @@ async def commit(
         hold(layer.digest)
         await images.take_layer(file, layer.digest)
         moment = datetime.now(UTC).isoformat().replace("+00:00", "Z")
-        history = History(moment, " ".join(config.argv), author, comment)
+        history = History(moment, command, author, comment)
         config = replace(
             config,
             created=moment,

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import enum
-from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 
 import trio
 
-from swarmlet.agent.health import Health
+from swarmlet.agent.health import HealthLog
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.lifecycle import FOLLOWING, Stage, Streak
 from swarmlet.agent.standalone.records import ContainerRecord
@@ -18,9 +17,6 @@ from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import File
 from swarmlet.runtime.state import ContainerState
 from swarmlet.waiting import Bell
-
-#: Results of health checks that are kept for `inspect`, as many as Docker keeps.
-CHECKS_MAX = 5
 
 
 class Phase(enum.StrEnum):
@@ -38,25 +34,8 @@ class Phase(enum.StrEnum):
         return self in (Phase.RUNNING, Phase.PAUSED)
 
 
-@dataclass(frozen=True, slots=True)
-class Check:
-    """One answer of a health check."""
-
-    asked_at: float
-    ended_at: float
-    code: int
-    output: str
-
-
-@dataclass(slots=True)
-class HealthLog:
-    status: Health = Health.NONE
-    failures: int = 0
-    checks: deque[Check] = field(default_factory=lambda: deque(maxlen=CHECKS_MAX))
-
-
 class Attacher:
-    """Somebody who asked for the streams before the container was started."""
+    """A client that asked for the streams before the container was started."""
 
     def __init__(self) -> None:
         self.session: Session | None = None
@@ -72,8 +51,8 @@ class Attacher:
 class Container:
     """Owned by the engine.
 
-    Who holds *lock* may change it, and moves it from stage to stage. Nobody holds it for as long
-    as a user takes, such as for an export: who works in its files is a visitor.
+    The holder of *lock* may change it and move it from stage to stage. The lock is never held for
+    as long as a user takes, such as for an export: a call that works in its files is a visitor.
     """
 
     record: ContainerRecord
@@ -82,7 +61,7 @@ class Container:
     lock: trio.Lock = field(default_factory=trio.Lock)
     bell: Bell = field(default_factory=Bell)  # rung at each change
     streak: Streak = field(default_factory=Streak)
-    restart_at: float = 0.0  # of one that waits: Trio's clock, which nobody sets
+    restart_at: float = 0.0  # while it waits; by Trio's clock, which is never set
     returns: bool = False  # it is ended only to be started again
     is_up: bool = False  # its network is made: for itself, or for another one that shares it
     exits: int = 0
@@ -90,10 +69,12 @@ class Container:
     fault: str = ""  # what went wrong here while it was handled, or why it is held back
     health: HealthLog = field(default_factory=HealthLog)
     attachers: list[Attacher] = field(default_factory=list)
-    files: tuple[File, ...] = ()  # secrets of a build's step: in memory alone
-    #: Who works in its files, and whether it rests while they write: then it must not start.
+    #: Secrets of a build's step, as files and as variables: in memory alone.
+    files: tuple[File, ...] = ()
+    variables: tuple[str, ...] = ()
+    #: Calls that work in its files, and whether it rests while they write: then it must not start.
     visitors: dict[trio.CancelScope, bool] = field(default_factory=dict)
-    _work: trio.CancelScope | None = None  # of who holds the lock, if that may be cut off
+    _work: trio.CancelScope | None = None  # of the lock's holder, if it may be cancelled
     _removers: int = 0
 
     @property
@@ -178,7 +159,7 @@ class Container:
 
     @asynccontextmanager
     async def held(self, *, at_rest: bool = False) -> AsyncIterator[None]:
-        """Have the lock; with *at_rest* once nobody writes to its files while it rests."""
+        """Hold the lock; with *at_rest*, once no visitor writes to the resting container."""
         while True:
             if at_rest:
                 await self.wait_until(lambda: not any(self.visitors.values()))
@@ -189,7 +170,7 @@ class Container:
 
     @contextmanager
     def giving_way(self) -> Iterator[None]:
-        """The work of who has the lock, which a forced removal cuts off. Raises NoSuch then."""
+        """The work of the lock's holder. A forced removal cancels it, which raises NoSuch."""
         if self._removers or self.stage in (Stage.REMOVING, Stage.GONE):
             raise NoSuch("container", self.name)
         with trio.CancelScope() as scope:
@@ -207,7 +188,7 @@ class Container:
 
     @contextmanager
     def condemned(self) -> Iterator[None]:
-        """It is to be removed, whoever is at work on it: they are cut off, and nobody comes."""
+        """Mark it for removal: calls that work on it are cancelled, and new ones refused."""
         self._removers += 1
         self.turn_out()
         if self._work is not None:
@@ -230,6 +211,6 @@ class Container:
         self.bell.ring()
 
     def turn_out(self) -> None:
-        """Cut off whoever works in its files."""
+        """Cancel the calls that work in its files."""
         for visitor in self.visitors:
             visitor.cancel()

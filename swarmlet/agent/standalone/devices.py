@@ -7,20 +7,84 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
+from dataclasses import dataclass, replace
 
+from swarmlet.agent.building import merge_env
+from swarmlet.agent.cdi import Edits, Mounted, NoDevice
 from swarmlet.agent.standalone.errors import Invalid
-from swarmlet.agent.standalone.records import ContainerRecord, DeviceRequest, Limits
+from swarmlet.agent.standalone.records import ContainerConfig, DeviceRequest, Limits
+from swarmlet.agent.vendordevices import complete, read_registry
+from swarmlet.model.devices import is_own
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import DEVICES
 
 #: Nodes of a device folder, or of the host's /dev for a privileged container.
 DEVICES_MAX = 4096
+#: Where programs look for libraries besides the usual folders.
+LIBRARIES = "LD_LIBRARY_PATH"
 
 
-def devices_of(record: ContainerRecord) -> tuple[runtime.Device, ...]:
-    config = record.config
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Handed:
+    """What a container gets of this host with its devices. *own* names those that no other has."""
+
+    devices: tuple[runtime.Device, ...] = ()
+    mounts: tuple[runtime.Mount, ...] = ()
+    env: tuple[str, ...] = ()
+    groups: tuple[str, ...] = ()
+    own: tuple[str, ...] = ()
+
+    def added_to(self, config: ContainerConfig) -> ContainerConfig:
+        """*config* with the variables and groups, which come before those that it has."""
+        if not (self.env or self.groups):
+            return config
+        env, groups = merge_env((*config.env, *self.env)), (*config.groups, *self.groups)
+        return replace(config, env=env, groups=tuple(dict.fromkeys(groups)))
+
+
+def handed_to(config: ContainerConfig, taken: Collection[str] = ()) -> Handed:
+    """*taken* are names of devices that other containers have for themselves. Raises Invalid."""
+    if all(request.is_node for request in config.devices):
+        return Handed(devices=devices_of(config))
+    registry, edits, chosen = read_registry(), Edits(), set(taken)
+    try:
+        for request in config.devices:
+            if not request.is_node:
+                for name, own in registry.choose(request.source, chosen):
+                    edits += own
+                    chosen |= {name} if is_own(request.source) else set()
+    except NoDevice as exc:
+        raise Invalid(str(exc)) from None
+    edits = complete(edits)
+    nodes = [request for request in config.devices if request.is_node]
+    env = list(edits.env)
+    if edits.folders:
+        known = dict(entry.partition("=")[::2] for entry in config.env)
+        folders = filter(None, (known.get(LIBRARIES), *edits.folders))
+        env.append(f"{LIBRARIES}={':'.join(folders)}")
+    return Handed(
+        devices=devices_of(replace(config, devices=(*nodes, *edits.nodes))),
+        mounts=tuple(_mount(one) for one in edits.mounts),
+        env=tuple(env),
+        groups=edits.groups,
+        own=tuple(sorted(chosen - set(taken))),
+    )
+
+
+def _mount(one: Mounted) -> runtime.Mount:
+    options = tuple(word for word in ("nosuid", "nodev", "noexec") if word in one.options)
+    return runtime.Mount(
+        target=one.target,
+        source=one.source,
+        readonly="ro" in one.options,
+        options=options,
+    )
+
+
+def devices_of(config: ContainerConfig) -> tuple[runtime.Device, ...]:
+    """The nodes of /dev. Raises Invalid."""
     devices: dict[str, runtime.Device] = {}
     # What every container has is made anyway.
     own = {f"/dev/{name}": (major, minor) for name, major, minor in DEVICES}
@@ -53,6 +117,7 @@ def io_limits(limits: Limits) -> tuple[runtime.IoLimit, ...]:
                 write_bytes_per_second=limit.write_bytes or None,
                 read_operations_per_second=limit.read_operations or None,
                 write_operations_per_second=limit.write_operations or None,
+                weight=limit.weight or None,
             )
         )
     return tuple(found)

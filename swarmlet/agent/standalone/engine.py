@@ -1,6 +1,6 @@
 """What may be asked of the containers of this host alone: Docker's verbs.
 
-A shell; the lower half, what containers do by themselves, is in loops.py. Every operation raises
+A shell; what containers do by themselves is in loops.py. Every operation raises
 LocalError with Docker's status and a text that says what to do, or what the image store and the
 runtime raise. Operations on one container exclude each other where they must.
 """
@@ -13,19 +13,21 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 import trio
 
 from swarmlet.agent.building import merge, resources_of
+from swarmlet.agent.network import NetworkFailed
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Attacher, Container, Phase
 from swarmlet.agent.standalone.devices import io_limits
 from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError, NoSuch
+from swarmlet.agent.standalone.holdings import Holdings
 from swarmlet.agent.standalone.lifecycle import Stage, Streak
-from swarmlet.agent.standalone.loops import Lives
+from swarmlet.agent.standalone.loops import Loops
 from swarmlet.agent.standalone.mounting import mounted, remove_volume
 from swarmlet.agent.standalone.names import generate, is_name, new_id
 from swarmlet.agent.standalone.records import (
@@ -40,12 +42,15 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.agent.standalone.rootfs import Subject
 from swarmlet.agent.standalone.starting import check_cpus
+from swarmlet.fields.errors import SpecError
+from swarmlet.images.catalog import NO_SUCH
 from swarmlet.images.config import ImageConfig
+from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
-from swarmlet.runtime.logs import LogLine, read_logs
+from swarmlet.runtime.logs import Entries, read_logs
 from swarmlet.runtime.sessions import Session
-from swarmlet.runtime.spec import SpecError, signal_number
+from swarmlet.runtime.spec import signal_number
 from swarmlet.runtime.state import ContainerState
 
 logger = logging.getLogger(__name__)
@@ -58,8 +63,20 @@ KILL_PATIENCE = 10.0
 ENDING = {"SIGKILL", "SIGTERM", "SIGINT", "SIGQUIT"}
 
 
-class Engine(Lives):
-    """Operations on the containers of the table."""
+class Engine(Holdings):
+    """Operations on the containers of the table. load() first, then run()."""
+
+    @cached_property
+    def loops(self) -> Loops:
+        return Loops(self)
+
+    async def load(self) -> None:
+        """Take over what an earlier daemon left. Before the network is opened."""
+        await self.loops.load()
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Live with every container until cancelled, which leaves them running."""
+        await self.loops.run(task_status=task_status)
 
     # Creating.
 
@@ -70,41 +87,46 @@ class Engine(Lives):
             LocalError, UnusableTemplate: it cannot be as asked.
             ImageError: the image is not here.
         """
-        image = self._images.resolve(config.image)
+        image = self.images.resolve(config.image)
+        if image.lacks_own:
+            raise ImageNotFound(
+                f"{NO_SUCH}: {config.image} for this host, only for {image.config.platform}; bring "
+                "it with `image pull`"
+            )
         merged = merge(config, image.config)
-        if len(self._table) >= CONTAINERS_MAX:
+        if len(self.table) >= CONTAINERS_MAX:
             raise Conflict(f"{CONTAINERS_MAX} containers are here already: remove some first")
         name = name.removeprefix("/")
         if name:
             self._check_name(name)
         record = ContainerRecord(
-            id=new_id(self._rng),
-            name=name or generate({c.name for c in self._table.values()}, self._rng),
+            id=new_id(self.rng),
+            name=name or generate({c.name for c in self.table.values()}, self.rng),
             created_at=time.time(),
-            config=self._resolve(merged),
+            config=self._resolve(merged, await self._find_in_swarm(merged)),
             image=image.digest,
             image_id=image.id,
         )
         self._check(record)
-        container = self._new(record, Stage.RESTING)
-        container.lock.acquire_nowait()  # who finds it by its name waits until it is whole
+        container = self.new(record, Stage.RESTING)
+        container.lock.acquire_nowait()  # a call that finds it by its name waits until it is whole
         # The name is taken before the disk is asked: another call may want the same one.
-        self._table[record.id] = container
+        self.table[record.id] = container
         try:
             if record.config.mounts:
-                await trio.to_thread.run_sync(self._make_volumes, record)
-            await self._write(container)
+                for volume in await trio.to_thread.run_sync(self._make_volumes, record):
+                    self.publish("volume", "create", volume, {"driver": "local"})
+            await self.starter.write(container.record)
         except BaseException:
-            self._table.pop(record.id, None)
+            self.table.pop(record.id, None)
             container.move(Stage.REMOVING)
             container.move(Stage.GONE)
             with trio.CancelScope(shield=True):
-                await self._remove_files(record, volumes=True)
+                await self.remove_files(record, volumes=True)
             raise
         finally:
             container.lock.release()
-        assert self._nursery is not None
-        self._nursery.start_soon(self._live, container)
+        self.loops.follow(container)
         logger.info("local container created id=%s name=%s", record.id, record.name)
         self.tell(container, "create")
         return container
@@ -116,7 +138,7 @@ class Engine(Lives):
                 f"Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed, "
                 "two to 128 characters"
             )
-        for other in self._table.values():
+        for other in self.table.values():
             if other.name == name:
                 raise Conflict(
                     f'Conflict. The container name "/{name}" is already in use by container '
@@ -124,12 +146,17 @@ class Engine(Lives):
                     "reuse that name."
                 )
 
-    def _resolve(self, config: ContainerConfig) -> ContainerConfig:
+    async def _find_in_swarm(self, config: ContainerConfig) -> Mapping[str, Attachment]:
+        """Return the swarm's networks that *config* names. Raises LocalError."""
+        asked = (config.network, *(a.network for a in config.attachments))
+        return await self.overlays.find(self.networks.strangers(asked))
+
+    def _resolve(self, config: ContainerConfig, swarm: Mapping[str, Attachment]) -> ContainerConfig:
         """Put ids in the place of names, and add what other containers lend."""
         config = replace(
             config,
-            mounts=self.starter.all_mounts(config, lambda: new_id(self._rng)),
-            attachments=self.networks.resolve(config),
+            mounts=self.starter.all_mounts(config, lambda: new_id(self.rng)),
+            attachments=self.networks.resolve(config, swarm),
         )
         return replace(
             config,
@@ -152,12 +179,12 @@ class Engine(Lives):
         except SpecError as exc:
             raise Invalid(str(exc)) from exc
 
-    def _make_volumes(self, record: ContainerRecord) -> None:
+    def _make_volumes(self, record: ContainerRecord) -> list[str]:
         if any(point.anonymous for point in record.config.mounts):
-            # Until the container is whole only this says whose they are.
+            # Until the container is whole, only this record says whose the volumes are.
             begun = record.changed(removing=True, removing_volumes=True)
             recordfiles.keep(self.starter.place(record), begun)
-        self.starter.make_volumes(record)
+        return self.starter.make_volumes(record)
 
     # Starting.
 
@@ -168,19 +195,19 @@ class Engine(Lives):
             StartFailed: with the reason, and a shell's exit code for it.
             LocalError: it cannot be started as things are.
         """
-        async with self._hold(container, at_rest=True):
+        async with self.loops.hold(container, at_rest=True):
             if container.phase is Phase.PAUSED:
                 raise Conflict("cannot start a paused container, try unpause instead")
             if container.runs:
                 return False
             container.streak = Streak()
             container.record = container.record.changed(stopped=False, restarts=0)
-            self._boundary.release(container.key)
+            self.boundary.release(container.key)
             try:
-                await self._start(container)
+                await self.loops.start(container)
             except LocalError:
                 if container.record.config.auto_remove:
-                    await self._finish_removal(container, volumes=True)
+                    await self.loops.finish_removal(container, volumes=True)
                 raise
             return True
 
@@ -198,21 +225,21 @@ class Engine(Lives):
             by = signal_number(signal or state.spec.stop_signal)
             self.tell(container, "kill", signal=str(by))
             with suppress(NoSuchContainer):
-                await self._supervisor.stop(container.id, signal or None, _endless(grace))
+                await self.supervisor.stop(container.id, signal or None, _endless(grace))
         await container.wait_until(lambda: container.rests or container.exits > exits)
         self.tell(container, "stop")
         return True
 
     async def _let_rest(self, container: Container) -> bool:
         """From now on no restart is wanted; False if it rests."""
-        async with self._hold(container):
+        async with self.loops.hold(container):
             if container.rests:
                 return False
             container.record = container.record.changed(stopped=True)
             if container.stage is Stage.WAITING:
-                await self._rest(container)
+                await self.loops.rest(container)
             else:
-                await self._store(container)
+                await self.starter.store(container.record)
             return True
 
     async def restart(
@@ -242,24 +269,24 @@ class Engine(Lives):
         if not container.runs:
             return
         self.tell(container, "kill", signal=str(signal_number(name)))
-        await self._supervisor.kill(container.id, name)
+        await self.supervisor.kill(container.id, name)
         if name == "SIGKILL":
             await container.wait_until(lambda: container.rests or container.exits > exits)
         elif ends and container.phase is Phase.PAUSED:
-            await self.unpause(container)  # or it would never hear of its end
+            await self.unpause(container)  # frozen, it could not act on the signal
 
     async def pause(self, container: Container, *, passing: bool = False) -> None:
         """Have its processes stand still; a *passing* pause ends with this daemon."""
         if container.phase is not Phase.RUNNING:
             raise Conflict(f"container {container.name} is {container.phase}, not running")
-        await self._supervisor.pause(container.id, passing=passing)
+        await self.supervisor.pause(container.id, passing=passing)
         container.bell.ring()
         self.tell(container, "pause")
 
     async def unpause(self, container: Container) -> None:
         if container.phase is not Phase.PAUSED:
             raise Conflict(f"container {container.name} is not paused")
-        await self._supervisor.unpause(container.id)
+        await self.supervisor.unpause(container.id)
         container.bell.ring()
         self.tell(container, "unpause")
 
@@ -287,7 +314,7 @@ class Engine(Lives):
 
     async def logs(
         self, container: Container, *, follow: bool = False, **chosen: Any
-    ) -> AsyncGenerator[list[LogLine], None]:
+    ) -> AsyncGenerator[list[Entries], None]:
         """Return what its runs have written; with *follow*, also what the present one will.
 
         *chosen* is read_logs'. Raises NoSuch, RuntimeFailure when nothing is kept.
@@ -296,8 +323,8 @@ class Engine(Lives):
         await container.wait_until(lambda: container.stage is not Stage.STARTING)
         if container.stage is Stage.GONE:
             raise NoSuch("container", container.name)
-        if self._supervisor.state_of(container.id) is not None:
-            return self._supervisor.logs(container.id, follow=follow, **chosen)
+        if self.supervisor.state_of(container.id) is not None:
+            return self.supervisor.logs(container.id, follow=follow, **chosen)
         return read_logs(str(self.starter.saved_log(container.record)), **chosen)
 
     async def attach(self, container: Container) -> Session:
@@ -306,7 +333,7 @@ class Engine(Lives):
         Raises NoSuch when it is removed before.
         """
         if container.runs:
-            return await self._supervisor.attach(container.id)
+            return await self.supervisor.attach(container.id)
         attacher = Attacher()
         container.attachers.append(attacher)
         try:
@@ -325,12 +352,12 @@ class Engine(Lives):
 
     @asynccontextmanager
     async def files(self, container: Container, *, writes: bool = False) -> AsyncIterator[Subject]:
-        """Give the container's files, until its removal, which waits for nobody: NoSuch is raised.
+        """Give access to the container's files. A removal does not wait, but ends it with NoSuch.
 
-        One that rests is not started while somebody writes, which is for one at a time.
+        A container at rest is not started while a call writes, and only one call writes at a time.
         """
         layers = await self.starter.layers(container.record)
-        async with self._hold(container, at_rest=writes):
+        async with self.loops.hold(container, at_rest=writes):
             subject = self.starter.subject(container, layers)
             visitor = container.admit(writes=writes)
         try:
@@ -377,11 +404,11 @@ class Engine(Lives):
 
         *as_image* says how it starts, given how *base* does.
         """
-        from swarmlet.agent.standalone.commits import commit  # only who commits pays for it
+        from swarmlet.agent.standalone.commits import commit  # only commits need it
 
-        image = self._images.find(Digest(base))
+        image = self.images.find(Digest(base))
         return await commit(
-            self._images,
+            self.images,
             image.digest,
             subject.disk,
             as_image(image.config),
@@ -400,13 +427,13 @@ class Engine(Lives):
         is_anonymous = not name
         make = partial(
             self.volumes.create,
-            name or new_id(self._rng),
+            name or new_id(self.rng),
             labels=labels,
             options=options,
             anonymous=is_anonymous,
         )
         record = await trio.to_thread.run_sync(make)
-        self._publish("volume", "create", record.name, {"driver": "local"})
+        self.publish("volume", "create", record.name, {"driver": "local"})
         return record
 
     async def remove_volume(self, name: str) -> int:
@@ -415,28 +442,43 @@ class Engine(Lives):
         if users:
             raise Conflict(f"remove {name}: volume is in use - [{', '.join(users)}]")
         size = await remove_volume(self.volumes, name)
-        self._publish("volume", "destroy", name, {"driver": "local"})
+        self.publish("volume", "destroy", name, {"driver": "local"})
         return size
 
     # Changing.
 
     async def rename(self, container: Container, name: str) -> None:
         name = name.removeprefix("/")
-        async with self._hold(container):
+        async with self.loops.hold(container):
             before = container.name
             if name == before:
                 raise Invalid("Renaming a container with the same name as its current name")
             self._check_name(name)
             container.record = container.record.changed(name=name)
-            await self._store(container)
-        self.sandboxes.show()
+            await self.starter.store(container.record)
+            if container.is_up:
+                await self.overlays.rename(container.record)
+            self.sandboxes.show()
+            if container.is_up and nets.has_sandbox(container.record):
+                with suppress(NetworkFailed):  # it has its new name all the same
+                    await self.network.wait_attached(container.id)
         self.tell(container, "rename", oldName=f"/{before}")
+
+    async def unlink(self, container: Container, alias: str) -> None:
+        """Take a link of the default bridge away. Raises NoSuch."""
+        async with self.loops.hold(container):
+            config = container.record.config
+            links = tuple(link for link in config.links if link.partition(":")[2] != alias)
+            if links == config.links:
+                raise NoSuch("container", f"{container.name}/{alias}")
+            container.record = container.record.changed(config=replace(config, links=links))
+            await self.starter.store(container.record)
 
     async def update(
         self, container: Container, *, limits: Limits | None, restart: RestartPolicy | None
     ) -> None:
         """Change limits, also of a running container, and the restart policy."""
-        async with self._hold(container):
+        async with self.loops.hold(container):
             config = container.record.config
             if restart is not None:
                 if config.auto_remove and restart.name is not Restart.NO:
@@ -447,10 +489,10 @@ class Engine(Lives):
                 await self._limit(container, limits)
                 config = replace(config, limits=limits)
             container.record = container.record.changed(config=config)
-            await self._store(container)
+            await self.starter.store(container.record)
             if container.is_up and nets.has_sandbox(container.record):
                 self.sandboxes.show()
-                await self._network.wait_attached(container.id)
+                await self.network.wait_attached(container.id)
         self.tell(container, "update")
 
     async def _limit(self, container: Container, limits: Limits) -> None:
@@ -462,7 +504,7 @@ class Engine(Lives):
         if limits.io != container.record.config.limits.io:
             io = await trio.to_thread.run_sync(io_limits, limits)
         try:
-            await self._supervisor.update(container.id, resources_of(limits, io))
+            await self.supervisor.update(container.id, resources_of(limits, io))
         except RuntimeFailure:
             if container.runs:
                 raise
@@ -478,7 +520,7 @@ class Engine(Lives):
         """
         with container.condemned() if force else nullcontext():
             async with container.held(at_rest=not force):
-                await self._settle(container)
+                await self.loops.settle(container)
                 if container.stage in (Stage.RUNNING, Stage.WAITING):
                     if not force:
                         raise Conflict(
@@ -487,7 +529,7 @@ class Engine(Lives):
                         )
                     await self._end(container)
                 if container.stage is not Stage.GONE:
-                    await self._finish_removal(container, volumes=volumes)
+                    await self.loops.finish_removal(container, volumes=volumes)
 
     async def _end(self, container: Container) -> None:
         """Kill it, and note its end. The caller has the lock."""
@@ -496,35 +538,40 @@ class Engine(Lives):
             return
         self.tell(container, "kill", signal="9")
         with suppress(RuntimeFailure):  # it has just ended by itself
-            await self._supervisor.kill(container.id, "SIGKILL")
+            await self.supervisor.kill(container.id, "SIGKILL")
             with trio.move_on_after(KILL_PATIENCE):
-                await self._supervisor.wait(container.id)
-        await self._settle(container)
+                await self.supervisor.wait(container.id)
+        await self.loops.settle(container)
 
     # Networks of a container.
 
     async def connect(self, container: Container, network: str, asked: Attachment) -> None:
         """Put the container on another network, also while it runs."""
-        async with self._hold(container):
-            record = self.networks.connected(container.record, network, asked)
+        swarm = await self.overlays.find(self.networks.strangers([network]))
+        async with self.loops.hold(container):
+            record = self.networks.connected(container.record, network, asked, swarm)
             await self._reconnect(container, record)
-        self.networks.tell("connect", network, container.id)
+        if container.runs:  # else it joins when it starts
+            self.networks.tell("connect", network, record)
 
     async def disconnect(self, container: Container, network: str) -> None:
-        async with self._hold(container):
-            record = self.networks.disconnected(container.record, network)
-            await self._reconnect(container, record)
-        self.networks.tell("disconnect", network, container.id)
+        async with self.loops.hold(container):
+            before = container.record
+            await self._reconnect(container, self.networks.disconnected(before, network))
+            await self.overlays.leave(container)
+        if container.runs:
+            self.networks.tell("disconnect", network, before)
 
     async def _reconnect(self, container: Container, record: ContainerRecord) -> None:
         if container.is_up:
-            others = [r for r in self._table.records() if r.id != record.id]
-            record = nets.attach(record, self.networks.table, others)
+            others = [r for r in self.table.records() if r.id != record.id]
+            joined = await self.overlays.join(record)
+            record = nets.attach(joined, self.networks.table, others)
         container.record = record
-        await self._store(container)
+        await self.starter.store(container.record)
         if container.is_up:
             self.sandboxes.show()
-            await self._network.wait_attached(record.id)
+            await self.network.wait_attached(record.id)
 
 
 def _endless(grace: float | None) -> float | None:

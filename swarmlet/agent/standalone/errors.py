@@ -2,28 +2,70 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+import errno
+
+from swarmlet.runtime.failures import RuntimeFailure
 
 #: What a shell says of a command that is not there, that cannot be run, of all else.
 NOT_FOUND, NOT_EXECUTABLE, FAILED = 127, 126, 128
+_EXEC_FAILED = "OCI runtime exec failed: exec failed: unable to start container process"
+
+
+def command_failure(failure: RuntimeFailure) -> tuple[str, int]:
+    """Why a command did not begin, with the words that clients look for, and its exit code."""
+    is_execution = failure.step == "execute"
+    # A virtual machine does all steps of a launch as one: the user may be missing, too.
+    is_command = str(failure).startswith(("command ", "module "))
+    if is_execution and is_command and failure.errno == errno.ENOENT:
+        return f"{failure}: executable file not found in $PATH", NOT_FOUND
+    if is_execution and failure.errno == errno.EACCES:
+        return f"{failure}: permission denied", NOT_EXECUTABLE
+    return str(failure), NOT_EXECUTABLE
+
+
+def exec_refusal(failure: RuntimeFailure, command: str) -> str:
+    """Say why *command* did not begin in a running container, as Docker does: clients search it."""
+    if failure.step == "resolve_user":
+        return str(failure)
+    why = str(failure)
+    if failure.step == "change_directory":
+        folder = f'cwd ("{failure.path}") set in config.json'
+        why = f"chdir to {folder} failed: no such file or directory"
+    elif failure.step == "execute":
+        if failure.errno == errno.EACCES:
+            why = "permission denied"
+        elif why == f'command "{command}" not found in the image':
+            stated = f"stat {command}: no such file or directory"
+            why = stated if "/" in command else "executable file not found in $PATH"
+        why = f'exec: "{command}": {why}'
+    return f"{_EXEC_FAILED}: {why}: unknown"
 
 
 class LocalError(Exception):
-    status: ClassVar[int] = 500
+    status: int = 500
+
+
+#: Docker's words for what is not there, by which clients know it.
+_NO_SUCH = {
+    "network": "network {} not found",
+    "volume": "get {}: no such volume",
+    "plugin": 'plugin "{}" not found',
+    "path": "Could not find the file {} in the container",
+}
 
 
 class NoSuch(LocalError):
-    """There is no container, network or volume of that name."""
+    """There is no container, network, volume or path in a container of that name."""
 
     status = 404
 
     def __init__(self, kind: str, reference: str) -> None:
-        super().__init__(f"No such {kind}: {reference}")
+        super().__init__(_NO_SUCH.get(kind, f"No such {kind}: {{}}").format(reference))
         self.kind = kind
 
 
 class Invalid(LocalError):
-    """What was asked cannot be meant, or cannot be had here."""
+    """What was asked is invalid, or cannot be had here."""
 
     status = 400
 
@@ -36,6 +78,14 @@ class Conflict(LocalError):
     """It cannot be done as things are now."""
 
     status = 409
+
+
+class Refused(LocalError):
+    """The managers of the swarm do not do it, or cannot be asked: their reason and its status."""
+
+    def __init__(self, text: str, status: int) -> None:
+        super().__init__(text)
+        self.status = status
 
 
 class StartFailed(LocalError):

@@ -6,7 +6,6 @@ Sync: call it in a worker thread, or in a process of its own.
 from __future__ import annotations
 
 import errno
-import gzip
 import hashlib
 import os
 from collections.abc import Callable
@@ -15,10 +14,18 @@ from typing import IO
 
 from swarmlet.agent.standalone.changes import LayerOut
 from swarmlet.agent.standalone.rootfs import Stored
-from swarmlet.images.compression import GZIP_LEVEL
+from swarmlet.files.beside import Beside
+from swarmlet.images.compression import GZIP_BLOCK, Gzip, take_off
 from swarmlet.images.errors import NoSpace
+from swarmlet.images.files import WRITE_BYTES, start_writing
 from swarmlet.images.manifest import OCI_LAYER, Descriptor
 from swarmlet.images.reference import Digest
+
+#: So much of a layer stays in the kernel's cache. Containers run on the unpacked files, and a large
+#: layer would push those of all others out of the memory.
+CACHED_BYTES = 64 << 20
+#: The last bytes that were written are not on the disk yet.
+BEHIND_BYTES = 2 * WRITE_BYTES
 
 
 def write_layer(
@@ -27,19 +34,29 @@ def write_layer(
     """Write the layer, compressed, and return what it is and the digest of its plain bytes.
 
     With *latest*, in seconds since 1970, no file is newer than that. Raises what *go_on* does,
-    which is called before each piece.
+    which is called before each piece. Other threads sum and write what this one reads and packs.
     """
     plain, stored = hashlib.sha256(), _Summed(file)
-    with gzip.GzipFile("", "wb", GZIP_LEVEL, fileobj=stored, mtime=0) as out:
+    compressor, waiting = Gzip(), bytearray()
+
+    with Beside(plain.update) as to_plain, Beside(stored.write) as to_stored:
+
+        def give(block: bytes) -> None:
+            to_plain.put(block)
+            to_stored.put(compressor.compress(block))
 
         def write(data: bytes) -> None:
+            nonlocal waiting
             go_on()
-            plain.update(data)
-            out.write(data)
+            waiting += data
+            while len(waiting) >= GZIP_BLOCK:
+                give(take_off(waiting, GZIP_BLOCK))
 
         layer = LayerOut(write, latest=latest)
         layer.add_layer(disk)
         layer.finish()
+        give(bytes(waiting))
+        to_stored.put(compressor.flush())
     described = Descriptor(stored.digest, stored.size, f"{OCI_LAYER}+gzip")
     return described, Digest(f"sha256:{plain.hexdigest()}")
 
@@ -66,20 +83,24 @@ def store_layer(
 
 
 class _Summed:
-    """A file, and the digest of all that was written to it."""
+    """A file, and the digest of all that was written to it. The disk begins with it early."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
         self._sum = hashlib.sha256()
-        self.size = 0
+        self._begun = self.size = 0
 
-    def write(self, data: bytes) -> int:
+    def write(self, data: bytes) -> None:
         self._sum.update(data)
         self.size += len(data)
-        return self._file.write(data)
-
-    def flush(self) -> None:
-        self._file.flush()
+        self._file.write(data)
+        if (waiting := self.size - self._begun) >= WRITE_BYTES:
+            start_writing(self._file.fileno(), self._begun, waiting)
+            self._begun = self.size
+            if self.size > CACHED_BYTES + BEHIND_BYTES:
+                # Those that are on the disk go, and their pages take what comes next.
+                count = self.size - BEHIND_BYTES - CACHED_BYTES
+                os.posix_fadvise(self._file.fileno(), CACHED_BYTES, count, os.POSIX_FADV_DONTNEED)
 
     @property
     def digest(self) -> Digest:

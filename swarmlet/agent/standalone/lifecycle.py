@@ -6,7 +6,7 @@ is the runtime's to say, at any moment. So an end that comes while something els
 container is noted before anything more is done.
 
 Docker's rules (restartmanager.go): the pause before a restart doubles from PAUSE_MIN to
-PAUSE_MAX and begins anew after a run of STEADY seconds; `on-failure:3` counts since the last start
+PAUSE_MAX and begins again after a run of STEADY seconds; `on-failure:3` counts since the last start
 by hand; what a person stopped stays stopped until the daemon starts again, and `unless-stopped`
 also then.
 """
@@ -15,10 +15,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import TypeAlias
 
 from swarmlet.agent.standalone.records import OF_CONTAINER, ContainerRecord, Restart, RestartPolicy
+from swarmlet.quickclass import dataclass
 
 PAUSE_MIN, PAUSE_MAX = 0.1, 60.0
 #: A run of so many seconds was no crash at the start.
@@ -144,7 +144,7 @@ def after_exit(
     auto_remove: bool,
     returns: bool = False,
 ) -> Follows:
-    """Return what follows the end of a run; *stopped*: somebody ended it by hand.
+    """Return what follows the end of a run; *stopped*: a user ended it.
 
     *returns*: it was ended only to be started again; by hand, if it was stopped by hand.
     """

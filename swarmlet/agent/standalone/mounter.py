@@ -1,6 +1,6 @@
 """The program that mounts a volume's file system, or unmounts it, in a process of its own.
 
-A server that does not answer keeps who asks it in the kernel until he is killed, which a thread of
+A process that waits for a silent server hangs in the kernel until it is killed, which a thread of
 the daemon cannot be. Started by volumemounts.py, which tells it by its input what to do, so that no
 password is in the table of processes; it says what went wrong as an error's number and a text.
 """
@@ -100,7 +100,7 @@ def refusal(fstype: str, device: str, data: Sequence[str]) -> str:
     keys = [key for key, _ in pairs]
     secret = next((keys.index(key) for key in _PASSWORDS if key in keys), len(keys))
     if any(f"'{key}'" in said for key in keys[secret + 1 :]):
-        # It may be the rest of the password, which is nobody's to read.
+        # It may be the rest of the password, which must not be shown.
         return "an option after the password is not known; a comma in a password is written twice"
     return said
 

@@ -1,12 +1,13 @@
 """Volumes with a file system of their own: mounted for their first user, unmounted after the last.
 
-A shell around volumes.py, for what takes long: a server that does not answer holds up who needs its
-volume, and nobody else.
+A shell around volumes.py, for what takes long: a server that does not answer holds up only the
+containers that need its volume.
 """
 
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -17,14 +18,14 @@ from swarmlet.agent.standalone import volumemounts
 from swarmlet.agent.standalone.records import ContainerRecord, MountKind
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.idranges import file_system_of
+from swarmlet.runtime.idranges import file_system_of, is_shared
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import Bell
 
 logger = logging.getLogger(__name__)
 
-#: File systems that others serve. A thread that asks for a file there may never come back.
+#: File systems with a server. A thread that asks for a file there may never come back.
 OF_SERVERS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "fuse.sshfs", "fuse.glusterfs")
 #: Threads that look into what is mounted: a server may go away before they are done.
 TOUCHING_MAX = 20
@@ -44,14 +45,14 @@ async def mount_volumes(volumes: Volumes, names: Iterable[str], user: str) -> bo
             continue
         found = True
         volumes.ask(name, user)
-        async with volumes.turns[name]:  # a server that does not answer keeps nobody else waiting
+        async with volumes.turns[name]:  # a server that does not answer holds up no other volume
             if volumes.is_mounted(name):
                 await volumemounts.look(volumemounts.named(name, source), volumes.data(name))
                 continue
             try:
                 await volumemounts.mount(name, source, volumes.data(name))
             finally:
-                volumes.note_mounts()  # also what was mounted just before it was cut off
+                volumes.note_mounts()  # also after a cancellation
     return found
 
 
@@ -101,7 +102,7 @@ async def _unmount(volumes: Volumes, name: str) -> None:
 
 
 async def unmount_idle(volumes: Volumes, supervisor: Supervisor, left: Bell) -> None:
-    """Do so for ever; *left* rings when somebody may have been the last one."""
+    """Unmount volumes after their last user, for ever; *left* rings when one may have gone."""
 
     async def follow() -> None:
         async with supervisor.subscribe() as changes:
@@ -115,14 +116,14 @@ async def unmount_idle(volumes: Volumes, supervisor: Supervisor, left: Bell) -> 
                     await _unmount(volumes, name)
                     logger.info("volume unmounted name=%s", name)
             except OSError as exc:
-                # It stays mounted until the next one is left; no container minds.
+                # It stays mounted until the next volume is left, which harms no container.
                 logger.warning("volume not unmounted name=%s reason=%s", name, exc)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(follow)
         while True:
             rung = left.rung
-            # Few hosts have such volumes: without one nobody need look at all containers.
+            # Few hosts have such volumes: without one the containers need not be searched.
             idle = volumes.idle(_all_in_use(supervisor, volumes)) if volumes.idle(()) else {}
             for name, uses in idle.items():
                 if not volumes.turns[name].locked():
@@ -192,3 +193,18 @@ async def mounted(volumes: Volumes, record: ContainerRecord) -> AsyncIterator[No
         yield
     finally:
         volumes.leave(user)
+
+
+def sharing_refused(source: str, propagation: str) -> str:
+    """Return why a bind of *source* cannot have this *propagation*; "" if it can.
+
+    Without a shared mount below it the container's own mounts would not reach the host, in silence.
+    """
+    if propagation not in ("shared", "rshared"):
+        return ""
+    if is_shared(os.path.realpath(source), Path("/proc/self/mountinfo").read_text()):
+        return ""
+    return (
+        f"path {source} is not on a shared mount, as bind-propagation={propagation} needs; make it "
+        "one with `mount --make-rshared`, or use rslave"
+    )

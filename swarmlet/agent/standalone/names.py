@@ -1,4 +1,4 @@
-"""Names: the ones that containers are given when nobody gives one, and which ones can be.
+"""Names of containers: which are valid, and random ones for containers that were given none.
 
 Pure. The random numbers are the caller's, so that a seed replays.
 """

@@ -1,21 +1,24 @@
-"""The networks of this host alone: made, kept in one file, found, and who is on them.
+"""The networks of this host alone: made, kept in one file, found, and their containers.
 
 A shell around networks.py. `bridge`, `host` and `none` are always there and in no file. Networks of
-the cluster are not here: a container run by hand cannot join one yet, and is told so.
+the swarm are in overlays.py.
 """
 
 from __future__ import annotations
 
 import ipaddress
 import random
+import socket
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
 import trio
 
+from overlay.sublinks import VLAN, knows
 from overlay.topology import IPNetwork
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import networks as nets
@@ -23,27 +26,36 @@ from swarmlet.agent.standalone.errors import Conflict, Forbidden, Invalid, NoSuc
 from swarmlet.agent.standalone.names import new_id
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
+    BUILT_IN_IDS,
     DEFAULT_NETWORK,
     HOST_NETWORK,
+    IPVLAN,
+    LAN_MODES,
     NO_NETWORK,
+    PARENT_OPTION,
     Attachment,
     ContainerConfig,
     ContainerRecord,
     LocalNetwork,
     LocalNetworks,
+    NetworkConfig,
+    Pool,
 )
 from swarmlet.agent.standalone.store import read_record, write_record
+from swarmlet.fields.reader import shown
 from swarmlet.model.subnets import hides
 from swarmlet.session import HostView, Kind, NetworkView
 
 #: Networks of one host; each is a namespace with a bridge.
 NETWORKS_MAX = 500
+#: 802.1Q has 12 bits for it, and keeps the last number for itself.
+VLAN_END = 4095
 #: A subnet with fewer addresses has none for containers.
-PREFIX_MAX = 29
+PREFIX_MAX = 30
 
 
 class Publish(Protocol):
-    """Tells what happened to whoever listens to events."""
+    """Sends an event to all who subscribed to events."""
 
     def __call__(
         self, kind: str, action: str, id_: str, attributes: Mapping[str, str], /
@@ -58,24 +70,33 @@ class NetworkTable:
         records: Callable[[], Iterable[ContainerRecord]],
         publish: Publish,
         rng: random.Random,
+        pools: Sequence[nets.SubnetPool],
     ) -> None:
         self._path = path
+        self._pools = pools
         self._host = host
         self._records = records
         self._publish = publish
         self._rng = rng
         self._changing = trio.Lock()
         self.table: Mapping[str, LocalNetwork] = {}
+        self.configs: Mapping[str, NetworkConfig] = {}  # by name
 
     async def load(self) -> None:
         """Raises DamagedRecord: containers could not be put back on their networks."""
         found = await trio.to_thread.run_sync(read_record, self._path, LocalNetworks)
         self.table = {network.id: network for network in found.networks} if found else {}
+        self.configs = {config.name: config for config in found.configs} if found else {}
 
-    async def _keep(self, table: Mapping[str, LocalNetwork]) -> None:
-        record = LocalNetworks(tuple(table.values()))
+    async def _keep(
+        self,
+        table: Mapping[str, LocalNetwork],
+        configs: Mapping[str, NetworkConfig] | None = None,
+    ) -> None:
+        configs = self.configs if configs is None else configs
+        record = LocalNetworks(tuple(table.values()), tuple(configs.values()))
         await trio.to_thread.run_sync(write_record, self._path, record)
-        self.table = table
+        self.table, self.configs = table, configs
 
     def find(self, reference: str) -> LocalNetwork:
         """Raises NoSuch, Invalid."""
@@ -87,12 +108,48 @@ class NetworkTable:
             raise NoSuch("network", reference)
         return found
 
+    # Settings for networks to come.
+
+    def find_config(self, reference: str) -> NetworkConfig | None:
+        """By name or id."""
+        by_id = (config for config in self.configs.values() if config.id == reference)
+        return self.configs.get(reference) or next(by_id, None)
+
+    async def create_config(self, name: str, document: str) -> NetworkConfig:
+        """Raises Conflict."""
+        async with self._changing:
+            self._check_name(name)
+            config = NetworkConfig(new_id(self._rng), name, time.time(), document)
+            await self._keep(self.table, {**self.configs, name: config})
+        return config
+
+    async def _remove_config(self, config: NetworkConfig) -> None:
+        users = [
+            network.name for network in self.table.values() if network.config_from == config.name
+        ]
+        if users:
+            raise Forbidden(
+                f'configuration network "{config.name}" is in use by {", ".join(users)}'
+            )
+        kept = {name: one for name, one in self.configs.items() if name != config.name}
+        await self._keep(self.table, kept)
+
+    def _check_name(self, name: str) -> None:
+        """Raises Conflict, Forbidden."""
+        if name in BUILT_IN:
+            raise Forbidden(f"operation is not permitted on predefined {name} network")
+        if name in self.configs or any(network.name == name for network in self.table.values()):
+            raise Conflict(f"network with name {name} already exists")
+        if len(self.table) + len(self.configs) >= NETWORKS_MAX:
+            raise Conflict(f"{NETWORKS_MAX} networks are here already: remove some first")
+
     # Making and removing.
 
     async def create(
         self,
         name: str,
         *,
+        ipv4: bool = True,
         subnet: str = "",
         gateway: str = "",
         ip_range: str = "",
@@ -101,54 +158,90 @@ class NetworkTable:
         labels: Mapping[str, str],
         options: Mapping[str, str],
         mtu: int = 0,
+        ipv6: Pool | None = None,
+        driver: str = DEFAULT_NETWORK,
+        config_from: str = "",
+        attachable: bool = False,
     ) -> LocalNetwork:
         """Raises Conflict, Invalid."""
+        is_lan = driver in LAN_MODES
+        vlan = 0
+        if is_lan:
+            vlan = await trio.to_thread.run_sync(_vlan_of, options.get(PARENT_OPTION, ""))
+            if not await trio.to_thread.run_sync(knows, driver):
+                raise Invalid(f"Driver: the kernel of this host has no {driver}")
         async with self._changing:
-            if name in BUILT_IN:
-                raise Forbidden(f"operation is not permitted on predefined {name} network")
-            if any(network.name == name for network in self.table.values()):
-                raise Conflict(f"network with name {name} already exists")
-            if len(self.table) >= NETWORKS_MAX:
-                raise Conflict(f"{NETWORKS_MAX} networks are here already: remove some first")
-            chosen = await self._subnet(subnet)
+            self._check_name(name)
+            id_ = new_id(self._rng)
+            if ipv4:
+                chosen = await self._subnet(subnet, is_lan=is_lan)
+            else:
+                alone = self._pool_of_ipv6(Pool(subnet, gateway, ip_range), id_)
+                chosen = ipaddress.ip_network(alone.subnet)
+            pool = self._pool_of_ipv6(ipv6, id_) if ipv6 is not None else None
             network = LocalNetwork(
-                id=new_id(self._rng),
+                id=id_,
                 name=name,
                 created_at=time.time(),
                 subnet=str(chosen),
                 gateway=_address_in(chosen, gateway, "gateway") or str(chosen[1]),
                 ip_range=_range_in(chosen, ip_range),
                 reserved={
-                    name: _address_in(chosen, address, f"auxiliary address {name}")
+                    name: _address_in(
+                        ipaddress.ip_network(pool.subnet) if pool and ":" in address else chosen,
+                        address,
+                        f"auxiliary address {name}",
+                    )
                     for name, address in (reserved or {}).items()
                 },
+                ipv6=pool,
                 internal=internal,
                 labels=dict(labels),
                 options=dict(options),
                 mtu=mtu,
+                driver=driver,
+                config_from=config_from,
+                vlan=vlan,
+                attachable=attachable,
             )
+            self._check_wire(network)
             await self._keep({**self.table, network.id: network})
-        self._publish("network", "create", network.id, {"name": name, "type": DEFAULT_NETWORK})
+        self._publish("network", "create", network.id, {"name": name, "type": driver})
         return network
 
-    async def _subnet(self, asked: str) -> IPNetwork:
+    def _check_wire(self, network: LocalNetwork) -> None:
+        """Raises Forbidden: the kernel has the interface of a LAN in one way at a time."""
+        for other in self.table.values():
+            if network.parent and other.parent == network.parent and other.wire != network.wire:
+                raise Forbidden(
+                    f"network {other.name} is already using parent interface {other.parent}, as "
+                    f"{other.wire}: {network.wire} cannot be there at the same time"
+                )
+
+    async def _subnet(self, asked: str, *, is_lan: bool = False) -> IPNetwork:
+        """Of a LAN they are the addresses that the host and others have there."""
         taken = [ipaddress.ip_network(n.subnet) for n in self.table.values()]
         taken.append(self._host.gateway)
         cluster = self._host.assignment.all(Kind.NETWORK, NetworkView)
-        taken += [ipaddress.ip_network(view.subnet) for view in cluster]
+        taken += [ipaddress.ip_network(s) for v in cluster for s in (v.subnet, *v.more_subnets)]
         surroundings = self._host.surroundings
         await surroundings.look_at_networks()
         if not asked:
             try:
-                return nets.choose_subnet([*taken, *(one.subnet for one in surroundings.networks)])
+                return nets.choose_subnet(
+                    self._pools, [*taken, *(one.subnet for one in surroundings.networks)]
+                )
             except nets.Taken as exc:
                 raise Conflict(str(exc)) from exc
         try:
             subnet = ipaddress.ip_network(asked)
         except ValueError as exc:
+            with suppress(ValueError):
+                whole = ipaddress.ip_network(asked, strict=False)
+                raise Invalid(f"invalid subnet {asked}: it should be {whole}") from exc
             raise Invalid(f"subnet {asked!r}: {exc}; write for example 172.20.0.0/16") from exc
         if subnet.version != 4:
-            raise Invalid(f"subnet {asked}: IPv6 inside a network is not built yet")
+            raise Invalid(f"subnet {asked} is of IPv6, which needs --ipv6")
         if subnet.prefixlen > PREFIX_MAX:
             raise Invalid(f"subnet {asked} is too small: a /{PREFIX_MAX} is the least")
         for other in taken:
@@ -157,12 +250,35 @@ class NetworkTable:
                     f"Pool overlaps with other one on this address space: {asked} and {other}"
                 )
         for one in surroundings.networks:
-            if hides(subnet, one.subnet, is_link=one.is_link):
+            if not is_lan and hides(subnet, one.subnet, is_link=one.is_link):
                 raise Forbidden(
                     f"Pool overlaps with other one on this address space: {asked} and {one}, which "
                     "containers would not reach; choose another"
                 )
         return subnet
+
+    def _pool_of_ipv6(self, asked: Pool, id_: str) -> Pool:
+        """Return addresses of IPv6 for the network *id_*: those *asked* for, or some of its own.
+
+        Raises Invalid, Forbidden.
+        """
+        # Unique local addresses with a global id by chance (RFC 4193).
+        text = asked.subnet or f"fd{id_[:2]}:{id_[2:6]}:{id_[6:10]}::/64"
+        try:
+            if "%" in text:
+                raise ValueError("it names an interface")
+            subnet = ipaddress.IPv6Network(text)
+        except ValueError as exc:
+            raise Invalid(f"subnet {text!r}: {exc}; write for example fd00:20::/64") from exc
+        for other in self.table.values():
+            theirs = other.ipv6.subnet if other.ipv6 else other.subnet
+            if ":" in theirs and subnet.overlaps(ipaddress.IPv6Network(theirs)):
+                raise Forbidden(
+                    f"Pool overlaps with other one on this address space: {text} and "
+                    f"{theirs} of network {other.name}"
+                )
+        gateway = _address_in(subnet, asked.gateway, "gateway") or str(subnet[1])
+        return Pool(str(subnet), gateway, _range_in(subnet, asked.ip_range))
 
     async def look_around(self) -> HostView:
         """Return what this host has of its own at this moment."""
@@ -173,10 +289,10 @@ class NetworkTable:
         if reference == DEFAULT_NETWORK:
             subnet, name = self._host.gateway, reference
             way_out = "give the daemon another --gateway-subnet"
-        elif reference in self.table:
+        elif reference in self.table and not self.table[reference].parent:
             network = self.table[reference]
             subnet, name = ipaddress.ip_network(network.subnet), network.name
-            way_out = "make the network anew with other addresses"
+            way_out = "make the network again with other addresses"
         else:
             return []
         return sorted(
@@ -194,6 +310,9 @@ class NetworkTable:
         if reference in BUILT_IN:
             raise Forbidden(f"{reference} is a pre-defined network and cannot be removed")
         async with self._changing:
+            if (config := self.find_config(reference)) is not None:
+                await self._remove_config(config)
+                return
             network = self.find(reference)
             active = [r.name for r in self.users(network.id) if _has_address(r, network.id)]
             if active:
@@ -210,7 +329,8 @@ class NetworkTable:
             except BaseException:
                 self.table = before
                 raise
-        self._publish("network", "destroy", network.id, {"name": network.name, "type": "bridge"})
+        attributes = {"name": network.name, "type": network.driver}
+        self._publish("network", "destroy", network.id, attributes)
 
     def users(self, network: str) -> list[ContainerRecord]:
         """The containers that are on a network of ours, or on `bridge` and the like."""
@@ -222,30 +342,41 @@ class NetworkTable:
 
     # Containers on networks.
 
-    def resolve(self, config: ContainerConfig) -> tuple[Attachment, ...]:
-        """The networks of a new container, with ids in the place of names.
+    def strangers(self, references: Iterable[str]) -> list[str]:
+        """Return those of *references* that are no networks of this host."""
+        return [
+            reference
+            for reference in dict.fromkeys(references)
+            if nets.has_own_network(reference) and reference != DEFAULT_NETWORK
+            if nets.find_network(self.table, reference) is None
+        ]
+
+    def resolve(
+        self, config: ContainerConfig, swarm: Mapping[str, Attachment]
+    ) -> tuple[Attachment, ...]:
+        """The networks of a new container, with ids in the place of names; *swarm* has the swarm's.
 
         Raises:
             LocalError: one does not exist, or cannot be joined with what was asked.
         """
         mode = config.network
         if not nets.has_own_network(mode):
-            if config.ports and mode != HOST_NETWORK:
+            if config.ports and mode not in BUILT_IN:
                 raise Invalid("conflicting options: port publishing and the container type network")
             return (Attachment(network=mode),) if mode in BUILT_IN else ()
         asked = {a.network: a for a in config.attachments}
         first = asked.pop(mode, Attachment(network=mode))
         resolved: dict[str, Attachment] = {}
         for attachment in (first, *asked.values()):
-            found = self._resolved(attachment)
+            found = self._resolved(attachment, swarm)
             if found.network in resolved:
                 raise Invalid(f"network {attachment.network} is named twice")
             resolved[found.network] = found
         return tuple(resolved.values())
 
-    def _resolved(self, asked: Attachment) -> Attachment:
+    def _resolved(self, asked: Attachment, swarm: Mapping[str, Attachment]) -> Attachment:
         if asked.network == DEFAULT_NETWORK:
-            if asked.asked_address:
+            if asked.asked_address or asked.asked_ipv6 or asked.link_local:
                 raise Invalid(
                     "user specified IP address is supported on user defined networks only"
                 )
@@ -254,26 +385,39 @@ class NetworkTable:
             return asked
         if asked.network in BUILT_IN:
             raise Conflict(f"container cannot be connected to {asked.network} and another network")
-        self._refuse_cluster_network(asked.network)
+        if (known := swarm.get(asked.network)) is not None:
+            has_ipv4 = known.swarm is None or ":" not in known.swarm.subnet
+            if asked.asked_ipv6 and has_ipv4:
+                raise Invalid(
+                    "--ip decides about the address of IPv6, too, on networks of the swarm"
+                )
+            asked = replace(asked, asked_address=asked.asked_address or asked.asked_ipv6)
+            return replace(asked, network=known.network, name=known.name, swarm=known.swarm)
         network = self.find(asked.network)
-        if asked.asked_address:
+        if asked.asked_mac and network.driver == IPVLAN:
+            raise Invalid(
+                f"network {network.name} is an ipvlan: all have the MAC of the host there"
+            )
+        for address in filter(None, (asked.asked_address, asked.asked_ipv6)):
             try:
-                nets.check_address(network, asked.asked_address)
+                nets.check_address(network, address)
             except nets.Taken as exc:
                 raise Invalid(str(exc)) from exc
         return replace(asked, network=network.id, name=network.name)
 
-    def _refuse_cluster_network(self, reference: str) -> None:
-        for view in self._host.assignment.all(Kind.NETWORK, NetworkView):
-            if reference in (view.id, view.name):
-                raise Forbidden(
-                    f"network {view.name} is the swarm's: only tasks of services can join it yet. "
-                    "Make a service of one replica, or a network of this host: `swarmlet network "
-                    "create -d bridge NAME`"
-                )
+    def check_parents(self, record: ContainerRecord) -> None:
+        """Raises Invalid if this host has lost the interface of a LAN that *record* is on."""
+        for attachment in record.config.attachments:
+            network = self.table.get(attachment.network)
+            if network is not None and network.parent:
+                _check_parent(_card_of(network.parent)[0] if network.vlan else network.parent)
 
     def connected(
-        self, record: ContainerRecord, reference: str, asked: Attachment
+        self,
+        record: ContainerRecord,
+        reference: str,
+        asked: Attachment,
+        swarm: Mapping[str, Attachment],
     ) -> ContainerRecord:
         """Return *record* with one network more."""
         if not nets.has_own_network(record.config.network):
@@ -281,11 +425,15 @@ class NetworkTable:
                 f"container {record.name} shares the network of {record.config.network}: it cannot "
                 "be connected to another one"
             )
-        found = self._resolved(replace(asked, network=reference))
+        found = self._resolved(replace(asked, network=reference), swarm)
         if any(a.network == found.network for a in record.config.attachments):
-            raise Forbidden(f"endpoint with name {record.name} already exists in {reference}")
-        attachments = (*record.config.attachments, found)
-        return record.changed(config=replace(record.config, attachments=attachments))
+            text = f"endpoint with name {record.name} already exists in network {reference}"
+            raise Forbidden(text)
+        attachments, links = (*record.config.attachments, found), record.config.links
+        if found.network == DEFAULT_NETWORK:
+            links = (*links, *found.links)
+        config = replace(record.config, attachments=attachments, links=links)
+        return record.changed(config=config)
 
     def disconnected(self, record: ContainerRecord, reference: str) -> ContainerRecord:
         id_ = self._id_of(reference, record)
@@ -301,7 +449,8 @@ class NetworkTable:
         if reference in BUILT_IN:
             return reference
         for a in record.config.attachments:
-            if a.network not in self.table and reference in (a.name, a.network[: nets.SHORT_ID]):
+            names = a.name, a.network, a.network[: nets.SHORT_ID]
+            if a.network not in self.table and reference in names:
                 return a.network
         return self.find(reference).id
 
@@ -309,11 +458,51 @@ class NetworkTable:
         found = self.table.get(network)
         return found.name if found is not None else network
 
-    def tell(self, action: str, reference: str, container: str) -> None:
-        found = nets.find_network(self.table, reference)  # None: built in, or removed before
-        id_ = found.id if found is not None else reference
-        attributes = {"name": self.name_of(id_), "type": "bridge", "container": container}
-        self._publish("network", action, id_, attributes)
+    def tell(self, action: str, reference: str, record: ContainerRecord) -> None:
+        """Publish that *record*, which is on the network, has been put there or is taken off."""
+        id_ = self._id_of(reference, record)
+        of_swarm = {a.network: a.name for a in record.config.attachments if a.swarm}
+        driver = {HOST_NETWORK: "host", NO_NETWORK: "null"}.get(id_, DEFAULT_NETWORK)
+        if id_ in self.table:
+            driver = self.table[id_].driver
+        attributes = {
+            "name": of_swarm.get(id_) or self.name_of(id_),
+            "type": "overlay" if id_ in of_swarm else driver,
+            "container": record.id,
+        }
+        self._publish("network", action, BUILT_IN_IDS.get(id_, id_), attributes)
+
+
+def _card_of(parent: str) -> tuple[str, int]:
+    """Read eth0.50 as a VLAN of eth0; 0 if *parent* is not called so."""
+    card, _, number = parent.rpartition(".")
+    vlan = int(number) if card and number.isdecimal() and len(number) < 5 else 0
+    return (card, vlan) if 0 < vlan < VLAN_END else (parent, 0)
+
+
+def _vlan_of(parent: str) -> int:
+    """Return the VLAN for which *parent* is to be made; 0 if it is there. Raises Invalid."""
+    card, vlan = _card_of(parent)
+    names = {name for _, name in socket.if_nameindex()}
+    if not vlan or parent in names or card not in names:
+        _check_parent(parent)
+        return 0
+    if not knows(VLAN):
+        raise Invalid(f"Options.{PARENT_OPTION}: the kernel of this host has no VLANs")
+    return vlan
+
+
+def _check_parent(name: str) -> None:
+    """Raises Invalid."""
+    example = "name the host's interface on the LAN, as in -o parent=eth0"
+    if not name:
+        raise Invalid(f"Options.{PARENT_OPTION}: is missing: {example}")
+    try:
+        socket.if_nametoindex(name)
+    except OSError:
+        raise Invalid(
+            f"Options.{PARENT_OPTION}: this host has no interface {name[:40]!r}; {example}"
+        ) from None
 
 
 def _has_address(record: ContainerRecord, network: str) -> bool:
@@ -326,12 +515,12 @@ def _address_in(subnet: IPNetwork, asked: str, what: str) -> str:
     if not asked:
         return ""
     try:
-        inside = ipaddress.ip_address(asked) in subnet
+        inside = "%" not in asked and ipaddress.ip_address(asked) in subnet
     except ValueError:
         inside = False
     if not inside:
-        raise Invalid(f"{what} {asked!r} is not an address in the subnet {subnet}")
-    return asked
+        raise Invalid(f"{what} {shown(asked)} is not an address in the subnet {subnet}")
+    return str(ipaddress.ip_address(asked))  # addresses are compared as text
 
 
 def _range_in(subnet: IPNetwork, asked: str) -> str:
@@ -340,7 +529,7 @@ def _range_in(subnet: IPNetwork, asked: str) -> str:
     try:
         part = ipaddress.ip_network(asked, strict=False)
     except ValueError:
-        raise Invalid(f"IP range {asked!r} is not a subnet such as {subnet}") from None
+        raise Invalid(f"IP range {shown(asked)} is not a subnet such as {subnet}") from None
     if part.version != subnet.version or not part.subnet_of(subnet):  # type: ignore[arg-type]
         raise Invalid(f"IP range {asked} is not in the subnet {subnet}")
     return str(part)

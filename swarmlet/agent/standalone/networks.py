@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
+from typing import Any, TypeAlias
 
 from overlay.drafts import Drafts
-from overlay.topology import Attachment as Interface
 from overlay.topology import (
+    NAME_LENGTH_MAX,
+    Alias,
     HostPort,
     IPAddress,
     IPNetwork,
@@ -24,7 +26,9 @@ from overlay.topology import (
     NetworkId,
     Protocol,
     SandboxId,
+    is_name,
 )
+from overlay.topology import Attachment as Interface
 from swarmlet.agent.standalone.errors import Conflict
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
@@ -36,24 +40,44 @@ from swarmlet.agent.standalone.records import (
     Attachment,
     ContainerRecord,
     LocalNetwork,
+    Pool,
     PortRequest,
     PublishedPort,
 )
 from swarmlet.agent.topology import LocalSandbox, LocalTopology, mac_of
 from swarmlet.model.subnets import free_subnet
+from swarmlet.numerals import is_number
+from swarmlet.quickclass import dataclass
 
-#: Where subnets of new networks come from, in this order: most of the range that Docker has, for a
-#: thousand networks; the last one is for hosts where a VPN has all of the others.
-_POOLS = "172.18.0.0/15 172.20.0.0/14 172.24.0.0/13 172.16.0.0/15 192.168.0.0/16 100.64.0.0/10"
-POOLS = tuple(map(ipaddress.ip_network, _POOLS.split()))
-#: Of such a subnet: room for a thousand containers.
+#: A range of addresses, and the length of the subnets that new networks get of it.
+SubnetPool: TypeAlias = tuple[IPNetwork, int]
+#: Of a subnet: room for a thousand containers.
 PREFIX_LENGTH = 22
+#: Where subnets come from, in this order: most of the range that Docker has, for a thousand
+#: networks; the last one is for hosts where a VPN has all of the others.
+_POOLS = "172.18.0.0/15 172.20.0.0/14 172.24.0.0/13 172.16.0.0/15 192.168.0.0/16 100.64.0.0/10"
+POOLS = tuple((ipaddress.ip_network(text), PREFIX_LENGTH) for text in _POOLS.split())
 #: The kernel's ephemeral ports are left alone: a client of the host may have one.
 EPHEMERAL_FIRST, EPHEMERAL_LAST = 49_153, 65_535
 #: The interface of the way out, beside those on networks.
 WAY_OUT = "gw0"
 SHORT_ID = 12
-_DNS_NAME = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63}){0,3}\Z")
+FULL_ID = re.compile("[0-9a-f]{64}")
+ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"
+#: Docker's options: of a network, whether its containers reach each other, whether they have the
+#: host's address outside, and the address of the host that their ports are published on; and of one
+#: endpoint, what is set of its interface, and its name. PREFIX_OPTION is how the names of a
+#: network's interfaces begin.
+PREFIX_OPTION = "com.docker.network.container_iface_prefix"
+TOGETHER_OPTION = "com.docker.network.bridge.enable_icc"
+MASQUERADE_OPTION = "com.docker.network.bridge.enable_ip_masquerade"
+BINDING_OPTION = "com.docker.network.bridge.host_binding_ipv4"
+SYSCTLS_OPTION = "com.docker.network.endpoint.sysctls"
+NAME_OPTION = "com.docker.network.endpoint.ifname"
+#: As Go's strconv.ParseBool has it.
+NO = ("0", "f", "F", "FALSE", "false", "False")
+#: Docker's client writes the option in small letters, whatever one types.
+_SYSCTL = re.compile(r"net\.(ipv4|ipv6|mpls)\.(conf|neigh)\.(?:IFNAME|ifname)\.([a-z0-9_]{1,60})")
 
 
 class Taken(ValueError):
@@ -66,7 +90,7 @@ def has_sandbox(record: ContainerRecord) -> bool:
 
 
 def has_own_network(mode: str) -> bool:
-    """Whether *mode* names networks, and neither none nor somebody else's."""
+    """Whether *mode* names networks: not none, the host's, a container's or a namespace's."""
     return mode not in (HOST_NETWORK, NO_NETWORK) and not mode.startswith((OF_CONTAINER, OF_PATH))
 
 
@@ -88,10 +112,18 @@ def topology_of(
         networks=tuple(
             Network(
                 id=NetworkId(network.id),
-                name=network.name,
+                name=_in_dns(network),
                 vni=0,
                 subnet=ipaddress.ip_network(network.subnet),
                 mtu_bytes=network.mtu or None,
+                subnet_ipv6=ipaddress.IPv6Network(network.ipv6.subnet) if network.ipv6 else None,
+                apart=network.options.get(TOGETHER_OPTION, "true") in NO,
+                host_address=gateway_of(network) if not network.parent else None,
+                host_address_ipv6=ipaddress.IPv6Address(network.ipv6.gateway)
+                if network.ipv6 and not (network.internal or network.parent)
+                else None,
+                **(_lan_of(network) if network.parent else {}),
+                open=network.options.get(MASQUERADE_OPTION, "true") in NO,
             )
             for network in sorted(networks.values(), key=lambda network: network.id)
             if network.id in used
@@ -104,10 +136,35 @@ def topology_of(
     )
 
 
+def _lan_of(network: LocalNetwork) -> dict[str, Any]:
+    goes_out = network.ipv6 is not None and not network.internal
+    return {
+        "parent": network.parent,
+        "wire": network.driver,
+        "mode": network.mode,
+        "vlan": network.vlan,
+        "router": gateway_of(network),
+        "router_ipv6": ipaddress.IPv6Address(network.ipv6.gateway)
+        if network.ipv6 and goes_out
+        else None,
+    }
+
+
+def gateway_of(network: LocalNetwork) -> IPAddress | None:
+    """Where containers on *network* go out; None: nowhere."""
+    return None if network.internal else ipaddress.ip_address(network.gateway)
+
+
 def _sandbox(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> LocalSandbox:
-    attached = [a for a in record.config.attachments if a.network in networks and a.address]
+    attached = [
+        a for a in record.config.attachments if a.address and (a.swarm or a.network in networks)
+    ]
     default = next((a for a in record.config.attachments if a.network == DEFAULT_NETWORK), None)
-    shut_in = bool(attached) and all(networks[a.network].internal for a in attached)
+    # The way out of a container on the LAN is the LAN's own.
+    shut_in = bool(attached) and all(
+        (a.swarm or networks[a.network]).internal or (not a.swarm and networks[a.network].parent)
+        for a in attached
+    )
     interface = ""
     if default is not None:
         interface = default.interface or "eth0"
@@ -121,14 +178,29 @@ def _sandbox(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> L
                 address=ipaddress.ip_address(a.address),
                 mac=a.mac,
                 interface=a.interface,
+                address_ipv6=ipaddress.IPv6Address(a.address_ipv6) if a.address_ipv6 else None,
+                link_local=tuple(map(ipaddress.IPv4Address, a.link_local)),
+                settings=endpoint_settings(a.options),
             )
             for a in attached
         ),
         interface=interface,
         mac=default.asked_mac if default is not None else "",
+        settings=endpoint_settings(default.options) if default is not None else (),
+        is_on_bridge=default is not None,
         network_in=max(record.config.limits.network_in, 0),
         network_out=max(record.config.limits.network_out, 0),
+        aliases=tuple(_aliases(attached)),
     )
+
+
+def _aliases(attached: Iterable[Attachment]) -> Iterator[Alias]:
+    """`--link` on these networks: names for whatever bears the other's name at the moment."""
+    for a in attached:
+        for link in a.links:
+            reference, _, alias = link.partition(":")
+            name = reference[:SHORT_ID] if FULL_ID.fullmatch(reference) else reference
+            yield Alias(NetworkId(a.network), alias, name)
 
 
 def _host_ports(records: Iterable[ContainerRecord]) -> Iterator[HostPort]:
@@ -139,8 +211,15 @@ def _host_ports(records: Iterable[ContainerRecord]) -> Iterator[HostPort]:
                 port=port.port,
                 sandbox=SandboxId(record.id),
                 target_port=port.target,
-                within=ipaddress.ip_network(port.address) if port.address else None,
+                within=_within(port.address),
             )
+
+
+def _within(address: str) -> IPNetwork | None:
+    """None for every address of the host; 0.0.0.0 is all that it has of IPv4."""
+    if not address:
+        return None
+    return ipaddress.ip_network(f"{ANY_IPV4}/0" if address == ANY_IPV4 else address)
 
 
 def _names(
@@ -155,21 +234,26 @@ def _names(
             own.add((a.network, record.name))
             for name in names_of(record, a):
                 addresses = meanings.setdefault((a.network, name), [])
-                addresses.append(ipaddress.ip_address(a.address))
+                addresses += map(ipaddress.ip_address, filter(None, (a.address, a.address_ipv6)))
     for (network, name), found in meanings.items():
-        if _DNS_NAME.fullmatch(name):
+        if is_name(name):
             yield Name(
                 network=NetworkId(network),
                 name=name,
-                addresses=tuple(sorted(set(found), key=int)),
-                canonical=(network, name) in own,
+                addresses=tuple(sorted(set(found), key=lambda one: (one.version, int(one)))),
+                canonical=(network, name) in own and len(name) <= NAME_LENGTH_MAX,
             )
+
+
+def _in_dns(network: LocalNetwork) -> str:
+    """What stands for *network* in `web.shop`: its name, or its id if DNS cannot hold that."""
+    return network.name if is_name(network.name, NAME_LENGTH_MAX) else network.id[:SHORT_ID]
 
 
 def names_of(record: ContainerRecord, attachment: Attachment) -> tuple[str, ...]:
     """What the container is called on a network; the same name may be several containers'."""
-    names = (record.name, record.id[:SHORT_ID], *attachment.aliases)
-    return tuple(dict.fromkeys(names))
+    names = (record.name, *attachment.aliases, record.id[:SHORT_ID], record.config.hostname)
+    return tuple(dict.fromkeys(filter(None, names)))
 
 
 # Addresses.
@@ -193,12 +277,19 @@ def attach(
     chooses = any(a.network not in BUILT_IN for a in record.config.attachments)
     for other in others if chooses else ():
         for a in other.config.attachments:
-            taken.setdefault(a.network, set()).update(filter(None, (a.address, a.asked_address)))
-    named = [a.interface for a in record.config.attachments if a.interface]
-    free = (f"eth{n}" for n in range(1000) if f"eth{n}" not in named)
-    for a in record.config.attachments:
-        interface = a.interface or next(free)
-        if a.network in BUILT_IN:
+            theirs = (a.address, a.asked_address, a.address_ipv6, a.asked_ipv6)
+            taken.setdefault(a.network, set()).update(filter(None, theirs))
+    named = [a.interface or a.options.get(NAME_OPTION) for a in record.config.attachments]
+    for a, name in zip(record.config.attachments, named, strict=True):
+        on = networks.get(a.network)
+        prefix = on.options.get(PREFIX_OPTION, "eth") if on else "eth"
+        interface = name or next(
+            free
+            for n in range(1000)
+            if (free := f"{prefix}{n}") not in named
+            if all(free != other.interface for other in attachments)
+        )
+        if a.network in BUILT_IN or a.swarm:  # the managers have given it its address
             attachments.append(replace(a, interface=interface))
             continue
         network = networks.get(a.network) or _named(networks, a.name)
@@ -209,11 +300,14 @@ def attach(
                 f"again, or take the container off it: `network disconnect {name} {record.name}`"
             )
         used = taken.get(network.id, set())
-        address = a.address or free_address(network, used, a.asked_address)
+        asked = a.asked_address if network.has_ipv4 else a.asked_ipv6
+        address = a.address or free_address(network, network.pool, used, asked)
+        address_ipv6 = a.address_ipv6
+        if network.ipv6 and not address_ipv6:
+            address_ipv6 = free_address(network, network.ipv6, used, a.asked_ipv6)
+        has = replace(a, network=network.id, address=address, address_ipv6=address_ipv6)
         mac = a.mac or a.asked_mac or mac_of(ipaddress.ip_address(address))
-        attachments.append(
-            replace(a, network=network.id, address=address, mac=mac, interface=interface)
-        )
+        attachments.append(replace(has, mac=mac, interface=interface))
     return record.changed(config=replace(record.config, attachments=tuple(attachments)))
 
 
@@ -224,28 +318,49 @@ def _named(networks: Mapping[str, LocalNetwork], name: str) -> LocalNetwork | No
 def detach(record: ContainerRecord) -> ContainerRecord:
     """Return *record* without what it had on its networks while it ran, and without ports."""
     attachments = tuple(
-        replace(a, address="", mac="", interface="") for a in record.config.attachments
+        replace(a, address="", address_ipv6="", mac="", interface="")
+        for a in record.config.attachments
     )
     return record.changed(config=replace(record.config, attachments=attachments), ports=())
 
 
-def free_address(network: LocalNetwork, used: Collection[str], asked: str = "") -> str:
-    others = {network.gateway, *network.reserved.values()}
+def free_address(network: LocalNetwork, pool: Pool, used: Collection[str], asked: str = "") -> str:
+    """Return the address *asked* for, or the next one of *pool*. Raises Taken."""
+    others = {pool.gateway, *network.reserved.values()}
     if asked:
         if asked in used or asked in others:
             raise Taken(f"address {asked} is taken on network {network.name}: ask for another")
         return asked
-    subnet = network.ip_range or network.subnet
-    for host in ipaddress.ip_network(subnet).hosts():
+    subnet = ipaddress.ip_network(pool.subnet)
+    others |= {str(subnet.network_address), str(subnet.broadcast_address)}
+    chosen = ipaddress.ip_network(pool.ip_range) if pool.ip_range else subnet
+    for host in chosen:
         address = str(host)
         if address not in used and address not in others:
             return address
-    raise Taken(f"network {network.name} has no free address left in {subnet}")
+    raise Taken(f"network {network.name} has no free address left in {chosen}")
+
+
+def endpoint_settings(options: Mapping[str, str]) -> tuple[tuple[str, str, str], ...]:
+    """What Docker's option for one endpoint sets of its interface. Raises ValueError."""
+    found = []
+    for text in filter(None, options.get(SYSCTLS_OPTION, "").split(",")):
+        name, _, value = text.partition("=")
+        match = _SYSCTL.fullmatch(name.strip())
+        if match is None or not is_number(value.strip().removeprefix("-")):
+            raise ValueError(f"{text[:60]!r} is not such as net.ipv4.conf.IFNAME.log_martians=1")
+        found.append((f"{match[1]}/{match[2]}", match[3], value.strip()))
+    return tuple(found)
 
 
 def check_address(network: LocalNetwork, address: str) -> None:
     """Raises Taken: *address* is none that a container can have on *network*."""
-    subnet = ipaddress.ip_network(network.subnet)
+    is_ipv6 = ":" in address
+    pool = network.pool if is_ipv6 != network.has_ipv4 else network.ipv6
+    if pool is None:
+        kind = "IPv6: make it with --ipv6" if is_ipv6 else "IPv4"
+        raise Taken(f"network {network.name} has no {kind}")
+    subnet = ipaddress.ip_network(pool.subnet)
     try:
         inside = ipaddress.ip_address(address) in subnet
     except ValueError:
@@ -254,10 +369,16 @@ def check_address(network: LocalNetwork, address: str) -> None:
         raise Taken(f"{address!r} is not in the subnet {subnet} of network {network.name}")
 
 
-def choose_subnet(taken: Collection[IPNetwork]) -> IPNetwork:
-    """Return a subnet that overlaps none of *taken*. Raises Taken."""
-    for pool in POOLS:
-        subnet = free_subnet(pool, PREFIX_LENGTH, taken)
+def pools_of(texts: Sequence[str]) -> Sequence[SubnetPool]:
+    """Read the setting `address-pools`: `10.80.0.0/16:24`; the usual ones if there is none."""
+    pairs = (text.split(":") for text in texts)
+    return [(ipaddress.ip_network(subnet), int(length)) for subnet, length in pairs] or POOLS
+
+
+def choose_subnet(pools: Iterable[SubnetPool], taken: Collection[IPNetwork]) -> IPNetwork:
+    """Return a subnet of *pools* that overlaps none of *taken*. Raises Taken."""
+    for pool, length in pools:
+        subnet = free_subnet(pool, length, taken)
         if subnet is not None:
             return subnet
     raise Taken("no subnet is free for another network: remove one, or give --subnet")
@@ -271,7 +392,7 @@ class Use:
     """A port of this host that something answers at."""
 
     protocol: str
-    address: str  # "": every address
+    address: str  # "": every address; 0.0.0.0 and ::, every one of IPv4, and of IPv6
     port: int
     who: str
 
@@ -288,11 +409,18 @@ class Uses:
         self._by_port.setdefault((use.protocol, use.port), []).append(use)
 
     def who_has(self, protocol: str, address: str, port: int) -> str:
-        """Whoever answers at *address* already, "" if nobody does; "" for every address."""
+        """What has the port at *address* already, "" if it is free; "" for every address."""
         for use in self._by_port.get((protocol, port), ()):
-            if "" in (use.address, address) or use.address == address:
+            if _meet(use.address, address):
                 return use.who
         return ""
+
+
+def _meet(one: str, other: str) -> bool:
+    if "" in (one, other) or one == other:
+        return True
+    is_same_family = (":" in one) == (":" in other)
+    return is_same_family and not {ANY_IPV4, ANY_IPV6}.isdisjoint((one, other))
 
 
 def uses_of(record: ContainerRecord) -> Iterator[Use]:
@@ -300,14 +428,28 @@ def uses_of(record: ContainerRecord) -> Iterator[Use]:
         yield Use(port.protocol, port.address, port.port, f"container {record.name}")
 
 
+def is_on_lan(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> bool:
+    """Whether all of its networks are LANs: its ports are there as they are, as with Docker."""
+    attachments = record.config.attachments
+    return all(a.network in networks and networks[a.network].parent for a in attachments)
+
+
+def binding_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> str:
+    """Return where the ports are published that name no address; "": on all of the host's."""
+    found = (networks[a.network] for a in record.config.attachments if a.network in networks)
+    addresses = (network.options.get(BINDING_OPTION, "") for network in found)
+    return next((address for address in addresses if address not in ("", ANY_IPV4)), "")
+
+
 def publish(
     record: ContainerRecord,
     uses: Iterable[Use],
     check_address: Callable[[str], None],
+    binding: str = "",
 ) -> tuple[PublishedPort, ...]:
     """Return the ports of the host that lead to *record*: those that were asked for.
 
-    *uses* are what else answers on this host.
+    *uses* are what else answers on this host, *binding* the address of ports that name none.
 
     Raises:
         Taken: a port is in use, or what *check_address* raises for an address of no card here.
@@ -319,17 +461,18 @@ def publish(
             for target, protocol in expand_exposed(text):
                 if (target, protocol) not in asked:
                     requests.append(PortRequest(target=target, protocol=protocol))
+    if binding:
+        requests = [r if r.address else replace(r, address=binding) for r in requests]
     taken = Uses(uses)
-    for address in {request.address for request in requests} - {""}:
+    for address in {request.address for request in requests} - {"", ANY_IPV4, ANY_IPV6}:
         check_address(address)
     found = []
     for request in requests:
-        address = "" if request.address in ("", "0.0.0.0") else request.address
-        port = _choose(record, request, address, taken)
-        taken.add(Use(request.protocol, address, port, f"container {record.name}"))
+        port = _choose(record, request, taken)
+        taken.add(Use(request.protocol, request.address, port, f"container {record.name}"))
         found.append(
             PublishedPort(
-                target=request.target, protocol=request.protocol, address=address, port=port
+                target=request.target, protocol=request.protocol, address=request.address, port=port
             )
         )
     return tuple(found)
@@ -338,16 +481,16 @@ def publish(
 def _choose(
     record: ContainerRecord,
     request: PortRequest,
-    address: str,
     taken: Uses,
 ) -> int:
     first, last = request.first or EPHEMERAL_FIRST, request.last or EPHEMERAL_LAST
     reason = ""
     for port in range(first, last + 1):
-        user = taken.who_has(request.protocol, address, port)
+        user = taken.who_has(request.protocol, request.address, port)
         if not user:
             return port
-        where = f"{address or '0.0.0.0'}:{port}/{request.protocol}"
+        address = f"[{request.address}]" if ":" in request.address else request.address or ANY_IPV4
+        where = f"{address}:{port}/{request.protocol}"
         reason = f"{where} is used by {user}"
     if first != last:
         reason = f"no port from {first} to {last} is free"
@@ -357,7 +500,7 @@ def _choose(
     )
 
 
-EXPOSED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp|))?")
+EXPOSED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp|))?", re.IGNORECASE)
 
 
 def expand_exposed(text: str) -> Iterator[tuple[int, str]]:
@@ -367,7 +510,7 @@ def expand_exposed(text: str) -> Iterator[tuple[int, str]]:
     if match is None or not 0 < low <= high <= 65_535:
         raise ValueError(f"{text!r} is not a port; write for example 80/tcp")
     for port in range(low, high + 1):
-        yield port, match[3] or "tcp"
+        yield port, (match[3] or "tcp").lower()
 
 
 def find_network(networks: Mapping[str, LocalNetwork], reference: str) -> LocalNetwork | None:

@@ -1,4 +1,4 @@
-"""Whose a file is, seen from the host and from inside of a container.
+"""The owner of a file, seen from the host and from inside of a container.
 
 A container with users of its own counts them from 0; the host knows them as a range of its
 numbers (user_namespaces(7)). Archives carry the container's. Pure.
@@ -6,7 +6,7 @@ numbers (user_namespaces(7)). Archives carry the container's. Pure.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from swarmlet.quickclass import dataclass
 
 #: What the kernel shows for an owner who has no number (/proc/sys/kernel/overflowuid).
 NOBODY = 65534

@@ -20,7 +20,7 @@ KEPT, FLEETING = "record", "fleeting"
 def is_fleeting(record: ContainerRecord) -> bool:
     """Whether nothing of the container need outlive a power cut."""
     config = record.config
-    # Anonymous volumes are elsewhere: without the record they would be nobody's.
+    # Anonymous volumes are in another folder: without the record nothing would remove them.
     passes = config.auto_remove or config.of_build
     return passes and not any(point.anonymous for point in config.mounts)
 

@@ -9,18 +9,22 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
+from hashlib import sha256
 
 from swarmlet.model import HOST_NETWORK as HOST_NETWORK
 from swarmlet.model import NO_NETWORK as NO_NETWORK
 from swarmlet.model import Healthcheck, Ulimit
+from swarmlet.quickclass import dataclass
 
 DEFAULT_NETWORK = "bridge"
-#: Networks that are always there and belong to nobody.
+#: Networks that are always there, and that no user made.
 BUILT_IN = (DEFAULT_NETWORK, HOST_NETWORK, NO_NETWORK)
+#: Their ids: as long as others', and the same on each host.
+BUILT_IN_IDS = {name: sha256(f"network {name}".encode()).hexdigest() for name in BUILT_IN}
 #: `--network container:NAME`, `--pid container:NAME`, `--ipc container:NAME`.
 OF_CONTAINER = "container:"
-#: `--network ns:/run/netns/NAME`: the file of a namespace that somebody made, in podman's words.
+#: `--network ns:/run/netns/NAME`: the file of an existing namespace, in podman's syntax.
 OF_PATH = "ns:"
 
 
@@ -70,6 +74,7 @@ class MountPoint:
     driver: str = ""  # volume: "local", or "" where none was named
     #: The text of the `-v` that asked for it, or one of the words above; "": not known.
     asked: str = ""
+    writable_below: bool = False  # bind: *read_only* is not for what is mounted below it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,6 +99,16 @@ class PublishedPort:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SwarmNetwork:
+    """What a container's node keeps of a network of the swarm."""
+
+    subnet: str
+    internal: bool = False
+    subnet_ipv6: str = ""  # "": it has none
+    more_subnets: tuple[str, ...] = ()  # of IPv4
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Attachment:
     """A container on a network: what was asked, and in *address* and *mac* what it has."""
 
@@ -105,13 +120,25 @@ class Attachment:
     mac: str = ""
     interface: str = ""
     name: str = ""  # of the network when the container joined it: another may be made by that name
+    asked_ipv6: str = ""
+    address_ipv6: str = ""
+    options: Mapping[str, str] = field(default_factory=dict)  # Docker's of one endpoint
+    swarm: SwarmNetwork | None = None  # None: the network is this host's own
+    link_local: tuple[str, ...] = ()  # asked for besides
+    links: tuple[str, ...] = ()  # "container:alias": what it alone calls others on the network
 
 
 @dataclass(frozen=True, slots=True)
 class DeviceRequest:
+    """A node of /dev; or what a vendor's files say of `nvidia.com/gpu=0` (model/devices.py)."""
+
     source: str  # on the host
     target: str
     access: str = "rwm"
+
+    @property
+    def is_node(self) -> bool:
+        return self.source.startswith("/")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,6 +150,7 @@ class IoLimit:
     write_bytes: int = 0
     read_operations: int = 0
     write_operations: int = 0
+    weight: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,6 +172,11 @@ class Limits:
     network_out: int = 0  # and sends
     #: The size of a huge page, as the kernel names it (2MB) -> bytes of such pages; -1: lifted.
     huge_pages: Mapping[str, int] = field(default_factory=dict)
+    # Where the kernel has them:
+    io_weight: int = 0  # 10 to 1000
+    swappiness: int | None = None
+    realtime_us: int = 0
+    realtime_period_us: int = 0
 
 
 #: The terminal's size when a client says none.
@@ -219,6 +252,7 @@ class ContainerConfig:
     console: tuple[int, int] = CONSOLE  # rows and columns that its terminal begins with
     links: tuple[str, ...] = ()  # "container:alias"
     of_build: bool = False  # a step of one, which ends with this daemon
+    cgroup_parent: str = ""  # a control group of the host's; "": the daemon's
 
     @property
     def argv(self) -> tuple[str, ...]:
@@ -262,7 +296,7 @@ class Ended:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ContainerRecord:
-    """One container. *wanted*: it is to run; *stopped*: somebody ended it by hand."""
+    """One container. *wanted*: it is to run; *stopped*: a user ended it."""
 
     id: str
     name: str
@@ -284,9 +318,27 @@ class ContainerRecord:
         return replace(self, **changes)  # type: ignore[arg-type]
 
 
+@dataclass(frozen=True, slots=True)
+class Pool:
+    """What the containers of a network get addresses of."""
+
+    subnet: str = ""
+    gateway: str = ""
+    ip_range: str = ""  # "": of the whole subnet
+
+
+MACVLAN, IPVLAN, PARENT_OPTION = "macvlan", "ipvlan", "parent"
+#: By driver the option that says how its containers are on the LAN, and its values: the first is
+#: what it is without.
+LAN_MODES = {
+    MACVLAN: ("macvlan_mode", ("bridge", "private", "vepa", "passthru")),
+    IPVLAN: ("ipvlan_mode", ("l2", "l3", "l3s")),
+}
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalNetwork:
-    """A bridge network of this host."""
+    """A network of this host: a bridge, or by macvlan and ipvlan a part of the LAN."""
 
     id: str
     name: str
@@ -299,6 +351,45 @@ class LocalNetwork:
     mtu: int = 0
     ip_range: str = ""  # what containers get addresses of; "": of the whole subnet
     reserved: Mapping[str, str] = field(default_factory=dict)  # other things on it -> address
+    ipv6: Pool | None = None  # beside the subnet, if that is not of IPv6 itself
+    driver: str = "bridge"
+    config_from: str = ""  # the name of the NetworkConfig that it was made with
+    vlan: int = 0  # of the LAN, where the parent is made for it; 0: the host has the parent
+    attachable: bool = False  # as asked, and shown: every network of a host takes containers
+
+    @property
+    def parent(self) -> str:
+        """The interface of the host whose LAN it is a part of; "" for a bridge."""
+        return self.options.get(PARENT_OPTION, "") if self.driver in LAN_MODES else ""
+
+    @property
+    def mode(self) -> str:
+        """How its containers are on the LAN; "" for a bridge."""
+        option, modes = LAN_MODES.get(self.driver, ("", ("",)))
+        return self.options.get(option) or modes[0]
+
+    @property
+    def wire(self) -> str:
+        """The way in which it takes its parent, of which the kernel allows one at a time."""
+        return f"{IPVLAN} {self.mode}" if self.driver == IPVLAN else self.driver
+
+    @property
+    def pool(self) -> Pool:
+        return Pool(self.subnet, self.gateway, self.ip_range)
+
+    @property
+    def has_ipv4(self) -> bool:
+        return ":" not in self.subnet
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkConfig:
+    """Settings that networks are made with (`--config-only`, `--config-from`)."""
+
+    id: str
+    name: str
+    created_at: float
+    document: str  # as the API got them
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,6 +397,7 @@ class LocalNetworks:
     """The one file of the networks."""
 
     networks: tuple[LocalNetwork, ...] = ()
+    configs: tuple[NetworkConfig, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,7 +3,7 @@
 Sync: a view is opened in a thread of its own, which dies with it. Of a running container the view
 is the root of its own mount namespace, volumes included, by /proc/<pid>/root. That of a stopped one
 is mounted as the runtime would, in a mount namespace that only the thread is in and that ends with
-it: no mount of ours can be seen or left anywhere. Who only reads there changes nothing: the
+it: no mount of ours can be seen or left anywhere. Reading there changes nothing: the
 container's writable layer is then one of those below.
 
 Paths are resolved by the kernel below the root (openat2(2), RESOLVE_IN_ROOT): a link of the
@@ -20,15 +20,14 @@ import shutil
 import stat
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeAlias, TypeVar
 
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.images.files import sync_file_system
 from swarmlet.images.placing import keeps_xattr
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime.overlayfs import VOLATILE_MARK, mount_options
 
 T = TypeVar("T")
@@ -56,11 +55,15 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 @dataclass(frozen=True, slots=True)
 class Live:
-    """The root of a running container, whose users are *owners*."""
+    """The root of a running container, whose users are *owners*.
+
+    It is the *folder* in the root of its first process.
+    """
 
     pid: int
     start_ticks: int
     owners: Owners = HOST_OWNERS
+    folder: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +141,8 @@ def look(view: View, work: Callable[[int], T], *, writes: bool = False) -> T:
 
 def _run_alone(work: Callable[[], T]) -> T:
     """Run *work* in a thread that ends with it, and what namespaces it has made with the thread."""
+    from concurrent.futures import ThreadPoolExecutor  # many builds do without it
+
     with ThreadPoolExecutor(1) as own:
         return own.submit(work).result()
 
@@ -164,7 +169,7 @@ def _look_at(root: int, work: Callable[[int], T]) -> T:
 def _look_as_root_of(view: Live, work: Callable[[int], T]) -> T:
     """In a thread that ends with this call: what it makes is the container's root's.
 
-    Files of nobody whom the container knows could not be made at all (EOVERFLOW).
+    Files of an owner without an id in the container could not be made at all (EOVERFLOW).
     """
     bits = ctypes.c_ulong(SECBIT_NO_SETUID_FIXUP)
     _check(_libc.prctl(PR_SET_SECUREBITS, bits, 0, 0, 0), "prctl")
@@ -176,7 +181,9 @@ def _look_as_root_of(view: Live, work: Callable[[int], T]) -> T:
 
 def _open_live(view: Live) -> int:
     try:
-        root = os.open(f"/proc/{view.pid}/root", PATH_DIRECTORY)
+        # A link that the container has made there instead would lead to the host's files.
+        path = f"/proc/{view.pid}/root/{view.folder}"
+        root = os.open(path, PATH_DIRECTORY | os.O_NOFOLLOW)
     except FileNotFoundError:
         raise ProcessLookupError(errno.ESRCH, "the container has just stopped") from None
     # The pid may be another's by now: what was opened is the container's only if it is not.
@@ -251,7 +258,7 @@ def _mount_root(view: Stored, writes: bool) -> str:
 
 
 def _make_scratch(place: str, *, like: str) -> tuple[str, str, str]:
-    """Return a root, an upper and a work folder in memory; the upper is dressed as *like* is."""
+    """Return a root, an upper and a work folder in memory; the upper looks as *like* does."""
     found = os.stat(like)
     _mount("tmpfs", place, "tmpfs", 0, "mode=700")
     root, upper, at_work = (f"{place}/{name}" for name in ("root", "upper", "work"))
@@ -389,7 +396,7 @@ def stat_in(root: int, path: str, *, follow: bool = False) -> tuple[os.stat_resu
 
 @contextmanager
 def refusing_to_be_filled() -> Iterator[None]:
-    """Leave a file system that lets nobody write, or not us, as it is."""
+    """Leave a file system as it is that is read-only, or that refuses us."""
     try:
         yield
     except OSError as failure:
@@ -403,7 +410,7 @@ def fill_volume(
     """Copy what is at *path* of *view* into the empty folder *data*, with owners and modes.
 
     Nothing is done when *data* has something in it, or *path* is not a folder. A power cut leaves
-    all of it or nothing: what was half copied is begun anew, what was whole is moved in to the end.
+    all of it or nothing: what was half copied is copied again, what was whole is moved in.
     Raises OSError, and what *go_on* does, which is called before each piece.
     """
     copying, copied = data / COPYING, data / COPIED

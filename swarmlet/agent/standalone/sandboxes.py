@@ -1,7 +1,7 @@
 """Which containers of this host have their network made, and which share one.
 
 A shell between the table and the host's network. A container's network outlives its run while
-another one is in it (`--network container:vpn`): a restart of the one is no gap for the other.
+another one is in it (`--network container:vpn`): a restart of one does not cut off the other.
 """
 
 from __future__ import annotations
@@ -10,12 +10,16 @@ import os
 from contextlib import AsyncExitStack
 
 from overlay.drafts import Drafts
+from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.protocols import check_protocols
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.lifecycle import Stage, Tie, ended_with
 from swarmlet.agent.standalone.nettable import NetworkTable
+from swarmlet.agent.standalone.overlays import Overlays
 from swarmlet.agent.standalone.starting import check_address
 from swarmlet.agent.standalone.table import Table
 from swarmlet.agent.standalone.uses import uses_of_assignment, uses_of_programs
@@ -24,10 +28,16 @@ from swarmlet.runtime.supervisor import Supervisor
 
 class Sandboxes:
     def __init__(
-        self, table: Table, networks: NetworkTable, host: HostNetwork, supervisor: Supervisor
+        self,
+        table: Table,
+        networks: NetworkTable,
+        overlays: Overlays,
+        host: HostNetwork,
+        supervisor: Supervisor,
     ) -> None:
         self._table = table
         self._networks = networks
+        self._overlays = overlays
         self._host = host
         self._supervisor = supervisor
         self._drafts = Drafts()
@@ -47,8 +57,10 @@ class Sandboxes:
     async def connect(self, container: Container) -> None:
         """Give the container its addresses and ports, and wait for its sandbox.
 
-        Raises Taken, NetworkFailed.
+        Raises Taken, NetworkFailed, LocalError.
         """
+        if not container.is_up:
+            container.record = await self._overlays.join(container.record)
         if not nets.has_sandbox(container.record):
             self._give_place(container)
             return
@@ -63,22 +75,30 @@ class Sandboxes:
             await self._host.wait_attached(record.id)
 
     def _give_place(self, container: Container) -> None:
-        """Give the container its addresses and ports, unless it has them. Raises Taken."""
+        """Give the container its addresses and ports, unless it has them. Raises Taken, Invalid."""
         if container.is_up:
             return
+        self._networks.check_parents(container.record)
         others = [r for r in self._table.records() if r.id != container.id]
         record = nets.attach(container.record, self._networks.table, others)
-        if record.config.ports or record.config.publish_all:
+        published = nets.has_sandbox(record) and (record.config.ports or record.config.publish_all)
+        if published and not nets.is_on_lan(record, self._networks.table):
             uses = [use for other in others for use in nets.uses_of(other)]
             uses += uses_of_assignment(self._host.assignment)
             uses += uses_of_programs(self._host.surroundings.programs_now())
-            record = record.changed(ports=nets.publish(record, uses, check_address))
+            binding = nets.binding_of(record, self._networks.table)
+            record = record.changed(ports=nets.publish(record, uses, check_address, binding))
+            try:
+                check_protocols((port.target, port.protocol) for port in record.ports)
+            except UnusableTemplate as exc:
+                raise Invalid(str(exc)) from exc
         container.record, container.is_up = record, True
 
     def disconnect(self, container: Container) -> None:
         """The container has ended: take its network away, unless another one is in it."""
         owner = self._owner_of(container)
         if owner is None and not container.is_up:
+            container.record = nets.detach(container.record)  # a start may have got no further
             return
         in_use = [
             self._owner_of(other)
@@ -95,7 +115,7 @@ class Sandboxes:
         self.show()
 
     def _owner_of(self, container: Container) -> Container | None:
-        """Whose network it shares, also by way of others; None if it has its own."""
+        """The container whose network it shares, also indirectly; None if it has its own."""
         owner = None
         while id_ := (owner or container).record.config.network_of:
             if (owner := self._table.get(id_)) is None:
@@ -128,7 +148,7 @@ class Sandboxes:
         return found
 
     def tell_partners(self, container: Container) -> None:
-        """Have those who share its namespaces look how they stand to it."""
+        """Have the containers that share its namespaces check their tie to it."""
         for other in self._table.values():
             if other.record.config.is_partner_of(container.id):
                 other.bell.ring()

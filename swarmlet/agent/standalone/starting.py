@@ -6,11 +6,12 @@ folders and volumes, which the next one finds.
 
 from __future__ import annotations
 
-import errno
+import logging
 import os
 import socket
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import nullcontext
+import time
+from collections.abc import Callable, Iterable
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -22,20 +23,27 @@ from swarmlet.agent.building import MARK, Surroundings, build, mount_of
 from swarmlet.agent.errors import BadVolume, UnusableTemplate
 from swarmlet.agent.hostfiles import HostFiles, read_host_files
 from swarmlet.agent.network import NetworkFailed
+from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
-from swarmlet.agent.standalone.devices import devices_of, io_limits
+from swarmlet.agent.standalone.devices import handed_to, io_limits
 from swarmlet.agent.standalone.errors import (
     FAILED,
-    NOT_EXECUTABLE,
-    NOT_FOUND,
     Conflict,
     Invalid,
     LocalError,
     NoSuch,
     StartFailed,
+    command_failure,
 )
+from swarmlet.agent.standalone.links import find_linked, variables
 from swarmlet.agent.standalone.mending import make_whole, may_be_needed
-from swarmlet.agent.standalone.mounting import mount_volumes, touching, volumes_of, wait_for_servers
+from swarmlet.agent.standalone.mounting import (
+    mount_volumes,
+    sharing_refused,
+    touching,
+    volumes_of,
+    wait_for_servers,
+)
 from swarmlet.agent.standalone.networks import SHORT_ID, Taken, has_sandbox
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.recordfiles import FLEETING, KEPT, forget, is_fleeting
@@ -61,15 +69,20 @@ from swarmlet.agent.standalone.rootfs import (
 )
 from swarmlet.agent.standalone.store import remove_all
 from swarmlet.agent.standalone.volumes import Volumes, check_name
-from swarmlet.images.errors import ImageError
+from swarmlet.fields.errors import SpecError
+from swarmlet.images.errors import BlobNotFound, ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
+from swarmlet.images.whole import complete_image
 from swarmlet.runtime import quota
 from swarmlet.runtime import spec as runtime
+from swarmlet.runtime.defaults import MACHINE_IMAGE
 from swarmlet.runtime.failures import RuntimeFailure, explained
 from swarmlet.runtime.rootfs import Place, texts, upper_of
 from swarmlet.runtime.state import ContainerState
 from swarmlet.waiting import run_stoppable
+
+logger = logging.getLogger(__name__)
 
 RESOLVER_ADDRESS = "127.0.0.11"
 UPPER, LOG_FOLDER, VIEW_FOLDER = "upper", "log", "view"
@@ -113,6 +126,9 @@ class Starter:
 
     async def layers(self, record: ContainerRecord) -> tuple[str, ...]:
         """The image's layers, base first, unpacked. Raises ImageError."""
+        if not self._images.is_unpacked(Digest(record.image)):
+            with suppress(BlobNotFound):  # unpack() names what is missing
+                await complete_image(self._images, record.image)
         layers = await self._images.unpack(Digest(record.image))
         return tuple(str(path) for path in reversed(layers))
 
@@ -133,16 +149,23 @@ class Starter:
             work = partial(self._prepare, record, layers)
             await run_stoppable(work, touching if is_mounted else None)
 
-    def make_volumes(self, record: ContainerRecord) -> None:
-        """Make those of its volumes that are not there. Sync. Raises BadVolume, OSError."""
+    def make_volumes(self, record: ContainerRecord) -> list[str]:
+        """Make those of its volumes that are not there, and return them. Sync.
+
+        Raises BadVolume, OSError.
+        """
+        made, now = [], time.time()
         for point in record.config.mounts:
             if point.kind is MountKind.VOLUME:
-                self._volumes.create(
+                volume = self._volumes.create(
                     point.source,
                     labels=point.labels,
                     options=point.volume_options,
                     anonymous=point.anonymous,
                 )
+                if volume.created_at >= now:
+                    made.append(volume.name)
+        return made
 
     def _prepare(
         self, record: ContainerRecord, layers: tuple[str, ...], go_on: Callable[[], None]
@@ -167,17 +190,25 @@ class Starter:
 
     async def spec(self, record: ContainerRecord, layers: tuple[str, ...]) -> runtime.ContainerSpec:
         """Return what the supervisor shall make. Raises LocalError, UnusableTemplate, SpecError."""
-        config = replace(record.config, hosts=(*record.config.hosts, *self._linked(record)))
-        record = record.changed(config=config)
-        devices, limits, host = await trio.to_thread.run_sync(
-            lambda: (devices_of(record), io_limits(record.config.limits), read_host_files())
+        links = list(find_linked(record, self._find, self._address_of))
+        config = replace(
+            record.config,
+            hosts=(*record.config.hosts, *(link.hosts for link in links)),
+            env=(*(v for link in links for v in variables(record, link)), *record.config.env),
         )
+        record = record.changed(config=config)
+        handed, limits, host = await trio.to_thread.run_sync(
+            lambda: (handed_to(record.config), io_limits(record.config.limits), read_host_files())
+        )
+        config = handed.added_to(config)
+        record = record.changed(config=config)
         own = has_sandbox(record)
         around = Surroundings(
             layers=layers,
             upper=self.upper(record),
             fleeting=is_fleeting(record),
             netns=self._netns(record),
+            joins_network=bool(config.network_of),
             address=self._address_of(record) if own else "",
             resolver=RESOLVER_ADDRESS if own else "",
             host_name=self._host_name,
@@ -189,38 +220,24 @@ class Starter:
             shm_of=self._namespace(config.ipc, "mnt")
             if config.ipc.startswith(OF_CONTAINER)
             else "",
-            mounts=tuple(mount_of(m, str(self._volumes.folder)) for m in config.mounts),
-            devices=devices,
+            mounts=(
+                *(mount_of(m, str(self._volumes.folder)) for m in config.mounts),
+                *handed.mounts,
+            ),
+            devices=handed.devices,
             io=limits,
             annotations={MARK: record.name},
             runtime=self._program_of(config.runtime),
         )
         if not config.network_of:
             return build(record, around)
-        # Docker: who shares a network shares its names, too, and that of the host.
+        # As in Docker, a shared network comes with its names, and with that of the host.
         other = self._running(config.network_of, "network")
         assert other.state is not None, other.id
         theirs = other.state.spec
         names = replace(config, hostname=theirs.hostname, domainname=theirs.domainname)
         spec = build(record.changed(config=names), around)
         return replace(spec, hosts=theirs.hosts, resolv_conf=theirs.resolv_conf)
-
-    def _linked(self, record: ContainerRecord) -> Iterator[str]:
-        """`--link`: the other containers by name, as lines of /etc/hosts."""
-        for link in record.config.links:
-            reference, _, alias = link.partition(":")
-            try:
-                other = self._find(reference)
-            except NoSuch:
-                raise Conflict(f"Cannot link to {reference}, which was removed") from None
-            shared = {a.network for a in record.config.attachments}
-            on = next((a for a in other.record.config.attachments if a.network in shared), None)
-            if not other.runs or on is None:
-                kind = "container on another network" if other.runs else "non running container"
-                raise Conflict(f"Cannot link to a {kind}: /{other.name} AS /{record.name}/{alias}")
-            address = on.address or self._address_of(other.record)
-            for name in dict.fromkeys((alias, other.name)):
-                yield f"{name}:{address}"
 
     def _netns(self, record: ContainerRecord) -> str:
         mode = record.config.network
@@ -250,7 +267,7 @@ class Starter:
         except NoSuch:
             raise Conflict(
                 f"cannot join the {kind} namespace of container {reference[:SHORT_ID]}, which was "
-                "removed: create this container anew, to share that of another one"
+                "removed: create this container again, to share that of another one"
             ) from None
         if not other.runs:
             raise Conflict(
@@ -342,6 +359,8 @@ class Starter:
 
     def check(self, record: ContainerRecord) -> None:
         """Refuse what no start could do. Raises LocalError, UnusableTemplate, SpecError."""
+        for link in record.config.links:
+            self._find(link.partition(":")[0])
         config = record.config
         check_cpus(config.limits)
         if config.userns == "private":
@@ -399,6 +418,18 @@ class Starter:
             path.rename(folder / path.name)
         safe.rmdir()
 
+    async def store(self, record: ContainerRecord) -> None:
+        """Keep the record. A full disk is borne: until the next change is stored, another life of
+        the daemon would find the container as it was."""
+        try:
+            await self.write(record)
+        except OSError as exc:
+            logger.warning("local container not stored id=%s reason=%s", record.id, exc)
+
+    async def write(self, record: ContainerRecord) -> None:
+        """Raises OSError."""
+        await trio.to_thread.run_sync(recordfiles.keep, self.place(record), record)
+
     def log_path(self, record: ContainerRecord) -> Path:
         return self._runtime_folder / record.id / f"{record.id}-json.log"
 
@@ -419,11 +450,13 @@ class Starter:
 
 
 def _live(state: ContainerState) -> Live:
-    return Live(state.pid, state.start_ticks, _owners(state.spec))
+    # In a virtual machine's container QEMU has a root around the image's.
+    folder = MACHINE_IMAGE if state.spec.is_machine else ""
+    return Live(state.pid, state.start_ticks, _owners(state.spec), folder)
 
 
 def _owners(spec: runtime.ContainerSpec) -> Owners:
-    """Who its users are on the host."""
+    """Return which ids its users have on the host."""
     if not (spec.own_users and spec.uid_mappings):
         return HOST_OWNERS
     return Owners(spec.uid_mappings[0].host_id, spec.uid_mappings[0].size)
@@ -445,6 +478,12 @@ def check_cpus(limits: Limits) -> None:
 
 def check_source(point: MountPoint) -> None:
     """Have the source of a bind there, if it may be made. Raises Invalid."""
+    _make_source(point)
+    if refused := sharing_refused(point.source, point.propagation):
+        raise Invalid(refused)
+
+
+def _make_source(point: MountPoint) -> None:
     source = Path(point.source)
     if source.exists():
         return
@@ -459,10 +498,10 @@ def check_source(point: MountPoint) -> None:
         raise Invalid(f"{text}; make it, or name another") from exc
 
 
-#: What the world may do to a start; everything else is a bug.
+#: Failures that a start may meet on this host; everything else is a bug.
 WORLD = (
     RuntimeFailure,
-    runtime.SpecError,
+    SpecError,
     NetworkFailed,
     ImageError,
     UnusableTemplate,
@@ -482,12 +521,7 @@ def start_failure(exc: Exception, explain: Callable[[Exception], str]) -> LocalE
         return StartFailed(explain(exc), FAILED)
     text, code = explained(exc) if isinstance(exc, OSError) else str(exc), FAILED
     if isinstance(exc, RuntimeFailure) and exc.step == "execute":
-        if exc.errno == errno.ENOENT:
-            text, code = f"{text}: executable file not found in $PATH", NOT_FOUND
-        elif exc.errno == errno.EACCES:
-            text, code = f"{text}: permission denied", NOT_EXECUTABLE
-        else:
-            code = NOT_EXECUTABLE
+        text, code = command_failure(exc)
     elif isinstance(exc, Taken):
         text = f"driver failed programming external connectivity: {text}"
     return StartFailed(text, code)
@@ -495,7 +529,8 @@ def start_failure(exc: Exception, explain: Callable[[Exception], str]) -> LocalE
 
 def check_address(address: str) -> None:
     """Raises Taken if this host has not got the *address* that a port is to be published on."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
             probe.bind((address, 0))
         except OSError:

@@ -37,7 +37,7 @@ def read_record(path: Path, cls: type[R]) -> R | None:
     """Return the record at *path*; None if there is none.
 
     Raises:
-        DamagedRecord: it is none of ours, or not whole.
+        DamagedRecord: it is not ours, or not whole.
     """
     try:
         data = path.read_bytes()

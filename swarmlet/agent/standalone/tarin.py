@@ -31,7 +31,7 @@ from swarmlet.images.tarstream import Blocks, Entry, Kind, TarReader, split_path
 ENTRIES_MAX = 2_000_000
 #: Folders whose times are remembered until all is in them; those of more are the copy's own.
 FOLDERS_MAX = 20_000
-#: What the place says no with, and what the archive asks for in vain.
+#: Errors of a place that cannot be written to, and of an archive that does not fit there.
 REFUSALS = (errno.EROFS, errno.EPERM, errno.EACCES, errno.EOVERFLOW)
 IMPOSSIBLE = (errno.ENOTEMPTY, errno.ENOTDIR, errno.ELOOP, errno.EISDIR, errno.ENAMETOOLONG)
 

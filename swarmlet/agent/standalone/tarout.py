@@ -169,7 +169,7 @@ def capability_inside(value: bytes, owners: Owners) -> bytes:
     """File capabilities as the container sees them.
 
     Revision 3 names the root of the user namespace that they hold in (linux/capability.h); to that
-    root itself they are those of revision 2, which name nobody.
+    root itself they are those of revision 2, which name no root.
     """
     if len(value) != CAPABILITY_3.size:
         return value

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.rootfs import open_in
+from swarmlet.numerals import is_number
 
 #: Of an /etc/passwd: it may be anything.
 USERS_BYTES_MAX = 1 << 20
@@ -26,8 +27,8 @@ def _find_id(root: int, path: str, name: str) -> tuple[int, int]:
         with os.fdopen(file, encoding="utf-8", errors="replace") as lines:
             for line in lines.read(USERS_BYTES_MAX).splitlines():
                 parts = line.split(":")
-                if len(parts) > 3 and name in (parts[0], parts[2]) and parts[2].isdigit():
-                    return int(parts[2]), int(parts[3]) if parts[3].isdigit() else 0
-    if name.isdigit():
+                if len(parts) > 3 and name in (parts[0], parts[2]) and is_number(parts[2]):
+                    return int(parts[2]), int(parts[3]) if is_number(parts[3]) else 0
+    if is_number(name):
         return int(name), 0
     raise Invalid(f"the container's {path} has no {name!r}")

@@ -1,7 +1,7 @@
 """File systems of volumes: mounted at the volume's folder, and taken away again.
 
 Each time by a process of its own (mounter.py), since what a server does not answer can only be
-killed: whoever waits here can be cancelled, and waits no longer than PATIENCE.
+killed: the caller can be cancelled, and waits no longer than PATIENCE.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from swarmlet.agent.volumeoptions import FileSystem
 
 #: Seconds that a server has to answer, and that the kernel has to let go of one.
 PATIENCE = 30.0
-#: Seconds that a killed process usually needs at most; who takes longer is not waited for.
+#: Seconds that a killed process usually needs at most; it is not waited for any longer.
 DEATH_SECONDS = 1.0
 #: How a version of NFS is asked for (nfs(5)).
 _VERSIONS = ("nfsvers=", "vers=", "v3", "v4")

@@ -4,7 +4,7 @@ Sync: call it in a worker thread. <folder>/<name>/_data is the volume, <folder>/
 record; one without a record is of an older release, and as good as any.
 
 A volume whose options name a file system is mounted when its first user comes, and unmounted when
-its last one has gone (mounting.py). Who uses it is known by the containers that there are; `ask`
+its last one has gone (mounting.py). Its users are the containers that there are; `ask`
 holds it until there is one, from before its mount to `leave`.
 """
 
@@ -14,6 +14,7 @@ import contextlib
 import errno
 import os
 import re
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
@@ -36,21 +37,22 @@ from swarmlet.runtime import quota
 
 RECORD, DATA = "volume", "_data"
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}\Z")
-#: Beside the name, what a volume is on its way out is called.
+#: Added to the name of a volume that is being removed.
 GOING = ".going"
 
 
 class Volumes:
-    """*left* is called when somebody has said `leave`."""
+    """*left* is called when a user has left a volume."""
 
     def __init__(self, folder: Path, left: Callable[[], None] = lambda: None) -> None:
         self.folder = folder
         self._left = left
+        self._making = threading.Lock()  # two tasks of a service may need it at the same time
         # What follows is the event loop's.
         self._users: dict[str, set[str]] = defaultdict(set)  # by volume
         self._uses: dict[str, int] = defaultdict(int)  # how often it was asked for
         self._mounted: set[str] = set()
-        #: Of who mounts, unmounts or removes it.
+        #: By volume: held to mount, unmount or remove it.
         self.turns: dict[str, trio.Lock] = defaultdict(trio.Lock)
 
     def data(self, name: str) -> Path:
@@ -92,11 +94,17 @@ class Volumes:
     ) -> VolumeRecord:
         """Make the volume, or return the one that is there. Raises BadVolume, OSError.
 
-        Who asks for options gets a volume that has them, and no other of that name.
+        A caller that asks for options gets a volume that has them, and no other of that name.
         """
         check_name(name)
         read_options(options)
-        known = self.find(name)
+        with self._making:
+            return self._create(name, labels, options, anonymous=anonymous)
+
+    def _create(
+        self, name: str, labels: Mapping[str, str], options: Mapping[str, str], *, anonymous: bool
+    ) -> VolumeRecord:
+        known = self.find(name) if self._is_whole(name) else None
         if known is not None and (not options or dict(options) == known.options):
             return known
         if known is not None and known.options:
@@ -115,7 +123,6 @@ class Volumes:
         self.folder.mkdir(mode=0o711, parents=True, exist_ok=True)
         place = self.folder / name
         place.mkdir(mode=0o711, exist_ok=True)
-        write_record(place / RECORD, record)
         # 0755 whatever the umask is: it is the folder that the container sees.
         self.data(name).mkdir(exist_ok=True)
         self.data(name).chmod(0o755)
@@ -125,8 +132,18 @@ class Volumes:
             except OSError as failure:
                 remove_all(place)
                 raise BadVolume(f"volume option size: {failure.strerror}") from failure
+        write_record(place / RECORD, record)
         sync_folder(self.folder)
         return record
+
+    def _is_whole(self, name: str) -> bool:
+        """Whether it was made to its end: a power cut may come in between.
+
+        The data itself is not looked at: it may be of a server that does not answer.
+        """
+        with contextlib.suppress(FileNotFoundError):
+            return DATA in os.listdir(self.folder / name)
+        return False
 
     def file_system(self, name: str) -> FileSystem | None:
         """What the volume is, if it is not a folder. Raises BadVolume."""
@@ -166,17 +183,20 @@ class Volumes:
         }
 
     def is_idle(self, name: str, uses: int) -> bool:
-        """Whether nobody has asked for it since `idle` named it."""
+        """Whether no user has asked for it since `idle` named it."""
         return self._uses[name] == uses
 
     def remove(self, name: str) -> int:
-        """Remove the volume and return its size. Raises OSError, also while it is mounted."""
+        """Remove the volume and return the size of its files.
+
+        Raises OSError, also while it is mounted.
+        """
         place, going = self.folder / name, self.folder / f"{name}{GOING}"
         if self.data(name) in volumemounts.mounted_below(place):
             raise OSError(errno.EBUSY, f"volume {name} is mounted")
         if self._read(name).options.get("size"):
             quota.lift(str(self.data(name)))
-        size = size_of(place)
+        size = size_of(self.data(name))
         place.rename(going)  # at once and for good; what is inside may take its time
         sync_folder(self.folder)
         remove_all(going)

@@ -1,7 +1,7 @@
 """A call, from the bytes of its request to the bytes of its answer, whatever it is about.
 
 The way of a call
-    listening.py  lets clients in, over the Unix socket or TCP; clients.py how many of whom
+    listening.py  lets clients in, over the Unix socket or TCP; clients.py limits them by user
     http.py       reads a request off a stream, within limits         (h11, Trio)
     router.py     finds its route; the one boundary of errors
     rights.py     decides: answer here, hand to the leader, or refuse (pure, one table)
@@ -9,8 +9,9 @@ The way of a call
     once.py       makes a change once, though its request is sent to one leader after another
 
 What a handler is given and gives back
+    call.py       the request, the node, and the values of its path; the routes
     exchange.py   the request, and the kinds of answer: JSON, a stream, an upgraded connection
-    fields.py     a body, read strictly; filters.py the `filters=` of a list
+    filters.py    the `filters=` of a list
 
 What always holds
     - A call from another node is answered or refused, never handed on: nothing goes in circles.

@@ -1,7 +1,7 @@
-"""Who is connected to this node's own API, by user, and who makes room for whom.
+"""Who is connected to this node's own API, by user, and which connection is closed to make room.
 
-Each connection holds memory, so there is a bound; and one user who opens them and says nothing must
-not keep the others out, least of all root, who would mend it.
+Each connection holds memory, so there is a bound; and one user with idle connections must not keep
+the others out, least of all root, who would fix it.
 """
 
 from __future__ import annotations
@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-#: Connections of all users together, and of one. Root has as many as there are. `docker stats` has
+#: Connections of all users together, and of one user. Root may have all of them. `docker stats` has
 #: one for each container, all at the same time.
 CLIENTS_MAX: Final = 1280
 CLIENTS_PER_USER_MAX: Final = 640
 #: How many more only root may have.
 ROOM_FOR_ROOT: Final = 32
-#: Of the Unix socket; clients over TCP go by their address.
+#: Root's name as a user of the Unix socket; clients over TCP are named by address.
 ROOT: Final = "uid 0"
 
 

@@ -10,21 +10,25 @@ An answer is one of three:
 from __future__ import annotations
 
 import json
+import select
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from typing import Any, TypeAlias
 from urllib.parse import parse_qsl
 
 import trio
 
-from swarmlet.api.calls.fields import parse_timestamp
+from swarmlet.docker.times import parse_timestamp
+from swarmlet.fields.errors import SpecError
 from swarmlet.model import NodeId, Role
-from swarmlet.model.validation import SpecError
+from swarmlet.numerals import is_number
+from swarmlet.quickclass import dataclass
 
 #: A body that is read into memory: the largest spec is far below.
+#: The id of a request for a change, which stays the same when it is sent again (once.py).
+REQUEST_HEADER = "swarmlet-request"
 JSON_BYTES_MAX = 4 << 20
 QUERY_FIELDS_MAX = 100
-#: Of a refusal, for a person to read.
+#: The longest text of a refusal.
 MESSAGE_CHARACTERS_MAX = 2000
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
@@ -57,13 +61,16 @@ class Query:
             )
         except ValueError:
             raise ApiError(
-                400, "the query cannot be read: it has too many fields, or a name that is no UTF-8"
+                400, "the query cannot be read: it has too many fields, or a name that is not UTF-8"
             ) from None
         self._values = dict(pairs)
         self._pairs = pairs
 
     def text(self, name: str, default: str = "") -> str:
         return self._values.get(name, default)
+
+    def has(self, name: str) -> bool:
+        return name in self._values
 
     def all(self, name: str) -> list[str]:
         return [value for key, value in self._pairs if key == name]
@@ -103,7 +110,7 @@ class Body:
 
     @classmethod
     def of(cls, data: bytes) -> Body:
-        """A body that was read already, for whoever reads it again."""
+        """A body that was read already, for a handler that reads it again."""
         left = [data]
 
         async def receive() -> bytes:
@@ -139,17 +146,24 @@ def _refuse_constant(name: str) -> Any:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
     method: str
-    target: str  # as it was sent, for whoever forwards it
+    target: str  # as it was sent, to be forwarded
     path: str  # without version and query, not decoded
     version: tuple[int, int]
     query: Query
     headers: Mapping[str, str]  # lower-case names
     body: Body
     peer: Peer | None = None  # None: the node's own socket
+    address: str = ""  # of the client, where that is asked for
 
     @property
     def wants_upgrade(self) -> bool:
         return "upgrade" in self.headers
+
+    @property
+    def length(self) -> int | None:
+        """What the client says of its body; None if that comes in chunks."""
+        length = self.headers.get("content-length", "")
+        return int(length) if is_number(length) else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +201,7 @@ Answer: TypeAlias = Response | Streamed | Upgraded
 
 
 async def gathered(answer: Response | Streamed) -> Response:
-    """*answer* in one piece, for one who adds to what another node said."""
+    """*answer* in one piece, for a handler that adds to another node's answer."""
     if isinstance(answer, Response):
         return answer
     pieces: list[bytes] = []
@@ -203,27 +217,40 @@ async def gathered(answer: Response | Streamed) -> Response:
     return Response(answer.status, b"".join(pieces), answer.headers)
 
 
-class RawStream:
+class RawStream(trio.abc.HalfCloseableStream):
     """A stream that was HTTP before: what came behind the request is read first."""
 
-    def __init__(self, stream: trio.abc.Stream, leftover: bytes) -> None:
+    def __init__(self, stream: trio.abc.Stream, leftover: bytes = b"") -> None:
         self._stream = stream
         self._leftover = leftover
 
-    async def receive_some(self, bytes_max: int = 65536) -> bytes:
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
         if self._leftover:
             await trio.lowlevel.checkpoint()
-            data, self._leftover = self._leftover[:bytes_max], self._leftover[bytes_max:]
+            end = max_bytes or len(self._leftover)
+            data, self._leftover = self._leftover[:end], self._leftover[end:]
             return data
-        return bytes(await self._stream.receive_some(bytes_max))
+        return bytes(await self._stream.receive_some(max_bytes))
 
-    async def send_all(self, data: bytes) -> None:
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         await self._stream.send_all(data)
 
     async def send_eof(self) -> None:
         """Half-close, where the stream can; over TLS the end is the end of the stream."""
         if isinstance(self._stream, trio.abc.HalfCloseableStream):
             await self._stream.send_eof()
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether nothing has come, not even the end; of a socket alone."""
+        socket = getattr(self._stream, "socket", None)
+        return socket is not None and not select.select([socket.fileno()], [], [], 0)[0]
+
+    async def wait_send_all_might_not_block(self) -> None:
+        await self._stream.wait_send_all_might_not_block()
+
+    async def aclose(self) -> None:
+        await self._stream.aclose()
 
 
 def json_response(document: Any, status: int = 200) -> Response:
@@ -232,7 +259,7 @@ def json_response(document: Any, status: int = 200) -> Response:
 
 
 def error_response(status: int, message: str) -> Response:
-    """A refusal; of what it repeats of a long value the middle is left out."""
+    """A refusal; long values that it quotes are cut in the middle."""
     if len(message) > MESSAGE_CHARACTERS_MAX:
         half = MESSAGE_CHARACTERS_MAX // 2
         message = f"{message[:half]} ... {message[-half:]}"

@@ -50,6 +50,14 @@ def _values(name: str, values: object) -> tuple[str, ...]:
     return tuple(chosen)
 
 
+def check_values(filters: Filters, patterns: Mapping[str, str]) -> None:
+    """Raise ApiError for a value that nothing can have. *patterns* are regular expressions."""
+    for name, pattern in patterns.items():
+        for value in filters.get(name, ()):
+            if not re.fullmatch(pattern, value):
+                raise ApiError(400, f"invalid filter '{name}={value[:40]}'")
+
+
 def matches_prefix(filters: Filters, name: str, *texts: str) -> bool:
     """Whether one of *texts* begins as the filter says; True without such a filter."""
     if name not in filters:
@@ -64,7 +72,7 @@ def matches_part(filters: Filters, name: str, text: str) -> bool:
 def matches_pattern(filters: Filters, name: str, *texts: str) -> bool:
     """Whether one of *texts* is, or holds, what the regular expression says, as Docker's names do.
 
-    For who owns this host only: an expression can be made to take for ever. Raises ApiError.
+    Only for clients on this host: an expression can be made to take for ever. Raises ApiError.
     """
     if name not in filters:
         return True

@@ -2,7 +2,8 @@
 
 One connection is one loop: read a request's head, hand it to *respond*, send the answer, again.
 Everything that comes from outside is bounded: the size and age of a head, the age of a body's
-next piece, of an idle connection and of a send that nobody reads. clients.py bounds how many come.
+next piece, of an idle connection and of a send that the client does not read. clients.py bounds how
+many come.
 
 Whatever the bytes are, a connection ends in an HTTP error or in being closed, and nothing else
 notices (tests/api/test_http_fuzz.py).
@@ -51,20 +52,20 @@ BODY_SECONDS = 60.0
 SEND_SECONDS = 3600.0
 #: The same for another node, which reads at once or is gone.
 PEER_SEND_SECONDS = 30.0
-#: What is left of a body that nobody read: so much is read away, more closes the connection.
+#: How much of a body that the handler left unread is drained; more closes the connection.
 DRAIN_BYTES_MAX = 64 * 1024
 #: Requests that may wait in the buffer while an answer is streamed.
 PIPELINED_BYTES_MAX = 64 * 1024
 RECEIVE_BYTES = 64 * 1024
 #: For the client to read the head of an answer that becomes a bare stream.
 HEAD_READ_SECONDS = 1.0
-#: For telling a client that there are too many, and for letting go of what an answer held.
+#: For refusing a client when there are too many, and for releasing what an answer held.
 CLOSE_SECONDS = 5.0
 
 #: h11 has the state, but does not list it among its public names.
 MIGHT_SWITCH_PROTOCOL = vars(h11)["MIGHT_SWITCH_PROTOCOL"]
 
-#: The world's ways to end a connection.
+#: How a connection is ended from outside.
 GONE = (trio.BrokenResourceError, trio.ClosedResourceError, OSError)
 
 
@@ -113,16 +114,19 @@ class _Connection:
         self._wire = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._began = False  # some bytes of a head are here
         self._body_is_late = False
+        self._wants_body = True  # an answer to HEAD has none
         self._body_ended = trio.Event()
 
     async def serve(self) -> None:
         while True:
+            self._wants_body = True
             try:
                 self._on_idle(True)
                 head = await self._receive_head()
                 self._on_idle(False)
                 if head is None:
                     return
+                self._wants_body = head.method != b"HEAD"
                 request = self._build(head)
             except ApiError as exc:
                 await self._refuse(exc.status, str(exc))
@@ -282,7 +286,7 @@ class _Connection:
     async def _watch(self, scope: trio.CancelScope, reads_body: bool) -> None:
         """Cancel *scope* when the client goes away in the middle of a streamed answer.
 
-        Who *reads_body* notices it himself until the body has ended.
+        A handler that *reads_body* notices it itself until the body has ended.
         """
         if reads_body:
             await self._body_ended.wait()
@@ -329,7 +333,8 @@ class _Connection:
         answer = error_response(status, message)
         headers = (*answer.headers, ("Content-Length", str(len(answer.body))))
         await self._send_head(status, (*headers, ("Connection", "close")))
-        await self._send(h11.Data(data=answer.body))
+        if self._wants_body:
+            await self._send(h11.Data(data=answer.body))
         await self._send(h11.EndOfMessage())
 
     async def _send_head(self, status: int, headers: Headers) -> None:

@@ -1,6 +1,6 @@
 """Where clients of this node's own API come in: a Unix socket, and TCP as dockerd has it.
 
-Whoever gets in is root on this host, for containers may have any of its files. So the socket is for
+Every client is root on this host, since containers may have any of its files. So the socket is for
 root and one group; TCP is for clients with a certificate of the given CA, or for this host alone.
 """
 
@@ -17,6 +17,7 @@ import ssl
 import stat
 import struct
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -25,30 +26,30 @@ import trio
 from swarmlet.api.calls.clients import CLIENTS_MAX, CLIENTS_PER_USER_MAX, Client, Clients
 from swarmlet.api.calls.exchange import Answer, Request, error_response
 from swarmlet.api.calls.http import CLOSE_SECONDS, GONE, Respond, serve_stream
+from swarmlet.files.keys import load_pair
 from swarmlet.files.textfiles import certificates
-from swarmlet.transport.accepting import accept_all
-from swarmlet.transport.errors import tls_error_of
-from swarmlet.transport.tls import TlsStream
+from swarmlet.streams.accepting import accept_all
+from swarmlet.streams.tls import TlsStream, tls_error_of
 
 logger = logging.getLogger(__name__)
 
-#: accept() failed for want of something that others may give back (trio does the same).
+#: accept() lacked a resource that may soon be free again (trio does the same).
 ACCEPT_RETRY_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
 ACCEPT_RETRY_SECONDS = 0.1
 
 SOCKET_MODE = 0o660
 #: The first of these groups that exists may use the socket beside root.
 SOCKET_GROUPS = ("swarmlet", "docker")
-#: Behind a host's name in the header of that name.
+#: The port behind the name in a `Host` header.
 PORT = re.compile(r":[0-9]+\Z")
-#: What a speaker of HTTP without TLS is told, in its own language.
+#: The answer to a client that speaks HTTP without TLS.
 PLAIN_HTTP = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"Clients need TLS and a certificate here, as with docker --tlsverify.\n"
 )
 #: From the connection to the end of the TLS handshake.
 HANDSHAKE_SECONDS = 10.0
-#: Of SO_PEERCRED (unix(7)): pid, uid, gid.
+#: The value of SO_PEERCRED (unix(7)): pid, uid, gid.
 CREDENTIALS: Final = struct.Struct("3i")
 
 
@@ -59,7 +60,7 @@ async def serve_unix(
     task_status: trio.TaskStatus[Path] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve clients on the Unix socket *path* until cancelled. Raises OSError if it cannot."""
-    listener = trio.SocketListener(_bind(path))
+    listener = unix_listener(path)
     clients = Clients()
 
     async def serve(stream: trio.SocketStream) -> None:
@@ -88,16 +89,32 @@ async def serve_tcp(
 
     Without *context*, which asks clients for a certificate, only at an address of this host alone.
     """
-    assert context is not None or ipaddress.ip_address(host).is_loopback
+    if context is None:
+        assert ipaddress.ip_address(host).is_loopback
+        respond = for_programs(respond)
+    await serve_http(host, port, respond, context, task_status=task_status)
+
+
+async def serve_http(
+    host: str,
+    port: int,
+    respond: Respond,
+    context: ssl.SSLContext | None = None,
+    *,
+    task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Serve whoever connects, until cancelled; started() returns the port. Raises OSError."""
     clients = Clients()
     listeners = await trio.open_tcp_listeners(port, host=host)
 
     async def serve(stream: trio.SocketStream) -> None:
         user = stream.socket.getpeername()[0]
-        if context is None:
-            await _serve_client(clients, user, stream, _for_programs(respond))
-            return
-        await _serve_client(clients, user, TlsStream(stream, context, server_side=True), respond)
+        secured = stream if context is None else TlsStream(stream, context, server_side=True)
+
+        async def answer(request: Request) -> Answer:
+            return await respond(replace(request, address=user))
+
+        await _serve_client(clients, user, secured, answer)
 
     async with trio.open_nursery() as nursery:
         for listener in listeners:
@@ -119,19 +136,21 @@ def client_context(authority: str, certificate: str, key: str) -> ssl.SSLContext
     except OSError as exc:  # ssl.SSLError is one
         raise OSError(f"tlscacert {authority} cannot be used: {exc}") from exc
     try:
-        context.load_cert_chain(certificate, key)
+        load_pair(context, Path(certificate), Path(key))
     except OSError as exc:
         raise OSError(f"tlscert {certificate} and tlskey {key} cannot be used: {exc}") from exc
     return context
 
 
-def _for_programs(respond: Respond) -> Respond:
+def for_programs(respond: Respond) -> Respond:
     """*respond*, but not to browsers: any page in one could ask an address of this host."""
 
     async def answer(request: Request) -> Answer:
         name = PORT.sub("", request.headers.get("host", "")).strip("[]")
         if "origin" in request.headers or not _is_local(name):
-            return error_response(403, "no web page is answered here, only programs on this host")
+            return error_response(
+                403, "requests of web pages are refused here; only programs may use this socket"
+            )
         return await respond(request)
 
     return answer
@@ -214,8 +233,11 @@ async def _turn_away(stream: trio.abc.Stream) -> None:
         pass
 
 
-def _bind(path: Path) -> trio.socket.SocketType:
-    """Make the socket, for root and one group; a socket that nobody serves is replaced."""
+def unix_listener(path: Path) -> trio.SocketListener:
+    """Make the socket, for root and one group; a socket that no process serves is replaced.
+
+    Raises OSError.
+    """
     if path.is_socket():
         with socket.socket(socket.AF_UNIX) as probe:
             try:
@@ -231,7 +253,7 @@ def _bind(path: Path) -> trio.socket.SocketType:
                 )
     elif path.exists():
         raise OSError(errno.EEXIST, "is in the way of the API's socket; remove it", str(path))
-    # Of mode 0600 from its birth: chmod alone would leave a moment for anybody.
+    # Created with mode 0600: with chmod alone any user could connect for a moment.
     before = os.umask(stat.S_IXUSR | stat.S_IRWXG | stat.S_IRWXO)
     try:
         bound = socket.socket(socket.AF_UNIX)
@@ -246,7 +268,7 @@ def _bind(path: Path) -> trio.socket.SocketType:
         os.chown(path, -1, group)
     path.chmod(SOCKET_MODE)
     bound.listen(CLIENTS_MAX)
-    return trio.socket.from_stdlib_socket(bound)
+    return trio.SocketListener(trio.socket.from_stdlib_socket(bound))
 
 
 def _remove(path: Path) -> None:

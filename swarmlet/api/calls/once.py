@@ -5,7 +5,7 @@ before it answers, the same request goes to the next one, which knows by the id 
 was made, and then gives the first answer again.
 
     swarmlet-request: ID    the same for all tries
-    swarmlet-repeated: 1    nobody knows what became of an earlier try
+    swarmlet-repeated: 1    the outcome of an earlier try is unknown
 """
 
 from __future__ import annotations
@@ -13,15 +13,20 @@ from __future__ import annotations
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from swarmlet.api.calls.exchange import Answer, ApiError, Body, Request, Response, json_response
+from swarmlet.api.calls.call import Call
+from swarmlet.api.calls.exchange import (
+    REQUEST_HEADER,
+    Answer,
+    ApiError,
+    Body,
+    Request,
+    Response,
+    json_response,
+)
 from swarmlet.manager.errors import ControlError, SpecError
 
-if TYPE_CHECKING:
-    from swarmlet.api.calls.router import Call
-
-REQUEST_HEADER: Final = "swarmlet-request"
 REPEATED_HEADER: Final = "swarmlet-repeated"
 REQUEST_CHARACTERS_MAX: Final = 64
 
@@ -73,7 +78,7 @@ class Tries:
         self._body: bytes | None = None
         given = request.headers.get(REQUEST_HEADER, "")[:REQUEST_CHARACTERS_MAX]
         self._id = given or secrets.token_hex(16)
-        #: Why nobody knows what became of the tries until now; "" if none had an effect.
+        #: Why the outcome of the tries until now is unknown; "" if none had an effect.
         self.unclear = ""
 
     async def next(self) -> Request:

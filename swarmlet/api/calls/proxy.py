@@ -25,14 +25,16 @@ from swarmlet.api.calls.once import Tries
 from swarmlet.api.calls.upstream import FORWARDED, Broken, Head, Upstream, end_to_end
 from swarmlet.manager.errors import Unavailable, Unclear
 from swarmlet.model import NodeId
+from swarmlet.numerals import is_number
+from swarmlet.streams.splicing import splice
 
-#: While there is no leader: so long its election is waited for.
+#: How long the election of a leader is waited for, and the pause between two tries.
 RETRY_SECONDS, RETRY_PAUSE = 5.0, 0.25
 #: Leaders that may be lost while one request waits.
 BREAKS_MAX = 3
-#: For the leader to answer: it waits for its managers to agree.
+#: The leader's time to answer: it waits for the managers to agree.
 ANSWER_SECONDS = 60.0
-#: For the node of a container: one that is to stop may take its time.
+#: The time of a container's node to answer: a container may take long to stop.
 NODE_ANSWER_SECONDS = 3600.0
 UNCLEAR = "the change may have been made or not; look, and repeat it if it is not there"
 #: Answers that are no longer are sent on whole, so that the client sees their length.
@@ -49,12 +51,12 @@ async def forward(
 ) -> Answer:
     """Hand *request* to node *to*, or to the leader, and return its answer.
 
-    While no leader answers it is tried again, for a moment: a call of which nothing was sent yet,
-    one that only looks, or a change that has its *tries*: then the next leader says what became of
-    it. *target* takes the place of the request's own.
+    While no leader answers, a call is tried again for a moment if nothing of it was sent yet, if it
+    only reads, or if it is a change with *tries*: the next leader knows the outcome of that.
+    *target* takes the place of the request's own.
 
     Raises:
-        Unavailable: nobody answers, and why. Unclear, if a change may have been made.
+        Unavailable: no node answers, and why. Unclear, if a change may have been made.
     """
     whom = "the leader" if to is None else f"node {to}"
     patience = ANSWER_SECONDS if to is None else NODE_ANSWER_SECONDS
@@ -80,7 +82,7 @@ async def forward(
         try:
             head = await _ask(request, node, upstream, target or request.target, whom, patience)
             is_late = trio.current_time() >= deadline
-            # The one who was asked does not lead any more.
+            # The node that was asked does not lead any more.
             if not repeatable or is_late or head.status not in (Unavailable.status, Unclear.status):
                 if tries is not None and tries.unclear and head.status == Unavailable.status:
                     raise Unclear(tries.unclear)
@@ -127,7 +129,7 @@ async def _ask(
         with trio.fail_after(patience) as scope:
 
             async def receive() -> bytes:
-                """The next piece of the body: while there are some, nobody is late."""
+                """The next piece of the body; each one extends the deadline."""
                 chunk = await request.body.receive()
                 scope.deadline = trio.current_time() + patience
                 return chunk
@@ -180,21 +182,6 @@ async def _relay(head: Head, upstream: Upstream, whom: str) -> Answer:
 def _length(head: Head) -> int:
     """The length that the answer names; more than any if it names none."""
     for name, value in head.headers:
-        if name.lower() == "content-length" and value.isdigit():
+        if name.lower() == "content-length" and is_number(value):
             return int(value)
     return 0 if head.status in (204, 304) else WHOLE_BYTES_MAX + 1
-
-
-async def splice(left: RawStream, right: RawStream) -> None:
-    """Carry bytes both ways until *right*, the one who answers, has ended."""
-    async with trio.open_nursery() as nursery:
-
-        async def to_right() -> None:
-            while data := await left.receive_some():
-                await right.send_all(data)
-            await right.send_eof()
-
-        nursery.start_soon(to_right)
-        while data := await right.receive_some():
-            await left.send_all(data)
-        nursery.cancel_scope.cancel()

@@ -9,6 +9,7 @@ it to the leader, or refuses it with what to do instead.
     NODE      answered              answered           refused
     BOTH      answered              answered           answered
     READ      leader (or worker)    by the leader      by the leader, masked
+    OWN       leader (or worker)    by the leader      by the leader
     MANAGE    leader, on managers   by the leader      refused
 
 BOTH is of things that this node and the cluster have (networks): the handler answers for this
@@ -21,12 +22,12 @@ They are answered or refused and never handed on: so no call can go in circles.
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
 from typing import TypeAlias
 
 from swarmlet.api.backend import LocalState, LocalStatus
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.model import Role
+from swarmlet.quickclass import dataclass
 
 
 class Right(enum.Enum):
@@ -35,6 +36,8 @@ class Right(enum.Enum):
     NODE = "node"  # this node's own things: containers, images, members
     BOTH = "both"  # this node's and the cluster's: the handler decides again for each half
     READ = "read"  # looks at the cluster
+    OWN = "own"  # what a node tells the cluster of its own: tags of images that were pushed there,
+    # containers that join a network. The handler decides for workers
     MANAGE = "manage"  # changes the cluster, or shows its secrets
 
 
@@ -100,7 +103,7 @@ def _decide_for_client(right: Right, here: LocalStatus, *, forwarded: bool) -> D
         case LocalState.LOCKED:
             return Refuse(
                 503,
-                "This manager is locked since it was started: its tasks run, and before `swarmlet "
+                "This manager has been locked since its start: its tasks run, and before `swarmlet "
                 "unlock` it can be asked nothing of the swarm. `swarmlet unlock-key` on another "
                 "manager shows the key.",
             )
@@ -122,7 +125,7 @@ def _decide_for_client(right: Right, here: LocalStatus, *, forwarded: bool) -> D
             f"cluster state. Run this on a manager: {managers_of(here)}.",
         )
     if forwarded:
-        return Refuse(508, "this call was handed on once already; see `swarmlet node ls`")
+        return Refuse(508, "this call was already forwarded once; see `swarmlet node ls`")
     return Forward()
 
 

@@ -15,9 +15,9 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
-from typing import TypeAlias, TypeVar
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from dataclasses import replace
+from typing import TYPE_CHECKING, TypeVar
 from urllib.parse import unquote
 
 import trio
@@ -26,7 +26,8 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.network import NetworkFailed
 from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.networks import Taken
-from swarmlet.api.backend import Control, LocalNode
+from swarmlet.api.backend import LocalNode
+from swarmlet.api.calls.call import ENDS, Call, Handler, Route
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
@@ -36,7 +37,7 @@ from swarmlet.api.calls.exchange import (
     Upgraded,
     error_response,
 )
-from swarmlet.api.calls.once import REQUEST_HEADER, Once, Tries
+from swarmlet.api.calls.once import Once, Tries
 from swarmlet.api.calls.proxy import forward
 from swarmlet.api.calls.rights import Forward, Refuse, Right, Serve, decide
 from swarmlet.api.calls.upstream import FORWARDED
@@ -59,18 +60,15 @@ from swarmlet.images.errors import (
     RegistryUnavailable,
 )
 from swarmlet.manager.errors import ControlError, SpecError, Unavailable, Unclear
-from swarmlet.manager.view import View
-from swarmlet.runtime import decoding as runtime
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, explained
 from swarmlet.waiting import leaf_of
+
+if TYPE_CHECKING:
+    from swarmlet.manager.view import View
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
-
-#: Ends of a connection, and of the task that serves it.
-ENDED = (trio.BrokenResourceError, trio.ClosedResourceError)
-ENDS = (*ENDED, trio.Cancelled)
 
 API_VERSION = (1, 50)
 API_VERSION_MIN = (1, 24)
@@ -93,6 +91,8 @@ IMAGE_STATUS: tuple[tuple[type[ImageError], int], ...] = (
     (RegistryUnavailable, 503),
 )
 
+#: Resources that only a swarm has.
+OF_SWARM = frozenset({"configs", "nodes", "secrets", "services", "tasks"})
 #: Docker's resources that are not built: their calls say so by name.
 NOT_BUILT = {
     "volumes": "this call on volumes is",
@@ -105,63 +105,20 @@ NOT_BUILT = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Call:
-    """What a handler gets: the request, the values of its path, and who it may ask."""
-
-    request: Request
-    node: LocalNode
-    params: Mapping[str, str]
-    execs: ExecTable
-    masked: bool = False
-    known: View | None = None  # while nobody leads: what this manager knew
-
-    def start_soon(self, act: Callable[..., Awaitable[None]], *arguments: object) -> None:
-        """Have *act* go on in the background, whatever becomes of the call."""
-
-        async def guarded() -> None:
-            try:
-                await act(*arguments)
-            except* (*ENDED, RuntimeFailure, OSError) as failures:
-                logger.debug("background work ended reason=%s", failures.exceptions[0])
-
-        self.node.start_soon(guarded)
-
-    @property
-    def control(self) -> Control:
-        """Raises Unavailable when the leadership has gone since the call was let in."""
-        control = self.node.control
-        if control is None:
-            raise Unavailable("this node does not lead the swarm now; try again in a moment")
-        return control.asked_by(self.request.headers.get(REQUEST_HEADER, ""))
-
-    @property
-    def view(self) -> View:
-        """What the caller may know of the cluster."""
-        if self.known is not None:
-            return self.known
-        view, peer = self.control.view, self.request.peer
-        return view.for_node(peer.node) if self.masked and peer is not None else view
-
-
-Handler: TypeAlias = Callable[[Call], Awaitable[Answer]]
-
-
-@dataclass(frozen=True, slots=True)
-class Route:
-    method: str
-    pattern: str
-    handler: Handler
-    right: Right
-
-
 class Router:
     """Answers requests: respond() is what serve_stream and serve_unix want."""
 
-    def __init__(self, node: LocalNode, routes: Iterable[Route]) -> None:
+    def __init__(
+        self,
+        node: LocalNode,
+        routes: Iterable[Route],
+        late: Iterable[Callable[[], Iterable[Route]]] = (),
+    ) -> None:
+        """Each of *late* gives further routes, with the first call that none before it is for."""
         self._node = node
         self._execs = ExecTable()
-        self._routes = [(compile_pattern(route.pattern), route) for route in routes]
+        self._routes = _compiled(routes)
+        self._late = list(late)
 
     async def respond(self, request: Request) -> Answer:
         try:
@@ -180,20 +137,37 @@ class Router:
 
     def find(self, method: str, path: str) -> tuple[Route, dict[str, str]]:
         """Raises ApiError: 404 for no such path, 405 for no such method of it, 501."""
-        known = False
-        for pattern, route in self._routes:
-            found = pattern.fullmatch(path)
-            if found is None:
-                continue
-            if route.method == method or (route.method == "GET" and method == "HEAD"):
-                return route, {name: unquote(text) for name, text in found.groupdict().items()}
-            known = True
         resource = path.split("/")[1] if path.startswith("/") else ""
+        known = False
+        for routes in self._parts(resource):
+            for pattern, route in routes:
+                found = pattern.fullmatch(path)
+                if found is None:
+                    continue
+                if route.method == method or (route.method == "GET" and method == "HEAD"):
+                    return route, {name: unquote(text) for name, text in found.groupdict().items()}
+                known = True
         if resource in NOT_BUILT and not known:
             raise ApiError(501, f"{NOT_BUILT[resource]} not built yet ({method} {path[:100]})")
         if known:
             raise ApiError(405, f"{method[:20]} is not a method of {path[:100]}")
         raise ApiError(404, f"page not found: {path[:100]}")
+
+    def _parts(self, resource: str) -> Iterator[list[tuple[re.Pattern[str], Route]]]:
+        """Yield the routes, and then those that are loaded now while nothing was found."""
+        yield self._routes
+        if not self._late:
+            return
+        here = self._node.status
+        if resource in OF_SWARM and not here.in_swarm:
+            refusal = decide(Right.READ, here, None)
+            assert isinstance(refusal, Refuse)
+            raise ApiError(refusal.status, refusal.message)
+        while self._late:
+            more = _compiled(self._late[0]())
+            del self._late[0]
+            self._routes += more
+            yield more
 
     def _finished(self, answer: Answer, request: Request) -> Answer:
         """*answer* with the headers of every answer, and with its errors made ApiErrors."""
@@ -243,8 +217,8 @@ async def answer_as(call: Call, right: Right, handler: Handler) -> Answer:
 async def _ask_leader(call: Call, handler: Handler, tries: Tries | None) -> Answer:
     """Hand the call to the leader.
 
-    While nobody can lead, what only looks is answered from this manager's own copy, with a
-    warning. During an election it waits: the next leader knows what was confirmed.
+    While no manager can lead, reads are answered from this manager's own copy, with a warning.
+    During an election they wait: the next leader knows what was confirmed.
     """
     memory = _memory(call)
     if memory is None:
@@ -271,7 +245,7 @@ def as_api_error(exc: Exception, request: Request) -> ApiError:
     match exc:
         case ApiError():
             return exc
-        case SpecError() | runtime.SpecError():
+        case SpecError():
             return ApiError(400, str(exc))
         case ControlError():
             return ApiError(exc.status, str(exc))
@@ -317,7 +291,7 @@ def _guarded(
                 raise
             error = as_api_error(first, request)
             if ends is not None:
-                raise ends from None  # nobody is left to be told of the error
+                raise ends from None  # the client is gone: it gets no error
             raise error from group
         except ENDS:
             raise
@@ -341,6 +315,10 @@ def _besides(
     """*headers* less those in *common*: the leader's answer has them as well."""
     names = {name.lower() for name, _ in common} | {"date"}
     return [(name, value) for name, value in headers if name.lower() not in names]
+
+
+def _compiled(routes: Iterable[Route]) -> list[tuple[re.Pattern[str], Route]]:
+    return [(compile_pattern(route.pattern), route) for route in routes]
 
 
 def compile_pattern(pattern: str) -> re.Pattern[str]:

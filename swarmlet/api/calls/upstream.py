@@ -6,20 +6,21 @@ What comes back is data from a peer: any way of breaking HTTP ends in Broken.
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import h11
 import trio
 
 from swarmlet.api.calls.exchange import Body, Headers, RawStream
+from swarmlet.h11stream import FAULTS, ClientStream
+from swarmlet.quickclass import dataclass
 
-HEAD_BYTES_MAX = 64 * 1024
-RECEIVE_BYTES = 64 * 1024
-#: Set on what was handed on, with the id of the node that did it.
+#: The header of a forwarded request: the id of the node that forwarded it.
 FORWARDED = "swarmlet-forwarded"
 
-#: Of one hop only (RFC 9110, 7.6.1); the next hop makes its own.
+#: Headers of one hop only (RFC 9110, 7.6.1); the next hop makes its own.
 HOP_HEADERS = {
     "connection",
     "content-length",
@@ -50,8 +51,7 @@ class Upstream:
     """One request to another node. Used by one task at a time; close it with aclose()."""
 
     def __init__(self, stream: trio.abc.Stream) -> None:
-        self._stream = stream
-        self._wire = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
+        self._wire = ClientStream(stream)
 
     async def request(
         self,
@@ -60,79 +60,74 @@ class Upstream:
         *,
         headers: Headers = (),
         body: Body | None = None,
-        upgrade: bool = False,
+        upgrade: bool | str = False,
+        host: str = "swarmlet",
+        length: int | None = None,
     ) -> Head:
-        """Send a request and return the head of its answer. Raises Broken."""
-        framing = [("Host", "swarmlet")]
+        """Send a request and return the head of its answer. Raises Broken.
+
+        A body goes in chunks, unless its *length* is given. *upgrade* may name a protocol.
+        """
+        framing = [("Host", host)]
         if upgrade:
-            framing += [("Connection", "Upgrade"), ("Upgrade", "tcp")]
+            protocol = upgrade if isinstance(upgrade, str) else "tcp"
+            framing += [("Connection", "Upgrade"), ("Upgrade", protocol)]
         # An empty body is sent as none, so that a GET stays a GET.
         first = await body.receive() if body is not None else b""
-        if first:
+        if first and length is not None:
+            framing.append(("Content-Length", str(length)))
+        elif first:
             framing.append(("Transfer-Encoding", "chunked"))
         elif method != "GET":
             framing.append(("Content-Length", "0"))
-        # As http.py has read them: a client may name itself in UTF-8.
+        # In the encoding in which http.py read them: a client's name may be in UTF-8.
         listed: Any = [(name, value.encode("latin-1")) for name, value in (*framing, *headers)]
         try:
-            await self._send(h11.Request(method=method, target=target, headers=listed))
+            await self._wire.send(h11.Request(method=method, target=target, headers=listed))
             while first and body is not None:
-                await self._send(h11.Data(data=first))
+                await self._wire.send(h11.Data(data=first))
                 first = await body.receive()
-            await self._send(h11.EndOfMessage())
+            await self._wire.send(h11.EndOfMessage())
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as exc:
             # It may have refused before the end of the body: its answer says why.
-            if self._wire.our_state is h11.SEND_BODY:
+            if self._wire.protocol.our_state is h11.SEND_BODY:
                 raise Broken(f"the stream broke: {exc}") from exc
-        return await self._receive_head()
+        with _breaking():
+            answer = await self._wire.receive_head()
+        is_upgraded = isinstance(answer, h11.InformationalResponse)
+        return Head(answer.status_code, _headers(answer), is_upgraded=is_upgraded)
 
     async def receive(self) -> bytes:
         """The next piece of the answer's body; b"" at its end. Raises Broken."""
-        while True:
-            event = await self._next_event()
-            if isinstance(event, h11.Data):
-                if event.data:
-                    return bytes(event.data)
-            elif isinstance(event, h11.EndOfMessage):
-                return b""
-            else:
-                raise Broken("the answer broke off")
+        with _breaking():
+            return await self._wire.receive_data()
+
+    def begin_again(self) -> bool:
+        """Say whether another request may follow the one that was answered, and be ready for it."""
+        protocol = self._wire.protocol
+        if not protocol.our_state is protocol.their_state is h11.DONE:
+            return False
+        protocol.start_next_cycle()
+        return True
 
     def raw(self) -> RawStream:
         """The stream behind an answer that ended HTTP (Head.is_upgraded)."""
-        leftover, _ = self._wire.trailing_data
-        return RawStream(self._stream, leftover)
+        leftover, _ = self._wire.protocol.trailing_data
+        return RawStream(self._wire.stream, leftover)
 
     async def aclose(self) -> None:
-        await trio.aclose_forcefully(self._stream)
+        await trio.aclose_forcefully(self._wire.stream)
 
-    async def _receive_head(self) -> Head:
-        while True:
-            event = await self._next_event()
-            if isinstance(event, h11.InformationalResponse):
-                if event.status_code == 101:
-                    return Head(101, _headers(event), is_upgraded=True)
-            elif isinstance(event, h11.Response):
-                return Head(event.status_code, _headers(event))
-            else:
-                raise Broken("no answer came")
 
-    async def _next_event(self) -> Any:
-        try:
-            while True:
-                event = self._wire.next_event()
-                if event is not h11.NEED_DATA:
-                    return event
-                self._wire.receive_data(bytes(await self._stream.receive_some(RECEIVE_BYTES)))
-        except h11.RemoteProtocolError as exc:
-            raise Broken(f"not HTTP: {exc}") from exc
-        except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as exc:
-            raise Broken(f"the stream broke: {exc}") from exc
-
-    async def _send(self, event: h11.Event) -> None:
-        data = self._wire.send(event)
-        if data:
-            await self._stream.send_all(data)
+@contextmanager
+def _breaking() -> Iterator[None]:
+    """Raise Broken for what a peer or the network does wrong."""
+    try:
+        yield
+    except h11.RemoteProtocolError as exc:
+        raise Broken(f"not HTTP: {exc}") from exc
+    except FAULTS as exc:
+        raise Broken(f"the stream broke: {exc}") from exc
 
 
 async def fetch(stream: trio.abc.Stream, target: str, *, bytes_max: int) -> tuple[int, Any]:

@@ -10,8 +10,10 @@ import trio
 from swarmlet.api.calls.exchange import ApiError, Headers, RawStream, Request
 
 _MAGIC = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
-_BINARY, _CLOSE, _PING, _PONG = 2, 8, 9, 10
-#: Of one message; clients send what is typed.
+_BINARY, _CLOSE, _PING, _PONG = 2, 8, 9, 10  # smaller: text, and the rest of a message
+#: The status of an end that was meant: 1000 (7.4.1). Some clients take one without it for a fault.
+_NORMAL = (1000).to_bytes(2, "big")
+#: The size of one message; clients send what is typed.
 MESSAGE_BYTES_MAX = 1 << 20
 
 
@@ -28,34 +30,40 @@ class WebSocketStream(RawStream):
     """What the client sends, without its frames; each piece that is sent is a message."""
 
     def __init__(self, raw: RawStream) -> None:
-        self._raw = raw
+        super().__init__(raw)
         self._buffer = bytearray()
+        self._message = bytearray()  # of which a frame may have only a part (5.4)
         self._sending = trio.Lock()
 
-    async def receive_some(self, bytes_max: int = 65536) -> bytes:
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """The next message; b"" when the client has closed, or breaks the protocol."""
         while True:
             frame = self._next_frame()
             if frame is None:
-                data = await self._raw.receive_some()
+                data = await self._stream.receive_some()
                 if not data or len(self._buffer) > MESSAGE_BYTES_MAX:
                     return b""
                 self._buffer += data
                 continue
-            kind, payload = frame
-            if kind == _CLOSE:
+            kind, payload, is_whole = frame
+            if kind <= _BINARY:
+                self._message += payload
+                if len(self._message) > MESSAGE_BYTES_MAX:
+                    return b""
+                if is_whole and self._message:
+                    message, self._message = bytes(self._message), bytearray()
+                    return message
+            elif kind == _CLOSE:
                 await self._send(_CLOSE, payload)  # the client waits for it
                 return b""
-            if kind == _PING:
+            elif kind == _PING:
                 await self._send(_PONG, payload)
-            elif kind != _PONG and payload:
-                return payload
 
-    async def send_all(self, data: bytes) -> None:
-        await self._send(_BINARY, data)
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        await self._send(_BINARY, bytes(data))
 
     async def send_eof(self) -> None:
-        await self._send(_CLOSE, b"")
+        await self._send(_CLOSE, _NORMAL)
 
     async def _send(self, kind: int, data: bytes) -> None:
         size = len(data)
@@ -66,10 +74,13 @@ class WebSocketStream(RawStream):
         else:
             head = bytes([0x80 | kind, 127]) + size.to_bytes(8, "big")
         async with self._sending:
-            await self._raw.send_all(head + data)
+            await self._stream.send_all(head + data)
 
-    def _next_frame(self) -> tuple[int, bytes] | None:
-        """Cut the first frame, which is masked, out of the buffer; None while it is not whole."""
+    def _next_frame(self) -> tuple[int, bytes, bool] | None:
+        """Cut the first frame, which is masked, out of the buffer; None while it is not there.
+
+        Return its kind, what is in it, and whether a message ends with it.
+        """
         buffer = self._buffer
         if len(buffer) < 2:
             return None
@@ -81,7 +92,8 @@ class WebSocketStream(RawStream):
         start += 4 if buffer[1] & 0x80 else 0
         if len(buffer) < start + size:
             return None
-        kind, payload = buffer[0] & 0x0F, bytes(buffer[start : start + size])
+        kind, is_last = buffer[0] & 0x0F, bool(buffer[0] & 0x80)
+        payload = bytes(buffer[start : start + size])
         del buffer[: start + size]
         key = int.from_bytes((mask * (size // 4 + 1))[:size], "big")
-        return kind, (int.from_bytes(payload, "big") ^ key).to_bytes(size, "big")
+        return kind, (int.from_bytes(payload, "big") ^ key).to_bytes(size, "big"), is_last

@@ -1,7 +1,8 @@
 """Calls on what managers agree on: the swarm, its nodes, services, tasks, secrets and configs.
 
 One file a resource
-    swarm.py      init, join, leave, settings, tokens; members.py what gossip knows
+    belonging.py  init, join, leave, unlock: loaded first, and on many workers alone
+    swarm.py      settings and tokens; members.py what gossip knows
     nodes.py services.py tasks.py       as their names say; payloads.py secrets and configs
     history.py    what is shown of tasks: each end, the next start, a node that is away
     logs.py       what a service's tasks wrote: asked of every node that had one, merged by time

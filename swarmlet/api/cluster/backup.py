@@ -9,10 +9,10 @@ from __future__ import annotations
 import base64
 import binascii
 
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, json_response
-from swarmlet.api.calls.fields import Fields
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
+from swarmlet.fields.reader import Fields
 
 FILE_BYTES_MAX = 512 * 1024 * 1024
 PASSPHRASE_HEADER = "x-passphrase"

@@ -1,23 +1,22 @@
-"""The tasks of services as a person is to see them: with what ended before, and what comes next.
+"""The tasks of services as `service ps` lists them, with earlier containers and the next start.
 
-Pure. A node starts again what ends there, and the state knows nothing of it. Here each container
-that ended is a row of its own, as a task that was replaced is one with Docker. A task that runs
-says so only if it does: not while it waits for its next start or for a node that is away, nor in
+Pure. A node restarts containers that end there, and the cluster's state does not record it. Here
+each container that ended has a row of its own, as a replaced task has with Docker. A task is shown
+as running only if it does: not while it waits for its next start or for a node that is away, nor in
 the middle of a crash loop without a word about that.
 """
 
 from __future__ import annotations
 
 import dataclasses
-import hashlib
 import math
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 
 from swarmlet.docker.ages import human_age
-from swarmlet.manager.changes import ID_ALPHABET, ID_CHARACTERS
 from swarmlet.manager.hosts import name_of
 from swarmlet.manager.orchestrator import tried_again_at
+from swarmlet.manager.reaper import history_limit
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Desired,
@@ -30,10 +29,11 @@ from swarmlet.model import (
     Replicated,
     ReplicatedJob,
     Task,
-    TaskId,
     TaskState,
     last_words,
 )
+from swarmlet.model.identifiers import row_id
+from swarmlet.quickclass import dataclass
 
 #: Ends in a row that make a loop.
 LOOP_ENDS = 3
@@ -54,7 +54,7 @@ class Row:
 
 
 def rows_of(view: View, tasks: Iterable[Task], *, masked: bool = False) -> Iterator[Row]:
-    """*tasks* has all of each service that it has any of. *masked*: reasons quote no logs."""
+    """*tasks* has all tasks of a service, or none. *masked*: reasons quote no logs."""
     places: dict[tuple[str, object], list[Task]] = {}
     for task in tasks:
         places.setdefault((task.service, task.place), []).append(task)
@@ -69,14 +69,16 @@ def rows_of(view: View, tasks: Iterable[Task], *, masked: bool = False) -> Itera
             yield Row(listed, _seen(view, task, mine, masked=masked), task.id)
 
 
-def row_id(container: str) -> TaskId:
-    """An id for the row of a task's earlier container: the same each time, and like any other."""
-    number = int.from_bytes(hashlib.sha256(container.encode()).digest(), "big")
-    characters = []
-    for _ in range(ID_CHARACTERS):
-        number, place = divmod(number, len(ID_ALPHABET))
-        characters.append(ID_ALPHABET[place])
-    return TaskId("".join(characters))
+def recent(view: View, rows: Sequence[Row]) -> list[Row]:
+    """*rows* without the oldest containers, where more have ended than the history may have."""
+    ended = Counter((row.task.service, row.task.place) for row in rows if row.task.outcome)
+    gone = set()
+    for row in sorted((row for row in rows if row.is_past), key=lambda row: row.task.created_at):
+        place = row.task.service, row.task.place
+        if ended[place] > history_limit(view.state, row.task.service):
+            ended[place] -= 1
+            gone.add(row.source)
+    return [row for row in rows if not (row.is_past and row.source in gone)]
 
 
 def _past(task: Task, end: End, began: float) -> Row:
@@ -84,7 +86,8 @@ def _past(task: Task, end: End, began: float) -> Row:
         state = TaskState.SHUTDOWN
     else:
         state = TaskState.FAILED if end.error else TaskState.COMPLETE
-    tail = (end.last_words,) if end.last_words else ()
+    # What it wrote last says why it ended, if no user did that.
+    tail = (end.last_words,) if end.last_words and not end.by_hand else ()
     message = "finished" if state is TaskState.COMPLETE else state.name.lower()
     outcome = Outcome(
         state=state,
@@ -152,7 +155,7 @@ def _seen(view: View, task: Task, siblings: list[Task], *, masked: bool) -> Obse
 
 
 def _away(view: View, task: Task, node: Node, siblings: Sequence[Task]) -> Observation:
-    """Nobody knows how *task* is: say what becomes of it."""
+    """The state of *task* is unknown: say what becomes of it."""
     name = name_of(node)
     state, message = TaskState.ORPHANED, "its node is down"
     is_replaced = any(
@@ -164,7 +167,7 @@ def _away(view: View, task: Task, node: Node, siblings: Sequence[Task]) -> Obser
         error = f"moved off node {name}" if is_replaced else f"stops when node {name} is back"
         error += ", which is down"
     elif is_replaced:
-        error = f"node {name} is down; another task is to take the place of this one"
+        error = f"node {name} is down; another task will replace this one"
     elif due is not None:
         error = f"node {name} is down; started elsewhere {_in_time(due - view.now)}"
     else:
@@ -218,6 +221,7 @@ def _ends_before(
         and other.created_at < task.created_at
     ]
     count = seen.attempt + (seen.restarts_at > 0) + len(failed)
+    count -= sum(end.by_hand for end in seen.ends)
     for other in failed:
         known = view.observations.get(other.id)
         count += known.attempt if known is not None else 0

@@ -12,14 +12,13 @@ import time
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 import trio
 
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed
-from swarmlet.api.calls.fields import parse_timestamp, timestamp
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.calls.upstream import Broken, Upstream
 from swarmlet.api.cluster.lookup import find_row, find_service
 from swarmlet.api.containers.logoptions import (
@@ -31,13 +30,16 @@ from swarmlet.api.containers.logoptions import (
 from swarmlet.api.containers.queries import containers_of_task, open_logs
 from swarmlet.api.convert.node import node_name
 from swarmlet.docker.multiplexing import STDERR, BadFrame, FrameReader, LogPlace, content_type
+from swarmlet.docker.times import parse_timestamp, timestamp
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.view import View
-from swarmlet.model import Node, Service, Task, TaskId
+from swarmlet.model import CONTAINER_NAME, NAMESPACE, Node, Service, Task, TaskId
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.state import ClusterState
 from swarmlet.waiting import wait_any
 
-#: For a node to answer, and for its next line when it is not followed.
+#: A node's time to answer, and to send the next line when its log is not followed.
 NODE_SECONDS = 5.0
 #: Sent at once: a send for each line would take a hundred times as long as reading it.
 SEND_BYTES = 64 * 1024
@@ -51,6 +53,8 @@ ORDER_SECONDS = 0.2
 NEW_TASKS_SECONDS = 1.0
 
 PREFIX = "com.docker.swarm."
+#: In the details of a line: the companion that wrote it.
+CONTAINER = "swarmlet.container"
 #: Why a source has nothing to read; the cluster may have kept its last lines.
 NO_CONTAINER = "its node has no container of the task"
 
@@ -67,14 +71,16 @@ class NoContainer(Exception):
 
 
 class Source:
-    """The lines of one task, in their order; they come in pieces.
+    """The lines of one container of a task, in their order; they come in pieces.
 
-    Its node knows what is asked for as *id_*: the task, or one of the containers that it had.
+    Its node knows what is asked for as *id_*: the task, or one of the containers that it had. With
+    a *name* it is the companion of that name.
     """
 
-    def __init__(self, task: Task, id_: str) -> None:
+    def __init__(self, task: Task, id_: str, name: str = "") -> None:
         self.task = task
         self.id = id_
+        self.name = name
         self.is_over = False
         self.empty_since = float("inf")
         self.sender, self._receiver = trio.open_memory_channel[Sequence[Line]](SOURCE_PIECES_MAX)
@@ -200,8 +206,12 @@ class ServiceLogs:
         """*of*: the one container of a single task that is meant."""
         async with trio.open_nursery() as nursery:
             self._asked.update(task.id for task in tasks)
-            for task in tasks[:SOURCES_MAX]:
-                self._start(nursery, task, of)
+            shown = 0
+            for task in tasks:
+                if len(self._merge) >= SOURCES_MAX:
+                    break
+                self._start(nursery, task, "" if of == task.id else of)
+                shown += 1
             if self._options.follow and self._service is not None:
                 nursery.start_soon(self._watch_for_tasks, nursery)
             else:
@@ -210,22 +220,28 @@ class ServiceLogs:
             while True:
                 while len(waiting) < SEND_BYTES and (merged := self._merge.take()) is not None:
                     source, line = merged
-                    waiting += self._write(source.task, line)
+                    waiting += self._write(source.task, line, source.name)
                 if waiting:
                     await send(bytes(waiting))
                     waiting.clear()
                 elif not await self._merge.wait():
                     break
             nursery.cancel_scope.cancel()
-        if len(tasks) > SOURCES_MAX:
-            text = f"warning: only the newest {SOURCES_MAX} of {len(tasks)} tasks are shown\n"
+        if shown < len(tasks):
+            text = f"warning: only the newest {shown} of {len(tasks)} tasks are shown\n"
             await send(self._write(tasks[0], Line(timestamp(time.time()), "stderr", text.encode())))
 
     def _start(self, nursery: trio.Nursery, task: Task, of: str = "") -> None:
         self._asked.add(task.id)
-        source = Source(task, of or task.id)
-        self._merge.add(source)
-        nursery.start_soon(self._fill, source)
+        for name in [""] if of else self._chosen(task):
+            source = Source(task, of or task.id, name)
+            self._merge.add(source)
+            nursery.start_soon(self._fill, source)
+
+    def _chosen(self, task: Task) -> list[str]:
+        """The containers of *task* that are asked for; "" is its own."""
+        names = names_of(self._call.view.state, task)
+        return [own for own, said in names.items() if self._options.container in (None, "", said)]
 
     async def _watch_for_tasks(self, nursery: trio.Nursery) -> None:
         """Follow also the tasks that come later: replacements, and more replicas."""
@@ -254,7 +270,7 @@ class ServiceLogs:
                 if problem:
                     await self._explain(source, problem)
             except trio.BrokenResourceError:
-                return  # nobody merges any more
+                return  # the merge has ended
 
     async def _fill_once(self, source: Source) -> str:
         """Send what is new of the task; return why it ended too soon, "" at its proper end."""
@@ -298,7 +314,7 @@ class ServiceLogs:
         """
         view = self._call.view
         task = view.state.tasks.get(source.task.id)
-        if task is None or source.id != task.id:
+        if task is None or source.id != task.id or source.name:
             return
         kept_of = view.status_of(task)
         at = timestamp(kept_of.at)
@@ -323,6 +339,7 @@ class ServiceLogs:
         if source.place.time:
             since = parse_timestamp(source.place.time, "since")
             options = replace(options, since=since, tail=None)
+        options = replace(options, container=source.name)
         own = self._call.node.status.node_id
         read = self._read_here if source.task.node == own else self._read_there
         return read(source, options)
@@ -330,13 +347,17 @@ class ServiceLogs:
     async def _read_here(
         self, source: Source, options: LogOptions
     ) -> AsyncGenerator[list[Line], None]:
-        states = containers_of_task(self._call.node, source.id)
+        states = containers_of_task(self._call.node, source.id, source.name)
         if not states:
             raise NoContainer
         for log in await open_logs(self._call.node, states, options):
             async with aclosing(log) as pieces:
                 async for piece in pieces:
-                    yield [Line(line.time_text, line.stream, line.data) for line in piece]
+                    yield [
+                        Line(time_text, stream, line)
+                        for stream, time_text, lines in piece
+                        for line in lines
+                    ]
 
     async def _read_there(
         self, source: Source, options: LogOptions
@@ -369,17 +390,20 @@ class ServiceLogs:
             with trio.CancelScope(shield=True):
                 await upstream.aclose()
 
-    def _write(self, task: Task, line: Line) -> bytes:
+    def _write(self, task: Task, line: Line, name: str = "") -> bytes:
         details = {
             f"{PREFIX}node.id": task.node,
             f"{PREFIX}service.id": task.service,
             f"{PREFIX}task.id": task.id,
+            **({CONTAINER: name} if name else {}),
         }
+        # Docker's client knows of one container in a task, and says nothing of others.
+        mark = f"{name} | " if name and self._options.container is None else ""
         return write_line(
             self._options,
             line.stream,
             line.time_text,
-            line.data,
+            mark.encode() + line.data,
             details=details,
             terminal=self._terminal,
         )
@@ -389,6 +413,20 @@ def tasks_of(view: View, service: Service) -> list[Task]:
     """The tasks of *service* that ever had a node, newest first."""
     tasks = [t for t in view.state.tasks.values() if t.service == service.id and t.node]
     return sorted(tasks, key=lambda task: task.created_at, reverse=True)
+
+
+def names_of(state: ClusterState, task: Task) -> dict[str, str]:
+    """The containers of *task* as users choose them: by the name of a companion, or "" for its own.
+
+    That has the name that a manifest gave it, or else that of the service in its stack.
+    """
+    template, service = state.template_of(task), state.services.get(task.service)
+    if template is None or service is None:
+        return {"": ""}
+    stack = service.spec.labels.get(NAMESPACE, "")
+    usual = service.spec.name.removeprefix(f"{stack}_")
+    own = template.container.labels.get(CONTAINER_NAME, usual)
+    return {"": own, **{companion.name: companion.name for companion in template.companions}}
 
 
 def _described(node: Node | None, task: Task) -> str:
@@ -408,6 +446,10 @@ async def logs_of_task(call: Call) -> Answer:
 
 def _answer(call: Call, service: Service | None, tasks: list[Task], *, of: str = "") -> Answer:
     options = parse_log_options(call.request.query)
+    known = {name for task in tasks for name in names_of(call.view.state, task).values()}
+    if options.container and tasks and options.container not in known:
+        there = ", ".join(sorted(known))
+        raise ApiError(404, f"no container is called {options.container!r}; there are {there}")
     logs = ServiceLogs(call, options, service)
     terminal = logs.is_terminal(tasks)
     type_ = content_type(call.request.version, terminal=terminal)

@@ -31,7 +31,7 @@ def mask_template(task: TaskTemplate) -> TaskTemplate:
     if driver is not None:
         # splunk-token, awslogs-credentials: options of log drivers hold keys.
         driver = dataclasses.replace(driver, options=_mask_values(driver.options))
-    return dataclasses.replace(task, container=_mask_container(task.container), log_driver=driver)
+    return dataclasses.replace(task.changed_containers(_mask_container), log_driver=driver)
 
 
 def _mask_container(container: ContainerTemplate) -> ContainerTemplate:

@@ -13,31 +13,33 @@ import json
 from typing import Any
 
 from swarmlet.api.backend import LocalState
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
-from swarmlet.api.calls.fields import Fields, timestamp
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.gossipstate import GossipState, Member, MemberNews, UserNews
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.reader import Fields
+from swarmlet.streams.addresses import format_address
 
 
 async def list_members(call: Call) -> Answer:
-    return json_response([_write_member(m) for m in _neighbourhood(call).members()])
+    return json_response([_write_member(m) for m in _gossip_state(call).members()])
 
 
 async def show_gossip(call: Call) -> Answer:
-    return json_response(dict(_neighbourhood(call).counters()))
+    return json_response(dict(_gossip_state(call).counters()))
 
 
 async def show_settings(call: Call) -> Answer:
-    settings = _neighbourhood(call).settings()
+    settings = _gossip_state(call).settings()
     return json_response([{"Knob": s.knob, "Value": s.value, "Origin": s.origin} for s in settings])
 
 
 async def monitor(call: Call) -> Answer:
-    neighbourhood = _neighbourhood(call)
+    gossip_state = _gossip_state(call)
 
     async def produce(send: Send) -> None:
-        async with neighbourhood.watch() as stream:
+        async with gossip_state.watch() as stream:
             async for news in stream:
                 await send(json.dumps(_write_news(news)).encode() + b"\n")
 
@@ -49,13 +51,13 @@ async def broadcast(call: Call) -> Answer:
     name, payload = fields.text("Name"), fields.blob("Payload")
     fields.done()
     try:
-        _neighbourhood(call).broadcast(name, payload)
+        _gossip_state(call).broadcast(name, payload)
     except ValueError as exc:
         raise ApiError(400, str(exc)) from exc
     return Response(200)
 
 
-def _neighbourhood(call: Call) -> GossipState:
+def _gossip_state(call: Call) -> GossipState:
     """What gossip knows; raises ApiError where there is none."""
     here = call.node.status
     if here.state is LocalState.INACTIVE:
@@ -66,7 +68,7 @@ def _neighbourhood(call: Call) -> GossipState:
         )
     if here.state is LocalState.ERROR:
         raise ApiError(503, f"This node cannot take part in its swarm: {here.error}")
-    return call.node.neighbourhood
+    return call.node.gossip_state
 
 
 def _write_member(member: Member) -> dict[str, Any]:
@@ -75,7 +77,7 @@ def _write_member(member: Member) -> dict[str, Any]:
         "ID": member.id,
         "Name": member.name,
         "State": member.state,
-        "Addr": f"{member.address}:{member.port}",
+        "Addr": format_address((member.address, member.port)),
         "Role": member.role,
         "Incarnation": member.incarnation,
         "Since": timestamp(member.since),
@@ -110,7 +112,7 @@ def _write_news(news: MemberNews | UserNews) -> dict[str, Any]:
         "Reason": news.reason,
         "By": news.by,
         "Incarnation": news.incarnation,
-        "Addr": f"{news.address}:{news.port}",
+        "Addr": format_address((news.address, news.port)),
     }
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarmlet.api.backend import NO_NODE
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.filters import (
     Filters,
+    check_values,
     matches_exactly,
     matches_labels,
     matches_prefix,
@@ -15,17 +17,18 @@ from swarmlet.api.calls.filters import (
 )
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.cluster.lookup import find_node
 from swarmlet.api.convert.node import read_node_spec, write_node
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.model import Node, NodeId
 
 FILTERS = ("id", "label", "membership", "name", "node.label", "role")
+VALUES = {"membership": "accepted|pending", "role": "manager|worker"}
 
 
 async def list_nodes(call: Call) -> Answer:
     filters = parse_filters(call.request.query, FILTERS)
+    check_values(filters, VALUES)
     view, leader = call.view, _leader(call)
     peers = _peers(call)
     nodes = [node for node in view.state.nodes.values() if _matches(node, filters)]
@@ -54,12 +57,12 @@ async def remove_node(call: Call) -> None:
 
 
 def _leader(call: Call) -> NodeId:
-    """This node, unless it answers because nobody leads."""
+    """This node, unless it answers because there is no leader."""
     return call.node.status.node_id if call.known is None else NO_NODE
 
 
 def _peers(call: Call) -> Mapping[int, RaftPeer]:
-    """The managers as the leader sees them; while nobody leads, by whether they answer."""
+    """The managers as the leader sees them; without a leader, by whether they answer."""
     if call.known is None:
         return call.node.recovery.peers()
     return {

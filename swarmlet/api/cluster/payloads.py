@@ -9,17 +9,18 @@ import base64
 from typing import Any, Generic
 
 from swarmlet.agent.templates import check_content
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
-from swarmlet.api.calls.fields import Fields, timestamp
 from swarmlet.api.calls.filters import matches_labels, matches_part, matches_prefix, parse_filters
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.cluster.lookup import error_of, find_payload
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
 from swarmlet.manager.payloads import TEMPLATINGS, P
 from swarmlet.manager.view import View
-from swarmlet.model import Config, Secret
-from swarmlet.model.validation import SpecError
+from swarmlet.model import CERTIFICATE, Config, Secret
 
 FILTERS = ("id", "label", "name", "names")
 
@@ -42,7 +43,9 @@ class Payloads(Generic[P]):
             and matches_labels(filters, "label", row.labels)
         ]
         rows.sort(key=lambda row: row.name)
-        return json_response([self._write(call, row, view) for row in rows])
+        # Ours: the contents of many are long, and not always asked for.
+        brief = call.request.query.flag("brief")
+        return json_response([self._write(call, row, view, brief=brief) for row in rows])
 
     async def create(self, call: Call) -> None:
         fields = Fields(await call.request.body.json())
@@ -78,9 +81,9 @@ class Payloads(Generic[P]):
     def _find(self, call: Call) -> P:
         return find_payload(call.view.state, self._cls, call.params["id"])
 
-    def _write(self, call: Call, row: P, view: View) -> dict[str, Any]:
+    def _write(self, call: Call, row: P, view: View, *, brief: bool = False) -> dict[str, Any]:
         spec: dict[str, Any] = {"Name": row.name, "Labels": dict(row.labels)}
-        if isinstance(row, Config) and not call.masked:
+        if isinstance(row, Config) and not (call.masked or brief):
             spec["Data"] = base64.b64encode(row.data).decode()
         if row.templating:
             spec["Templating"] = {"Name": row.templating}
@@ -105,7 +108,7 @@ class Payloads(Generic[P]):
 
 
 def _read_templating(fields: Fields) -> str:
-    """The language of a content that is a template; "" if it is none."""
+    """The language of a content that is a template; "" for plain text."""
     templating = fields.child("Templating")
     if templating is None:
         return ""
@@ -114,4 +117,19 @@ def _read_templating(fields: Fields) -> str:
     return name
 
 
-ROUTES = (*Payloads(Secret).routes(), *Payloads(Config).routes())
+async def certificates(call: Call) -> Answer:
+    """With their keys, the newest first: what an ingress on a manager needs of the secrets."""
+    found = [
+        row for row in call.view.state.rows(Secret.table).values() if CERTIFICATE in row.labels
+    ]
+    found.sort(key=lambda row: row.created_at, reverse=True)
+    return json_response(
+        [{"Name": row.name, "Data": base64.b64encode(row.data).decode()} for row in found]
+    )
+
+
+ROUTES = (
+    *Payloads(Secret).routes(),
+    *Payloads(Config).routes(),
+    Route("GET", "/swarmlet/certificates", certificates, Right.MANAGE),
+)

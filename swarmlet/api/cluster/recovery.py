@@ -10,9 +10,9 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Any
 
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, Response, json_response
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.raftstate import RaftState
 
 

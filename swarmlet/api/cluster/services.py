@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import dataclasses
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from swarmlet.agent.checking import check_asked
 from swarmlet.agent.standalone.names import generate
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.filters import (
     Filters,
@@ -18,7 +20,6 @@ from swarmlet.api.calls.filters import (
 )
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.masking import mask_service
 from swarmlet.api.convert.service import read_service_spec, write_service
@@ -67,14 +68,13 @@ async def list_services(call: Call) -> Answer:
 
 
 async def create_service(call: Call) -> Sequence[str]:
-    body = await call.request.body.json()
-    if isinstance(body, dict) and not body.get("Name"):
+    spec = read_service_spec(await call.request.body.json())
+    if not spec.name:
         taken = {service.spec.name for service in call.view.state.services.values()}
-        body["Name"] = generate(taken, secrets.SystemRandom())
-    spec = read_service_spec(body)
+        spec = dataclasses.replace(spec, name=generate(taken, secrets.SystemRandom()))
     check_asked(spec)
     control = call.control
-    control.see_own_host(await call.node.local.networks.look_around())
+    control.see_own_host(await call.node.standalone.networks.look_around())
     await control.create_service(
         spec, registry_auth=_registry_auth(call), ask_registry=_asks_registry(call, spec)
     )
@@ -131,8 +131,8 @@ async def remove_service(call: Call) -> None:
 def _asks_registry(call: Call, spec: ServiceSpec) -> bool:
     """Whether the image's registry says what its tag means; `--no-resolve-image` of our client.
 
-    Docker's asks it through /distribution and sends the digest. Where there is none it was told not
-    to ask, or had no answer.
+    Docker's client asks it through /distribution and sends the digest. Without a digest the client
+    was told not to ask, or got no answer.
     """
     if call.request.headers.get("user-agent", "").startswith("Docker-Client/"):
         return False
@@ -184,7 +184,9 @@ def service_status(service: Service, tasks: Iterable[Task], view: View) -> dict[
 def _write(
     service: Service, view: View, warnings: Sequence[str] = (), *, masked: bool
 ) -> dict[str, Any]:
-    document = write_service(mask_service(service) if masked else service, warnings)
+    document = write_service(
+        mask_service(service) if masked else service, view.state.networks, warnings
+    )
     return document | error_of(service, view)
 
 

@@ -1,4 +1,4 @@
-"""/swarm: init, join, leave, unlock, settings and join tokens; and ours beside it under /swarmlet.
+"""/swarm: settings and join tokens; and ours beside it under /swarmlet.
 
 GET  /swarmlet/cluster  what every node may know of the swarm: its record and its counts
 """
@@ -7,19 +7,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmlet.api.backend import LocalState, LocalStatus
-from swarmlet.api.calls.exchange import Answer, ApiError, Response, json_response
-from swarmlet.api.calls.fields import Fields
+from swarmlet.api.calls.call import Call, Route
+from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.cluster import members, tokens
-from swarmlet.api.convert.swarm import (
-    read_cluster_spec,
-    read_init,
-    read_join,
-    write_cluster,
-)
+from swarmlet.api.convert.cluster import write_cluster
+from swarmlet.api.convert.swarm import read_cluster_spec
 from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, Role
@@ -33,26 +27,6 @@ async def inspect_swarm(call: Call) -> Answer:
         "Manager": control.token(Role.MANAGER),
     }
     return json_response(document)
-
-
-async def init_swarm(call: Call) -> Answer:
-    request = read_init(await call.request.body.json())
-    _refuse_second(call.node.status, "init")
-    return json_response(await call.node.init(request))
-
-
-async def join_swarm(call: Call) -> Answer:
-    request = read_join(await call.request.body.json())
-    _refuse_second(call.node.status, "join")
-    await call.node.join(request)
-    return Response(200)
-
-
-async def leave_swarm(call: Call) -> Answer:
-    if not call.node.status.in_swarm:
-        raise ApiError(503, "This node is not part of a swarm.")
-    await call.node.leave(force=call.request.query.flag("force"))
-    return Response(200)
 
 
 async def update_swarm(call: Call) -> None:
@@ -85,13 +59,6 @@ async def unlock_key(call: Call) -> Answer:
     return json_response({"UnlockKey": call.control.unlock_key()})
 
 
-async def unlock_swarm(call: Call) -> Answer:
-    fields = Fields(await call.request.body.json())
-    key = fields.text("UnlockKey")
-    await call.node.unlock(key)
-    return Response(200)
-
-
 async def inspect_cluster(call: Call) -> Answer:
     return json_response(cluster_summary(call.view))
 
@@ -112,27 +79,8 @@ def _cluster(view: View) -> Cluster:
     return cluster
 
 
-def _refuse_second(here: LocalStatus, verb: str) -> None:
-    if here.state in (LocalState.ACTIVE, LocalState.ERROR, LocalState.LOCKED):
-        raise ApiError(
-            503,
-            f"This node is already part of a swarm, so it cannot {verb} another one; "
-            "`swarmlet leave` takes it out (--force on a manager).",
-        )
-    if here.state is LocalState.PENDING:
-        raise ApiError(
-            503,
-            "This node is already joining a swarm or looking for its managers; see "
-            "`swarmlet info`, or `swarmlet leave --force` to give that up.",
-        )
-
-
 ROUTES = (
     Route("GET", "/swarm", inspect_swarm, Right.MANAGE),
-    Route("POST", "/swarm/init", init_swarm, Right.HOST),
-    Route("POST", "/swarm/join", join_swarm, Right.HOST),
-    Route("POST", "/swarm/leave", leave_swarm, Right.HOST),
-    Route("POST", "/swarm/unlock", unlock_swarm, Right.HOST),
     Route("GET", "/swarm/unlockkey", unlock_key, Right.MANAGE),
     Route("POST", "/swarm/update", Once(update_swarm), Right.MANAGE),
     Route("GET", "/swarmlet/cluster", inspect_cluster, Right.READ),

@@ -7,6 +7,7 @@ from typing import Any
 
 import trio
 
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.filters import (
     Filters,
@@ -17,8 +18,7 @@ from swarmlet.api.calls.filters import (
     wants_true,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
-from swarmlet.api.cluster.history import Row, rows_of
+from swarmlet.api.cluster.history import Row, recent, rows_of
 from swarmlet.api.cluster.lookup import find_node, find_row, find_service
 from swarmlet.api.cluster.masking import mask_template
 from swarmlet.api.convert.service import write_task_template
@@ -30,7 +30,7 @@ from swarmlet.model import Task
 from swarmlet.state import ClusterState
 
 FILTERS = ("_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service")
-#: Written before others have their turn: some milliseconds of work.
+#: Rows written before other work has its turn: some milliseconds.
 ROWS_AT_ONCE = 100
 DESIRED_STATES = ("accepted", "complete", "ready", "remove", "running", "shutdown")
 
@@ -48,7 +48,7 @@ async def list_tasks(call: Call) -> Answer:
         for task in (*view.state.tasks.values(), *view.unmade_tasks())
         if matches_exactly(filters, "service", task.service)
     ]
-    listed = rows_of(view, candidates, masked=call.masked)
+    listed = recent(view, list(rows_of(view, candidates, masked=call.masked)))
     rows = [row for row in listed if _matches(row.task, filters, view.state)]
     writer = _Writer(view, [row.task for row in rows], masked=call.masked)
     documents = []
@@ -66,7 +66,7 @@ async def inspect_task(call: Call) -> Answer:
 
 
 class _Writer:
-    """Writes tasks as of one moment, and only once what all tasks of a service have alike."""
+    """Writes tasks as of one moment; what all tasks of a service share is written once."""
 
     def __init__(self, view: View, tasks: Sequence[Task], *, masked: bool) -> None:
         self._view = view
@@ -95,7 +95,8 @@ class _Writer:
 def _resolve(filters: Filters, state: ClusterState) -> Filters:
     """Turn names of services and nodes into ids.
 
-    What does not exist may have: the id of a removed service still finds its last tasks.
+    An id that is not found stays as it is if tasks have it: those of a removed service are listed.
+    Raises NotFound for any other node, as Docker does.
     """
     resolved = dict(filters)
     for name, find in (("service", find_service), ("node", find_node)):
@@ -106,6 +107,8 @@ def _resolve(filters: Filters, state: ClusterState) -> Filters:
             try:
                 ids.append(find(state, reference).id)
             except NotFound:
+                if name == "node" and all(task.node != reference for task in state.tasks.values()):
+                    raise
                 ids.append(reference)
         resolved[name] = tuple(ids)
     return resolved
@@ -118,15 +121,18 @@ def _matches(task: Task, filters: Filters, state: ClusterState) -> bool:
     ):
         return False
     name = task_name(task, service)
-    container_labels = {}
-    if filters.get("label") and (template := state.template_of(task)) is not None:
-        container_labels = dict(template.container.labels)
+    labels: dict[str, str] = {}
+    if filters.get("label"):
+        # The service's, as with Docker; of one that was removed only its containers' are known.
+        template = state.template_of(task)
+        labels |= template.container.labels if template is not None else {}
+        labels |= service.spec.labels if service is not None else {}
     return (
         matches_exactly(filters, "node", task.node)
         and matches_exactly(filters, "desired-state", desired_of(task, service))
         and matches_prefix(filters, "id", task.id)
         and matches_prefix(filters, "name", name)
-        and matches_labels(filters, "label", container_labels)
+        and matches_labels(filters, "label", labels)
         and matches_exactly(filters, "runtime", "container")
     )
 

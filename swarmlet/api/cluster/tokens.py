@@ -7,12 +7,13 @@ DELETE /swarmlet/tokens/{id}   take one back
 
 from __future__ import annotations
 
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, json_response
-from swarmlet.api.calls.fields import Fields, timestamp
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.cluster.lookup import find_token
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.reader import Fields
 from swarmlet.manager.errors import SpecError
 from swarmlet.model import Role
 

@@ -7,12 +7,12 @@ from contextlib import aclosing
 import trio
 
 from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, RawStream, Upgraded
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.calls.websocket import WebSocketStream, accept
-from swarmlet.api.containers.found import Found, find_container
-from swarmlet.api.containers.logoptions import LogOptions, write_lines
+from swarmlet.api.containers.found import Found, find_container, tell
+from swarmlet.api.containers.logoptions import LogOptions, write_entries
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import Wanted, carry, read_keys
 from swarmlet.docker.multiplexing import content_type
@@ -21,7 +21,7 @@ from swarmlet.runtime.sessions import Session
 
 
 async def attach_websocket(call: Call) -> Answer:
-    """The same for a browser: a message for each piece of output, without frames of ours."""
+    """The same for a browser: a message for each piece of output, without Docker's frames."""
     headers = accept(call.request)
     attached = await attach_container(call, framed=False)
     assert isinstance(attached, Upgraded)
@@ -35,7 +35,7 @@ async def attach_websocket(call: Call) -> Answer:
 
 
 async def attach_container(call: Call, *, framed: bool = True) -> Answer:
-    """Of a container that was not started yet, the streams of its next run, from its first byte.
+    """Attach; if the container was not started yet, to its next run, from the first byte.
 
     *framed*: without a terminal the outputs come in frames, which tell them apart.
     """
@@ -52,8 +52,8 @@ async def attach_container(call: Call, *, framed: bool = True) -> Answer:
         stderr=query.flag("stderr"),
         # Others may go on typing, unless it was said that one input is all there is.
         ends_input=once and query.flag("stdin"),
-        keys=keys if found.terminal else b"",
-        framed=framed and not found.terminal,
+        keys=keys if found.config.tty else b"",
+        framed=framed and not found.config.tty,
     )
     session = None
     if wants_stream and found.runs:
@@ -66,21 +66,20 @@ async def attach_container(call: Call, *, framed: bool = True) -> Answer:
         if not wants_stream:
             return
         if session is None:
-            if found.local is None:
+            if found.standalone is None:
                 return
             try:
-                session = await call.node.local.attach(found.local)
+                session = await call.node.standalone.attach(found.standalone)
             except NoSuch:
                 return  # it was removed before it ever ran
-        if found.local is not None:
-            call.node.local.tell(found.local, "attach")
+        tell(call.node, found, "attach")
         await _follow(call, found, session, wanted, raw)
 
     async def close() -> None:
         if session is not None:
             await session.aclose()
 
-    return Upgraded(run, content_type(call.request.version, terminal=found.terminal), close)
+    return Upgraded(run, content_type(call.request.version, terminal=found.config.tty), close)
 
 
 async def _follow(
@@ -90,16 +89,14 @@ async def _follow(
         end = await carry(raw, session, wanted)
     except RuntimeFailure:
         return  # it was removed: its streams are over
-    if end is None and found.local is not None:
-        call.node.local.tell(found.local, "detach")
+    if end is None:
+        tell(call.node, found, "detach")
 
 
 def _input_of(found: Found) -> tuple[bool, bool]:
-    """Whether it takes input, and whether that ends with its first giver."""
-    if found.local is not None:
-        config = found.local.record.config
-        return config.open_stdin, config.stdin_once and not config.tty
-    return found.state is not None and found.state.spec.process.stdin, False
+    """Whether it takes input, and whether that ends with the first client that gives any."""
+    config = found.config
+    return config.open_stdin, config.stdin_once and not config.tty
 
 
 async def _replay(call: Call, found: Found, wanted: Wanted, raw: RawStream) -> None:
@@ -108,7 +105,7 @@ async def _replay(call: Call, found: Found, wanted: Wanted, raw: RawStream) -> N
     log = call.node.supervisor.logs(found.id, stdout=wanted.stdout, stderr=wanted.stderr)
     async with aclosing(log) as pieces:
         async for piece in pieces:
-            await raw.send_all(write_lines(LogOptions(), piece, {}, terminal=not wanted.framed))
+            await raw.send_all(write_entries(LogOptions(), piece, {}, terminal=not wanted.framed))
     await trio.lowlevel.checkpoint()
 
 

@@ -11,13 +11,16 @@ A container of another node is asked for there: what was made there is known by 
 from __future__ import annotations
 
 import dataclasses
-import errno
+import posixpath
+from contextlib import suppress
 from typing import Any
 
 import trio
 
 from swarmlet.agent.building import all_capabilities, exec_env
+from swarmlet.agent.standalone.errors import NoSuch, command_failure, exec_refusal
 from swarmlet.agent.standalone.records import CONSOLE
+from swarmlet.api.calls.call import Call, Handler, Route
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
@@ -26,23 +29,20 @@ from swarmlet.api.calls.exchange import (
     Upgraded,
     json_response,
 )
-from swarmlet.api.calls.fields import Fields
 from swarmlet.api.calls.proxy import forward
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Handler, Route
 from swarmlet.api.containers.exectable import Exec
-from swarmlet.api.containers.found import find_container
+from swarmlet.api.containers.found import find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import CHUNK_BYTES, Wanted, carry, read_keys
 from swarmlet.api.convert.create import CONSOLE_SIDE_MAX, read_console
-from swarmlet.docker.multiplexing import STDERR, content_type, encode_frame
+from swarmlet.docker.multiplexing import STDOUT, content_type, encode_frame
+from swarmlet.fields.reader import Fields
 from swarmlet.manager.errors import SpecError
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import User
 from swarmlet.runtime.state import ExitStatus
-
-NOT_EXECUTABLE, NOT_FOUND = 126, 127
 
 
 async def create_exec(call: Call) -> Answer:
@@ -66,7 +66,7 @@ async def create_exec(call: Call) -> Answer:
         own,
         args=args,
         env=exec_env(own, env, terminal=terminal),
-        cwd=cwd or own.cwd,
+        cwd=posixpath.normpath(cwd or own.cwd),
         terminal=terminal,
         console_rows=rows,
         console_columns=columns,
@@ -82,8 +82,7 @@ async def create_exec(call: Call) -> Answer:
         keys=keys if terminal else b"",
         privileged=privileged,
     )
-    if found.local is not None:
-        call.node.local.tell(found.local, f"exec_create: {' '.join(args)}", execID=exec_.id)
+    tell(call.node, found, f"exec_create: {' '.join(args)}", execID=exec_.id)
     return json_response({"Id": exec_.id}, 201)
 
 
@@ -110,8 +109,8 @@ async def start_exec(call: Call) -> Answer:
         try:
             session = await _begin(call, exec_)
         except RuntimeFailure as failure:
-            text = f"{failure}\r\n".encode()
-            await raw.send_all(encode_frame(STDERR, text) if framed else text)
+            text = f"{exec_refusal(failure, exec_.process.args[0])}\r\n".encode()
+            await raw.send_all(encode_frame(STDOUT, text) if framed else text)
             return
         if not (exec_.with_stdin or any(exec_.outputs)):
             call.start_soon(_drain, call, exec_, session)
@@ -143,7 +142,7 @@ async def _begin(call: Call, exec_: Exec) -> Session:
     try:
         session = await call.node.supervisor.exec(exec_.container, process, exec_id=exec_.id)
     except RuntimeFailure as failure:
-        exec_.exit = ExitStatus(_code_of(failure))
+        exec_.exit = ExitStatus(command_failure(failure)[1])
         raise
     if exec_.process is not process:  # its terminal got another size while it was made
         session.resize(exec_.process.console_rows, exec_.process.console_columns)
@@ -159,7 +158,7 @@ async def _let_go(exec_: Exec, session: Session) -> None:
 
 
 async def _drain(call: Call, exec_: Exec, session: Session) -> None:
-    """Nobody looks at what a detached exec writes, and it must not hang for that."""
+    """Discard what a detached exec writes, so that it does not block on a full pipe."""
     async with session, trio.open_nursery() as nursery:
 
         async def drain(stream: trio.abc.ReceiveStream) -> None:
@@ -178,19 +177,12 @@ async def _drain(call: Call, exec_: Exec, session: Session) -> None:
 
 
 def _tell(call: Call, exec_: Exec, action: str) -> None:
-    local = call.node.local.containers.get(exec_.container)
-    if local is None:
-        return
     if action == "exec_start":
         action = f"exec_start: {' '.join(exec_.process.args)}"
     more = {"exitCode": str(exec_.exit.code)} if exec_.exit is not None else {}
-    call.node.local.tell(local, action, execID=exec_.id, **more)
-
-
-def _code_of(failure: RuntimeFailure) -> int:
-    """Docker's: 127 for a command that is not there, 126 for all else, such as an unknown user."""
-    missing = failure.step == "execute" and failure.errno == errno.ENOENT
-    return NOT_FOUND if missing else NOT_EXECUTABLE
+    with suppress(NoSuch):  # it may be gone meanwhile
+        found = find_container(call.node, exec_.container)
+        tell(call.node, found, action, execID=exec_.id, **more)
 
 
 def terminal_size(call: Call) -> tuple[int, int]:

@@ -6,8 +6,8 @@ import secrets
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.api.calls.exchange import ApiError
-from swarmlet.manager.errors import NotFound
 from swarmlet.model import NodeId
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ class ExecTable:
     def find(self, id_: str) -> Exec:
         exec_ = self._execs.get(id_)
         if exec_ is None:
-            raise NotFound("exec", id_)
+            raise NoSuch("exec instance", id_)
         return exec_
 
     def of_container(self, container: str) -> list[str]:

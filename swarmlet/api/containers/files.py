@@ -11,11 +11,11 @@ from __future__ import annotations
 import base64
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
 from typing import TYPE_CHECKING
 
-from swarmlet.agent.building import as_image, task_as_image
+from swarmlet.agent.building import as_image
 from swarmlet.agent.standalone.rootfs import Subject
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
@@ -26,11 +26,11 @@ from swarmlet.api.calls.exchange import (
     json_response,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
-from swarmlet.api.containers.found import Found, find_container
+from swarmlet.api.containers.found import Found, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.commit import with_given
 from swarmlet.images.reference import parse_reference
+from swarmlet.images.whole import complete_image
 
 if TYPE_CHECKING:
     from swarmlet.agent.standalone.archives import PathStat
@@ -41,12 +41,12 @@ STAT_HEADER = "X-Docker-Container-Path-Stat"
 
 @asynccontextmanager
 async def _files(call: Call, found: Found, *, writes: bool = False) -> AsyncIterator[Subject]:
-    if found.local is not None:
-        async with call.node.local.files(found.local, writes=writes) as subject:
+    if found.standalone is not None:
+        async with call.node.standalone.files(found.standalone, writes=writes) as subject:
             yield subject
     else:
         assert found.state is not None
-        yield call.node.local.files_of_task(found.state)
+        yield call.node.standalone.files_of_task(found.state)
 
 
 def _path(call: Call) -> str:
@@ -63,7 +63,7 @@ def _stat_header(found: PathStat) -> Headers:
 
 
 async def stat_archive(call: Call) -> Answer:
-    from swarmlet.agent.standalone import archives  # only who copies pays for it
+    from swarmlet.agent.standalone import archives  # loaded only for a copy
 
     async with _files(call, find_container(call.node, call.params["id"])) as subject:
         found = await archives.stat_path(subject, _path(call))
@@ -80,7 +80,7 @@ async def get_archive(call: Call) -> Answer:
     async def produce(send: Send) -> None:
         async with _files(call, container) as subject:
             await archives.send_path(subject, path, send)
-        _tell(call, container, "archive-path")
+        tell(call.node, container, "archive-path")
 
     return Streamed(200, produce, _stat_header(found))
 
@@ -90,9 +90,7 @@ async def put_archive(call: Call) -> Answer:
 
     query = call.request.query
     container, path = find_container(call.node, call.params["id"]), _path(call)
-    user = ""
-    if query.flag("copyUIDGID") and container.local is not None:
-        user = container.local.record.config.user
+    user = container.config.user if query.flag("copyUIDGID") else ""
     async with _files(call, container, writes=True) as subject:
         await archives.receive_path(
             subject.view,
@@ -101,7 +99,7 @@ async def put_archive(call: Call) -> Answer:
             keep_kinds=query.flag("noOverwriteDirNonDir"),
             user=user,
         )
-    _tell(call, container, "extract-to-dir")
+    tell(call.node, container, "extract-to-dir")
     return Response(200)
 
 
@@ -113,7 +111,7 @@ async def export_container(call: Call) -> Answer:
     async def produce(send: Send) -> None:
         async with _files(call, container) as subject:
             await archives.send_root(subject.disk, send)
-        _tell(call, container, "export")
+        tell(call.node, container, "export")
 
     return Streamed(200, produce, (TAR,))
 
@@ -129,7 +127,6 @@ async def list_changes(call: Call) -> Answer:
 async def commit_container(call: Call) -> Answer:
     query = call.request.query
     container = find_container(call.node, query.text("container"))
-    local, state = container.local, container.state
     body = await call.request.body.json()
     repository, tag = query.text("repo"), query.text("tag")
     if tag and not repository:
@@ -138,35 +135,31 @@ async def commit_container(call: Call) -> Answer:
         parse_reference(f"{repository}:{tag}" if tag else repository) if repository else None
     )
     changes = [part for text in query.all("changes") for part in text.split("\n") if part]
-    engine = call.node.local
+    engine = call.node.standalone
+    await complete_image(call.node.images, container.record.image)
     async with AsyncExitStack() as stack:
-        if local is not None:
-            base, how = local.record.image, partial(as_image, local.record.config)
-            if query.flag("pause", True):
-                await stack.enter_async_context(engine.still(local))
-        else:
-            # It is not paused: the swarm would take it for one that hangs.
-            assert state is not None
-            base = call.node.images.resolve(container.image).digest
-            how = partial(task_as_image, state.spec)
+        # A task is not paused: the swarm would take it for one that hangs.
+        if container.standalone is not None and query.flag("pause", True):
+            await stack.enter_async_context(engine.still(container.standalone))
         subject = await stack.enter_async_context(_files(call, container))
         id_ = await engine.commit(
-            base,
+            container.record.image,
             subject,
-            lambda image: with_given(how(image), body),
+            lambda image: with_given(as_image(container.config, image), body),
             reference=reference,
             comment=query.text("comment"),
             author=query.text("author"),
             changes=changes,
         )
-    if local is not None:
-        engine.tell(local, "commit", comment=query.text("comment"), imageID=id_)
+    if reference:
+        call.node.events.tell("image", "tag", id_, {"name": reference.familiar})
+    more = {
+        "comment": query.text("comment"),
+        "imageID": id_,
+        "imageRef": reference.familiar if reference else "",
+    }
+    tell(call.node, container, "commit", **{key: text for key, text in more.items() if text})
     return json_response({"Id": id_}, 201)
-
-
-def _tell(call: Call, container: Found, action: str) -> None:
-    if container.local is not None:
-        call.node.local.tell(container.local, action)
 
 
 ROUTES = (

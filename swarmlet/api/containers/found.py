@@ -2,128 +2,150 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import field, replace
 
 from swarmlet.agent.building import MARK
-from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.container import TASK_ID, TASK_NAME, config_in
+from swarmlet.agent.entry import task_of
+from swarmlet.agent.health import Health, HealthLog
+from swarmlet.agent.standalone.container import Container, Phase
 from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.records import (
+    DEFAULT_NETWORK,
+    ContainerConfig,
+    ContainerRecord,
+    Ended,
+)
 from swarmlet.api.backend import LocalNode, LocalStatus, TaskContainer
-from swarmlet.api.convert.containers import STATES, TASK_ID, container_labels, container_name
+from swarmlet.images.errors import ImageError
+from swarmlet.images.reference import Digest
 from swarmlet.manager.errors import Ambiguous
-from swarmlet.runtime.state import ContainerState
+from swarmlet.quickclass import dataclass
+from swarmlet.runtime.state import ContainerState, Status
+
+PHASES = {
+    Status.CREATING: Phase.CREATED,
+    Status.CREATED: Phase.CREATED,
+    Status.RUNNING: Phase.RUNNING,
+    Status.PAUSED: Phase.PAUSED,
+    Status.EXITED: Phase.EXITED,
+    Status.REMOVING: Phase.REMOVING,
+}
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
-    """*state* is the supervisor's, which a container that was never started has none of; *local*
-    is there for one that was run by hand, *known* for a task's."""
+    """A container, a task's or one run by hand, as it was when it was looked up.
 
-    id: str
-    name: str
+    *state* is the supervisor's; a container that was never started has none. *standalone* is
+    there for one that was run by hand: only that can be started, changed and removed.
+    """
+
+    record: ContainerRecord
+    phase: Phase
+    runs: bool  # its process does, frozen or not
     state: ContainerState | None
-    known: TaskContainer | None = None
-    local: Container | None = None
+    is_up: bool  # its network is made: for itself, or for another one that shares it
+    address: str = ""  # its first; "" while it has none
+    health: HealthLog = field(default_factory=HealthLog)
+    error: str = ""  # why its last start failed
+    fault: str = ""  # what went wrong with it in the daemon
+    standalone: Container | None = None
 
     @property
-    def runs(self) -> bool:
-        if self.local is not None:
-            return self.local.runs
-        return self.state is not None and self.state.status.running
+    def id(self) -> str:
+        return self.record.id
+
+    @property
+    def name(self) -> str:
+        return self.record.name
+
+    @property
+    def config(self) -> ContainerConfig:
+        return self.record.config
 
     @property
     def status(self) -> str:
         """Docker's word for how it is."""
-        if self.local is not None:
-            return str(self.local.phase)
-        assert self.state is not None
-        return STATES[self.state.status]
+        return str(self.phase)
 
     @property
     def created_at(self) -> float:
-        if self.local is not None:
-            return self.local.record.created_at
-        assert self.state is not None
-        return self.state.created_at
-
-    @property
-    def image(self) -> str:
-        if self.local is not None:
-            return self.local.record.config.image
-        return self.known.image if self.known is not None else ""
-
-    @property
-    def labels(self) -> dict[str, str]:
-        if self.local is not None:
-            return dict(self.local.record.config.labels)
-        assert self.state is not None
-        return container_labels(self.state, self.known)
+        return self.record.created_at
 
     @property
     def task(self) -> str:
-        """The task that it is a life of; "" for one that is none."""
+        """The task that it belongs to; "" if it was run by hand."""
         return self.state.spec.annotations.get(TASK_ID, "") if self.state is not None else ""
 
     @property
     def network_limits(self) -> tuple[int, int]:
         """Bits a second that each interface takes in and sends at most; 0: any."""
-        if self.local is not None:
-            limits = self.local.record.config.limits
-            return max(limits.network_in, 0), max(limits.network_out, 0)
-        return self.known.network_limits if self.known is not None else (0, 0)
+        limits = self.config.limits
+        return max(limits.network_in, 0), max(limits.network_out, 0)
 
     @property
-    def terminal(self) -> bool:
-        if self.local is not None:
-            return self.local.record.config.tty
-        return self.state is not None and self.state.spec.process.terminal
+    def pid(self) -> int:
+        return self.state.pid if self.runs and self.state is not None else 0
 
     @property
-    def code(self) -> int | None:
-        """How it ended; None while it runs, or if it never did."""
-        if self.local is not None:
-            ended = self.local.record.ended
-            return ended.code if ended is not None and not self.runs else None
-        end = self.state.exit if self.state is not None else None
-        return end.code if end is not None else None
+    def seconds_up(self) -> float:
+        return self.state.seconds_up if self.state is not None else 0.0
 
 
 def all_containers(node: LocalNode) -> list[Found]:
     """Newest first."""
     known = {known.container: known for known in node.task_containers().values()}
-    found = [_by_hand(container) for container in list(node.local.containers.values())]
-    for state in node.supervisor.containers.values():
-        if MARK not in state.spec.annotations:
-            task = known.get(state.id)
-            found.append(Found(state.id, container_name(state, task), state, known=task))
+    found = [_by_hand(node, container) for container in node.standalone.containers.values()]
+    found += [
+        _of_task(node, state, known.get(state.id))
+        for state in node.supervisor.containers.values()
+        if MARK not in state.spec.annotations
+    ]
     return sorted(found, key=lambda container: container.created_at, reverse=True)
 
 
+def users_of_images(node: LocalNode, *, running: bool = False) -> dict[Digest, list[str]]:
+    """The containers of this node by the digests of their images: `db`, and of a task `web.1`.
+
+    *running*: only those that run.
+    """
+    users: dict[Digest, list[str]] = {}
+    for found in reversed(all_containers(node)):
+        if running and not found.runs:
+            continue
+        name = found.name.rpartition(".")[0] if found.task else found.name
+        users.setdefault(Digest(found.record.image), []).append(name)
+    return users
+
+
 def find_container(node: LocalNode, reference: str) -> Found:
-    """By id, by name, by a task's place, by the beginning of the id. Raises NoSuch, Ambiguous."""
-    if (container := node.local.containers.get(reference)) is not None:
-        return _by_hand(container)
+    """Find it by id, name, a task's place, or the beginning of the id. Raises NoSuch, Ambiguous."""
+    if (container := node.standalone.containers.get(reference)) is not None:
+        return _by_hand(node, container)
     state = node.supervisor.state_of(reference)
     if state is not None and MARK not in state.spec.annotations:
-        return _of_task(node, state)
+        return _task_of(node, state)
     name = reference.removeprefix("/")
     if not name:
         raise NoSuch("container", reference)
     # Only names and ids are compared: to describe each container takes a hundred times as long.
-    local = node.local.containers
-    named = [_by_hand(c) for c in local.values() if c.record.name == name]
+    local = node.standalone.containers
+    named = [_by_hand(node, c) for c in local.values() if c.record.name == name]
     if named and "." not in name:
         return named[0]  # tasks' containers have names with dots
     others = [s for id_, s in node.supervisor.containers.items() if id_ not in local]
     tasks = [s for s in others if MARK not in s.spec.annotations]
     # web.1.ID: several containers of a task differ in the last part.
-    alike = [s for s in tasks if container_name(s, None).split(".")[:-1] == name.split(".")[:-1]]
-    named += [found for s in alike if (found := _of_task(node, s)).name == name]
-    # Of a task that does not run here any more, another node may have the successor.
+    alike = [s for s in tasks if _name_of(s).split(".")[:-1] == name.split(".")[:-1]]
+    named += [found for s in alike if (found := _task_of(node, s)).name == name]
+    # If the task does not run here any more, another node may have its successor.
     here = node.status
     running = (s for s in tasks if s.status.running and name in _places_of(here, s))
-    if not (matches := named or [_of_task(node, s) for s in running]):
-        matches = [_by_hand(c) for id_, c in local.items() if id_.startswith(reference)]
-        matches += [_of_task(node, s) for s in tasks if s.id.startswith(reference)]
+    if not (matches := named or [_task_of(node, s) for s in running]):
+        matches = [_by_hand(node, c) for id_, c in local.items() if id_.startswith(reference)]
+        matches += [_task_of(node, s) for s in tasks if s.id.startswith(reference)]
     if not matches:
         raise NoSuch("container", reference)
     # A task that was started again here has several; its latest is meant.
@@ -135,14 +157,84 @@ def find_container(node: LocalNode, reference: str) -> Found:
 
 def _places_of(here: LocalStatus, state: ContainerState) -> tuple[str, str]:
     """`web.1`, and of a task of a global service `web.h2`."""
-    place = container_name(state, None).rpartition(".")[0]
+    place = _name_of(state).rpartition(".")[0]
     return place, f"{place.removesuffix(f'.{here.node_id}')}.{here.name}"
 
 
-def _by_hand(container: Container) -> Found:
-    return Found(container.id, container.name, container.state, local=container)
+def tell(node: LocalNode, found: Found, action: str, **more: str) -> None:
+    """Send an event that says what was done to the container."""
+    names = {"image": found.config.image, "name": found.name}
+    node.events.tell("container", action, found.id, {**found.config.labels, **names, **more})
 
 
-def _of_task(node: LocalNode, state: ContainerState) -> Found:
-    known = node.task_container(state.id)
-    return Found(state.id, container_name(state, known), state, known=known)
+def _name_of(state: ContainerState) -> str:
+    return state.spec.annotations.get(TASK_NAME, state.id)
+
+
+def _by_hand(node: LocalNode, container: Container) -> Found:
+    return Found(
+        record=container.record.changed(
+            started_at=container.started_at,
+            restarts=container.streak.restarts or container.record.restarts,
+        ),
+        phase=container.phase,
+        runs=container.runs,
+        is_up=container.is_up,
+        state=container.state,
+        address=node.standalone.bridge_address_of(container.id) if container.is_up else "",
+        health=_shown(container.health, container.phase),
+        error=container.error,
+        fault=container.fault,
+        standalone=container,
+    )
+
+
+def _shown(health: HealthLog, phase: Phase) -> HealthLog:
+    """A paused container answers nobody: proxies that follow its health must pass it over."""
+    if phase is Phase.PAUSED and health.status is not Health.NONE:
+        return replace(health, status=Health.UNHEALTHY)
+    return health
+
+
+def _task_of(node: LocalNode, state: ContainerState) -> Found:
+    return _of_task(node, state, node.task_container(state.id))
+
+
+def _of_task(node: LocalNode, state: ContainerState, known: TaskContainer | None) -> Found:
+    """*known* is None for what is left of a swarm that this host is in no more."""
+    config = known.config if known is not None else config_in(state.spec)
+    runs, end = state.status.running, state.exit
+    ended = None
+    if end is not None:
+        ended = Ended(code=end.code, at=end.finished_at, oom_killed=end.oom_killed)
+    addresses = [attachment.address.partition("/")[0] for attachment in config.attachments]
+    if config.network == DEFAULT_NETWORK:
+        addresses = [node.standalone.bridge_address_of(task_of(state.id))]
+    digest = config.image.partition("@")[2] or config.image
+    return Found(
+        record=ContainerRecord(
+            id=state.id,
+            name=known.name if known is not None else _name_of(state),
+            created_at=state.created_at,
+            config=config,
+            image=digest,
+            image_id=_id_of(node, digest),
+            started_at=state.started_at,
+            ended=ended,
+            restarts=known.restarts if known is not None else 0,
+            ports=known.ports if known is not None and runs else (),
+        ),
+        phase=PHASES[state.status],
+        runs=runs,
+        is_up=runs,
+        state=state,
+        address=next(iter(addresses), "") if runs else "",
+        health=_shown(known.health, PHASES[state.status]) if known is not None else HealthLog(),
+    )
+
+
+def _id_of(node: LocalNode, digest: str) -> str:
+    """The id of an image; "" if it is gone. (By the digest Docker's client would hide its name.)"""
+    with suppress(ImageError):
+        return node.images.find(Digest(digest)).id
+    return ""

@@ -9,22 +9,27 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from signal import SIGKILL
 
 import trio
 
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.records import HOST_NETWORK, NO_NETWORK
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
-from swarmlet.api.calls.fields import Fields
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.containers.execs import terminal_size
 from swarmlet.api.containers.found import Found, find_container
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.create import read_create, read_restart
-from swarmlet.api.convert.limits import merge_limits, never_swaps, read_limits
+from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
+from swarmlet.api.host.images import check_platform
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
 from swarmlet.images.errors import ImageNotFound
-from swarmlet.runtime.spec import SpecError, signal_number
+from swarmlet.runtime.others.programs import notices
+from swarmlet.runtime.spec import signal_number
 
 #: Longest that `stop` may wait for a container: more is for ever.
 GRACE_MAX = 100_000_000
@@ -37,38 +42,30 @@ async def create_container(call: Call) -> Answer:
     config = read_create(body)
     platform = query.text("platform")
     if platform:
-        _check_platform(call, platform)
-    create = partial(call.node.local.create, config, name=query.text("name"))
+        check_platform(call, platform)
+    create = partial(call.node.standalone.create, config, name=query.text("name"))
     try:
         try:
             container = await create()
         except ImageNotFound:
-            # With a 404 the client would ask a registry, which may be far away or know nothing.
-            if not await call.node.sharing.bring(config.image):
+            # With a 404 the client would pull from a registry, which may be far away or lack the
+            # image.
+            if not await call.node.sharing.bring(config.image, runs=True):
                 raise
             container = await create()
     except ImageNotFound as exc:
         raise ApiError(404, str(exc)) from exc
     except NoSuch as exc:
         # 404 means the image to that client, and nothing else.
-        text = str(exc)
-        if exc.kind == "network" and call.node.status.in_swarm:
-            text += " on this host; those of the swarm are for services"
-        raise ApiError(400, text) from exc
-    warnings = []
+        raise ApiError(400, str(exc)) from exc
+    warnings = discarded(config.limits, call.node.supervisor.host.controls)
+    warnings += notices(config.runtime)
+    if config.ports and config.network in (HOST_NETWORK, NO_NETWORK):
+        warnings.append(f"Published ports are discarded when using {config.network} network mode")
     host = Fields(body).child("HostConfig")
-    if host is not None and never_swaps(host) and not config.limits.memory_bytes:
-        warnings.append("MemorySwappiness: 0 has no effect without a limit; add --memory")
+    if host is not None and host.flag("OomKillDisable"):
+        warnings.append("OomKillDisable discarded: give more --memory, or --oom-score-adj")
     return json_response({"Id": container.id, "Warnings": warnings}, 201)
-
-
-def _check_platform(call: Call, text: str) -> None:
-    own = call.node.images.platform
-    parts = text.split("/")
-    if parts[0] != own.os or (len(parts) > 1 and parts[1] != own.architecture):
-        raise ApiError(
-            404, f"platform {text[:60]!r}: this host runs {own.os}/{own.architecture} only"
-        )
 
 
 async def start_container(call: Call) -> Answer:
@@ -76,17 +73,18 @@ async def start_container(call: Call) -> Answer:
         raise ApiError(501, "checkpoint: checkpoints are not built")
     await call.request.body.read()
     container = _by_hand(call, "start", "scale its service")
-    return Response(204 if await call.node.local.start(container) else 304)
+    return Response(204 if await call.node.standalone.start(container) else 304)
 
 
 async def stop_container(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     signal, grace = _end(call)
-    if found.local is not None:
-        done = await call.node.local.stop(found.local, signal=signal, grace=grace)
+    if found.standalone is not None:
+        done = await call.node.standalone.stop(found.standalone, signal=signal, grace=grace)
         return Response(204 if done else 304)
     if not found.runs:
         return Response(304)
+    call.node.note_end_by_hand(found.id)
     await call.node.supervisor.stop(found.id, signal=signal or None, grace=grace)
     return Response(204)
 
@@ -94,10 +92,11 @@ async def stop_container(call: Call) -> Answer:
 async def restart_container(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     signal, grace = _end(call)
-    if found.local is not None:
-        await call.node.local.restart(found.local, signal=signal, grace=grace)
+    if found.standalone is not None:
+        await call.node.standalone.restart(found.standalone, signal=signal, grace=grace)
     else:
         # Its service starts another one in its place.
+        call.node.note_end_by_hand(found.id)
         await call.node.supervisor.stop(found.id, signal=signal or None, grace=grace)
     return Response(204)
 
@@ -125,9 +124,11 @@ async def kill_container(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     signal = call.request.query.text("signal") or "SIGKILL"
     _check_signal(signal)
-    if found.local is not None:
-        await call.node.local.kill(found.local, signal)
+    if found.standalone is not None:
+        await call.node.standalone.kill(found.standalone, signal)
     elif found.runs:
+        if signal_number(signal) == SIGKILL:
+            call.node.note_end_by_hand(found.id)
         await call.node.supervisor.kill(found.id, signal)
     else:
         name = call.params["id"]
@@ -136,11 +137,11 @@ async def kill_container(call: Call) -> Answer:
 
 
 async def pause_container(call: Call) -> Answer:
-    return await _freeze(call, call.node.local.pause, call.node.supervisor.pause)
+    return await _freeze(call, call.node.standalone.pause, call.node.supervisor.pause)
 
 
 async def unpause_container(call: Call) -> Answer:
-    return await _freeze(call, call.node.local.unpause, call.node.supervisor.unpause)
+    return await _freeze(call, call.node.standalone.unpause, call.node.supervisor.unpause)
 
 
 async def _freeze(
@@ -150,8 +151,8 @@ async def _freeze(
 ) -> Answer:
     """Do *local* to a container made by hand, *task* to one of a service."""
     found = find_container(call.node, call.params["id"])
-    if found.local is not None:
-        await local(found.local)
+    if found.standalone is not None:
+        await local(found.standalone)
     else:
         await task(found.id)
     return Response(204)
@@ -165,7 +166,11 @@ async def wait_container(call: Call) -> Answer:
 
     # Where it stands now is noted before the head of the answer is out: the client starts the
     # container as soon as it has that.
-    waiting = call.node.local.waiter(found.local, condition) if found.local is not None else None
+    waiting = (
+        call.node.standalone.waiter(found.standalone, condition)
+        if found.standalone is not None
+        else None
+    )
 
     async def produce(send: Send) -> None:
         if waiting is not None:
@@ -177,17 +182,31 @@ async def wait_container(call: Call) -> Answer:
     return Streamed(200, produce, (("Content-Type", "application/json"),))
 
 
+async def remove_link(call: Call) -> Answer:
+    """`docker rm --link web/db`. The container keeps the name until its next start."""
+    name, alias = call.params["id"], call.params["alias"]
+    found = find_container(call.node, name)
+    if found.standalone is None or not call.request.query.flag("link"):
+        raise NoSuch("container", f"{name}/{alias}")
+    await call.node.standalone.unlink(found.standalone, alias)
+    return Response(204)
+
+
 async def remove_container(call: Call) -> Answer:
     query = call.request.query
     if query.flag("link"):
-        raise ApiError(501, "link: links are Docker's past, and there is none to remove")
-    found = find_container(call.node, call.params["id"])
-    if found.local is None and not call.node.status.in_swarm:
-        # It is left over from a swarm that this host is in no more: nobody else removes it.
-        await call.node.supervisor.remove(found.id, force=query.flag("force"))
-        return Response(204)
-    container = _by_hand(call, "remove", "remove or scale down its service")
-    await call.node.local.remove(container, force=query.flag("force"), volumes=query.flag("v"))
+        raise ApiError(400, "link: name it as CONTAINER/ALIAS")
+    found, force = find_container(call.node, call.params["id"]), query.flag("force")
+    if found.standalone is not None:
+        await call.node.standalone.remove(found.standalone, force=force, volumes=query.flag("v"))
+    elif force and found.runs and call.node.status.in_swarm:
+        # Its service starts another one in its place, and keeps its log for a while.
+        call.node.note_end_by_hand(found.id)
+        await call.node.supervisor.kill(found.id, "SIGKILL")
+        await call.node.supervisor.wait(found.id)
+    else:
+        # The container of a task that has ended, or left over from a swarm that this host has left.
+        await call.node.supervisor.remove(found.id, force=force)
     return Response(204)
 
 
@@ -196,7 +215,7 @@ async def rename_container(call: Call) -> Answer:
     if not name:
         raise ApiError(400, "Neither old nor new names may be empty")
     container = _by_hand(call, "rename", "a task's name is its service's and its slot's")
-    await call.node.local.rename(container, name)
+    await call.node.standalone.rename(container, name)
     return Response(204)
 
 
@@ -204,18 +223,14 @@ async def update_container(call: Call) -> Answer:
     container = _by_hand(call, "update", "`swarmlet service update` changes a service's limits")
     fields = Fields(await call.request.body.json())
     policy = fields.child("RestartPolicy")
-    # An update of limits comes with a policy that says nothing.
+    # An update of limits comes with an empty restart policy.
     says = policy is not None and policy.has("Name")
     restart = read_restart(policy)
     changed = merge_limits(container.record.config.limits, read_limits(fields))
     for name in (
-        "BlkioWeight",
-        "BlkioWeightDevice",
         "CgroupParent",
         "CpuCount",
         "CpuPercent",
-        "CpuRealtimePeriod",
-        "CpuRealtimeRuntime",
         "DeviceCgroupRules",
         "DeviceRequests",
         "Devices",
@@ -228,8 +243,9 @@ async def update_container(call: Call) -> Answer:
         "Ulimits",
     ):
         fields.refuse(name, "cannot be changed while the container lives; make another one")
-    await call.node.local.update(container, limits=changed, restart=restart if says else None)
-    return json_response({"Warnings": None})
+    await call.node.standalone.update(container, limits=changed, restart=restart if says else None)
+    warnings = discarded(changed, call.node.supervisor.host.controls)
+    return json_response({"Warnings": warnings or None})
 
 
 async def resize_container(call: Call) -> Answer:
@@ -247,11 +263,11 @@ async def resize_container(call: Call) -> Answer:
 def _by_hand(call: Call, what: str, instead: str) -> Container:
     """The container, which must be one that was run by hand. Raises ApiError."""
     found: Found = find_container(call.node, call.params["id"])
-    if found.local is None:
+    if found.standalone is None:
         raise ApiError(
             409, f"container {found.name} is a task of a service: it cannot {what}; {instead}"
         )
-    return found.local
+    return found.standalone
 
 
 ROUTES = (
@@ -266,5 +282,6 @@ ROUTES = (
     Route("POST", "/containers/{id}/rename", on_any_node(rename_container), Right.NODE),
     Route("POST", "/containers/{id}/update", on_any_node(update_container), Right.NODE),
     Route("POST", "/containers/{id}/resize", on_any_node(resize_container), Right.NODE),
+    Route("DELETE", "/containers/{id}/{alias}", remove_link, Right.NODE),
     Route("DELETE", "/containers/{id}", on_any_node(remove_container), Right.NODE),
 )

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import groupby
+from operator import itemgetter
 from urllib.parse import quote, urlencode
 
 from swarmlet.api.calls.exchange import ApiError, Query
-from swarmlet.docker.multiplexing import STREAMS, encode_frame
+from swarmlet.docker.multiplexing import STDOUT, STREAMS, encode_frame, encode_frames
+from swarmlet.quickclass import dataclass
 
 #: More lines than that are "all".
 TAIL_MAX = 1_000_000
@@ -24,6 +26,7 @@ class LogOptions:
     tail: int | None = None  # None: all
     timestamps: bool = False
     details: bool = False
+    container: str | None = None  # of a task's, by name; "" all, None: the client knows of one
 
     @property
     def since_time(self) -> datetime | None:
@@ -53,6 +56,7 @@ def parse_log_options(query: Query) -> LogOptions:
         tail=_parse_tail(tail),
         timestamps=query.flag("timestamps"),
         details=query.flag("details"),
+        container=query.text("container") if query.has("container") else None,
     )
 
 
@@ -73,8 +77,18 @@ def write_query(options: LogOptions) -> str:
         "until": f"{options.until:.6f}" if options.until else "",
         "tail": "all" if options.tail is None else str(options.tail),
         "timestamps": 1,
+        "container": options.container or "",
     }
     return urlencode({name: value for name, value in values.items() if value != ""})
+
+
+def write_head(options: LogOptions, time_text: str, details: Mapping[str, str]) -> bytes:
+    """What stands before a line's text."""
+    head = f"{time_text} " if options.timestamps else ""
+    if options.details:
+        pairs = sorted(details.items())
+        head += ",".join(f"{quote(key)}={quote(value)}" for key, value in pairs) + " "
+    return head.encode()
 
 
 def write_line(
@@ -87,25 +101,28 @@ def write_line(
     terminal: bool = False,
 ) -> bytes:
     """One line as the client reads it: time, details, text; in a frame if there is no terminal."""
-    head = f"{time_text} " if options.timestamps else ""
-    if options.details:
-        pairs = sorted((details or {}).items())
-        head += ",".join(f"{quote(key)}={quote(value)}" for key, value in pairs) + " "
-    text = head.encode() + data
+    text = write_head(options, time_text, details or {}) + data
     return text if terminal else encode_frame(STREAMS.get(stream, 1), text)
 
 
-def write_lines(
+def write_entries(
     options: LogOptions,
-    lines: Iterable[tuple[str, str, bytes]],
+    entries: Iterable[tuple[str, str, list[bytes]]],
     details: Mapping[str, str],
     *,
     terminal: bool,
 ) -> bytes:
-    """Lines of one container, each its stream, time and text, as the client reads them."""
-    return b"".join(
-        [
-            write_line(options, stream, time, data, details=details, terminal=terminal)
-            for stream, time, data in lines
-        ]
-    )
+    """What one container wrote as the client reads it: the stream, time and lines of each write."""
+    pieces: list[bytes] = []
+    has_head = options.timestamps or options.details
+    for stream, written in groupby(entries, itemgetter(0)):
+        together: list[bytes] = []
+        for _, time_text, lines in written:
+            if has_head:
+                head = write_head(options, time_text, details)
+                lines = [head + line for line in lines]
+            together += lines
+        if not terminal:
+            together = [encode_frames(STREAMS.get(stream, STDOUT), together)]
+        pieces += together
+    return b"".join(pieces)

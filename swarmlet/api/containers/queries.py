@@ -6,16 +6,22 @@ import re
 import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
+from functools import cache, partial
 from typing import Any
 
 import trio
 
-from swarmlet.agent.entry import attempt_of
+from swarmlet.agent.container import TASK_ID
+from swarmlet.agent.entry import attempt_of, companion_of
+from swarmlet.agent.health import Health
 from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.networks import expand_exposed
 from swarmlet.api.backend import LocalNode
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed, json_response
 from swarmlet.api.calls.filters import (
     Filters,
+    check_values,
     matches_exactly,
     matches_labels,
     matches_pattern,
@@ -24,17 +30,16 @@ from swarmlet.api.calls.filters import (
     wants_true,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
 from swarmlet.api.containers.found import Found, all_containers, find_container
-from swarmlet.api.containers.logoptions import LogOptions, parse_log_options, write_lines
+from swarmlet.api.containers.logoptions import LogOptions, parse_log_options, write_entries
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.convert.containers import TASK_ID, write_container, write_row
-from swarmlet.api.convert.standalone import Around, write_local, write_local_row
+from swarmlet.api.convert.containers import Around, write_container, write_row
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import ImageError
+from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import NotFound
-from swarmlet.runtime.logs import LogLine
+from swarmlet.runtime.logs import Entries
 from swarmlet.runtime.state import ContainerState
 
 FILTERS = (
@@ -45,6 +50,7 @@ FILTERS = (
     "health",
     "id",
     "is-task",
+    "isolation",  # means something on Windows only
     "label",
     "name",
     "network",
@@ -56,7 +62,7 @@ FILTERS = (
 #: The whole id of a task (manager/changes.py).
 TASK = re.compile("[0-9a-z]{25}")
 STATUSES = ("created", "restarting", "running", "removing", "paused", "exited", "dead")
-#: Written before others have their turn: some milliseconds of work.
+#: Rows written before other work has its turn: some milliseconds.
 ROWS_AT_ONCE = 100
 #: What a value of a filter must be; of all others any text will do.
 VALUES = {
@@ -69,18 +75,10 @@ VALUES = {
 }
 
 
-def _check_values(filters: Filters) -> None:
-    """Raise ApiError for a value that no container can have."""
-    for name, pattern in VALUES.items():
-        for value in filters.get(name, ()):
-            if not re.fullmatch(pattern, value):
-                raise ApiError(400, f"invalid filter '{name}={value[:40]}'")
-
-
 async def list_containers(call: Call) -> Answer:
     query = call.request.query
     filters = parse_filters(query, FILTERS)
-    _check_values(filters)
+    check_values(filters, VALUES)
     limit = query.number("limit", 0)
     wants_all = query.flag("all") or limit > 0 or bool({"status", "exited"} & set(filters))
     node = call.node
@@ -98,7 +96,7 @@ async def list_containers(call: Call) -> Answer:
     shown = containers[:limit] if limit > 0 else containers
     rows = []
     for number, found in enumerate(shown, 1):
-        rows.append(write_found_row(node, found, around) | sizes.get(found.id, {}))
+        rows.append(write_row(found, around) | sizes.get(found.id, {}))
         if number % ROWS_AT_ONCE == 0:
             await trio.lowlevel.checkpoint()
     return json_response(rows)
@@ -108,17 +106,10 @@ async def sizes_of(node: LocalNode, containers: list[Found]) -> dict[str, dict[s
     """SizeRw and SizeRootFs of containers run by hand."""
     found = {}
     for container in containers:
-        if container.local is not None:
-            own, image = await node.local.size_of(container.local)
+        if container.standalone is not None:
+            own, image = await node.standalone.size_of(container.standalone)
             found[container.id] = {"SizeRw": own, "SizeRootFs": own + image}
     return found
-
-
-def write_found_row(node: LocalNode, found: Found, around: Around) -> dict[str, Any]:
-    if found.local is not None:
-        return write_local_row(found.local, bridge_address(node, found), around)
-    assert found.state is not None
-    return write_row(found.state, found.known, around.now)
 
 
 async def inspect_container(call: Call) -> Answer:
@@ -135,7 +126,7 @@ async def inspect_as_docker(call: Call) -> Answer:
     reference = call.params["id"]
     if call.request.version != (0, 0) and TASK.fullmatch(reference):
         with suppress(NoSuch):
-            if find_container(call.node, reference).local is not None:
+            if find_container(call.node, reference).standalone is not None:
                 return await INSPECT(call)
         raise NoSuch("container", reference)
     return await INSPECT(call)
@@ -145,17 +136,12 @@ INSPECT = on_any_node(inspect_container)
 
 
 async def write_found(call: Call, found: Found) -> dict[str, Any]:
-    execs = call.execs.of_container(found.id)
-    if found.local is None:
-        assert found.state is not None
-        return {**write_container(found.state, found.known), "ExecIDs": execs or None}
     node = call.node
-    document = write_local(
-        found.local,
-        bridge_address(node, found),
+    document = write_container(
+        found,
         around_of(node),
-        log_path=node.local.log_path(found.local),
-        execs=execs,
+        log_path=node.standalone.log_path(found.record),
+        execs=call.execs.of_container(found.id),
     )
     if call.request.query.flag("size"):
         document |= (await sizes_of(node, [found]))[found.id]
@@ -163,37 +149,39 @@ async def write_found(call: Call, found: Found) -> dict[str, Any]:
 
 
 def around_of(node: LocalNode) -> Around:
-    local = node.local
+    local = node.standalone
     return Around(
         networks=local.networks.table,
         gateway=local.gateway,
         volumes=str(local.volumes.folder),
         now=time.time(),
+        image_of=cache(partial(_image_of, node.images)),
     )
 
 
-def bridge_address(node: LocalNode, found: Found) -> str:
-    """The container's address on the host's bridge; "" while it has none."""
-    if found.local is None or not found.local.is_up:
+def _image_of(images: ImageStore, name: str) -> str:
+    try:
+        return images.resolve(name).digest
+    except ImageError:
         return ""
-    return node.local.bridge_address_of(found.local)
 
 
 async def container_logs(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     options = parse_log_options(call.request.query)
-    if found.local is not None:
-        log = await call.node.local.logs(found.local, **_asked(options))
-        return _stream_logs(call, [log], options, found.state, terminal=found.terminal)
+    if found.standalone is not None:
+        asked = _asked(options)
+        log = await call.node.standalone.logs(found.standalone, **asked, timed=options.timestamps)
+        return _stream_logs(call, [log], options, found.state, terminal=found.config.tty)
     assert found.state is not None
-    logs = await open_logs(call.node, [found.state], options)
-    return _stream_logs(call, logs, options, found.state, terminal=found.terminal)
+    logs = await open_logs(call.node, [found.state], options, timed=options.timestamps)
+    return _stream_logs(call, logs, options, found.state, terminal=found.config.tty)
 
 
 async def task_logs(call: Call) -> Answer:
     """What the leader asks of the task's node: the logs of all its lives here, in frames."""
     options = parse_log_options(call.request.query)
-    states = containers_of_task(call.node, call.params["id"])
+    states = containers_of_task(call.node, call.params["id"], options.container or "")
     if not states:
         raise NotFound("container of task", call.params["id"])
     # Opened before the head is sent, so that "no log" can still be an error.
@@ -201,19 +189,23 @@ async def task_logs(call: Call) -> Answer:
     return _stream_logs(call, logs, options, states[-1], terminal=False)
 
 
-def containers_of_task(node: LocalNode, id_: str) -> list[ContainerState]:
+def containers_of_task(node: LocalNode, id_: str, name: str = "") -> list[ContainerState]:
     """All that a task has had on this node and that are not removed yet, oldest first.
 
-    *id_* is the task's, or that of one of them, which alone is meant then.
+    *id_* is the task's, or that of one of them, which alone is meant then. *name* is that of a
+    companion; "" means the task's own containers.
     """
     found = node.supervisor.containers.values()
-    states = [s for s in found if id_ in (s.id, s.spec.annotations.get(TASK_ID))]
-    return sorted(states, key=lambda state: attempt_of(state.id))
+    own = [
+        s for s in found if id_ == s.spec.annotations.get(TASK_ID) and companion_of(s.id) == name
+    ]
+    states = own or [s for s in found if id_ == s.id]
+    return sorted(states, key=lambda state: (attempt_of(state.id), state.created_at))
 
 
 def _stream_logs(
     call: Call,
-    logs: list[AsyncGenerator[list[LogLine], None]],
+    logs: list[AsyncGenerator[list[Entries], None]],
     options: LogOptions,
     state: ContainerState | None,
     *,
@@ -225,32 +217,32 @@ def _stream_logs(
         for log in logs:
             async with aclosing(log) as pieces:
                 async for piece in pieces:
-                    await send(write_lines(options, piece, details, terminal=terminal))
+                    await send(write_entries(options, piece, details, terminal=terminal))
 
     type_ = content_type(call.request.version, terminal=terminal)
     return Streamed(200, produce, (("Content-Type", type_),))
 
 
 async def open_logs(
-    node: LocalNode, states: list[ContainerState], options: LogOptions
-) -> list[AsyncGenerator[list[LogLine], None]]:
+    node: LocalNode, states: list[ContainerState], options: LogOptions, *, timed: bool = True
+) -> list[AsyncGenerator[list[Entries], None]]:
     """The logs of one container after the other; the last is followed. Raises RuntimeFailure.
 
     The last so many lines are those of all together.
     """
-    logs: list[AsyncGenerator[list[LogLine], None]] = []
+    logs: list[AsyncGenerator[list[Entries], None]] = []
     left = options.tail
-    # Who follows asks again and again for what is new.
+    # A client that follows asks again and again for what is new.
     *earlier, last = states
     states = [s for s in earlier if s.exit and s.exit.finished_at >= options.since] + [last]
     for state in reversed(states):
         follow = options.follow and state is states[-1]
-        asked = {**_asked(options), "follow": follow, "tail": left}
+        asked = {**_asked(options), "follow": follow, "tail": left, "timed": timed}
         logs.insert(0, node.supervisor.logs(state.id, **asked))
         if left is not None and state is not states[0]:
             async with aclosing(node.supervisor.logs(state.id, tail=left)) as pieces:
                 async for piece in pieces:
-                    left -= len(piece)
+                    left -= sum(len(lines) for _, _, lines in piece)
             if left <= 0:
                 break
     return logs
@@ -305,7 +297,7 @@ class _Ancestors:
     def include(self, found: Found) -> bool:
         if not self._are_asked:
             return True
-        image = self._find(found.local.record.image if found.local is not None else found.image)
+        image = self._find(found.record.image)
         return image is not None and any(
             # A chain id stands for its layer and for all below. Images with the same layers are
             # no descendants of each other: they differ in what they run.
@@ -314,7 +306,7 @@ class _Ancestors:
         )
 
     def _find(self, text: str) -> ImageRecord | None:
-        """None of one that is not here, of which there is no container either."""
+        """None if the image is not here: then no container has it either."""
         with suppress(ImageError):
             return self._images.resolve(text)
         return None
@@ -322,7 +314,8 @@ class _Ancestors:
 
 def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
     if "exited" in filters and (
-        found.status != "exited" or str(found.code) not in filters["exited"]
+        found.status != "exited"
+        or str(found.record.ended and found.record.ended.code) not in filters["exited"]
     ):
         return False
     if "network" in filters and not set(_networks(node, found)) & set(filters["network"]):
@@ -337,44 +330,43 @@ def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
         and matches_pattern(filters, "name", found.name, f"/{found.name}")
         and matches_exactly(filters, "status", found.status)
         and matches_exactly(filters, "health", _health(found))
-        and matches_labels(filters, "label", found.labels)
+        and matches_labels(filters, "label", found.config.labels)
         and ("is-task" not in filters or wants_true(filters, "is-task") is bool(found.task))
     )
 
 
 def _networks(node: LocalNode, found: Found) -> list[str]:
-    if found.local is None:
-        return list(found.known.networks) if found.known is not None else []
-    ids = [a.network for a in found.local.record.config.attachments]
-    return [*ids, *(node.local.networks.name_of(id_) for id_ in ids)]
+    networks = found.config.attachments
+    ids = [attachment.network for attachment in networks]
+    return [
+        *ids,
+        *(a.name for a in networks),
+        *(node.standalone.networks.name_of(id_) for id_ in ids),
+    ]
 
 
 def _places(found: Found) -> list[str]:
     """Names of volumes, and where things are mounted."""
-    if found.local is not None:
-        points = found.local.record.config.mounts
-        return [text for p in points for text in (p.source, p.target) if text]
-    assert found.state is not None
-    return [text for mount in found.state.spec.mounts for text in (mount.source, mount.target)]
+    return [text for point in found.config.mounts for text in (point.source, point.target) if text]
 
 
 def _ports(found: Found, published: bool) -> list[str]:
-    if found.local is None:
-        return []
-    record = found.local.record
-    ports = [f"{port.port}/{port.protocol}" for port in record.ports]
-    return ports if published else [*record.config.exposed]
+    if published:
+        return [f"{port.port}/{port.protocol}" for port in found.record.ports]
+    return [*found.config.exposed]
 
 
 def _port_texts(wanted: tuple[str, ...]) -> set[str]:
-    return {text if "/" in text else f"{text}/tcp" for text in wanted}
+    """The ports that a filter names, one by one. Raises ApiError."""
+    try:
+        return {f"{port}/{kind}" for text in wanted for port, kind in expand_exposed(text)}
+    except ValueError as exc:
+        raise ApiError(400, f"invalid filter: {exc}") from None
 
 
 def _health(found: Found) -> str:
-    if found.local is None:
-        return "none"
-    health = found.local.health.status.value
-    return "none" if health == "started" else health
+    health = found.health.status
+    return "none" if health is Health.NONE else health.value
 
 
 ROUTES = (

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 import trio
 
 from swarmlet.api.calls.exchange import ApiError, RawStream
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 from swarmlet.docker.multiplexing import STDERR, STDOUT, encode_frame
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.state import ExitStatus
 
-#: After the process has ended, for what it left in its pipes; a child of it may hold them open.
+#: How long the pipes are read after the process has ended; a child of it may hold them open.
 OUTPUT_SECONDS = 1.0
 CHUNK_BYTES = 32 * 1024
 

@@ -11,46 +11,54 @@ from typing import Any
 import trio
 
 from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed, json_response
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
-from swarmlet.api.containers.found import Found, all_containers, find_container
+from swarmlet.api.containers.found import Found, all_containers, find_container, tell
 from swarmlet.api.containers.processes import FULL, read_processes
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.stats import Reading, write_stats
 
-#: Seconds between two readings, and between those for who wants one answer: `docker stats` gives
-#: each container two seconds, and then shows none of its figures.
+#: Seconds between two readings of a stream, and between those for a single answer.
 INTERVAL, INTERVAL_ONCE = 1.0, 0.3
 PS_SECONDS = 10.0
 PS_ARGUMENTS_MAX = 20
-#: Characters with which a shell could be meant; ps needs none of them.
+#: Characters of a shell's syntax; ps needs none of them.
 FOREIGN = set("`$;&|<>\\\"'()\n\0")
 
 
 async def container_stats(call: Call) -> Answer:
+    """What a container uses: now, or once a second.
+
+    `docker stats` shows no figures of a container that it has heard nothing of for two seconds,
+    counted from the head of the answer. So the head waits for the first of them, however long a
+    busy host takes, and a client that streams gets them at a steady pace.
+    """
     found = find_container(call.node, call.params["id"])
     stream = call.request.query.flag("stream", True)
     once = call.request.query.flag("one-shot")
-    if not stream and once:
-        return json_response(write_stats(found.id, found.name, None, await _read(call, found)))
+    began = trio.current_time()
+    first = await _read(call, found)
+    if not stream:
+        before = None
+        if not once and first.stats is not None:
+            await trio.sleep(INTERVAL_ONCE)
+            before, first = first, await _read(call, find_container(call.node, found.id))
+        return json_response(write_stats(found.id, found.name, before, first))
 
     async def produce(send: Send) -> None:
-        before: Reading | None = None
+        now, before, reading, due = found, None, first, began
         while True:
+            document = write_stats(now.id, now.name, before, reading)
+            await send(json.dumps(document, separators=(",", ":")).encode() + b"\n")
+            due = max(due + INTERVAL, trio.current_time())
+            await trio.sleep_until(due)
             # What it was is looked up each time: it may have been removed, or started again.
             try:
                 now = find_container(call.node, found.id)
             except NoSuch:
                 return
-            reading = await _read(call, now)
-            if before is not None or stream or reading.stats is None:
-                document = write_stats(now.id, now.name, before, reading)
-                await send(json.dumps(document, separators=(",", ":")).encode() + b"\n")
-                if not stream:
-                    return
-            before = reading
-            await trio.sleep(INTERVAL if stream else INTERVAL_ONCE)
+            before, reading = reading, await _read(call, now)
 
     return Streamed(200, produce, (("Content-Type", "application/json"),))
 
@@ -94,6 +102,7 @@ async def container_top(call: Call) -> Answer:
         titles, rows = await trio.to_thread.run_sync(read_processes, pids)
     else:
         titles, rows = await _ask_ps(asked, set(pids))
+    tell(call.node, found, "top")
     return json_response({"Titles": titles, "Processes": rows})
 
 

@@ -8,20 +8,24 @@ from __future__ import annotations
 import base64
 import binascii
 import json
+import re
 from collections.abc import Mapping
 from typing import Any
 
 from swarmlet.agent.standalone.records import Limits
 from swarmlet.api.calls.exchange import ApiError, Query
-from swarmlet.api.calls.fields import Fields
-from swarmlet.api.convert.create import read_extra_hosts, read_known_ulimit
+from swarmlet.api.convert.create import check_ulimits, read_extra_hosts
 from swarmlet.api.convert.limits import merge_limits, read_limits
-from swarmlet.build.request import DOCKERFILE, BuildRequest
+from swarmlet.api.convert.options import ULIMITS
+from swarmlet.build.errors import DOCKERFILE, BuildError
+from swarmlet.build.request import BuildRequest, CachePlace, read_cache_place
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
 from swarmlet.images.errors import BadReference
+from swarmlet.images.manifest import Platform, read_platforms
 from swarmlet.images.reference import Reference, parse_reference
-from swarmlet.model.validation import SpecError
 
-#: Of Docker's query what is a number, and its name in a HostConfig.
+#: The numbers in Docker's query, and their names in a HostConfig.
 NUMBERS = {
     "memory": "Memory",
     "memswap": "MemorySwap",
@@ -37,45 +41,66 @@ REFUSED = {
     "cgroupparent": "not built; limit the steps with memory and cpuquota",
     "outputs": "the classic builder makes images alone; use `swarmlet build --output`",
 }
+#: What docker's client puts a Dockerfile into the context as that is not from there.
+STRAY = re.compile(r"\.dockerfile\.[0-9a-f]{20}")
 #: Secrets of one build.
 SECRET_BYTES_MAX = 500 * 1024
 
 
-def read_build(document: Any, platform: str) -> BuildRequest:
-    """Return what *document* asks for on a node of *platform*. Raises SpecError."""
+def read_build(document: Any, host: Platform) -> BuildRequest:
+    """Return what *document* asks for on the *host*. Raises SpecError."""
     fields = Fields(document)
-    asked = fields.text("Platform")
-    if asked and asked != platform and f"{asked}/" not in f"{platform}/":
-        raise SpecError("Platform", f"{asked!r}: a node builds for its own platform, {platform}")
+    try:
+        platforms = read_platforms(fields.text("Platform"), host)
+    except ValueError as error:
+        raise SpecError("Platform", str(error)) from None
     text = fields.blob("Text") if fields.has("Text") else None
     secrets = fields.child("Secrets") or Fields({}, "Secrets")
     request = BuildRequest(
         dockerfile=fields.text("Dockerfile") or DOCKERFILE,
         text=text,
+        shown_as=fields.text("ShownAs"),
         names=tuple(_read_name(name, fields.at("Names")) for name in fields.texts("Names")),
+        staged=fields.text("Context"),
         remote=fields.text("Remote"),
-        only_check=fields.flag("Check"),
+        question=fields.text("Question"),
         target=fields.text("Target"),
         arguments=fields.text_map("BuildArgs"),
         labels=fields.text_map("Labels"),
         no_cache=fields.flag("NoCache"),
         no_cache_of=fields.texts("NoCacheFilter"),
         pull=fields.flag("Pull"),
+        platforms=platforms,
+        contexts=fields.text_map("Contexts"),
+        cache_from=_read_caches(fields, "CacheFrom", writes=False),
+        cache_to=_read_caches(fields, "CacheTo", writes=True),
         network=fields.text("NetworkMode") or "default",
         hosts=read_extra_hosts(fields),
         shm_bytes=fields.integer("ShmSize", least=0),
-        ulimits=tuple(read_known_ulimit(limit) for limit in fields.children("Ulimits")),
+        ulimits=ULIMITS.read(fields, "Ulimits"),
         limits=merge_limits(Limits(), read_limits(fields)),
         secrets={name: secrets.blob(name) for name in secrets.names()},
         agents=fields.text_map("SSH"),
         allowed=fields.texts("Allow"),
         logins=fields.text_map("Logins"),
     )
+    check_ulimits(request.ulimits, fields.at("Ulimits"))
     for name, content in request.secrets.items():
         if len(content) > SECRET_BYTES_MAX:
             raise SpecError(f"Secrets.{name}", f"is longer than {SECRET_BYTES_MAX >> 10} KiB")
     fields.done()
     return request
+
+
+def _read_caches(fields: Fields, name: str, *, writes: bool) -> tuple[CachePlace, ...]:
+    places = []
+    for item in fields.children(name):
+        options = {key: item.text(key) for key in item.names()}
+        try:
+            places.append(read_cache_place(options, writes=writes))
+        except BuildError as error:
+            raise SpecError(fields.at(name), str(error)) from None
+    return tuple(places)
 
 
 def _read_name(text: str, path: str) -> Reference:
@@ -97,8 +122,10 @@ def from_query(query: Query, logins: Mapping[str, str]) -> dict[str, Any]:
     for name, reason in REFUSED.items():
         if query.text(name) not in ("", "0", "false", "null", "[]"):
             raise ApiError(400, f"{name}: {reason}")
+    name = query.text("dockerfile")
     document: dict[str, Any] = {
-        "Dockerfile": query.text("dockerfile"),
+        "Dockerfile": name,
+        "ShownAs": DOCKERFILE if STRAY.fullmatch(name) else "",
         "Names": [name for name in query.all("t") if name],
         "Remote": query.text("remote"),
         "Target": query.text("target"),
@@ -106,6 +133,7 @@ def from_query(query: Query, logins: Mapping[str, str]) -> dict[str, Any]:
         "Labels": _json(query, "labels", {}),
         "NoCache": query.flag("nocache"),
         "Pull": query.flag("pull"),
+        "CacheFrom": [{"ref": name} for name in _json(query, "cachefrom", [])],
         "NetworkMode": query.text("networkmode"),
         "ExtraHosts": query.all("extrahosts"),
         "Ulimits": _json(query, "ulimits", []),

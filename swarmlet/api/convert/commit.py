@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.api.calls.fields import Fields
 from swarmlet.api.convert.create import read_command, read_env, read_exposed, read_volumes
+from swarmlet.fields.reader import Fields
 from swarmlet.images.config import ImageConfig
 
 

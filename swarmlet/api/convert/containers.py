@@ -1,38 +1,61 @@
-"""Containers of this node as Docker shows them. Pure.
-
-What is known of a container comes from two sides: the supervisor has its state and its spec, whose
-annotations carry Docker's labels of a task; the agent knows its image and its networks.
-"""
+"""Containers of this node, tasks' and those run by hand, as Docker shows them. Pure."""
 
 from __future__ import annotations
 
-import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
-from swarmlet.agent.container import TASK_ID as TASK_ID
-from swarmlet.api.backend import TaskContainer
-from swarmlet.api.calls.fields import timestamp
+from swarmlet.agent.standalone.container import Phase
+from swarmlet.agent.standalone.networks import names_of
+from swarmlet.agent.standalone.records import (
+    BUILT_IN_IDS,
+    DEFAULT_NETWORK,
+    HOST_NETWORK,
+    IPVLAN,
+    Attachment,
+    ContainerConfig,
+    ContainerRecord,
+    LocalNetwork,
+)
+from swarmlet.agent.topology import mac_of
+from swarmlet.api.containers.found import Found
+from swarmlet.api.convert.devices import write_devices
+from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs
+from swarmlet.api.convert.options import write_options
 from swarmlet.docker.ages import human_age
-from swarmlet.model import HOST_NETWORK, PortConfig
-from swarmlet.runtime.state import ContainerState, Status
+from swarmlet.docker.times import nanoseconds, timestamp
+from swarmlet.fields.reader import without_empty
+from swarmlet.model.subnets import length_of
+from swarmlet.quickclass import dataclass
+from swarmlet.runtime.defaults import MASKED_PATHS, READONLY_PATHS, SHM_BYTES
 
-TASK_NAME = "com.docker.swarm.task.name"
 COMMAND_CHARACTERS = 100
-ANY_ADDRESS = "0.0.0.0"
 
-STATES = {
-    Status.CREATING: "created",
-    Status.CREATED: "created",
-    Status.RUNNING: "running",
-    Status.PAUSED: "paused",
-    Status.EXITED: "exited",
-    Status.REMOVING: "removing",
-}
+#: The order of Docker's fields.
+_CONFIG = (
+    "Hostname Domainname User AttachStdin AttachStdout AttachStderr ExposedPorts Tty OpenStdin "
+    "StdinOnce Env Cmd Healthcheck Image Volumes WorkingDir Entrypoint OnBuild Labels"
+)
+CONFIG_ORDER = tuple(_CONFIG.split())
+_HOST = (
+    "Binds ContainerIDFile LogConfig NetworkMode PortBindings RestartPolicy AutoRemove "
+    "VolumeDriver VolumesFrom ConsoleSize CapAdd CapDrop CgroupnsMode Dns DnsOptions DnsSearch "
+    "ExtraHosts GroupAdd IpcMode Cgroup Links OomScoreAdj PidMode Privileged PublishAllPorts "
+    "ReadonlyRootfs SecurityOpt UTSMode UsernsMode ShmSize Runtime Isolation"
+)
+HOST_ORDER = tuple(_HOST.split())
 
 
-#: How `docker ps` says it.
-HEALTH_TEXTS = {"starting": "health: starting"}
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Around:
+    """What a container's documents say of the host around it."""
+
+    networks: Mapping[str, LocalNetwork]
+    gateway: IPv4Network | IPv6Network
+    volumes: str
+    now: float
+    image_of: Callable[[str], str]  # the digest of what a name means now; "": nothing
 
 
 def command_text(words: Iterable[str]) -> str:
@@ -40,188 +63,407 @@ def command_text(words: Iterable[str]) -> str:
     return " ".join(f"'{word}'" if " " in word else word for word in words)[:COMMAND_CHARACTERS]
 
 
-def container_name(state: ContainerState, known: TaskContainer | None) -> str:
-    if known is not None and known.name:
-        return known.name
-    return state.spec.annotations.get(TASK_NAME, state.id)
-
-
-def container_labels(state: ContainerState, known: TaskContainer | None) -> dict[str, str]:
-    return {**state.spec.annotations, **(known.labels if known is not None else {})}
-
-
-def write_row(state: ContainerState, known: TaskContainer | None, now: float) -> dict[str, Any]:
+def write_row(container: Found, around: Around) -> dict[str, Any]:
     """A row of `docker ps`."""
-    networks = {name: _network(address) for name, address in _networks(state, known).items()}
+    record, config = container.record, container.config
+    is_renamed = container.standalone is not None and around.image_of(config.image) != record.image
     return {
-        "Id": state.id,
-        "Names": [f"/{container_name(state, known)}"],
-        "Image": known.image if known is not None else "",
-        "ImageID": "",
-        "Command": command_text(state.spec.process.args),
-        "Created": int(state.created_at),
-        "Ports": [
-            {
-                "IP": port.ip or ANY_ADDRESS,
-                "PrivatePort": port.target,
-                "PublicPort": port.published,
-                "Type": str(port.protocol),
-            }
-            for port in _ports(state, known)
-        ],
-        "Labels": container_labels(state, known),
-        "State": STATES[state.status],
-        "Status": status_text(state, now, known.health if known is not None else ""),
-        "HostConfig": {"NetworkMode": next(iter(networks), "none")},
-        "NetworkSettings": {"Networks": networks},
-        "Mounts": [_mount(mount) for mount in state.spec.mounts],
+        "Id": record.id,
+        "Names": [f"/{record.name}"],
+        # A name that means another image by now would mislead.
+        "Image": record.image_id if is_renamed else config.image,
+        "ImageID": record.image_id,
+        "Command": command_text(config.argv),
+        "Created": int(record.created_at),
+        "Ports": write_ports_row(container),
+        "Labels": dict(config.labels),
+        "State": str(container.phase),
+        "Status": status_text(container, around.now),
+        "HostConfig": {"NetworkMode": network_mode(config, around)},
+        "NetworkSettings": {"Networks": write_endpoints(container, around)},
+        "Mounts": write_points(config.mounts, around.volumes),
     }
 
 
-def status_text(state: ContainerState, now: float, health: str = "") -> str:
-    """`Up 3 minutes (healthy)`, `Exited (1) 2 seconds ago`."""
-    match state.status:
-        case Status.RUNNING:
-            up = f"Up {human_age(state.seconds_up)}"
-            return f"{up} ({HEALTH_TEXTS.get(health, health)})" if health else up
-        case Status.PAUSED:
-            return f"Up {human_age(state.seconds_up)} (Paused)"
-        case Status.EXITED:
-            code = state.exit.code if state.exit is not None else 0
-            ended = state.exit.finished_at if state.exit is not None else state.created_at
-            return f"Exited ({code}) {human_age(now - ended)} ago"
-        case Status.REMOVING:
+def status_text(container: Found, now: float) -> str:
+    """`Up 3 minutes (healthy)`, `Exited (1) 2 seconds ago`, `Restarting (1) ...`.
+
+    What went wrong with it in the daemon follows in words.
+    """
+    status = _status(container, now)
+    return f"{status}: {container.fault}" if container.fault else status
+
+
+def _status(container: Found, now: float) -> str:
+    ended = container.record.ended
+    match container.phase:
+        case Phase.RUNNING | Phase.PAUSED:
+            up = f"Up {human_age(container.seconds_up)}"
+            if container.phase is Phase.PAUSED:
+                return f"{up} (Paused)"
+            match container.health.status.value:
+                case "starting":
+                    return f"{up} (health: starting)"
+                case "healthy" | "unhealthy" as health:
+                    return f"{up} ({health})"
+            return up
+        case Phase.RESTARTING if ended is not None:
+            return f"Restarting ({ended.code}) {human_age(now - ended.at)} ago"
+        case Phase.EXITED if ended is not None:
+            return f"Exited ({ended.code}) {human_age(now - ended.at)} ago"
+        case Phase.REMOVING:
             return "Removal In Progress"
-        case _:
-            return "Created"
+    return "Created" if container.phase is Phase.CREATED else str(container.phase).capitalize()
 
 
-def write_container(state: ContainerState, known: TaskContainer | None) -> dict[str, Any]:
+def write_container(
+    container: Found, around: Around, *, log_path: str, execs: list[str]
+) -> dict[str, Any]:
     """What `docker inspect` shows."""
-    spec, process = state.spec, state.spec.process
-    resources = spec.resources
-    labels = container_labels(state, known)
-    networks = {name: _network(address) for name, address in _networks(state, known).items()}
+    record, config = container.record, container.config
+    folder = log_path.rpartition("/")[0] if container.pid else ""
     return {
-        "Id": state.id,
-        "Created": timestamp(state.created_at),
-        "Path": process.args[0] if process.args else "",
-        "Args": list(process.args[1:]),
-        "State": _state(state, known.health if known is not None else ""),
-        "Image": known.image if known is not None else "",
-        "Name": f"/{container_name(state, known)}",
-        "RestartCount": known.restarts if known is not None else 0,
+        "Id": record.id,
+        "Created": timestamp(record.created_at),
+        "Path": config.argv[0],
+        "Args": list(config.argv[1:]),
+        "State": _write_state(container),
+        "Image": record.image_id,
+        "ResolvConfPath": folder and f"{folder}/resolv.conf",
+        "HostnamePath": folder and f"{folder}/hostname",
+        "HostsPath": folder and f"{folder}/hosts",
+        "LogPath": log_path if config.log_driver in ("", "json-file") else "",
+        "Name": f"/{record.name}",
+        "RestartCount": record.restarts,
         "Driver": "overlayfs",
         "Platform": "linux",
         "MountLabel": "",
         "ProcessLabel": "",
-        "AppArmorProfile": "",
-        "ExecIDs": None,
-        "HostConfig": {
-            "NetworkMode": next(iter(networks), "none"),
-            "LogConfig": {"Type": spec.log.driver, "Config": {}},
-            "RestartPolicy": {"Name": "no", "MaximumRetryCount": 0},
-            "Memory": resources.memory_bytes or 0,
-            "MemoryReservation": resources.memory_reservation_bytes or 0,
-            "CpuQuota": resources.cpu_quota_us or 0,
-            "CpuPeriod": resources.cpu_period_us if resources.cpu_quota_us else 0,
-            "PidsLimit": resources.pids_max,
-            "ReadonlyRootfs": spec.root.readonly,
-            "OomScoreAdj": process.oom_score_adj,
-            "ShmSize": spec.shm_bytes,
-            "Sysctls": dict(spec.sysctls),
-            "MaskedPaths": list(spec.masked_paths),
-            "ReadonlyPaths": list(spec.readonly_paths),
-        },
-        "Mounts": [_mount(mount) for mount in spec.mounts],
-        "Config": {
-            "Hostname": spec.hostname,
-            "Domainname": spec.domainname,
-            "User": process.user.user,
-            "AttachStdin": False,
-            "AttachStdout": False,
-            "AttachStderr": False,
-            "Tty": process.terminal,
-            "OpenStdin": process.stdin,
-            "StdinOnce": False,
-            "Env": list(process.env),
-            "Cmd": list(process.args),
-            "Image": known.image if known is not None else "",
-            "Volumes": None,
-            "WorkingDir": process.cwd,
-            "Entrypoint": None,
-            "Labels": labels,
-            "StopSignal": spec.stop_signal,
-            "StopTimeout": math.ceil(spec.stop_grace),
-        },
-        "NetworkSettings": {
-            "Ports": _write_ports(_ports(state, known)),
-            "Networks": networks,
-        },
+        "AppArmorProfile": _profile_of(container),
+        "ExecIDs": execs or None,
+        "HostConfig": write_host_config(record, around),
+        "GraphDriver": {"Name": "overlayfs", "Data": None},
+        "Mounts": write_points(config.mounts, around.volumes),
+        "Config": _write_config(container),
+        "NetworkSettings": _write_network_settings(container, around),
     }
 
 
-def _state(state: ContainerState, health: str) -> dict[str, Any]:
-    end = state.exit
+def _write_state(container: Found) -> dict[str, Any]:
+    ended, health = container.record.ended, container.health
+    phase = container.phase
+    # A start clears what is known of the last end but its time, as with Docker: it runs.
     document: dict[str, Any] = {
-        "Status": STATES[state.status],
-        "Running": state.status.running,
-        "Paused": state.status is Status.PAUSED,
-        "Restarting": False,
-        "OOMKilled": end.oom_killed if end is not None else False,
+        "Status": str(phase),
+        "Running": phase.runs or phase is Phase.RESTARTING,
+        "Paused": phase is Phase.PAUSED,
+        "Restarting": phase is Phase.RESTARTING,
+        "OOMKilled": ended.oom_killed if ended is not None else False,
         "Dead": False,
-        "Pid": state.pid if state.status.running else 0,
-        "ExitCode": end.code if end is not None else 0,
-        "Error": "",
-        "StartedAt": timestamp(state.started_at),
-        "FinishedAt": timestamp(end.finished_at if end is not None else 0.0),
+        "Pid": container.pid,
+        "ExitCode": ended.code if ended is not None else 0,
+        "Error": container.fault or container.error or (ended.error if ended is not None else ""),
+        "StartedAt": timestamp(container.record.started_at),
+        "FinishedAt": timestamp(ended.at if ended is not None else container.record.ended_before),
     }
-    if health:
-        document["Health"] = {"Status": health}
+    if health.status.value != "started":
+        document["Health"] = {
+            "Status": health.status.value,
+            "FailingStreak": health.failures,
+            "Log": [
+                {
+                    "Start": timestamp(check.asked_at),
+                    "End": timestamp(check.ended_at),
+                    "ExitCode": check.code,
+                    "Output": check.output,
+                }
+                for check in health.checks
+            ],
+        }
     return document
 
 
-def _ports(state: ContainerState, known: TaskContainer | None) -> tuple[PortConfig, ...]:
-    """What the node passes on to the container: ports that are published in host mode."""
-    on_host = state.spec.namespaces.network == HOST_NETWORK
-    return known.ports if known is not None and state.status.running and not on_host else ()
+def _in_order(document: dict[str, Any], names: tuple[str, ...]) -> dict[str, Any]:
+    """Return *document* with *names* first: people lay two answers side by side."""
+    return {name: document[name] for name in names if name in document} | document
 
 
-def _write_ports(ports: tuple[PortConfig, ...]) -> dict[str, list[dict[str, str]]]:
-    found: dict[str, list[dict[str, str]]] = {}
-    for port in ports:
-        binding = {"HostIp": port.ip or ANY_ADDRESS, "HostPort": str(port.published)}
-        found.setdefault(f"{port.target}/{port.protocol}", []).append(binding)
+def _write_config(container: Found) -> dict[str, Any]:
+    record, config, state = container.record, container.config, container.state
+    hostname = config.hostname or record.id[:12]
+    document: dict[str, Any] = {
+        **write_options(config, "run"),
+        # The host's, or that of the container whose network it shares, is known when it runs.
+        "Hostname": state.spec.hostname if state is not None else hostname,
+        "Domainname": config.domainname,
+        "AttachStdin": config.attach_stdin,
+        "AttachStdout": config.attach_stdout,
+        "AttachStderr": config.attach_stderr,
+        "ExposedPorts": {port: {} for port in config.exposed} or None,
+        "StdinOnce": config.stdin_once,
+        "Env": list(config.env),
+        "Cmd": list(config.command) if config.command is not None else None,
+        "Image": config.image,
+        "Volumes": {target: {} for target in config.volumes} or None,
+        "Entrypoint": list(config.entrypoint) if config.entrypoint is not None else None,
+        "OnBuild": None,
+    }
+    if not config.stop_signal:
+        del document["StopSignal"]
+    if config.stop_grace is not None:
+        document["StopTimeout"] = -1 if config.stop_grace == float("inf") else config.stop_grace
+        document["StopTimeout"] = int(document["StopTimeout"])
+    if (check := config.healthcheck) is not None:
+        document["Healthcheck"] = without_empty(
+            {
+                "Test": list(check.test),
+                "Interval": nanoseconds(check.interval),
+                "Timeout": nanoseconds(check.timeout),
+                "StartPeriod": nanoseconds(check.start_period),
+                "StartInterval": nanoseconds(check.start_interval),
+                "Retries": check.retries,
+            }
+        )
+    return _in_order(document, CONFIG_ORDER)
+
+
+def network_mode(config: ContainerConfig, around: Around) -> str:
+    found = around.networks.get(config.network)
+    return found.name if found is not None else config.network
+
+
+def write_host_config(record: ContainerRecord, around: Around) -> dict[str, Any]:
+    config = record.config
+    limits = config.limits
+    masked = config.masked_paths if config.masked_paths is not None else MASKED_PATHS
+    readonly = config.readonly_paths if config.readonly_paths is not None else READONLY_PATHS
+    security = ["no-new-privileges"] if config.no_new_privileges else []
+    security += [f"seccomp={config.seccomp}"] if config.seccomp else []
+    security += [f"apparmor={config.apparmor}"] if config.apparmor else []
+    security += [f"landlock={','.join(config.landlock)}"] if config.landlock else []
+    bindings: dict[str, list[dict[str, str]]] = {}
+    for port in config.ports:
+        text = f"{port.first}-{port.last}" if port.last > port.first else str(port.first or "")
+        asked = {"HostIp": port.address, "HostPort": text}
+        bindings.setdefault(f"{port.target}/{port.protocol}", []).append(asked)
+    document = {
+        **write_options(config, "run", "HostConfig"),
+        "Binds": write_binds(config.mounts),
+        "ContainerIDFile": "",
+        "LogConfig": {
+            "Type": config.log_driver or "json-file",
+            "Config": dict(config.log_options),
+        },
+        "NetworkMode": network_mode(config, around),
+        "PortBindings": bindings,
+        "RestartPolicy": {
+            "Name": str(config.restart.name),
+            "MaximumRetryCount": config.restart.attempts_max,
+        },
+        "AutoRemove": config.auto_remove,
+        "VolumeDriver": "",
+        "VolumesFrom": list(config.volumes_from) or None,
+        "ConsoleSize": list(config.console),
+        "Annotations": dict(config.annotations) or None,
+        "CgroupnsMode": config.cgroup or "private",
+        "Dns": list(config.dns),
+        "ExtraHosts": list(config.hosts) or None,
+        "IpcMode": config.ipc or "private",
+        "Cgroup": "",
+        "Links": _write_links(record, around) or None,
+        "PidMode": config.pid,
+        "Privileged": config.privileged,
+        "PublishAllPorts": config.publish_all,
+        "SecurityOpt": security or None,
+        "Tmpfs": write_tmpfs(config.mounts),
+        **({"Mounts": mounts} if (mounts := write_mounts(config.mounts)) else {}),
+        "UTSMode": config.uts,
+        "TimeMode": config.time or "host",
+        "ShmSize": config.shm_bytes or SHM_BYTES,
+        "Runtime": config.runtime or "swarmlet",
+        "StorageOpt": {"size": str(config.storage_bytes)} if config.storage_bytes else None,
+        "Isolation": "",
+        "CpuShares": limits.cpu_shares,
+        "Memory": limits.memory_bytes,
+        "NanoCpus": limits.nano_cpus,
+        "CgroupParent": config.cgroup_parent,
+        "BlkioWeight": limits.io_weight,
+        "BlkioWeightDevice": [
+            {"Path": limit.path, "Weight": limit.weight} for limit in limits.io if limit.weight
+        ],
+        "BlkioDeviceReadBps": _rates(record, "read_bytes"),
+        "BlkioDeviceWriteBps": _rates(record, "write_bytes"),
+        "BlkioDeviceReadIOps": _rates(record, "read_operations"),
+        "BlkioDeviceWriteIOps": _rates(record, "write_operations"),
+        "CpuPeriod": limits.cpu_period_us,
+        "CpuQuota": limits.cpu_quota_us,
+        "CpuRealtimePeriod": limits.realtime_period_us,
+        "CpuRealtimeRuntime": limits.realtime_us,
+        "CpusetCpus": limits.cpuset_cpus,
+        "CpusetMems": limits.cpuset_mems,
+        **write_devices(config.devices),
+        "DeviceCgroupRules": list(config.device_rules) or None,
+        "MemoryReservation": limits.memory_reservation_bytes,
+        # What the kernel gets: as much swap as memory, if nothing was said.
+        "MemorySwap": limits.memory_swap_bytes or 2 * max(limits.memory_bytes, 0),
+        "MemorySwappiness": limits.swappiness,
+        "OomKillDisable": False,
+        "PidsLimit": max(limits.pids, 0) or None,
+        "NetworkIn": max(limits.network_in, 0),
+        "NetworkOut": max(limits.network_out, 0),
+        "HugePages": [{"PageSize": s, "Limit": n} for s, n in limits.huge_pages.items()],
+        "MaskedPaths": [] if config.privileged else list(masked),
+        "ReadonlyPaths": [] if config.privileged else list(readonly),
+    }
+    return _in_order(document, HOST_ORDER)
+
+
+def _write_links(record: ContainerRecord, around: Around) -> list[str]:
+    """Those on the default bridge with the container's own name, and others as they were given."""
+    pairs = (link.split(":") for link in record.config.links)
+    mode = network_mode(record.config, around)
+    own = (one.links for one in record.config.attachments if _name_of(one, around) == mode)
+    return [f"/{name}:/{record.name}/{alias}" for name, alias in pairs] or list(next(own, ()))
+
+
+def _profile_of(container: Found) -> str:
+    """What it is confined by, or was; what it shall be before its first start."""
+    if container.state is not None:
+        return container.state.spec.process.apparmor
+    return container.config.apparmor
+
+
+def _rates(record: ContainerRecord, field: str) -> list[dict[str, Any]]:
+    return [
+        {"Path": limit.path, "Rate": getattr(limit, field)}
+        for limit in record.config.limits.io
+        if getattr(limit, field)
+    ]
+
+
+# Networks and ports.
+
+
+def _write_network_settings(container: Found, around: Around) -> dict[str, Any]:
+    endpoints = write_endpoints(container, around)
+    default = endpoints.get(DEFAULT_NETWORK, {})
+    return {
+        "Bridge": "",
+        "SandboxID": container.id if container.is_up else "",
+        # For scripts that enter the network: `nsenter --net=$(docker inspect -f …SandboxKey…)`.
+        "SandboxKey": f"/proc/{container.pid}/ns/net" if container.pid else "",
+        "Ports": write_ports(container.record, up=container.is_up),
+        "EndpointID": default.get("EndpointID", ""),
+        "Gateway": default.get("Gateway", ""),
+        "GlobalIPv6Address": "",
+        "GlobalIPv6PrefixLen": 0,
+        "IPAddress": default.get("IPAddress", ""),
+        "IPPrefixLen": default.get("IPPrefixLen", 0),
+        "IPv6Gateway": "",
+        "MacAddress": default.get("MacAddress", ""),
+        "Networks": endpoints,
+    }
+
+
+def write_endpoints(container: Found, around: Around) -> dict[str, Any]:
+    found = {}
+    for attachment in container.config.attachments:
+        network = around.networks.get(attachment.network)
+        name = _name_of(attachment, around)
+        found[name] = _write_endpoint(container, attachment, network, around)
     return found
 
 
-def _networks(state: ContainerState, known: TaskContainer | None) -> Mapping[str, str]:
-    if state.spec.namespaces.network == HOST_NETWORK:
-        return {HOST_NETWORK: ""}
-    return known.networks if known is not None else {}
+def _name_of(attachment: Attachment, around: Around) -> str:
+    network = around.networks.get(attachment.network)
+    return network.name if network is not None else attachment.name or attachment.network
 
 
-def _network(address: str) -> dict[str, Any]:
-    bare, _, prefix = address.partition("/")
+def _write_endpoint(
+    container: Found,
+    attachment: Attachment,
+    network: LocalNetwork | None,
+    around: Around,
+) -> dict[str, Any]:
+    own, gateway, prefix, mac = "", "", 0, ""
+    if network is not None and attachment.address:
+        own, gateway = attachment.address, network.gateway
+        prefix = ip_network(network.subnet).prefixlen
+        mac = attachment.mac if network.driver != IPVLAN else ""  # there it is the host's
+    elif attachment.address and attachment.swarm:
+        own, mac = attachment.address, attachment.mac
+        prefix = length_of(own, attachment.swarm.subnet, *attachment.swarm.more_subnets)
+    elif attachment.address:  # of the swarm's networks the agent knows the length of the prefix
+        own, _, length = attachment.address.partition("/")
+        prefix, mac = int(length), attachment.mac
+    elif attachment.network == DEFAULT_NETWORK and container.is_up:
+        address = container.address
+        own, gateway, prefix = address, str(around.gateway[1]), around.gateway.prefixlen
+        mac = attachment.asked_mac or (mac_of(ip_address(address)) if address else "")
+    asked = {
+        "IPv4Address": attachment.asked_address,
+        "IPv6Address": attachment.asked_ipv6,
+        "LinkLocalIPs": list(attachment.link_local),
+    }
+    ipv6 = network.ipv6 if network is not None and attachment.address_ipv6 else None
+    own_ipv6, _, length_ipv6 = attachment.address_ipv6.partition("/")
+    if subnet_ipv6 := ipv6.subnet if ipv6 else attachment.swarm and attachment.swarm.subnet_ipv6:
+        length_ipv6 = subnet_ipv6.partition("/")[2]
+    gateway_ipv6 = ipv6.gateway if ipv6 else ""
+    if ":" in own:
+        own_ipv6, length_ipv6, gateway_ipv6 = own, str(prefix), gateway
+        own, prefix, gateway = "", 0, ""
     return {
-        "IPAMConfig": {"IPv4Address": bare},
-        "Links": None,
-        "Aliases": None,
-        "NetworkID": "",
-        "EndpointID": "",
-        "Gateway": "",
-        "IPAddress": bare,
-        "IPPrefixLen": int(prefix) if prefix.isdigit() else 24,
-        "MacAddress": "",
+        "IPAMConfig": {name: value for name, value in asked.items() if value} or None,
+        "Links": list(attachment.links) or None,
+        "Aliases": list(attachment.aliases) or None,
+        "MacAddress": mac,
+        "DriverOpts": dict(attachment.options) or None,
+        "GwPriority": 0,
+        "NetworkID": BUILT_IN_IDS.get(attachment.network, attachment.network),
+        "EndpointID": container.id if own or own_ipv6 else "",
+        "Gateway": gateway,
+        "IPAddress": own,
+        "IPPrefixLen": prefix,
+        "IPv6Gateway": gateway_ipv6,
+        "GlobalIPv6Address": own_ipv6,
+        "GlobalIPv6PrefixLen": int(length_ipv6) if own_ipv6 else 0,
+        "DNSNames": list(names_of(container.record, attachment))
+        if network or attachment.swarm
+        else None,
     }
 
 
-def _mount(mount: Any) -> dict[str, Any]:
-    return {
-        "Type": mount.type,
-        "Source": mount.source,
-        "Destination": mount.target,
-        "Mode": "",
-        "RW": not mount.readonly,
-        "Propagation": mount.propagation,
-    }
+def write_ports(record: ContainerRecord, *, up: bool) -> dict[str, Any]:
+    """NetworkSettings.Ports: what is exposed, and where it is published."""
+    if not up or record.config.network == HOST_NETWORK:
+        return {}
+    found: dict[str, Any] = dict.fromkeys(record.config.exposed)
+    for port in record.ports:
+        entry = {"HostIp": port.address or "0.0.0.0", "HostPort": str(port.port)}
+        key = f"{port.target}/{port.protocol}"
+        found[key] = [*(found.get(key) or []), entry]
+    return found
+
+
+def write_ports_row(container: Found) -> list[dict[str, Any]]:
+    record = container.record
+    if not (container.address or record.ports):
+        return []
+    rows: list[dict[str, Any]] = []
+    published = set()
+    for port in record.ports:
+        published.add((port.target, port.protocol))
+        rows.append(
+            {
+                "IP": port.address or "0.0.0.0",
+                "PrivatePort": port.target,
+                "PublicPort": port.port,
+                "Type": port.protocol,
+            }
+        )
+    for text in record.config.exposed:
+        target, _, protocol = text.partition("/")
+        if (int(target), protocol) not in published:
+            rows.append({"PrivatePort": int(target), "Type": protocol})
+    return rows

@@ -9,18 +9,20 @@ import base64
 from typing import Any
 
 from swarmlet.agent.container import point_of
-from swarmlet.api.calls.fields import Fields, nanoseconds, without_empty
 from swarmlet.api.convert.mounts import read_point, write_mount
+from swarmlet.api.convert.options import read_options, write_options
 from swarmlet.api.convert.security import read_seccomp
+from swarmlet.docker.times import nanoseconds
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.model import (
     ContainerTemplate,
     FileReference,
     Healthcheck,
     Mount,
     MountType,
-    Ulimit,
 )
-from swarmlet.model.validation import SpecError
+from swarmlet.numerals import is_number
 from swarmlet.runtime.validation import ID_MAX
 
 #: Docker's default for StopGracePeriod, which its client leaves out.
@@ -28,6 +30,7 @@ STOP_GRACE_DEFAULT = 10.0
 #: Docker's least for each duration of a health check.
 HEALTH_SECONDS_MIN = 0.001
 UNCONFINED = "unconfined"
+PULL_POLICIES = ("", "always", "missing", "never")
 
 
 def read_container(fields: Fields) -> ContainerTemplate:
@@ -36,26 +39,12 @@ def read_container(fields: Fields) -> ContainerTemplate:
         command=fields.texts("Command"),
         args=fields.texts("Args"),
         env=fields.texts("Env"),
-        hostname=fields.text("Hostname"),
-        directory=fields.text("Dir"),
-        user=fields.text("User"),
-        groups=fields.texts("Groups"),
-        labels=fields.text_map("Labels"),
-        tty=fields.flag("TTY"),
-        open_stdin=fields.flag("OpenStdin"),
-        read_only=fields.flag("ReadOnly"),
+        **read_options(fields, "service"),
         mounts=tuple(_read_mount(mount) for mount in fields.children("Mounts")),
-        stop_signal=fields.text("StopSignal"),
         stop_grace=fields.seconds("StopGracePeriod", STOP_GRACE_DEFAULT),
         healthcheck=read_healthcheck(fields.child("Healthcheck")),
         hosts=fields.texts("Hosts"),
         **_read_dns(fields.child("DNSConfig")),
-        init=fields.flag("Init"),
-        sysctls=fields.text_map("Sysctls"),
-        capabilities_add=fields.texts("CapabilityAdd"),
-        capabilities_drop=fields.texts("CapabilityDrop"),
-        ulimits=tuple(read_ulimit(limit) for limit in fields.children("Ulimits")),
-        oom_score_adj=fields.integer("OomScoreAdj"),
         **_read_privileges(fields.child("Privileges")),
         secrets=tuple(_read_reference(f, "Secret") for f in fields.children("Secrets")),
         configs=tuple(_read_reference(f, "Config") for f in fields.children("Configs")),
@@ -69,32 +58,17 @@ def read_container(fields: Fields) -> ContainerTemplate:
 def write_container(container: ContainerTemplate) -> dict[str, Any]:
     dns = {
         "Nameservers": list(container.dns_servers),
-        "Search": list(container.dns_search),
-        "Options": list(container.dns_options),
+        **write_options(container, "service", "DNSConfig"),
     }
     shown = {
         "Image": container.image,
-        "Labels": dict(container.labels),
+        **write_options(container, "service"),
         "Command": list(container.command),
         "Args": list(container.args),
-        "Hostname": container.hostname,
         "Env": list(container.env),
-        "Dir": container.directory,
-        "User": container.user,
-        "Groups": list(container.groups),
-        "TTY": container.tty,
-        "OpenStdin": container.open_stdin,
-        "ReadOnly": container.read_only,
         "Mounts": [write_mount(point_of(mount)) for mount in container.mounts],
-        "StopSignal": container.stop_signal,
         "Hosts": list(container.hosts),
         "DNSConfig": without_empty(dns),
-        "Init": container.init,
-        "Sysctls": dict(container.sysctls),
-        "CapabilityAdd": list(container.capabilities_add),
-        "CapabilityDrop": list(container.capabilities_drop),
-        "Ulimits": [{"Name": u.name, "Soft": u.soft, "Hard": u.hard} for u in container.ulimits],
-        "OomScoreAdj": container.oom_score_adj,
         "Secrets": [_write_reference(reference, "Secret") for reference in container.secrets],
         "Configs": [_write_reference(reference, "Config") for reference in container.configs],
     }
@@ -103,7 +77,7 @@ def write_container(container: ContainerTemplate) -> dict[str, Any]:
     document = without_empty(shown) | always
     document["StopGracePeriod"] = nanoseconds(container.stop_grace)
     if container.healthcheck is not None:
-        document["Healthcheck"] = _write_healthcheck(container.healthcheck)
+        document["Healthcheck"] = write_healthcheck(container.healthcheck)
     privileges: dict[str, Any] = {}
     if container.seccomp:
         privileges["Seccomp"] = _write_seccomp(container.seccomp)
@@ -137,7 +111,7 @@ def _read_reference(fields: Fields, kind: str) -> FileReference:
 def _number(fields: Fields, name: str) -> int:
     """A user or group, which the API writes as text."""
     text = fields.text(name) or "0"
-    if not text.isdecimal() or int(text[:11]) > ID_MAX:
+    if not is_number(text) or int(text) > ID_MAX:
         raise SpecError(fields.at(name), f"{text[:40]!r} is not the number of a user or group")
     return int(text)
 
@@ -172,6 +146,7 @@ def _read_mount(fields: Fields) -> Mount:
         subpath=point.subpath,
         options=point.options,
         recursive=point.recursive,
+        writable_below=point.writable_below,
         make_source=point.make_source,
     )
 
@@ -198,7 +173,7 @@ def _health_seconds(fields: Fields, name: str) -> float:
     return seconds
 
 
-def _write_healthcheck(check: Healthcheck) -> dict[str, Any]:
+def write_healthcheck(check: Healthcheck) -> dict[str, Any]:
     return without_empty(
         {
             "Test": list(check.test),
@@ -214,20 +189,10 @@ def _write_healthcheck(check: Healthcheck) -> dict[str, Any]:
 def _read_dns(fields: Fields | None) -> dict[str, Any]:
     if fields is None:
         return {}
-    dns = {
+    return {
         "dns_servers": fields.texts("Nameservers"),
-        "dns_search": fields.texts("Search"),
-        "dns_options": fields.texts("Options"),
+        **read_options(fields, "service", "DNSConfig"),
     }
-    return dns
-
-
-def read_ulimit(fields: Fields) -> Ulimit:
-    # -1 is "no limit", as in the client's --ulimit.
-    limit = Ulimit(
-        fields.text("Name"), fields.integer("Soft", least=-1), fields.integer("Hard", least=-1)
-    )
-    return limit
 
 
 def _read_privileges(fields: Fields | None) -> dict[str, Any]:
@@ -236,7 +201,7 @@ def _read_privileges(fields: Fields | None) -> dict[str, Any]:
         return {}
     profile = ""
     fields.refuse("CredentialSpec", "exists on Windows only")
-    fields.refuse("SELinuxContext", "SELinux is not built yet")
+    fields.ignore("SELinuxContext")  # as a dockerd that was started without --selinux-enabled
     no_new_privileges = fields.flag("NoNewPrivileges", True)
     if (apparmor := fields.child("AppArmor")) is not None:
         mode = apparmor.text("Mode", "default")
@@ -269,3 +234,17 @@ def _write_seccomp(seccomp: str) -> dict[str, str]:
     if seccomp == UNCONFINED:
         return {"Mode": UNCONFINED}
     return {"Mode": "custom", "Profile": base64.b64encode(seccomp.encode()).decode()}
+
+
+def read_pull_policy(fields: Fields) -> str:
+    """Of Spec.Swarmlet, for Docker has none."""
+    policy = fields.text("PullPolicy")
+    if policy not in PULL_POLICIES:
+        known = ", ".join(filter(None, PULL_POLICIES))
+        raise SpecError(fields.at("PullPolicy"), f"{policy[:40]!r} is not one of {known}")
+    return policy
+
+
+def write_profile(container: ContainerTemplate) -> str:
+    """A profile by its name; that there is to be none Docker can say itself."""
+    return "" if container.apparmor == UNCONFINED else container.apparmor

@@ -1,7 +1,7 @@
 """The body of `POST /containers/create` as a ContainerConfig: what `docker run` can say.
 
 Pure. A field that is known and cannot be had is refused by its name, with what to do instead; the
-empty values that Docker's client sends for what nobody asked are not a request.
+empty values that Docker's client sends for what was not asked for are not a request.
 """
 
 from __future__ import annotations
@@ -14,7 +14,12 @@ from posixpath import normpath
 from typing import Any
 
 from swarmlet.agent.checking import check_command
-from swarmlet.agent.standalone.networks import expand_exposed, has_own_network
+from swarmlet.agent.standalone.networks import (
+    SYSCTLS_OPTION,
+    endpoint_settings,
+    expand_exposed,
+    has_own_network,
+)
 from swarmlet.agent.standalone.records import (
     CONSOLE,
     DEFAULT_NETWORK,
@@ -24,32 +29,37 @@ from swarmlet.agent.standalone.records import (
     OF_PATH,
     Attachment,
     ContainerConfig,
-    DeviceRequest,
     Limits,
     PortRequest,
     Restart,
     RestartPolicy,
     path_in,
 )
-from swarmlet.api.calls.fields import Fields, as_text
-from swarmlet.api.convert.containerspec import read_healthcheck, read_ulimit
+from swarmlet.api.convert.containerspec import read_healthcheck
+from swarmlet.api.convert.devices import read_devices
 from swarmlet.api.convert.limits import merge_limits, read_limits, read_storage
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs
+from swarmlet.api.convert.options import read_options
 from swarmlet.api.convert.security import read_security
-from swarmlet.model import Healthcheck, Ulimit
-from swarmlet.model.validation import SpecError, check_line
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.model import HOST_GATEWAY, Healthcheck, Ulimit
+from swarmlet.model.validation import check_line
+from swarmlet.numerals import is_number
 from swarmlet.runtime.spec import RLIMITS
 
 PORTS_MAX = 65_535
+USERS = ("", "private", "host")
 CONSOLE_SIDE_MAX = 10_000
 CONTAINER_MODES = re.compile(r"container:.+\Z|ns:/.+\Z")
 DEVICE_RULE = re.compile(r"[abc] ([0-9]+|\*):([0-9]+|\*) [rwm]{1,3}\Z")
 DNS_NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,252}", re.ASCII)
+GROUP = re.compile(r"/?[\w.@:-]+(/[\w.@:-]+){0,9}/?", re.ASCII)
 MAC = re.compile(r"[0-9a-fA-F]{2}([:-][0-9a-fA-F]{2}){5}\Z")
 
 
 def read_create(body: Any) -> ContainerConfig:
-    """Raises SpecError with the path to the first field that cannot be."""
+    """Raises SpecError with the path to the first invalid field."""
     fields = Fields(body)
     host = fields.child("HostConfig") or Fields({}, "HostConfig")
     networking = fields.child("NetworkingConfig")
@@ -58,18 +68,12 @@ def read_create(body: Any) -> ContainerConfig:
         entrypoint=read_command(fields, "Entrypoint"),
         command=read_command(fields, "Cmd"),
         env=read_env(fields),
-        labels=fields.text_map("Labels"),
-        hostname=fields.text("Hostname"),
+        **read_options(fields, "run"),
         domainname=fields.text("Domainname"),
-        user=fields.text("User"),
-        directory=fields.text("WorkingDir"),
-        tty=fields.flag("Tty"),
-        open_stdin=fields.flag("OpenStdin"),
         stdin_once=fields.flag("StdinOnce"),
         attach_stdin=fields.flag("AttachStdin"),
         attach_stdout=fields.flag("AttachStdout"),
         attach_stderr=fields.flag("AttachStderr"),
-        stop_signal=fields.text("StopSignal"),
         stop_grace=_stop_grace(fields),
         healthcheck=read_known_healthcheck(fields.child("Healthcheck")),
         exposed=read_exposed(fields),
@@ -95,24 +99,17 @@ def read_create(body: Any) -> ContainerConfig:
 
 def read_command(fields: Fields, name: str) -> tuple[str, ...] | None:
     """A list, or one word; None: not said. `--entrypoint ""` comes as [""]."""
-    value = fields.take(name)
-    if value is None:
+    value = fields.field(name)
+    if not value.is_given:
         return None
-    words = [value] if isinstance(value, str) else value
-    if not isinstance(words, list):
-        raise SpecError(fields.at(name), "must be a list of texts")
-    for index, word in enumerate(words):
-        place = f"{fields.at(name)}[{index}]"
-        if "\0" in as_text(word, place):
-            raise SpecError(place, "holds a NUL character")
-    return tuple(words)
+    return (value.text(),) if isinstance(value.value, str) else value.texts()
 
 
 def read_env(fields: Fields) -> tuple[str, ...]:
     env = fields.texts("Env")
     for index, entry in enumerate(env):
-        if not entry.partition("=")[0] or "\0" in entry:
-            raise SpecError(f"{fields.at('Env')}[{index}]", "is no NAME=VALUE")
+        if not entry.partition("=")[0]:
+            raise SpecError(f"{fields.at('Env')}[{index}]", "is not NAME=VALUE")
     return env
 
 
@@ -138,12 +135,10 @@ def read_volumes(fields: Fields) -> tuple[str, ...]:
 
 
 def _object_keys(fields: Fields, name: str) -> list[str]:
-    value = fields.take(name)
-    if value is None:
-        return []
-    if not isinstance(value, dict):
-        raise SpecError(fields.at(name), 'must be an object such as {"80/tcp": {}}')
-    return [as_text(key, fields.at(name)) for key in value]
+    value = fields.field(name)
+    if not isinstance(value.value, dict | None):
+        value.refuse('must be an object such as {"80/tcp": {}}')
+    return list(value.members())
 
 
 def read_known_healthcheck(fields: Fields | None) -> Healthcheck | None:
@@ -161,6 +156,7 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
     log = host.child("LogConfig") or Fields({}, "HostConfig.LogConfig")
     config = replace(
         config,
+        **read_options(host, "run", "HostConfig"),
         mounts=(
             *(read_bind(text, host.at("Binds")) for text in host.texts("Binds")),
             *(read_mount(mount) for mount in host.children("Mounts")),
@@ -171,29 +167,17 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
         ports=tuple(_read_ports(host)),
         publish_all=host.flag("PublishAllPorts"),
         dns=_addresses(host, "Dns"),
-        dns_search=host.texts("DnsSearch"),
-        dns_options=host.texts("DnsOptions"),
         hosts=read_extra_hosts(host),
-        groups=host.texts("GroupAdd"),
         restart=read_restart(host.child("RestartPolicy")),
         auto_remove=host.flag("AutoRemove"),
         console=read_console(host, CONSOLE),
         privileged=host.flag("Privileged"),
-        read_only=host.flag("ReadonlyRootfs"),
-        init=host.flag("Init"),
-        capabilities_add=host.texts("CapAdd"),
-        capabilities_drop=host.texts("CapDrop"),
-        devices=tuple(_read_device(device) for device in host.children("Devices")),
+        devices=read_devices(host),
         device_rules=_device_rules(host),
-        ulimits=tuple(read_known_ulimit(limit) for limit in host.children("Ulimits")),
-        sysctls=host.text_map("Sysctls"),
-        shm_bytes=host.integer("ShmSize", least=0),
-        oom_score_adj=host.integer("OomScoreAdj"),
         ipc=_mode(host, "IpcMode", ("", "none", "private", "shareable", "host"), containers=True),
         pid=_mode(host, "PidMode", ("", "host"), containers=True),
         uts=_mode(host, "UTSMode", ("", "host")),
         cgroup=_mode(host, "CgroupnsMode", ("", "private", "host")),
-        userns=_mode(host, "UsernsMode", ("", "private", "host")),
         time=_mode(host, "TimeMode", ("", "private", "host"), containers=True),
         log_driver=log.text("Type"),
         log_options=log.text_map("Config"),
@@ -201,13 +185,22 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
         readonly_paths=_paths(host, "ReadonlyPaths"),
         annotations=host.text_map("Annotations"),
         limits=merge_limits(Limits(), read_limits(host)),
-        runtime=host.text("Runtime"),
         storage_bytes=read_storage(host),
         links=tuple(_read_links(host)),
+        cgroup_parent=_read_group(host),
     )
+    check_mode(config.userns, host.at("UsernsMode"), USERS)
+    check_ulimits(config.ulimits, host.at("Ulimits"))
     config = read_security(config, host)
     _refuse_rest(host)
     return config
+
+
+def _read_group(host: Fields) -> str:
+    text = host.text("CgroupParent")
+    if text and not (GROUP.fullmatch(text) and ".." not in text.split("/")):
+        raise SpecError(host.at("CgroupParent"), f"{text[:60]!r} is not a control group: /jobs")
+    return text
 
 
 def read_console(fields: Fields, usual: tuple[int, int]) -> tuple[int, int]:
@@ -225,20 +218,13 @@ def read_console(fields: Fields, usual: tuple[int, int]) -> tuple[int, int]:
 def _refuse_rest(host: Fields) -> None:
     """What Docker has and we do not, by name."""
     for name, reason in (
-        ("DeviceRequests", "GPUs are not built; give their device nodes with --device"),
-        ("CgroupParent", "containers are below the daemon's own group; see --cgroup-parent of it"),
-        ("CpuRealtimePeriod", "real-time scheduling is not built; use --cpu-shares"),
-        ("CpuRealtimeRuntime", "real-time scheduling is not built; use --cpu-shares"),
-        ("BlkioWeight", "weights are not built; limit a device with --device-write-bps"),
-        ("BlkioWeightDevice", "weights are not built; limit a device with --device-write-bps"),
         ("KernelMemory", "kernels have no such limit any more; use --memory"),
         ("KernelMemoryTCP", "kernels have no such limit any more; use --memory"),
-        ("OomKillDisable", "it would freeze the host; give more --memory, or --oom-score-adj"),
         ("CpuCount", "exists on Windows only"),
         ("CpuPercent", "exists on Windows only"),
         ("IOMaximumIOps", "exists on Windows only"),
         ("IOMaximumBandwidth", "exists on Windows only"),
-        ("Cgroup", "is nothing that Linux knows"),
+        ("Cgroup", "does not exist on Linux"),
     ):
         host.refuse(name, reason)
     for name, allowed, reason in (
@@ -248,6 +234,7 @@ def _refuse_rest(host: Fields) -> None:
         value = host.text(name)
         if value not in allowed:
             raise SpecError(host.at(name), f"{value!r}: {reason}")
+    host.flag("OomKillDisable")  # create_container() tells of it
     host.ignore("ContainerIDFile")
 
 
@@ -287,33 +274,28 @@ def _network_mode(host: Fields) -> str:
 
 def _mode(host: Fields, name: str, allowed: tuple[str, ...], *, containers: bool = False) -> str:
     mode = host.text(name)
-    if mode in allowed or (containers and CONTAINER_MODES.match(mode)):
-        return mode
-    known = ", ".join(word for word in allowed if word)
-    more = ", container:NAME and ns:/PATH" if containers else ""
-    raise SpecError(host.at(name), f"{mode!r} is not built; there are {known}{more}")
+    if not (containers and CONTAINER_MODES.match(mode)):
+        more = ", container:NAME and ns:/PATH" if containers else ""
+        check_mode(mode, host.at(name), allowed, more)
+    return mode
+
+
+def check_mode(mode: str, path: str, allowed: tuple[str, ...], more: str = "") -> None:
+    if mode not in allowed:
+        known = ", ".join(word for word in allowed if word)
+        raise SpecError(path, f"{mode!r} is not built; there are {known}{more}")
 
 
 def _read_ports(host: Fields) -> Iterable[PortRequest]:
-    value = host.take("PortBindings")
-    if value is None:
-        return
-    if not isinstance(value, dict):
-        raise SpecError(host.at("PortBindings"), "must be an object")
     count = 0
-    for target_text, bindings in value.items():
-        path = f"{host.at('PortBindings')}.{target_text}"
+    for target_text, bindings in host.field("PortBindings").members().items():
+        path = bindings.path
         try:
             ((target, protocol),) = list(expand_exposed(target_text))
         except ValueError:
             raise SpecError(path, "is not a port such as 80/tcp") from None
-        if protocol == "sctp":
-            raise SpecError(path, "SCTP is not built; publish tcp or udp")
-        if bindings is not None and not isinstance(bindings, list):
-            raise SpecError(path, "must be a list")
-        entries: list[object] = bindings or [{}]
-        for index, entry in enumerate(entries):
-            binding = Fields(entry, f"{path}[{index}]")
+        entries = [Fields(entry.value, entry.path) for entry in bindings.items()]
+        for binding in entries or [Fields({}, path)]:
             address, port = binding.text("HostIp"), binding.text("HostPort")
             count += 1
             if count > PORTS_MAX:
@@ -333,7 +315,7 @@ def _port_range(text: str, path: str) -> tuple[int, int]:
         return 0, 0
     first, dash, last = text.partition("-")
     parts = (first, last) if dash else (first, first)
-    if not all(part.isascii() and part.isdigit() and 0 < int(part[:6]) <= 65535 for part in parts):
+    if not all(is_number(part) and 0 < int(part) <= 65535 for part in parts):
         raise SpecError(path, f"{text[:60]!r} is not a port")
     low, high = int(parts[0]), int(parts[1])
     if high < low:
@@ -348,8 +330,8 @@ def _host_address(text: str, path: str) -> str:
         address = ipaddress.ip_address(text)
     except ValueError:
         raise SpecError(path, f"{text[:60]!r} is not an address of this host") from None
-    if address.version == 6:
-        raise SpecError(path, "IPv6 ports are not built yet; publish on an IPv4 address")
+    if "%" in text:  # Python takes any text after it, and nftables none
+        raise SpecError(path, f"{text[:60]!r} names an interface; leave out the % and what follows")
     return str(address)
 
 
@@ -371,8 +353,8 @@ def read_extra_hosts(host: Fields) -> tuple[str, ...]:
         name, separator, address = text.partition(":")
         path = f"{host.at('ExtraHosts')}[{index}]"
         if not (name and separator and address) or set(" \t\n\0") & set(name):
-            raise SpecError(path, f"{text[:60]!r} is no NAME:ADDRESS")
-        if address == "host-gateway":
+            raise SpecError(path, f"{text[:60]!r} is not NAME:ADDRESS")
+        if address == HOST_GATEWAY:
             found.append(text)
             continue
         try:
@@ -381,21 +363,6 @@ def read_extra_hosts(host: Fields) -> tuple[str, ...]:
             raise SpecError(path, f"{address[:60]!r} is not an address") from None
         found.append(f"{name}:{address.strip('[]')}")
     return tuple(found)
-
-
-def _read_device(fields: Fields) -> DeviceRequest:
-    source = fields.text("PathOnHost")
-    device = DeviceRequest(
-        source,
-        fields.text("PathInContainer") or source,
-        fields.text("CgroupPermissions") or "rwm",
-    )
-    if not device.source.startswith("/") or not device.target.startswith("/"):
-        raise SpecError(fields.path, f"{device.source!r} is not a device of this host")
-    device = replace(device, target=normpath(device.target))
-    if not set(device.access) <= set("rwm"):
-        raise SpecError(fields.at("CgroupPermissions"), f"{device.access!r} is not of r, w and m")
-    return device
 
 
 def _device_rules(host: Fields) -> tuple[str, ...]:
@@ -407,15 +374,15 @@ def _device_rules(host: Fields) -> tuple[str, ...]:
     return rules
 
 
-def read_known_ulimit(fields: Fields) -> Ulimit:
-    """A ulimit that the kernel has. Raises SpecError."""
-    limit = read_ulimit(fields)
-    if f"RLIMIT_{limit.name.upper()}" not in RLIMITS:
-        raise SpecError(fields.at("Name"), f"invalid ulimit type: {limit.name[:40]}")
-    if limit.hard != -1 and (limit.soft > limit.hard or limit.soft == -1):
-        text = f"the soft limit {limit.soft} is above the hard limit {limit.hard}"
-        raise SpecError(fields.path, text)
-    return limit
+def check_ulimits(limits: Iterable[Ulimit], path: str) -> None:
+    """Raise SpecError for a ulimit that the kernel does not have."""
+    for index, limit in enumerate(limits):
+        if f"RLIMIT_{limit.name.upper()}" not in RLIMITS:
+            reason = f"invalid ulimit type: {limit.name[:40]}"
+            raise SpecError(f"{path}[{index}].Name", reason)
+        if limit.hard != -1 and (limit.soft > limit.hard or limit.soft == -1):
+            reason = f"the soft limit {limit.soft} is above the hard limit {limit.hard}"
+            raise SpecError(f"{path}[{index}]", reason)
 
 
 def _paths(host: Fields, name: str) -> tuple[str, ...] | None:
@@ -426,40 +393,51 @@ def _paths(host: Fields, name: str) -> tuple[str, ...] | None:
 def _read_networks(config: ContainerConfig, fields: Fields | None, mac: str) -> ContainerConfig:
     attachments: list[Attachment] = []
     if fields is not None:
-        endpoints = fields.take("EndpointsConfig")
-        if endpoints is not None and not isinstance(endpoints, dict):
-            raise SpecError("NetworkingConfig.EndpointsConfig", "must be an object")
-        for name, value in (endpoints or {}).items():
-            path = f"NetworkingConfig.EndpointsConfig.{name}"
+        for name, value in fields.field("EndpointsConfig").members().items():
             network = DEFAULT_NETWORK if name == "default" else name
-            endpoint = Fields(value, path)
-            config = replace(config, links=(*config.links, *_read_links(endpoint)))
-            attachments.append(read_endpoint(network, endpoint))
+            attachments.append(read_endpoint(network, Fields(value.value, value.path)))
     attachments = [a for a in attachments if a.network not in (HOST_NETWORK, NO_NETWORK)]
     if mac:  # of clients before API 1.44
         if not MAC.match(mac):
-            raise SpecError("MacAddress", f"{mac[:40]!r} is no MAC address")
+            raise SpecError("MacAddress", f"{mac[:40]!r} is not a MAC address")
         own = next((a for a in attachments if a.network == config.network), None)
         rest = [a for a in attachments if a is not own]
         own = replace(own or Attachment(network=config.network), asked_mac=_mac(mac))
         attachments = [own, *rest]
-    return replace(config, attachments=tuple(attachments))
+    return _place_links(replace(config, attachments=tuple(attachments)))
+
+
+def _place_links(config: ContainerConfig) -> ContainerConfig:
+    """Links are the container's on the default bridge, and of one network everywhere else.
+
+    Docker's client writes them in HostConfig and at the network, others in one of these places.
+    """
+    main = config.network
+    own = next((a for a in config.attachments if a.network == main), Attachment(network=main))
+    links = tuple(dict.fromkeys((*config.links, *own.links)))
+    if main == DEFAULT_NETWORK or not has_own_network(main):
+        own, config = replace(own, links=()), replace(config, links=links)
+    elif links:
+        own, config = replace(own, links=links), replace(config, links=())
+    rest = tuple(a for a in config.attachments if a.network != main)
+    return replace(config, attachments=(own, *rest)) if links else config
 
 
 def read_endpoint(network: str, fields: Fields) -> Attachment:
     """What is asked of one network. Raises SpecError."""
-    address = ""
+    address = address_ipv6 = ""
+    link_local: tuple[str, ...] = ()
     if (ipam := fields.child("IPAMConfig")) is not None:
-        address = ipam.text("IPv4Address")
-        ipam.refuse("IPv6Address", "IPv6 inside a network is not built yet; leave out --ip6")
-        ipam.refuse("LinkLocalIPs", "are not built; leave out --link-local-ip")
-        if address:
-            address = _host_address(address, ipam.at("IPv4Address"))
+        address, address_ipv6 = _own_address(ipam, 4), _own_address(ipam, 6)
+        link_local = tuple(dict.fromkeys(_link_local(ipam)))
     aliases, mac = fields.texts("Aliases"), fields.text("MacAddress")
-    fields.refuse("Links", "links are Docker's past; both names mean containers on the network")
-    fields.refuse("DriverOpts", "a network has no options for one container")
-    fields.refuse("GwPriority", "the way out is the host's own bridge, whatever the networks are")
+    options = fields.text_map("DriverOpts")
+    try:
+        endpoint_settings(options)
+    except ValueError as exc:
+        raise SpecError(fields.at(f"DriverOpts.{SYSCTLS_OPTION}"), str(exc)) from None
     fields.ignore(
+        "GwPriority",  # the way out is the host's own bridge, whatever the networks are
         "NetworkID",
         "EndpointID",
         "Gateway",
@@ -471,8 +449,38 @@ def read_endpoint(network: str, fields: Fields) -> Attachment:
         "DNSNames",
     )
     if mac and not MAC.match(mac):
-        raise SpecError(fields.at("MacAddress"), f"{mac[:40]!r} is no MAC address")
-    return Attachment(network=network, aliases=aliases, asked_address=address, asked_mac=_mac(mac))
+        raise SpecError(fields.at("MacAddress"), f"{mac[:40]!r} is not a MAC address")
+    return Attachment(
+        network=network,
+        aliases=aliases,
+        asked_address=address,
+        asked_ipv6=address_ipv6,
+        asked_mac=_mac(mac),
+        options=options,
+        link_local=link_local,
+        links=tuple(_read_links(fields)),
+    )
+
+
+def _link_local(ipam: Fields) -> Iterator[str]:
+    for text in ipam.texts("LinkLocalIPs"):
+        address = _host_address(text, ipam.at("LinkLocalIPs"))
+        if ":" in address:
+            reason = "of IPv6 every interface has one of its own; leave it out"
+            raise SpecError(ipam.at("LinkLocalIPs"), reason)
+        if not (address and ipaddress.ip_address(address).is_link_local):
+            reason = f"{text[:40]!r} is not a link-local address, such as 169.254.34.68"
+            raise SpecError(ipam.at("LinkLocalIPs"), reason)
+        yield address
+
+
+def _own_address(ipam: Fields, version: int) -> str:
+    name = f"IPv{version}Address"
+    text = ipam.text(name)
+    address = _host_address(text, ipam.at(name))
+    if address and ipaddress.ip_address(address).version != version:
+        raise SpecError(ipam.at(name), f"{address} is not an address of IPv{version}")
+    return address
 
 
 def _mac(text: str) -> str:
@@ -480,10 +488,7 @@ def _mac(text: str) -> str:
 
 
 def _check(config: ContainerConfig) -> None:
-    """What cannot be, or does not go together. Raises SpecError."""
-    if config.links and config.network == DEFAULT_NETWORK:
-        reason = "containers on the default bridge do not reach each other; put both on a network"
-        raise SpecError("HostConfig.Links", f"{reason} of your own (--network)")
+    """Raise SpecError for what is invalid, or does not go together."""
     for texts, path in (
         ((config.hostname,), "Hostname"),
         ((config.domainname,), "Domainname"),
@@ -514,7 +519,9 @@ def _check(config: ContainerConfig) -> None:
             raise SpecError(f"HostConfig.{field}", text)
     if config.uts == HOST_NETWORK and config.hostname:
         raise SpecError("HostConfig.UTSMode", "conflicting options: hostname and the UTS mode")
-    if shared and any(a.asked_address or a.aliases for a in config.attachments):
+    if shared and any(
+        a.asked_address or a.asked_ipv6 or a.link_local or a.aliases for a in config.attachments
+    ):
         text = "conflicting options: a shared network has no address or alias of its own"
         raise SpecError("NetworkingConfig", text)
     for point in config.mounts:

@@ -1,4 +1,4 @@
-"""The limits of a container, of `POST /containers/create` and of `update`. Pure.
+"""The limits of a container: of `POST /containers/create`, of `update` and of services. Pure.
 
 Swarmlet's own are NetworkIn and NetworkOut, bits a second, 0 for "not said", -1 for no limit; and
 HugePages, `[{"PageSize": "2MB", "Limit": bytes}]`, -1 for no limit.
@@ -7,17 +7,20 @@ HugePages, `[{"PageSize": "2MB", "Limit": bytes}]`, -1 for no limit.
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from dataclasses import fields as fields_of
 from dataclasses import replace
 
 from swarmlet.agent.standalone.records import IoLimit, Limits
-from swarmlet.api.calls.fields import Fields
-from swarmlet.model.validation import SpecError, check_bandwidth
+from swarmlet.docker.sizes import parse_size
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields, without_empty
+from swarmlet.model import Resources
+from swarmlet.model.validation import check_bandwidth
 
-#: Docker's least, with which a process can begin at all.
+#: Docker's minimum: with less no process can start.
 MEMORY_BYTES_MIN = 6 << 20
-SIZE = re.compile(r"(?:([0-9]+(?:\.[0-9]+)?) ?([kmgt]?)i?b?)?")
-#: In the words of the kernel's control files.
+#: A page size as the kernel's control files name it.
 PAGE_SIZE = re.compile(r"[1-9][0-9]*[KMG]B")
 
 #: Docker's lists of block devices' limits, and what they are called in an IoLimit.
@@ -47,6 +50,10 @@ def read_limits(host: Fields) -> Limits:
         network_in=read_bandwidth(host, "NetworkIn"),
         network_out=read_bandwidth(host, "NetworkOut"),
         huge_pages=dict(_read_huge_pages(entry) for entry in host.children("HugePages")),
+        io_weight=_read_weight(host, "BlkioWeight"),
+        swappiness=_read_swappiness(host),
+        realtime_us=host.integer("CpuRealtimeRuntime", least=0),
+        realtime_period_us=host.integer("CpuRealtimePeriod", least=0),
     )
     if 0 < limits.memory_bytes < MEMORY_BYTES_MIN:
         raise SpecError(host.at("Memory"), "Minimum memory limit allowed is 6MB")
@@ -56,17 +63,46 @@ def read_limits(host: Fields) -> Limits:
     if limits.nano_cpus and (limits.cpu_quota_us or limits.cpu_period_us):
         reason = "Conflicting options: Nano CPUs and CPU Period or Quota cannot both be set"
         raise SpecError(host.at("NanoCpus"), reason)
-    if never_swaps(host) and limits.memory_bytes and not limits.memory_swap_bytes:
+    if limits.realtime_period_us and limits.realtime_us > limits.realtime_period_us:
+        reason = "cpu real-time runtime cannot be higher than cpu real-time period"
+        raise SpecError(host.at("CpuRealtimeRuntime"), reason)
+    if limits.swappiness == 0 and limits.memory_bytes and not limits.memory_swap_bytes:
         return replace(limits, memory_swap_bytes=limits.memory_bytes)
     return limits
 
 
-def never_swaps(host: Fields) -> bool:
-    """`--memory-swappiness 0`. It holds where memory is limited. Raises SpecError for others."""
+def _read_swappiness(host: Fields) -> int | None:
+    """None: as the host has it. Raises SpecError."""
     swappiness = host.integer("MemorySwappiness", -1)
-    if swappiness not in (-1, 0):
-        raise SpecError(host.at("MemorySwappiness"), "is not built; limit with --memory-swap")
-    return swappiness == 0
+    if not -1 <= swappiness <= 100:
+        raise SpecError(host.at("MemorySwappiness"), "valid memory swappiness range is 0-100")
+    return None if swappiness == -1 else swappiness
+
+
+def _read_weight(fields: Fields, name: str) -> int:
+    weight = fields.integer(name, least=0)
+    if weight and not 10 <= weight <= 1000:
+        raise SpecError(fields.at(name), "range of blkio weight is from 10 to 1000")
+    return weight
+
+
+def discarded(limits: Limits, controls: Collection[str]) -> list[str]:
+    """Warn of what a container is made without, as Docker does where the kernel has no such limit.
+
+    *controls* are what it has of runtime.host.CONTROLS. A compose file with one of these runs with
+    both, then.
+    """
+    warnings = []
+    if limits.swappiness == 0 and not limits.memory_bytes and "memory.swappiness" not in controls:
+        warnings.append("MemorySwappiness: 0 has no effect without a limit; add --memory")
+    if limits.swappiness and "memory.swappiness" not in controls:
+        warnings.append("MemorySwappiness discarded: limit with --memory-swap")
+    has_weights = any(name.endswith(".weight") for name in controls)
+    if (limits.io_weight or any(limit.weight for limit in limits.io)) and not has_weights:
+        warnings.append("Weight discarded: limit a device with --device-write-bps")
+    if limits.realtime_us and "cpu.rt_runtime_us" not in controls:
+        warnings.append("CpuRealtimeRuntime discarded: this kernel has no such limit")
+    return warnings
 
 
 def read_storage(host: Fields) -> int:
@@ -75,10 +111,10 @@ def read_storage(host: Fields) -> int:
     size = options.pop("size", "")
     if options:
         raise SpecError(host.at("StorageOpt"), f"{min(options)!r} is not known; there is size=10G")
-    found = SIZE.fullmatch(size.lower())
-    if found is None:
-        raise SpecError(host.at("StorageOpt.size"), f"{size!r} is not a size; write 10G, for one")
-    return int(float(found[1] or 0) * 1024 ** " kmgt".index(found[2] or " "))
+    try:
+        return parse_size(size or "0")
+    except ValueError as refused:
+        raise SpecError(host.at("StorageOpt.size"), str(refused)) from None
 
 
 def merge_limits(limits: Limits, asked: Limits) -> Limits:
@@ -86,8 +122,10 @@ def merge_limits(limits: Limits, asked: Limits) -> Limits:
     given = {
         field.name: value
         for field in fields_of(Limits)
-        if (value := getattr(asked, field.name)) not in (0, "", ())
+        if (value := getattr(asked, field.name)) not in (0, "", (), None)
     }
+    if asked.swappiness is not None:
+        given["swappiness"] = asked.swappiness
     pages = {**limits.huge_pages, **asked.huge_pages}
     given["huge_pages"] = {size: limit for size, limit in pages.items() if limit != LIFTED}
     if "io" in given:
@@ -116,7 +154,7 @@ def merge_limits(limits: Limits, asked: Limits) -> Limits:
 
 
 def _mebibytes(number: int) -> str:
-    """As one writes it after a flag."""
+    """The number as a flag takes it."""
     return f"{number / (1 << 20):.10g}m"
 
 
@@ -125,7 +163,8 @@ def _merge_io(limits: tuple[IoLimit, ...], asked: tuple[IoLimit, ...]) -> tuple[
     merged = {limit.path: limit for limit in limits}
     for limit in asked:
         before = merged.get(limit.path, IoLimit(path=limit.path))
-        rates = {name: getattr(limit, name) or getattr(before, name) for name in RATES.values()}
+        names = (*RATES.values(), "weight")
+        rates = {name: getattr(limit, name) or getattr(before, name) for name in names}
         lifted = {name: max(rate, 0) for name, rate in rates.items()}
         merged[limit.path] = IoLimit(path=limit.path, **lifted)
     return tuple(limit for limit in merged.values() if limit != IoLimit(path=limit.path))
@@ -139,6 +178,10 @@ def _read_io(host: Fields) -> tuple[IoLimit, ...]:
             path, rate = entry.text("Path"), entry.integer("Rate", least=0)
             limit = found.get(path, IoLimit(path=path))
             found[path] = replace(limit, **{field: rate or LIFTED})  # type: ignore[arg-type]
+    for entry in host.children("BlkioWeightDevice"):
+        path = entry.text("Path")
+        limit = found.get(path, IoLimit(path=path))
+        found[path] = replace(limit, weight=_read_weight(entry, "Weight"))
     return tuple(found.values())
 
 
@@ -155,3 +198,24 @@ def read_bandwidth(fields: Fields, name: str) -> int:
     if rate > 0:
         check_bandwidth(rate, fields.at(name))
     return rate
+
+
+def read_task_limit(fields: Fields | None) -> Resources:
+    if fields is None:
+        return Resources()
+    resources = Resources(
+        nano_cpus=fields.integer("NanoCPUs"),
+        memory_bytes=fields.integer("MemoryBytes"),
+        pids=fields.integer("Pids"),
+    )
+    return resources
+
+
+def write_task_limit(resources: Resources) -> dict[str, int]:
+    return without_empty(
+        {
+            "NanoCPUs": resources.nano_cpus,
+            "MemoryBytes": resources.memory_bytes,
+            "Pids": resources.pids,
+        }
+    )

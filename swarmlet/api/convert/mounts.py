@@ -14,13 +14,20 @@ from typing import Any
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone.records import BY_MOUNT, BY_OTHERS, BY_TMPFS, MountKind, MountPoint
 from swarmlet.agent.volumeoptions import check_driver, read_options
-from swarmlet.api.calls.fields import Fields, without_empty
-from swarmlet.model.validation import PROPAGATIONS, SpecError
+from swarmlet.docker.sizes import parse_size
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields, without_empty
+from swarmlet.model.validation import PROPAGATIONS
 from swarmlet.runtime.validation import TMPFS_DATA, is_subpath
 
-#: Of `-v SRC:DST:MODE`; the z's are SELinux's, consistent and the like macOS's.
+#: Modes of `-v SRC:DST:MODE` without effect: z is for SELinux, consistent and the like for macOS.
 MEANINGLESS = ("rw", "z", "Z", "consistent", "cached", "delegated", "volume-nocopy=false")
 TMPFS_DEFAULTS = ("nosuid", "nodev", "noexec")
+#: Taken and left out: they spare a disk writes or say what holds anyway, and a tmpfs has no disk.
+TMPFS_NO_EFFECT = (
+    *("defaults", "atime", "noatime", "diratime", "nodiratime", "relatime", "strictatime"),
+    *("sync", "async", "dirsync", "private", "rprivate"),
+)
 #: What a tmpfs is told by value, each with an example.
 TMPFS_VALUES = {
     "size": "64m or 10%",
@@ -29,8 +36,6 @@ TMPFS_VALUES = {
     "gid": "1000",
     "nr_inodes": "10k",
 }
-SIZE = re.compile(r"(\d+)([kmg]?)b?", re.IGNORECASE)
-UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30}
 
 
 def read_bind(text: str, path: str) -> MountPoint:
@@ -80,7 +85,7 @@ def read_point(fields: Fields, usual: str = "") -> MountPoint:
 
     *usual* is its type where none is given.
     """
-    kind_text = fields.text("Type", usual)
+    kind_text = fields.text("Type", usual).lower()
     if kind_text not in set(MountKind):
         reason = "is not built; there are bind, volume and tmpfs"
         raise SpecError(fields.at("Type"), f"{kind_text!r} {reason}")
@@ -136,17 +141,19 @@ def _read_options(point: MountPoint, fields: Fields) -> MountPoint:
 
 
 def _read_bind_options(point: MountPoint, bind: Fields) -> MountPoint:
-    propagation = bind.text("Propagation")
+    propagation = bind.text("Propagation").lower()
     if propagation and propagation not in PROPAGATIONS:
         known = ", ".join(PROPAGATIONS)
         raise SpecError(bind.at("Propagation"), f"{propagation[:40]!r} is not one of {known}")
-    bind.refuse("ReadOnlyNonRecursive", "a read-only mount is so with all below it")
-    bind.ignore("ReadOnlyForceRecursive")  # it always is
+    writable_below = bind.flag("ReadOnlyNonRecursive")
+    if bind.flag("ReadOnlyForceRecursive") and writable_below:  # alone it says what is so anyway
+        raise SpecError(bind.at("ReadOnlyNonRecursive"), "contradicts ReadOnlyForceRecursive")
     return replace(
         point,
         propagation=propagation,
         recursive=not bind.flag("NonRecursive"),
         make_source=bind.flag("CreateMountpoint"),
+        writable_below=writable_below,
     )
 
 
@@ -226,16 +233,21 @@ def read_tmpfs(target: str, text: str) -> MountPoint:
 
 def _tmpfs_option(point: MountPoint, word: str, path: str) -> MountPoint:
     key, _, value = word.partition("=")
-    if key == "size" and (match := SIZE.fullmatch(value)):
-        return replace(point, size_bytes=int(match[1]) * UNITS[match[2].lower()])
+    if key == "size" and not value.endswith("%"):
+        try:
+            return replace(point, size_bytes=parse_size(value))
+        except ValueError as refused:
+            raise SpecError(path, f"tmpfs option size: {refused}") from None
     if key == "mode" and re.fullmatch(r"[0-7]{1,4}", value):
         return replace(point, mode=int(value, 8))
     if word in ("ro", "rw"):
         return replace(point, read_only=word == "ro")
-    if word in TMPFS_DEFAULTS or TMPFS_DATA.fullmatch(word):
+    if word in TMPFS_DEFAULTS or re.fullmatch(TMPFS_DATA, word):
         return replace(point, options=tuple(dict.fromkeys((*point.options, word))))
     if f"no{word}" in TMPFS_DEFAULTS:
         return replace(point, options=tuple(o for o in point.options if o != f"no{word}"))
+    if word in TMPFS_NO_EFFECT:
+        return point
     if key in TMPFS_VALUES:
         raise SpecError(
             path, f"{value[:40]!r} is not a {key}; write for example {TMPFS_VALUES[key]}"
@@ -248,9 +260,12 @@ def _tmpfs_option(point: MountPoint, word: str, path: str) -> MountPoint:
 
 
 def write_points(mounts: Iterable[MountPoint], volumes: str) -> list[dict[str, Any]]:
-    """What `inspect` shows at Mounts; *volumes* is the folder of the named ones."""
+    """What `inspect` shows at Mounts; *volumes* is the folder of the named ones.
+
+    By target: Docker's client sends them in another order each time.
+    """
     shown = []
-    for point in mounts:
+    for point in sorted(mounts, key=lambda mount: mount.target):
         if point.kind is MountKind.TMPFS and point.asked != BY_MOUNT:
             continue  # Docker shows those of --tmpfs in HostConfig only
         entry: dict[str, Any] = {"Type": str(point.kind)}
@@ -263,7 +278,9 @@ def write_points(mounts: Iterable[MountPoint], volumes: str) -> list[dict[str, A
             }
         else:
             entry |= {"Source": point.source, "Destination": point.target}
-        mode = "ro" if point.read_only else ("z" if point.kind is MountKind.VOLUME else "")
+        of_image = point.anonymous and point.asked != BY_MOUNT  # or of `-v /data`
+        usual = "z" if point.kind is MountKind.VOLUME and not of_image else ""
+        mode = "ro" if point.read_only else usual
         propagation = point.propagation or ("rprivate" if point.kind is MountKind.BIND else "")
         entry |= {"Mode": mode, "RW": not point.read_only, "Propagation": propagation}
         shown.append(entry)
@@ -299,6 +316,7 @@ def write_mount(point: MountPoint) -> dict[str, Any]:
         "Propagation": point.propagation,
         "NonRecursive": not point.recursive,
         "CreateMountpoint": point.make_source,
+        "ReadOnlyNonRecursive": point.writable_below,
     }
     volume = {
         "NoCopy": point.no_copy and not point.subpath,

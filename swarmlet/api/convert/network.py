@@ -6,23 +6,33 @@ Pure.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
+from hashlib import sha256
+from ipaddress import IPv6Network, ip_address, ip_network
 from typing import Any
 
-from swarmlet.api.calls.fields import Fields, timestamp
+from swarmlet.agent.standalone.records import Pool
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
 from swarmlet.model import Network, NetworkSpec
-from swarmlet.model.validation import SpecError
+from swarmlet.model.specs import Subnet
+from swarmlet.model.subnets import ipv6_beside, length_of
+from swarmlet.model.validation import SWARM_DRIVERS
+from swarmlet.quickclass import dataclass
 
 VXLAN_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
+#: What `GET /networks?asked=true` adds: IPAM without what the swarm has chosen.
+ASKED = "AskedIPAM"
 
 
 def read_network_spec(body: Any) -> NetworkSpec:
-    """Raises SpecError with the path to the first field that cannot be."""
+    """Raises SpecError with the path to the first invalid field."""
     fields = Fields(body)
-    ipam = read_ipam(fields.child("IPAM"))
-    if ipam.ip_range or ipam.reserved:
-        path = "IPAM.Config[0]." + ("IPRange" if ipam.ip_range else "AuxiliaryAddresses")
-        raise SpecError(path, "is built for bridges alone; give a subnet that is as small")
+    has_ipv4, has_ipv6 = read_families(fields)
+    ipam = read_ipam(fields.child("IPAM"), has_ipv4=has_ipv4)
+    if ipam.ipv6 and ipam.ipv6.ip_range:
+        raise SpecError("IPAM.Config[1].IPRange", "is built for bridges alone; leave it out")
     spec = NetworkSpec(
         name=fields.text("Name"),
         driver=_read_driver(fields),
@@ -30,27 +40,43 @@ def read_network_spec(body: Any) -> NetworkSpec:
         internal=fields.flag("Internal"),
         attachable=fields.flag("Attachable"),
         ingress=fields.flag("Ingress"),
-        subnet=ipam.subnet,
+        subnet=ipam.subnet or ("" if has_ipv4 else _subnet_ipv6(fields.text("Name"))),
         gateway=ipam.gateway,
         options=fields.text_map("Options"),
+        ipv6=has_ipv6,
+        subnet_ipv6=ipam.ipv6.subnet if ipam.ipv6 else "",
+        ip_range=ipam.ip_range,
+        reserved=ipam.reserved,
+        more=ipam.more,
     )
     scope = fields.text("Scope", "swarm")
     if scope not in ("", "swarm"):
         raise SpecError("Scope", f"{scope!r}: an overlay network reaches every node; leave it out")
-    if not fields.flag("EnableIPv4", default=True):
-        raise SpecError("EnableIPv4", "a network without IPv4 is not built yet; leave it out")
-    fields.refuse("EnableIPv6", "IPv6 inside a network is not built yet; leave it out")
-    fields.refuse("ConfigOnly", "not built; give the options with the network itself")
-    fields.refuse("ConfigFrom", "not built; give the options with the network itself")
+    for name in ("ConfigOnly", "ConfigFrom"):
+        fields.refuse(name, "is for networks of one host; give the options with the overlay itself")
     fields.ignore("CheckDuplicate")  # of clients before API 1.44; names are unique here anyway
     return spec
 
 
+def _subnet_ipv6(name: str) -> str:
+    """Unique local addresses (RFC 4193) for the network *name*, which is one in its swarm."""
+    digest = sha256(f"swarmlet network {name}".encode()).digest()
+    return str(IPv6Network((bytes([0xFD]) + digest[:5] + bytes(10), 64)))
+
+
+def read_families(fields: Fields) -> tuple[bool, bool]:
+    """Whether the network is to have IPv4, and whether IPv6. Raises SpecError: neither."""
+    has_ipv4, has_ipv6 = fields.flag("EnableIPv4", default=True), fields.flag("EnableIPv6")
+    if not (has_ipv4 or has_ipv6):
+        raise SpecError("EnableIPv4", "a network without IPv4 needs --ipv6")
+    return has_ipv4, has_ipv6
+
+
 def _read_driver(fields: Fields) -> str:
     driver = fields.text("Driver")
-    if driver == "overlay":
+    if driver in SWARM_DRIVERS:
         return driver
-    raise SpecError("Driver", f"{driver!r} is not built; there are bridge and overlay")
+    raise SpecError("Driver", f"{driver!r} does not reach other nodes: overlay does")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,23 +87,35 @@ class Ipam:
     gateway: str = ""
     ip_range: str = ""  # the part of the subnet that containers get addresses of
     reserved: Mapping[str, str] = field(default_factory=dict)  # what has an address -> it
+    ipv6: Pool | None = None
+    more: tuple[Subnet, ...] = ()  # of IPv4, for overlays
 
 
-def read_ipam(fields: Fields | None) -> Ipam:
-    """Raises SpecError."""
+def read_ipam(fields: Fields | None, *, has_ipv4: bool = True) -> Ipam:
+    """What is asked of one of IPv6 alone is in *subnet* and its like. Raises SpecError."""
     if fields is None:
         return Ipam()
     driver = fields.text("Driver", "default")
     if driver not in ("", "default"):
         raise SpecError(fields.at("Driver"), f"{driver!r} is not known; leave it out")
     fields.refuse("Options", "has no meaning here; leave it out")
-    configs = fields.children("Config")
-    if len(configs) > 1:
-        raise SpecError(fields.at("Config"), "a network has one subnet here; give one")
-    for config in configs:
-        reserved = config.text_map("AuxiliaryAddresses") or config.text_map("AuxAddress")
-        return Ipam(config.text("Subnet"), config.text("Gateway"), config.text("IPRange"), reserved)
-    return Ipam()
+    pools: dict[bool, Pool] = {}  # by whether it is of IPv6
+    reserved: dict[str, str] = {}
+    more: list[Subnet] = []
+    for config in fields.children("Config"):
+        reserved |= config.text_map("AuxiliaryAddresses") or config.text_map("AuxAddress")
+        pool = Pool(config.text("Subnet"), config.text("Gateway"), config.text("IPRange"))
+        is_ipv6 = ":" in f"{pool.subnet}{pool.gateway}{pool.ip_range}"
+        if pools.setdefault(is_ipv6, pool) is pool:
+            continue
+        if is_ipv6:
+            raise SpecError(fields.at("Config"), "a network has one subnet of IPv6; give one")
+        more.append(Subnet(subnet=pool.subnet, gateway=pool.gateway, ip_range=pool.ip_range))
+    if not has_ipv4 and False in pools and pools[False] != Pool():
+        raise SpecError(fields.at("Config"), "the network has no IPv4: give addresses of IPv6")
+    own = pools.get(not has_ipv4, Pool())
+    ipv6 = pools.get(True) if has_ipv4 else None
+    return Ipam(own.subnet, own.gateway, own.ip_range, reserved, ipv6, tuple(more))
 
 
 def write_network(network: Network) -> dict[str, Any]:
@@ -89,8 +127,8 @@ def write_network(network: Network) -> dict[str, Any]:
         "Created": timestamp(network.created_at),
         "Scope": "swarm",
         "Driver": spec.driver,
-        "EnableIPv4": True,
-        "EnableIPv6": False,
+        "EnableIPv4": ":" not in network.subnet,
+        "EnableIPv6": ":" in f"{network.subnet}{network.subnet_ipv6}",
         "IPAM": {"Driver": "default", "Options": None, "Config": _write_ipam(network)},
         "Internal": spec.internal,
         "Attachable": spec.attachable,
@@ -101,6 +139,25 @@ def write_network(network: Network) -> dict[str, Any]:
         "Options": {**spec.options, VXLAN_OPTION: str(network.vni)},
         "Labels": dict(spec.labels),
     }
+
+
+def write_asked(network: Network) -> dict[str, Any]:
+    spec = network.spec
+    beside = (Subnet(subnet=spec.subnet_ipv6),) if spec.subnet_ipv6 else ()
+    configs = _write_subnets((*spec.subnets, *beside), spec.reserved)
+    return {ASKED: {"Config": configs}} if configs else {}
+
+
+def addresses_on(network: Network, address: str) -> list[str]:
+    """*address*, and that of IPv6 beside it, each with the length of its prefix."""
+    if not address:
+        return []
+    more = [one.subnet for one in network.spec.more]
+    found = [f"{address}/{length_of(address, network.subnet, *more)}"]
+    if subnet := network.subnet_ipv6:
+        beside = ipv6_beside(address, network.subnet, subnet)
+        found.append(f"{beside}/{subnet.partition('/')[2]}")
+    return found
 
 
 def with_warnings(document: dict[str, Any], warnings: Sequence[str]) -> dict[str, Any]:
@@ -146,8 +203,23 @@ def write_network_brief(network: Network) -> dict[str, Any]:
     }
 
 
-def _write_ipam(network: Network) -> list[dict[str, str]]:
-    config = {"Subnet": network.subnet}
-    if network.gateway:
-        config["Gateway"] = network.gateway
-    return [config] if network.subnet else []
+def _write_ipam(network: Network) -> list[dict[str, Any]]:
+    beside = (Subnet(subnet=network.subnet_ipv6),) if network.subnet_ipv6 else ()
+    subnets = (*network.subnets, *beside) if network.subnet else beside
+    return _write_subnets(subnets, network.spec.reserved)
+
+
+def _write_subnets(subnets: Sequence[Subnet], taken: Mapping[str, str]) -> list[dict[str, Any]]:
+    configs = []
+    for one in subnets:
+        config: dict[str, Any] = {"Subnet": one.subnet}
+        if one.ip_range:
+            config["IPRange"] = one.ip_range
+        addresses = ip_network(one.subnet)
+        reserved = {n: a for n, a in taken.items() if ip_address(a) in addresses}
+        if reserved:
+            config["AuxiliaryAddresses"] = reserved
+        if one.gateway:
+            config["Gateway"] = one.gateway
+        configs.append(config)
+    return configs

@@ -5,14 +5,17 @@ Pure.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 from swarmlet.agent.disk import advice_for
-from swarmlet.api.calls.fields import Fields, timestamp
-from swarmlet.api.convert.swarm import write_tls_info
+from swarmlet.api.convert.cluster import write_tls_info
+from swarmlet.api.convert.plugins import PLUGINS
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.docker.ages import human_age
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
 from swarmlet.manager.hosts import disk_fault
 from swarmlet.manager.rootrotation import roots_of_node
 from swarmlet.manager.view import View
@@ -26,24 +29,17 @@ from swarmlet.model import (
     NodeState,
     Role,
 )
-from swarmlet.model.validation import LOG_DRIVERS, SpecError
-
-#: What a node has of what Docker has plugins for.
-PLUGINS: Mapping[str, Sequence[str]] = {
-    "Volume": ["local"],
-    "Network": ["bridge", "host", "null", "overlay"],
-    "Log": [driver for driver in LOG_DRIVERS if driver != "none"],
-}
+from swarmlet.streams.addresses import format_address
 
 
 def read_node_spec(body: Any) -> NodeSpec:
-    """Raises SpecError with the path to the first field that cannot be."""
+    """Raises SpecError with the path to the first invalid field."""
     fields = Fields(body)
     role = fields.text("Role")
-    if role not in set(Role):
+    if role.lower() not in set(Role):
         raise SpecError("Role", f"{role!r} is not worker or manager")
     spec = NodeSpec(
-        role=Role(role),
+        role=Role(role.lower()),
         name=fields.text("Name"),
         labels=fields.text_map("Labels"),
         availability=fields.choice("Availability", Availability, Availability.ACTIVE),
@@ -131,7 +127,7 @@ def _write_manager(
     """Return Docker's ManagerStatus, and what is wrong with the manager, if anything is."""
     status: dict[str, Any] = {
         "Reachability": "reachable",
-        "Addr": f"{node.facts.address}:{node.facts.port}",
+        "Addr": format_address((node.facts.address, node.facts.port)),
     }
     if node.id == leader:
         return {**status, "Leader": True}, ""

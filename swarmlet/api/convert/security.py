@@ -5,14 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 from swarmlet.agent.standalone.records import ContainerConfig
-from swarmlet.api.calls.fields import Fields
-from swarmlet.model.validation import SpecError, check_landlock
-from swarmlet.runtime import spec as runtime
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.model.validation import check_landlock
 from swarmlet.runtime.seccomp_profile import read_profile
 
 UNCONFINED = "unconfined"
 #: Docker's name for its own, and ours.
 DEFAULT_PROFILES = ("", "docker-default", "swarmlet-default")
+#: What a label of SELinux may begin with.
+LABELS = ("disable", "nested", "user", "role", "type", "level", "filetype")
 
 
 def read_security(config: ContainerConfig, host: Fields) -> ContainerConfig:
@@ -30,8 +32,8 @@ def read_security(config: ContainerConfig, host: Fields) -> ContainerConfig:
                 config = replace(config, apparmor="" if value in DEFAULT_PROFILES else value)
             case "landlock", _:
                 config = replace(config, landlock=_landlock(value, path))
-            case "label", "disable":
-                pass
+            case "label", _ if value.partition(":")[0] in LABELS:
+                pass  # as with a dockerd that was started without --selinux-enabled
             case "systempaths", "unconfined":
                 config = replace(config, masked_paths=(), readonly_paths=())
             case _:
@@ -53,7 +55,7 @@ def read_seccomp(profile: str, path: str) -> str:
     """Return *profile* if the runtime can make a filter of it. Raises SpecError."""
     try:
         read_profile(profile, path)
-    except runtime.SpecError as refused:
+    except SpecError as refused:
         where, _, reason = str(refused).partition(": ")
         raise SpecError(where, reason) from None
     return profile

@@ -3,10 +3,15 @@
 Pure. What Docker's vocabulary has no word for travels in one more object, Spec.Swarmlet:
 
     "Swarmlet": {"Offline": "keep" | "pin", "ReplaceAfter": nanoseconds, "PullPolicy": "...",
+                 "DrainConnections": nanoseconds,
+                 "Schedule": {"Cron", "TimeZone", "Overlap": "allow" | "forbid" | "replace",
+                              "Suspended", "Deadline": nanoseconds, "History"},
+                 "Autoscale": {"Min", "Max", "NanoCPUs", "MemoryBytes"}, of each task on average,
                  "NetworkIn": bits a second, "NetworkOut": bits a second,
-                 "Userns": "host" | "private", "Runtime": "crun" | "/a/path" …,
                  "AppArmor": a profile, "Landlock": ["ro:/usr", "rw:/tmp"],
-                 "Ports": [{"Target", "Published", "Protocol", "IP", "Interface"}]}
+                 "Ports": [{"Target", "Published", "Protocol", "IP", "Interface"}],
+                 "InnerPorts": [{"Port", "Target", "Protocol"}],
+                 the companions of companions.py, and the options that options.py has there}
 
 The stock docker client updates a service by sending back the spec it was shown, less what it
 does not know. So in an update a spec without that object keeps what the service had.
@@ -18,18 +23,45 @@ import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from swarmlet.api.calls.fields import Fields, nanoseconds, timestamp, without_empty
-from swarmlet.api.convert.containerspec import UNCONFINED, read_container, write_container
-from swarmlet.api.convert.limits import read_bandwidth
+from swarmlet.agent.standalone.records import DEFAULT_NETWORK
+from swarmlet.api.convert.companions import (
+    keep_more,
+    read_companions,
+    read_more,
+    write_companions,
+    write_more,
+)
+from swarmlet.api.convert.containerspec import (
+    read_container,
+    read_pull_policy,
+    write_container,
+    write_profile,
+)
+from swarmlet.api.convert.devices import read_generic
+from swarmlet.api.convert.limits import read_bandwidth, read_task_limit, write_task_limit
+from swarmlet.api.convert.network import addresses_on
+from swarmlet.api.convert.options import keep_options, read_options, write_options
+from swarmlet.api.convert.replication import (
+    read_autoscale,
+    read_schedule,
+    write_autoscale,
+    write_schedule,
+)
+from swarmlet.api.convert.standalone_network import name_of_built_in
+from swarmlet.docker.times import nanoseconds, timestamp
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.model import (
-    ContainerTemplate,
     EndpointMode,
     EndpointSpec,
     FailureAction,
     Global,
     GlobalJob,
+    InnerPort,
     LogDriver,
+    Network,
     NetworkAttachment,
+    NetworkId,
     OfflinePolicy,
     Placement,
     PortConfig,
@@ -48,9 +80,6 @@ from swarmlet.model import (
     UpdateOrder,
     UpdateStatus,
 )
-from swarmlet.model.validation import SpecError
-
-PULL_POLICIES = ("", "always", "missing", "never")
 
 # Reading.
 
@@ -58,7 +87,7 @@ PULL_POLICIES = ("", "always", "missing", "never")
 def read_service_spec(body: Any, current: ServiceSpec | None = None) -> ServiceSpec:
     """Return the spec that *body* writes; *current* is the one it replaces, in an update.
 
-    Raises SpecError with the path to the first field that cannot be.
+    Raises SpecError with the path to the first invalid field.
     """
     fields = Fields(body)
     template = fields.child("TaskTemplate")
@@ -71,7 +100,7 @@ def read_service_spec(body: Any, current: ServiceSpec | None = None) -> ServiceS
         for name in ("UpdateConfig", "RollbackConfig"):
             fields.refuse(name, "a job is not updated task by task, it runs again; leave it out")
     # Networks beside the template is how clients before API 1.25 wrote them.
-    older = tuple(_read_attachment(network) for network in fields.children("Networks"))
+    older = _read_attachments(fields)
     spec = ServiceSpec(
         name=fields.text("Name"),
         labels=fields.text_map("Labels"),
@@ -99,14 +128,14 @@ def _read_task(fields: Fields) -> TaskTemplate:
     container = fields.child("ContainerSpec")
     if container is None:
         raise SpecError(fields.at("ContainerSpec"), "is missing: only containers can run here")
-    limits, reservations = _read_resources(fields.child("Resources"))
+    limits, reservations, devices = _read_resources(fields.child("Resources"))
     task = TaskTemplate(
-        container=read_container(container),
+        container=dataclasses.replace(read_container(container), devices=devices),
         limits=limits,
         reservations=reservations,
         restart=_read_restart(fields.child("RestartPolicy")),
         placement=_read_placement(fields.child("Placement")),
-        networks=tuple(_read_attachment(network) for network in fields.children("Networks")),
+        networks=_read_attachments(fields),
         log_driver=_read_log_driver(fields.child("LogDriver")),
         force_update=fields.integer("ForceUpdate", least=0),
     )
@@ -118,32 +147,21 @@ def _read_task(fields: Fields) -> TaskTemplate:
     return task
 
 
-def _read_resources(fields: Fields | None) -> tuple[Resources, Resources]:
+def _read_resources(fields: Fields | None) -> tuple[Resources, Resources, tuple[str, ...]]:
+    """Limits and reservations, and the devices among the latter."""
     if fields is None:
-        return Resources(), Resources()
+        return Resources(), Resources(), ()
     limits, reservations = fields.child("Limits"), fields.child("Reservations")
     is_said = fields.has("SwapBytes")
     swap = fields.integer("SwapBytes", least=-1)
     fields.refuse("MemorySwappiness", "is not built; limit with SwapBytes")
     if reservations is not None:
         reservations.refuse("Pids", "processes are limited, not reserved: give it in Limits")
-    return dataclasses.replace(
-        _read_limit(limits), swap_bytes=swap if is_said else None
-    ), _read_limit(reservations)
-
-
-def _read_limit(fields: Fields | None) -> Resources:
-    if fields is None:
-        return Resources()
-    resources = Resources(
-        nano_cpus=fields.integer("NanoCPUs"),
-        memory_bytes=fields.integer("MemoryBytes"),
-        pids=fields.integer("Pids"),
+    return (
+        dataclasses.replace(read_task_limit(limits), swap_bytes=swap if is_said else None),
+        read_task_limit(reservations),
+        read_generic(reservations),
     )
-    fields.refuse(
-        "GenericResources", "not built yet; label the nodes and use a constraint (node.labels.gpu)"
-    )
-    return resources
 
 
 def _read_restart(fields: Fields | None) -> RestartPolicy:
@@ -177,7 +195,7 @@ def _read_placement(fields: Fields | None) -> Placement:
 
 
 def _read_platform(fields: Fields) -> str:
-    """`linux/arm64`; what is not said is left empty, and the kernel's names are the images'."""
+    """`linux/arm64`; missing parts stay empty, uname's names become Go's."""
     architecture = fields.text("Architecture").lower()
     architecture = {"x86_64": "amd64", "aarch64": "arm64"}.get(architecture, architecture)
     return f"{fields.text('OS').lower()}/{architecture}"
@@ -188,8 +206,16 @@ def _write_platform(text: str) -> dict[str, str]:
     return without_empty({"Architecture": architecture, "OS": system})
 
 
+def _read_attachments(fields: Fields) -> tuple[NetworkAttachment, ...]:
+    """All that `bridge` gives, the way out through the host, every task has without asking."""
+    found = map(_read_attachment, fields.children("Networks"))
+    return tuple(attachment for attachment in found if attachment.target != DEFAULT_NETWORK)
+
+
 def _read_attachment(fields: Fields) -> NetworkAttachment:
-    attachment = NetworkAttachment(target=fields.text("Target"), aliases=fields.texts("Aliases"))
+    # Docker's client sends the id, also of `host` and `none`.
+    target = name_of_built_in(fields.text("Target"))
+    attachment = NetworkAttachment(target=target, aliases=fields.texts("Aliases"))
     fields.refuse("DriverOpts", "options of an attachment are not built; leave them out")
     return attachment
 
@@ -278,27 +304,25 @@ def _read_extension(fields: Fields, spec: ServiceSpec) -> ServiceSpec:
         spec,
         offline=fields.choice("Offline", OfflinePolicy, OfflinePolicy.KEEP),
         replace_after=fields.seconds("ReplaceAfter"),
+        schedule=read_schedule(fields.child("Schedule")),
+        autoscale=read_autoscale(fields.child("Autoscale")),
         task=_with_extension(
-            spec.task,
-            pull_policy=_read_pull_policy(fields),
-            userns=fields.text("Userns"),
-            runtime=fields.text("Runtime"),
+            dataclasses.replace(
+                spec.task, drain=fields.seconds("DrainConnections"), **read_companions(fields)
+            ),
+            pull_policy=read_pull_policy(fields),
+            **read_options(fields, "service", "Swarmlet"),
             apparmor=fields.text("AppArmor") or spec.task.container.apparmor,
-            landlock=fields.texts("Landlock"),
+            **read_more(fields),
             network=(read_bandwidth(fields, "NetworkIn"), read_bandwidth(fields, "NetworkOut")),
         ),
-        endpoint=_bind(spec.endpoint, bindings),
+        endpoint=dataclasses.replace(
+            _bind(spec.endpoint, bindings),
+            inner=tuple(_read_inner_port(one) for one in fields.children("InnerPorts")),
+        ),
     )
     fields.done()
     return spec
-
-
-def _read_pull_policy(fields: Fields) -> str:
-    policy = fields.text("PullPolicy")
-    if policy not in PULL_POLICIES:
-        known = ", ".join(filter(None, PULL_POLICIES))
-        raise SpecError(fields.at("PullPolicy"), f"{policy[:40]!r} is not one of {known}")
-    return policy
 
 
 def _keep_extension(spec: ServiceSpec, current: ServiceSpec, body: Any) -> ServiceSpec:
@@ -316,18 +340,34 @@ def _keep_extension(spec: ServiceSpec, current: ServiceSpec, body: Any) -> Servi
         spec,
         offline=current.offline,
         replace_after=current.replace_after,
+        schedule=current.schedule if spec.is_job else None,
+        autoscale=current.autoscale if isinstance(spec.mode, Replicated) else None,
         task=_with_extension(
-            spec.task,
+            dataclasses.replace(
+                spec.task,
+                drain=current.task.drain,
+                companions=current.task.companions,
+                shares=current.task.shares,
+            ),
             pull_policy=kept.pull_policy,
-            userns=kept.userns,
-            runtime=kept.runtime,
-            apparmor=_write_profile(kept) or spec.task.container.apparmor,
-            landlock=kept.landlock,
+            **keep_options(kept, "Swarmlet"),
+            apparmor=write_profile(kept) or spec.task.container.apparmor,
+            **keep_more(kept),
             **known,
             network=(current.task.limits.network_in, current.task.limits.network_out),
         ),
-        endpoint=_bind(spec.endpoint, bindings),
+        endpoint=dataclasses.replace(_bind(spec.endpoint, bindings), inner=current.endpoint.inner),
     )
+
+
+def _read_inner_port(fields: Fields) -> InnerPort:
+    port = InnerPort(
+        port=fields.integer("Port"),
+        target=fields.integer("Target"),
+        protocol=fields.choice("Protocol", Protocol, Protocol.TCP),
+    )
+    fields.done()
+    return port
 
 
 def _port_key(port: PortConfig) -> tuple[int, int, Protocol]:
@@ -356,7 +396,9 @@ def _bind(
 # Writing.
 
 
-def write_service(service: Service, warnings: Sequence[str] = ()) -> dict[str, Any]:
+def write_service(
+    service: Service, networks: Mapping[NetworkId, Network], warnings: Sequence[str] = ()
+) -> dict[str, Any]:
     """The record of *service* as Docker shows it, and beside that what is wrong with it."""
     document: dict[str, Any] = {
         "ID": service.id,
@@ -364,7 +406,7 @@ def write_service(service: Service, warnings: Sequence[str] = ()) -> dict[str, A
         "CreatedAt": timestamp(service.created_at),
         "UpdatedAt": timestamp(service.updated_at),
         "Spec": write_service_spec(service.spec),
-        "Endpoint": _write_endpoint_of(service),
+        "Endpoint": _write_endpoint_of(service, networks),
     }
     if service.previous_spec is not None:
         document["PreviousSpec"] = write_service_spec(service.previous_spec)
@@ -398,8 +440,8 @@ def write_service_spec(spec: ServiceSpec) -> dict[str, Any]:
 
 def write_task_template(task: TaskTemplate) -> dict[str, Any]:
     resources: dict[str, Any] = {
-        "Limits": _write_limit(task.limits),
-        "Reservations": _write_limit(task.reservations),
+        "Limits": write_task_limit(task.limits),
+        "Reservations": write_task_limit(task.reservations),
     }
     if task.limits.swap_bytes is not None:
         resources["SwapBytes"] = task.limits.swap_bytes
@@ -445,16 +487,6 @@ def write_port(port: PortConfig) -> dict[str, Any]:
     }
 
 
-def _write_limit(resources: Resources) -> dict[str, int]:
-    return without_empty(
-        {
-            "NanoCPUs": resources.nano_cpus,
-            "MemoryBytes": resources.memory_bytes,
-            "Pids": resources.pids,
-        }
-    )
-
-
 def _write_mode(mode: ServiceMode) -> dict[str, Any]:
     match mode:
         case Replicated(replicas):
@@ -484,10 +516,14 @@ def _write_endpoint(endpoint: EndpointSpec) -> dict[str, Any]:
     return {"Mode": str(endpoint.mode), **({"Ports": ports} if ports else {})}
 
 
-def _write_endpoint_of(service: Service) -> dict[str, Any]:
-    # Docker's VirtualIPs carry the prefix; a client takes what stands before the slash.
+def _write_endpoint_of(service: Service, networks: Mapping[NetworkId, Network]) -> dict[str, Any]:
+    # Docker's VirtualIPs carry the prefix; a client takes what stands before the slash. One that
+    # expects a single address of a network keeps the last: that of IPv4.
     addresses = [
-        {"NetworkID": vip.network, "Addr": f"{vip.address}/32"} for vip in service.virtual_addresses
+        {"NetworkID": vip.network, "Addr": address}
+        for vip in service.virtual_addresses
+        if (network := networks.get(vip.network)) is not None
+        for address in reversed(addresses_on(network, vip.address))
     ]
     endpoint = {
         "Spec": _write_endpoint(service.spec.endpoint),
@@ -512,21 +548,23 @@ def _write_extension(spec: ServiceSpec) -> dict[str, Any]:
     shown = {
         "Offline": "" if spec.offline is OfflinePolicy.KEEP else str(spec.offline),
         "ReplaceAfter": nanoseconds(spec.replace_after),
+        "Schedule": write_schedule(spec.schedule) if spec.schedule is not None else {},
+        "Autoscale": write_autoscale(spec.autoscale) if spec.autoscale is not None else {},
+        "DrainConnections": nanoseconds(spec.task.drain),
         "PullPolicy": spec.task.container.pull_policy,
-        "Userns": spec.task.container.userns,
-        "Runtime": spec.task.container.runtime,
-        "AppArmor": _write_profile(spec.task.container),
-        "Landlock": list(spec.task.container.landlock),
+        **write_options(spec.task.container, "service", "Swarmlet"),
+        "AppArmor": write_profile(spec.task.container),
+        **write_more(spec.task.container),
         "NetworkIn": spec.task.limits.network_in,
         "NetworkOut": spec.task.limits.network_out,
         "Ports": ports,
+        "InnerPorts": [
+            {"Port": one.port, "Target": one.target, "Protocol": str(one.protocol)}
+            for one in spec.endpoint.inner
+        ],
+        **write_companions(spec.task),
     }
     return without_empty(shown)
-
-
-def _write_profile(container: ContainerTemplate) -> str:
-    """A profile by its name; that there is to be none Docker can say itself."""
-    return "" if container.apparmor == UNCONFINED else container.apparmor
 
 
 def _write_update_status(status: UpdateStatus) -> dict[str, Any]:

@@ -2,25 +2,52 @@
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from typing import Any
 
-from swarmlet.agent.standalone.records import DEFAULT_NETWORK, HOST_NETWORK, LocalNetwork
-from swarmlet.api.calls.fields import Fields, timestamp
-from swarmlet.api.convert.network import Ipam, read_ipam
-from swarmlet.model.validation import MTU_OPTION, SpecError, check_name, read_mtu
+from swarmlet.agent.standalone.networks import (
+    ANY_IPV4,
+    BINDING_OPTION,
+    MASQUERADE_OPTION,
+    PREFIX_OPTION,
+    SHORT_ID,
+    TOGETHER_OPTION,
+)
+from swarmlet.agent.standalone.records import (
+    BUILT_IN_IDS,
+    DEFAULT_NETWORK,
+    HOST_NETWORK,
+    LAN_MODES,
+    LocalNetwork,
+    NetworkConfig,
+    Pool,
+)
+from swarmlet.agent.surroundings import NAMING
+from swarmlet.api.convert.network import Ipam, read_families, read_ipam
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.model.validation import MTU_OPTION, read_mtu
+from swarmlet.quickclass import dataclass
 
-BRIDGE = "bridge"
+BRIDGE, OVERLAY = "bridge", "overlay"
+NAME_CHARACTERS_MAX = 255
+#: What `--config-only` keeps for networks to come.
+SETTINGS = ("IPAM", "Options", "Labels", "Internal", "EnableIPv6")
 _PREFIX = "com.docker.network.bridge."
+#: With a number behind it, the kernel takes it.
+INTERFACE_PREFIX = re.compile(r"[A-Za-z][\w-]{0,10}(?<!gw)", re.ASCII)
 #: Options that change who reaches whom, with the one value that each has here. Others, such as a
 #: bridge's name, are kept and shown: there is nothing that they could mean.
 _AS_IT_IS: Mapping[str, tuple[str, ...]] = {
-    f"{_PREFIX}enable_icc": ("true",),
-    f"{_PREFIX}enable_ip_masquerade": ("true",),
     f"{_PREFIX}gateway_mode_ipv4": ("nat",),
-    f"{_PREFIX}host_binding_ipv4": ("0.0.0.0",),
     f"{_PREFIX}trusted_host_interfaces": ("",),
+    **{option: ("", *modes) for option, modes in LAN_MODES.values()},
+    "ipvlan_flag": ("", "bridge"),
 }
 
 
@@ -32,34 +59,94 @@ class Asked:
     labels: Mapping[str, str] = field(default_factory=dict)
     options: Mapping[str, str] = field(default_factory=dict)
     mtu: int = 0
+    ipv4: bool = True
+    ipv6: Pool | None = None  # beside IPv4
+    driver: str = BRIDGE
+    attachable: bool = False
+
+
+def is_config_only(body: Any) -> bool:
+    """Whether settings for networks to come are meant, and no network."""
+    return Fields(body).flag("ConfigOnly")
+
+
+def config_source(body: Any) -> str:
+    """The name of the settings that the network is to be made with."""
+    source = Fields(body).child("ConfigFrom")
+    return source.text("Network") if source is not None else ""
+
+
+def with_config(body: Any, source: str, document: str) -> dict[str, Any]:
+    """Return what is asked for with the settings *document* of *source*. Raises SpecError."""
+    fields, settings = Fields(body), json.loads(document)
+    ipam = fields.child("IPAM")
+    if fields.text("Scope") == "swarm":
+        reason = f"{source!r} has settings of this host, for a network of this host alone"
+        raise SpecError("Scope", f"{reason}: leave it out, and make one on each node")
+    own = ipam is not None and ipam.field("Config").value
+    if own or fields.text_map("Options") or fields.flag("Internal") or fields.flag("EnableIPv6"):
+        reason = f"{source!r} has the settings: give none of them with the network itself"
+        raise SpecError("ConfigFrom", reason)
+    named = {"Name": fields.text("Name"), "Driver": fields.text("Driver")}
+    labels = {**Fields(settings).text_map("Labels"), **fields.text_map("Labels")}
+    return {**settings, **named, "Labels": labels}
+
+
+def write_config(config: NetworkConfig) -> dict[str, Any]:
+    settings = Fields(json.loads(config.document))
+    row = _write(config.name, config.id, "null", timestamp(config.created_at), [])
+    kept = {name: value for name in SETTINGS if (value := settings.take(name))}
+    return {**row, **kept, "ConfigOnly": True}
+
+
+def _check_name(name: str) -> None:
+    """Docker takes any name for a network of one host, and Compose makes long ones."""
+    if not name.strip():
+        raise SpecError("Name", "a network needs a name")
+    if len(name) > NAME_CHARACTERS_MAX:
+        raise SpecError("Name", f"{len(name)} characters; a name has at most {NAME_CHARACTERS_MAX}")
+    # Neither could be named again: in the path of a request, or after --network.
+    if "/" in name or name.startswith("container:") or not name.isprintable():
+        reason = "it has a '/' or a control character, or begins with 'container:'"
+        raise SpecError("Name", f"{name!r} is not a valid name: {reason}")
 
 
 def read_local_network(body: Any) -> Asked | None:
     """What is asked of this host; None if the network is to be the swarm's. Raises SpecError."""
     fields = Fields(body)
     driver, scope = fields.text("Driver"), fields.text("Scope")
-    if driver not in ("", "default", BRIDGE) or scope == "swarm":
+    if driver not in ("", "default", BRIDGE, *LAN_MODES, OVERLAY):
+        known = "there are bridge, ipvlan, macvlan and overlay"
+        raise SpecError("Driver", f"{driver[:40]!r} is not built; {known}")
+    if driver == OVERLAY or scope == "swarm":
         return None
     name = fields.text("Name")
-    check_name(name, "Name", "network")
+    _check_name(name)
+    has_ipv4, has_ipv6 = read_families(fields)
     options = fields.text_map("Options")
+    ipam = read_ipam(fields.child("IPAM"), has_ipv4=has_ipv4)
+    if ipam.more:
+        reason = "a network of one host has one subnet of IPv4; give one, or make an overlay"
+        raise SpecError("IPAM.Config", reason)
+    if ipam.ipv6 and not has_ipv6:
+        raise SpecError("IPAM.Config", f"{ipam.ipv6.subnet} is of IPv6, which needs --ipv6")
     asked = Asked(
         name=name,
-        ipam=read_ipam(fields.child("IPAM")),
+        ipam=ipam,
+        ipv4=has_ipv4,
+        ipv6=(ipam.ipv6 or Pool()) if has_ipv4 and has_ipv6 else None,
         internal=fields.flag("Internal"),
         labels=fields.text_map("Labels"),
         options=options,
         mtu=_read_options(options),
+        driver=driver if driver in LAN_MODES else BRIDGE,
+        attachable=fields.flag("Attachable"),
     )
     if scope not in ("", "local"):
         raise SpecError("Scope", f"{scope[:40]!r} is not local or swarm")
-    if not fields.flag("EnableIPv4", default=True):
-        raise SpecError("EnableIPv4", "a network without IPv4 is not built yet; leave it out")
-    fields.refuse("EnableIPv6", "IPv6 inside a network is not built yet; leave it out")
     fields.refuse("Ingress", "the ingress network is the swarm's: say --driver overlay")
-    fields.refuse("ConfigOnly", "not built; give the options with the network itself")
-    fields.refuse("ConfigFrom", "not built; give the options with the network itself")
-    fields.ignore("CheckDuplicate", "Attachable")  # every network of a host is attachable
+    fields.ignore("ConfigFrom", "ConfigOnly")  # the caller has seen to them
+    fields.ignore("CheckDuplicate")
     return asked
 
 
@@ -69,26 +156,72 @@ def _read_options(options: Mapping[str, str]) -> int:
     for key, value in options.items():
         if key == MTU_OPTION:
             mtu = read_mtu(value, f"Options.{key}")
+        elif key == BINDING_OPTION:
+            _check_binding(value)
+        elif key == PREFIX_OPTION and not INTERFACE_PREFIX.fullmatch(value):
+            reason = f"{value[:40]!r} is not the beginning of an interface's name, such as lan"
+            raise SpecError(f"Options.{key}", reason)
         elif value not in _AS_IT_IS.get(key, (value,)):
-            raise SpecError(f"Options.{key}", f"{value[:40]!r} is not built; leave it out")
+            known = " or ".join(filter(None, _AS_IT_IS[key]))
+            advice = f"write {known}, or leave it out" if known else "leave it out"
+            raise SpecError(f"Options.{key}", f"{value[:40]!r} is not built; {advice}")
     return mtu
 
 
+def _check_binding(text: str) -> None:
+    try:
+        IPv4Address(text)
+    except ValueError:
+        reason = f"{text[:40]!r} is not an address of this host, such as 127.0.0.1"
+        raise SpecError(f"Options.{BINDING_OPTION}", reason) from None
+
+
 def write_local_network(network: LocalNetwork) -> dict[str, Any]:
-    config: dict[str, Any] = {"Subnet": network.subnet, "Gateway": network.gateway}
-    config |= {"IPRange": network.ip_range} if network.ip_range else {}
-    config |= {"AuxiliaryAddresses": dict(network.reserved)} if network.reserved else {}
+    configs: list[dict[str, Any]] = []
+    for pool in (network.pool, *((network.ipv6,) if network.ipv6 else ())):
+        config: dict[str, Any] = {"Subnet": pool.subnet, "Gateway": pool.gateway}
+        config |= {"IPRange": pool.ip_range} if pool.ip_range else {}
+        is_ipv6 = ":" in pool.subnet
+        reserved = {name: at for name, at in network.reserved.items() if (":" in at) == is_ipv6}
+        config |= {"AuxiliaryAddresses": reserved} if reserved else {}
+        configs.append(config)
+    row = _write(network.name, network.id, network.driver, timestamp(network.created_at), configs)
+    row["IPAM"]["Options"] = {}
     return {
-        **_write(network.name, network.id, BRIDGE, timestamp(network.created_at), [config]),
+        **row,
+        "EnableIPv4": network.has_ipv4,
+        "EnableIPv6": network.ipv6 is not None or not network.has_ipv4,
         "Internal": network.internal,
+        "Attachable": network.attachable,
         "Options": dict(network.options),
         "Labels": dict(network.labels),
+        "ConfigFrom": {"Network": network.config_from},
     }
 
 
-def write_built_in(name: str) -> dict[str, Any]:
+def name_of_built_in(reference: str) -> str:
+    """The name of one of them that *reference* is the id of, or begins it; else *reference*."""
+    if len(reference) < SHORT_ID:
+        return reference
+    found = (name for name, id_ in BUILT_IN_IDS.items() if id_.startswith(reference))
+    return next(found, reference)
+
+
+def write_built_in(name: str, gateway: IPv4Network | IPv6Network) -> dict[str, Any]:
+    """*gateway* are the addresses of the default bridge."""
     driver = {DEFAULT_NETWORK: BRIDGE, HOST_NETWORK: "host"}.get(name, "null")
-    return _write(name, name, driver, timestamp(0), [])
+    id_ = BUILT_IN_IDS[name]
+    if name != DEFAULT_NETWORK:
+        return _write(name, id_, driver, timestamp(0), [])
+    config = {"Subnet": str(gateway), "Gateway": str(gateway[1])}
+    options = {
+        f"{_PREFIX}default_bridge": "true",
+        TOGETHER_OPTION: "true",
+        MASQUERADE_OPTION: "true",
+        BINDING_OPTION: ANY_IPV4,
+        f"{_PREFIX}name": NAMING.gateway_link,
+    }
+    return {**_write(name, id_, driver, timestamp(0), [config]), "Options": options}
 
 
 def _write(

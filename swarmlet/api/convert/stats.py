@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
 
-from swarmlet.api.calls.fields import timestamp
+from swarmlet.docker.times import timestamp
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime.statistics import ContainerStats
 
 MICROSECOND_NS = 1000
@@ -50,6 +50,9 @@ def write_stats(id_: str, name: str, before: Reading | None, now: Reading) -> di
         "stats": {
             "inactive_file": group.memory_inactive_file_bytes,
             "total_inactive_file": group.memory_inactive_file_bytes,
+            "anon": group.memory_anonymous_bytes,
+            "pgfault": group.page_faults,
+            "pgmajfault": group.major_page_faults,
         },
         "limit": group.memory_limit_bytes or now.memory_bytes,
     }
@@ -97,7 +100,7 @@ def _write_cpu(reading: Reading | None) -> dict[str, Any]:
         "system_cpu_usage": reading.stats.host_cpu_ns,
         "online_cpus": reading.cpus,
         "throttling_data": {
-            "periods": 0,
+            "periods": group.cpu_periods,
             "throttled_periods": group.throttled_periods,
             "throttled_time": group.throttled_us * MICROSECOND_NS,
         },

@@ -1,23 +1,22 @@
-"""The swarm itself: init and join requests, its settings, and its record as JSON.
+"""The swarm itself: init and join requests, and its settings.
 
-Pure.
+Pure. A host alone loads it to come into a swarm; what needs certificates is in cluster.py.
 """
 
 from __future__ import annotations
 
-import base64
 import dataclasses
 from typing import Any
 
-from swarmlet.api.backend import InitRequest, JoinRequest
-from swarmlet.api.calls.fields import Fields, nanoseconds, timestamp
-from swarmlet.manager.rootrotation import RootInfo, is_rotating, newest_root
-from swarmlet.model import Availability, Cluster, ClusterSpec
-from swarmlet.model.validation import SpecError
+from swarmlet.api.backend import DEFAULT_SPEC, InitRequest, JoinRequest
+from swarmlet.docker.times import nanoseconds
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.model import Availability, ClusterSpec
 
 #: What the docker client sends when no address was given: the daemon's own choice holds.
 LISTEN_DEFAULTS = ("", "0.0.0.0:2377", "0.0.0.0")
-#: Docker's settings of its Raft. Ours sees to its log by itself: they are taken, and only shown.
+#: Docker's settings of its Raft. Ours sees to its log by itself: they are kept, and only shown.
 RAFT = {
     "SnapshotInterval": 10000,
     "KeepOldSnapshots": 0,
@@ -46,7 +45,7 @@ def read_init(body: Any) -> InitRequest:
 
 def _read_init_spec(fields: Fields) -> ClusterSpec:
     given = fields.child("Spec")
-    spec = ClusterSpec() if given is None else _read_spec(given, ClusterSpec())
+    spec = DEFAULT_SPEC if given is None else _read_spec(given, DEFAULT_SPEC)
     pools, bits = fields.texts("DefaultAddrPool"), fields.integer("SubnetSize", least=0)
     return dataclasses.replace(
         spec,
@@ -101,7 +100,9 @@ def _read_spec(fields: Fields, current: ClusterSpec) -> ClusterSpec:
         for option in ("ExternalCAs", "SigningCACert", "SigningCAKey"):
             authority.refuse(option, "the cluster makes its root certificates itself; leave it out")
     if (raft := fields.child("Raft")) is not None:
-        raft.ignore(*RAFT)
+        shown = {**RAFT, **current.raft}
+        given = {name: raft.integer(name, usual, least=0) for name, usual in shown.items()}
+        changes["raft"] = {name: value for name, value in given.items() if value != RAFT[name]}
     if (defaults := fields.child("TaskDefaults")) is not None:
         defaults.refuse("LogDriver", "not built yet; give --log-driver with each service")
     if (encryption := fields.child("EncryptionConfig")) is not None:
@@ -110,6 +111,7 @@ def _read_spec(fields: Fields, current: ClusterSpec) -> ClusterSpec:
         changes["gossip_preset"] = extension.text("GossipPreset", current.gossip_preset)
         changes["gossip_key_life"] = extension.seconds("GossipKeyLife", current.gossip_key_life)
         changes["daemon_grace"] = extension.seconds("DaemonGrace", current.daemon_grace)
+        changes["image_copies"] = extension.integer("ImageCopies", current.image_copies, least=1)
         if extension.has("GossipKnobs"):
             changes["gossip_knobs"] = extension.text_map("GossipKnobs")
         extension.done()
@@ -121,7 +123,8 @@ def write_cluster_spec(spec: ClusterSpec) -> dict[str, Any]:
         "Name": "default",
         "Labels": dict(spec.labels),
         "Orchestration": {"TaskHistoryRetentionLimit": spec.task_history},
-        "Raft": dict(RAFT),
+        # Docker's client says 0 for what it leaves to the daemon.
+        "Raft": RAFT | {name: number for name, number in spec.raft.items() if number},
         "Dispatcher": {"HeartbeatPeriod": nanoseconds(spec.heartbeat)},
         "CAConfig": {
             "NodeCertExpiry": nanoseconds(spec.certificate_life),
@@ -134,32 +137,8 @@ def write_cluster_spec(spec: ClusterSpec) -> dict[str, Any]:
             "GossipKnobs": dict(spec.gossip_knobs),
             "GossipKeyLife": nanoseconds(spec.gossip_key_life),
             "DaemonGrace": nanoseconds(spec.daemon_grace),
+            "ImageCopies": spec.image_copies,
         },
-    }
-
-
-def write_cluster(cluster: Cluster) -> dict[str, Any]:
-    """What all may see: no key, no token."""
-    root = newest_root(cluster)
-    return {
-        "ID": cluster.id,
-        "Version": {"Index": cluster.version},
-        "CreatedAt": timestamp(cluster.created_at),
-        "UpdatedAt": timestamp(cluster.updated_at),
-        "Spec": write_cluster_spec(cluster.spec),
-        "TLSInfo": write_tls_info(root, root),
-        "RootRotationInProgress": is_rotating(cluster),
-        "DefaultAddrPool": list(cluster.spec.pools),
-        "SubnetSize": cluster.spec.subnet_bits,
-        "DataPathPort": cluster.data_path_port,
-    }
-
-
-def write_tls_info(trusted: RootInfo, issuer: RootInfo) -> dict[str, str]:
-    return {
-        "TrustRoot": trusted.pem,
-        "CertIssuerSubject": base64.b64encode(issuer.subject).decode(),
-        "CertIssuerPublicKey": base64.b64encode(issuer.public_key).decode(),
     }
 
 

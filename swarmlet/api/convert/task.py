@@ -8,9 +8,9 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
-from swarmlet.api.calls.fields import timestamp
-from swarmlet.api.convert.network import write_network_brief
+from swarmlet.api.convert.network import addresses_on, write_network_brief
 from swarmlet.api.convert.service import write_port
+from swarmlet.docker.times import timestamp
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Desired,
@@ -86,7 +86,8 @@ def write_task(
 
 
 def desired_of(task: Task, service: Service | None) -> str:
-    """What is wanted of *task*, as Docker shows it: one that has ended is wanted no more."""
+    """What is wanted of *task*, as Docker shows it: a task that has ended is not wanted any
+    more."""
     if service is not None and service.spec.is_job and task.desired is Desired.RUNNING:
         return "complete"
     if task.outcome is not None and task.desired <= Desired.RUNNING:
@@ -106,9 +107,8 @@ def state_of(task: Task, seen: Observation) -> TaskState:
     """
     if seen.restarts_at:
         return TaskState.READY
-    if seen.state is TaskState.RUNNING and not seen.ready and task.desired <= Desired.RUNNING:
-        return TaskState.STARTING
-    return seen.state
+    is_starting = not (seen.ready or seen.opening or task.desired > Desired.RUNNING)
+    return TaskState.STARTING if is_starting and seen.state is TaskState.RUNNING else seen.state
 
 
 def task_name(task: Task, service: Service | None) -> str:
@@ -151,8 +151,7 @@ def _write_status(task: Task, seen: Observation, fault: str) -> dict[str, Any]:
 
 
 def _write_attachment(address: str, network: Network) -> dict[str, Any]:
-    prefix = network.subnet.partition("/")[2]
     return {
         "Network": write_network_brief(network),
-        "Addresses": [f"{address}/{prefix}"] if address else [],
+        "Addresses": addresses_on(network, address),
     }

@@ -9,8 +9,12 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+import trio
+
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
@@ -22,16 +26,19 @@ from swarmlet.api.calls.exchange import (
     json_response,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route, as_api_error
-from swarmlet.api.host.images import JSON_STREAM, drain, registry_host
+from swarmlet.api.calls.router import as_api_error
+from swarmlet.api.host.images import JSON_STREAM, TAR_STREAM, drain, registry_host
+from swarmlet.api.host.prunefilters import tell_prune
 
 if TYPE_CHECKING:
     from swarmlet.build.events import Event
     from swarmlet.build.kit.control import Control
     from swarmlet.build.request import BuildRequest
 
-#: Of the line that says what is asked: secrets are in it.
+#: The size of the line with the request: secrets are in it.
 LINE_BYTES_MAX = 8 << 20
+#: The size of a list of some 100,000 files. A client with more sends all its files.
+LISTING_BYTES_MAX = 16 << 20
 
 
 async def build_classic(call: Call) -> Answer:
@@ -42,7 +49,7 @@ async def build_classic(call: Call) -> Answer:
     query = call.request.query
     logins = read_logins(call.request.headers.get("x-registry-config", ""))
     known = {registry_host(address): login for address, login in logins.items()}
-    request = read_build(from_query(query, known), str(call.node.images.platform))
+    request = read_build(from_query(query, known), call.node.images.platform)
     classic = Classic(quiet=query.flag("q"))
 
     async def produce(send: Send) -> None:
@@ -70,11 +77,11 @@ async def build_classic(call: Call) -> Answer:
 async def build(call: Call) -> Answer:
     """`swarmlet build`."""
     from swarmlet.api.convert.build import read_build
-    from swarmlet.build.errors import Checked
     from swarmlet.build.events import write_event, write_failure
+    from swarmlet.build.questions import Answered
 
     head, rest = await _read_line(call)
-    request = read_build(head, str(call.node.images.platform))
+    request = read_build(head, call.node.images.platform)
 
     async def produce(send: Send) -> None:
         async def say(line: dict[str, Any]) -> None:
@@ -86,8 +93,9 @@ async def build(call: Call) -> Answer:
         try:
             async with aclosing(_context(call, rest)) as context:
                 image = await call.node.builder.build(request, context, tell)
-        except Checked as found:
-            await say({"checked": found.hints})
+        except Answered as exc:
+            found = exc.answer
+            await say({"answered": found.document, "text": found.text, "status": found.status})
         except Exception as exc:
             last = write_failure(_known(exc, call))
             await drain(call)
@@ -98,6 +106,30 @@ async def build(call: Call) -> Answer:
             await say({"built": {"id": image.id, "digest": image.digest, "names": names}})
 
     return Streamed(200, produce, JSON_STREAM, reads_body=True)
+
+
+async def send_output(call: Call) -> Answer:
+    """The files of an image that was built, for `swarmlet build --output FOLDER`."""
+    from swarmlet.build.outputs import send_files
+
+    image = call.node.images.resolve(call.request.query.text("image"))
+
+    async def produce(send: Send) -> None:
+        with call.node.builder.lend_folder() as place:
+            await send_files(call.node.images, image.digest, place, send)
+
+    return Streamed(200, produce, TAR_STREAM)
+
+
+async def stage_context(call: Call) -> Answer:
+    """What `swarmlet build` asks first: which files of a folder have changed since the last one."""
+    listing = await call.request.body.read(LISTING_BYTES_MAX)
+    stage = partial(call.node.builder.contexts.stage, call.request.query.text("name"), listing)
+    try:
+        token, needed = await trio.to_thread.run_sync(stage)
+    except (ValueError, IndexError):
+        raise ApiError(400, "the body is not a list of files") from None
+    return json_response({"Token": token, "Needed": needed})
 
 
 def _known(exc: Exception, call: Call) -> Exception:
@@ -136,10 +168,12 @@ async def _context(call: Call, first: bytes) -> AsyncGenerator[bytes, None]:
 
 async def open_session(call: Call) -> Answer:
     """Where buildx and Compose wait to be asked for files, secrets and logins."""
-    kit, id_ = _kit(call), call.request.headers.get("x-docker-expose-session-uuid", "")
+    kit, headers = _kit(call), call.request.headers
+    id_ = headers.get("x-docker-expose-session-uuid", "")
+    folder = headers.get("x-docker-expose-session-sharedkey", "")
 
     async def run(raw: RawStream) -> None:
-        await kit.sessions.keep(id_, raw)
+        await kit.sessions.keep(id_, raw, folder)
 
     return Upgraded(run, "", protocol="h2c")
 
@@ -172,6 +206,7 @@ def _kit(call: Call) -> Control:
 async def prune_builds(call: Call) -> Answer:
     """`docker builder prune`: what builds did, so that the next ones do it again."""
     freed = await call.node.builder.prune()
+    tell_prune(call, "builder", freed)
     return json_response({"CachesDeleted": None, "SpaceReclaimed": freed})
 
 
@@ -183,6 +218,8 @@ async def cancel_build(call: Call) -> Answer:
 ROUTES = (
     Route("POST", "/build", build_classic, Right.NODE),
     Route("POST", "/swarmlet/build", build, Right.NODE),
+    Route("POST", "/swarmlet/build/context", stage_context, Right.NODE),
+    Route("GET", "/swarmlet/build/files", send_output, Right.NODE),
     Route("POST", "/build/prune", prune_builds, Right.NODE),
     Route("POST", "/build/cancel", cancel_build, Right.NODE),
     Route("POST", "/session", open_session, Right.NODE),

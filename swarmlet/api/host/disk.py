@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from typing import Any
 
 from swarmlet.agent.standalone.errors import LocalError, NoSuch
 from swarmlet.api.backend import LocalNode
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
-from swarmlet.api.calls.fields import timestamp
-from swarmlet.api.calls.filters import parse_filters, wants_true
+from swarmlet.api.calls.filters import wants_true
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
-from swarmlet.api.containers.found import all_containers
-from swarmlet.api.containers.queries import around_of, sizes_of, write_found_row
+from swarmlet.api.containers.found import all_containers, users_of_images
+from swarmlet.api.containers.queries import around_of, sizes_of
+from swarmlet.api.convert.containers import write_row
 from swarmlet.api.host.images import write_image_row, write_removal
-from swarmlet.api.host.prunefilters import PRUNE_FILTERS, may_prune
+from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
 from swarmlet.api.host.volumes import measured_volumes
+from swarmlet.docker.times import timestamp
 
 KINDS = ("container", "image", "volume", "build-cache")
 
@@ -26,18 +28,21 @@ async def disk_usage(call: Call) -> Answer:
     kinds = call.request.query.all("type") or list(KINDS)
     for kind in kinds:
         if kind not in KINDS:
-            raise ApiError(400, f"type: {kind[:40]!r} is none of {', '.join(KINDS)}")
+            raise ApiError(400, f"type: {kind[:40]!r} is not one of {', '.join(KINDS)}")
     document: dict[str, Any] = {}
     if "image" in kinds:
         used = node.images.disk_usage()
-        document["LayersSize"] = used.blob_bytes + used.layer_bytes
+        steps = node.images.steps_size  # a row of its own
+        document["LayersSize"] = used.blob_bytes + used.layer_bytes - steps
         document["Images"] = _images(node)
+        # Ours: clients of Docker count it from the sizes, without what images share.
+        idle = node.images.idle_bytes(node.needed_images())
+        document["Swarmlet"] = {"ReclaimableImages": idle}
     if "container" in kinds:
         found, around = all_containers(node), around_of(node)
         sizes = await sizes_of(node, found)
         document["Containers"] = [
-            write_found_row(node, container, around) | sizes.get(container.id, {})
-            for container in found
+            write_row(container, around) | sizes.get(container.id, {}) for container in found
         ]
     if "volume" in kinds:
         document["Volumes"] = await measured_volumes(node)
@@ -47,21 +52,18 @@ async def disk_usage(call: Call) -> Answer:
 
 
 def _images(node: LocalNode) -> list[dict[str, Any]]:
-    counts: dict[str, int] = {}
-    for found in all_containers(node):
-        if found.local is not None:
-            digest = found.local.record.image
-        else:
-            digest = found.image.partition("@")[2]
-        counts[digest] = counts.get(digest, 0) + 1
+    """With all that each has on the disk: clients take what is in use from the LayersSize."""
+    users, images = users_of_images(node), node.images.images()
+    having = Counter(digest for image in images for digest in image.parts)
     return [
         {
             **write_image_row(image),
-            "Containers": counts.get(image.digest, 0),
-            "SharedSize": 0,
-            "VirtualSize": image.size,  # by which clients before API 1.44 count
+            "Containers": len(users.get(image.digest, ())),
+            "Size": (size := sum(image.parts.values())),
+            "SharedSize": sum(size for id_, size in image.parts.items() if having[id_] > 1),
+            "VirtualSize": size,  # by which clients before API 1.44 count
         }
-        for image in node.images.images()
+        for image in images
     ]
 
 
@@ -85,8 +87,8 @@ def _steps(node: LocalNode) -> list[dict[str, Any]]:
 
 
 async def prune_containers(call: Call) -> Answer:
-    filters = parse_filters(call.request.query, PRUNE_FILTERS)
-    engine = call.node.local
+    filters = read_prune_filters(call.request.query)
+    engine = call.node.standalone
     removed, freed = [], 0
     for container in list(engine.containers.values()):
         record = container.record
@@ -100,12 +102,13 @@ async def prune_containers(call: Call) -> Answer:
             continue  # it was started meanwhile
         removed.append(record.id)
         freed += own
+    tell_prune(call, "container", freed)
     return json_response({"ContainersDeleted": removed or None, "SpaceReclaimed": freed})
 
 
 async def prune_images(call: Call) -> Answer:
     """Images without a name that nothing needs; with dangling=false those with one as well."""
-    filters = parse_filters(call.request.query, (*PRUNE_FILTERS, "dangling"))
+    filters = read_prune_filters(call.request.query, "dangling")
     every = "dangling" in filters and not wants_true(filters, "dangling")
     images = call.node.images
     pins = set(call.node.needed_images())
@@ -116,6 +119,7 @@ async def prune_images(call: Call) -> Answer:
     }
     removal = await images.collect(pins, tagged_too=every)
     rows = write_removal(call, removal)
+    tell_prune(call, "image", removal.freed_bytes)
     return json_response({"ImagesDeleted": rows or None, "SpaceReclaimed": removal.freed_bytes})
 
 

@@ -10,11 +10,11 @@ from typing import TypeAlias
 from swarmlet.api.calls.exchange import ApiError
 from swarmlet.api.calls.filters import Filters, matches_labels, wants_true
 from swarmlet.api.host.prunefilters import parse_until
-from swarmlet.images.store import ImageSummary
+from swarmlet.images.summaries import ImageSummary
 
 Pattern: TypeAlias = Sequence[frozenset[str] | None]
 
-#: Of the characters that a name can have, those that `?` may stand for.
+#: The characters of a name that `?` matches.
 NO_SLASH = frozenset(string.printable) - {"/"}
 NOTHING: frozenset[str] = frozenset()
 IMAGE_FILTERS = ("before", "dangling", "label", "reference", "since", "until")
@@ -47,7 +47,7 @@ def choose(
         if not matches_labels(filters, "label", image.labels):
             continue
         if patterns:
-            # Only these names: whoever pipes the list to `rmi` loses no other.
+            # Only these names: a user who pipes the list to `rmi` loses no other.
             image = replace(
                 image,
                 references=tuple(n for n in image.references if _is_meant(n, patterns)),
@@ -62,7 +62,7 @@ def choose(
 
 
 def _is_meant(name: str, patterns: Iterable[Pattern]) -> bool:
-    """With its tag or without, as Docker reads a pattern."""
+    """Whether a pattern matches *name*, with its tag or without, as in Docker."""
     head, colon, tag = name.rpartition(":")
     names = (name, head) if colon and "/" not in tag else (name,)
     return any(_fits(pattern, text) for pattern in patterns for text in names)

@@ -5,23 +5,27 @@ from __future__ import annotations
 import contextlib
 import json
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import trio
 
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
-from swarmlet.api.calls.fields import Fields, timestamp
 from swarmlet.api.calls.filters import parse_filters
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route, as_api_error
+from swarmlet.api.calls.router import as_api_error
+from swarmlet.api.containers.found import users_of_images
 from swarmlet.api.host.imagefilters import IMAGE_FILTERS, choose
 from swarmlet.api.sharing import write_shared
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.images.catalog import SHORT_ID, ImageRecord
-from swarmlet.images.config import ImageConfig
-from swarmlet.images.errors import ImageNotFound
-from swarmlet.images.manifest import Descriptor
+from swarmlet.images.config import ImageConfig, moment_of
+from swarmlet.images.errors import BlobNotFound, ImageError, ImageNotFound
+from swarmlet.images.manifest import WASI, Descriptor, Platform, read_platform
 from swarmlet.images.reference import (
     DEFAULT_REGISTRY,
     LEGACY_REGISTRY,
@@ -29,7 +33,9 @@ from swarmlet.images.reference import (
     is_digest,
     parse_reference,
 )
-from swarmlet.images.store import ImageSummary, Removal
+from swarmlet.images.summaries import ImageSummary, Removal
+from swarmlet.images.tags import REGISTRY_PATIENCE
+from swarmlet.images.whole import complete_image
 
 if TYPE_CHECKING:
     from swarmlet.images.pushing import Departure
@@ -37,9 +43,9 @@ if TYPE_CHECKING:
 JSON_STREAM = (("Content-Type", "application/json"),)
 TAR_STREAM = (("Content-Type", "application/x-tar"),)
 IMAGES_SAVED_MAX = 100
-#: Between two looks at how far a pull is.
+#: Seconds between two reports of a pull's progress.
 PROGRESS_SECONDS = 0.25
-#: For the rest of an upload that was refused in its middle.
+#: How long the rest of a refused upload is read.
 DRAIN_SECONDS = 30.0
 
 
@@ -50,25 +56,49 @@ async def list_images(call: Call) -> Answer:
         return store.resolve(text).config.created_at
 
     images = choose(store.images(), filters, created_at, time.time())
-    return json_response([write_image_row(image) for image in images])
+    users, needed = users_of_images(call.node), call.node.needed_images()
+    rows = []
+    for image in images:
+        names = users.get(image.digest, [])
+        more = {"UsedBy": names, "NeededByService": image.digest in needed and not names}
+        rows.append(write_image_row(image) | {"Swarmlet": more})
+    return json_response(rows)
 
 
 async def inspect_image(call: Call) -> Answer:
+    """With `remote`, which Docker does not have, show what the registry has by that name now.
+
+    Its size is then that of the download.
+    """
     store = call.node.images
-    image = store.resolve(call.params["name"])
+    if call.request.query.flag("remote"):
+        from swarmlet.images.lookup import look_up
+
+        auth = call.request.headers.get("x-registry-auth", "")
+        reference = parse_reference(call.params["name"])
+        platform = _read_platform(call) or store.platform
+        image = await look_up(reference, store.registries, auth, platform)
+        return json_response(_write_image(image, replace(store.summary(image), size=image.size)))
+    image = _find_image(call)
     return json_response(_write_image(image, store.summary(image)))
 
 
+def _find_image(call: Call) -> ImageRecord:
+    """Return the image that is asked for, as it is on the platform that is asked for."""
+    image, platform = call.node.images.resolve(call.params["name"]), _read_platform(call)
+    return image.on(platform) if platform else image
+
+
 async def image_history(call: Call) -> Answer:
-    image = call.node.images.resolve(call.params["name"])
-    layers = iter(image.manifest.layers)
+    image = _find_image(call)
+    sizes = iter(call.node.images.summary(image).layers.values())
     rows = []
     for entry in image.config.history:
-        size = 0 if entry.empty_layer else next((layer.size for layer in layers), 0)
+        size = 0 if entry.empty_layer else next(sizes, 0)
         rows.append(
             {
                 "Id": "<missing>",
-                "Created": 0,
+                "Created": int(moment_of(entry.created) or image.config.created_at),
                 "CreatedBy": entry.created_by,
                 "Tags": None,
                 "Size": size,
@@ -78,13 +108,11 @@ async def image_history(call: Call) -> Answer:
     rows.reverse()
     if rows:
         rows[0] |= {"Id": image.id, "Tags": list(image.references) or None}
-    for row in rows:
-        row["Created"] = int(image.config.created_at)
     return json_response(rows)
 
 
 async def load_images(call: Call) -> Answer:
-    """An archive of `docker save`, an OCI layout, or with ours beside it nothing else."""
+    """An archive of `docker save`, or an OCI layout."""
     return _progress(call, lambda: _load(call))
 
 
@@ -107,9 +135,9 @@ async def create_image(call: Call) -> Answer:
         raise ApiError(400, "fromSrc: only '-' is understood; fetch the file and send it")
     repository, tag = query.text("repo"), query.text("tag")
     reference = f"{repository}:{tag}" if repository and tag else repository
-    if reference:
-        parse_reference(reference)
+    name = parse_reference(reference).familiar if reference else ""
     changes = [part for change in query.all("changes") for part in change.split("\n") if part]
+    platform = _read_platform(call)
 
     async def take() -> list[dict[str, Any]]:
         async with aclosing(_body(call)) as body:
@@ -118,37 +146,80 @@ async def create_image(call: Call) -> Answer:
                 reference=reference or None,
                 changes=changes,
                 message=query.text("message"),
+                platform=platform,
             )
-        _tell(call, "import", image.id, reference)
+        if name:
+            _tell(call, "tag", image.id, name)
+        _tell(call, "import", image.id)
         return [{"status": image.id}]
 
     return _progress(call, take)
 
 
+def _read_platform(call: Call) -> Platform | None:
+    """Return the platform that is asked for: `linux/arm64`, or a JSON object as in OCI indexes.
+
+    Raises ApiError.
+    """
+    text = call.request.query.text("platform")
+    try:
+        if text.startswith("{"):
+            fields = Fields(json.loads(text))
+            parts = [fields.text(key) for key in ("os", "architecture", "variant")]
+            text = "/".join(part for part in parts if part)
+        system, _, architecture = text.partition("/")
+        if system in WASI:
+            return Platform(system, architecture or "wasm")
+        return read_platform(text, call.node.images.platform) if text else None
+    except ValueError as exc:
+        raise ApiError(400, f"platform: {exc}") from exc
+
+
+def check_platform(call: Call, text: str) -> None:
+    """Raises ApiError for a platform whose programs this node does not run."""
+    own = call.node.images.platform
+    parts = text.split("/")
+    if parts[0] in WASI:
+        return
+    if parts[0] != own.os or (len(parts) > 1 and parts[1] != own.architecture):
+        reason = f"this host runs {own.os}/{own.architecture} only"
+        raise ApiError(404, f"platform {text[:60]!r}: {reason}")
+
+
 def _pull(call: Call) -> Answer:
     query = call.request.query
-    name, tag = query.text("fromImage"), query.text("tag")
+    name, tag = query.text("fromImage").removesuffix(":"), query.text("tag")
     if not name:
         raise ApiError(400, "fromImage: the name of the image is missing")
-    if query.text("platform"):
-        raise ApiError(501, "platform: a node pulls images for its own platform only")
+    platform = _read_platform(call)
     text = name if not tag else f"{name}{'@' if tag.startswith('sha256:') else ':'}{tag}"
     reference = parse_reference(text)
     # Loaded when it is used: it brings TLS and much else with it.
-    from swarmlet.images.registry import decode_credentials_untrusted, pull
+    from swarmlet.images.registry import Registry, decode_credentials_untrusted, pull
 
+    store = call.node.images
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
+    now = reference  # the one that is on its way
 
     async def take() -> list[dict[str, Any]]:
-        image = await pull(call.node.images, reference, credentials=credentials)
-        _tell(call, "pull", reference.familiar)
-        return [
-            {"status": f"Digest: {image.digest}"},
-            {"status": f"Status: Downloaded image for {reference.familiar}"},
-        ]
+        nonlocal now
+        wanted, lines = [reference], []
+        if not (tag or reference.digest or ":" in name.rpartition("/")[2]):  # all that it has
+            async with Registry(
+                reference, credentials=credentials, policy=store.registries
+            ) as registry:
+                wanted = [replace(reference, tag=one) for one in await registry.tags()]
+        for now in wanted:
+            image = await pull(store, now, credentials=credentials, platform=platform)
+            _tell(call, "pull", now.familiar)
+            lines += [
+                {"status": f"Digest: {image.digest}"},
+                {"status": f"Status: Downloaded image for {now.familiar}"},
+            ]
+        return lines
 
     def tell() -> list[dict[str, Any]]:
-        return [_write_arrival(*row) for row in call.node.images.arrivals.of(str(reference))]
+        return [_write_arrival(*row) for row in store.arrivals.of(str(now))]
 
     first = {"status": f"Pulling from {reference.repository}", "id": reference.tag or ""}
     return _progress(call, take, first, tell)
@@ -226,14 +297,19 @@ async def tag_image(call: Call) -> Answer:
         raise ApiError(400, "repo: the new name is missing")
     target = f"{repository}:{tag}" if tag else repository
     await call.node.images.tag(call.params["name"], target)
-    _tell(call, "tag", call.node.images.resolve(target).id, target)
+    with suppress(BlobNotFound):  # other nodes learn the names of whole images only
+        await complete_image(call.node.images, call.node.images.resolve(target).digest)
+    _tell(call, "tag", call.node.images.resolve(target).id, parse_reference(target).familiar)
     return Response(201)
 
 
 async def remove_image(call: Call) -> Answer:
     query = call.request.query
     removal = await call.node.images.remove(
-        call.params["name"], force=query.flag("force"), pins=call.node.needed_images()
+        call.params["name"],
+        force=query.flag("force"),
+        pins=call.node.needed_images(),
+        running=users_of_images(call.node, running=True).keys(),
     )
     return json_response(write_removal(call, removal))
 
@@ -241,36 +317,60 @@ async def remove_image(call: Call) -> Answer:
 def write_removal(call: Call, removal: Removal) -> list[dict[str, Any]]:
     """Docker's rows of what was removed, which is told as well."""
     for name in removal.untagged:
-        _tell(call, "untag", name)
+        _tell(call, "untag", removal.owners[name], name)
     for digest in removal.deleted:
         _tell(call, "delete", digest)
-    rows = [{"Untagged": name} for name in removal.untagged]
-    return rows + [{"Deleted": digest} for digest in removal.deleted]
+    rows: dict[str, list[dict[str, Any]]] = {}  # those of one image stand together
+    for name in removal.untagged:
+        rows.setdefault(removal.owners[name], []).append({"Untagged": name})
+    for digest in removal.deleted:
+        rows.setdefault(digest, []).append({"Deleted": digest})
+    return [row for own in rows.values() for row in own]
 
 
 def _tell(call: Call, action: str, id_: str, name: str = "") -> None:
-    """Tell whoever listens to events what was done to the image."""
+    """Send an event that says what was done to the image."""
     call.node.events.tell("image", action, id_, {"name": name or id_})
 
 
 async def save_image(call: Call) -> Answer:
-    return _save(call, [call.params["name"]])
+    return await _save(call, [call.params["name"]])
 
 
 async def save_images(call: Call) -> Answer:
     names = call.request.query.all("names")
     if not 1 <= len(names) <= IMAGES_SAVED_MAX:
         raise ApiError(400, f"names: give one to {IMAGES_SAVED_MAX} images to save")
-    return _save(call, names)
+    return await _save(call, names)
 
 
-def _save(call: Call, names: list[str]) -> Answer:
-    archive = call.node.images.save(names)
+async def save_bundle(call: Call) -> Answer:
+    """Images as services name them, with all that is known of them; other nodes may have them."""
+    names, store = call.request.query.all("names"), call.node.images
+    if not 1 <= len(names) <= IMAGES_SAVED_MAX:
+        raise ApiError(400, f"names: give one to {IMAGES_SAVED_MAX} images to save")
+    for name in names:
+        try:
+            is_here = store.is_complete(store.resolve(name).digest)
+        except ImageNotFound:
+            is_here = False
+        if not is_here and not await call.node.sharing.bring(name):
+            raise ImageNotFound(f"{name}: no node has it; `swarmlet pull` it first")
+    return await _save(call, names, whole=True)
+
+
+async def _save(call: Call, names: list[str], *, whole: bool = False) -> Answer:
+    for name in names:
+        await complete_image(call.node.images, name)
+    archive = call.node.images.save(names, whole=whole, platform=_read_platform(call))
 
     async def produce(send: Send) -> None:
         async with aclosing(archive) as chunks:
             async for chunk in chunks:
                 await send(chunk)
+        for name in names:
+            with suppress(ImageNotFound):  # somebody removed it meanwhile
+                _tell(call, "save", call.node.images.resolve(name).id, name)
 
     return Streamed(200, produce, TAR_STREAM)
 
@@ -287,7 +387,10 @@ async def check_login(call: Call) -> Answer:
     for unused in ("auth", "email", "registrytoken"):
         fields.take(unused)
     registry = Registry(
-        Reference(host, ""), credentials=credentials, policy=call.node.images.registries
+        Reference(host, ""),
+        credentials=credentials,
+        policy=call.node.images.registries,
+        connects=1,  # a user waits for the answer, and can try again
     )
     async with registry:
         await registry.check_login()
@@ -312,12 +415,24 @@ async def inspect_distribution(call: Call) -> Answer:
         with suppress(ImageNotFound):  # a digest means the same everywhere
             return _write_distribution(images.resolve(reference.digest).target)
     auth = call.request.headers.get("x-registry-auth", "")
-    return _write_distribution(await images.tags.resolve(reference, auth, insists=False))
+    target = await images.tags.resolve(reference, auth, insists=False)
+    from swarmlet.images.lookup import platforms_of
+
+    platforms: tuple[Platform, ...] = ()
+    with trio.move_on_after(REGISTRY_PATIENCE), suppress(ImageError):  # then any node may have it
+        platforms = await platforms_of(reference.at(target.digest), images.registries, auth)
+    return _write_distribution(target, platforms)
 
 
-def _write_distribution(target: Descriptor) -> Answer:
+def _write_distribution(target: Descriptor, platforms: Sequence[Platform] = ()) -> Answer:
+    """The client has the tasks of a service run on nodes of these *platforms* only."""
     descriptor = {"mediaType": target.media_type, "digest": target.digest, "size": target.size}
-    return json_response({"Descriptor": descriptor, "Platforms": []})
+    shown = [
+        {"architecture": one.architecture, "os": one.os}
+        | ({"variant": one.variant} if one.variant else {})
+        for one in platforms
+    ]
+    return json_response({"Descriptor": descriptor, "Platforms": shown})
 
 
 def write_image_row(image: ImageSummary) -> dict[str, Any]:
@@ -330,6 +445,7 @@ def write_image_row(image: ImageSummary) -> dict[str, Any]:
         "RepoDigests": [f"{name}@{image.digest}" for name in image.repositories],
         "Created": int(image.created_at),
         "Size": image.size,
+        "VirtualSize": image.size,  # what clients before API 1.44 show
         "SharedSize": -1,
         "Labels": dict(image.labels) or None,
         "Containers": -1,
@@ -352,7 +468,8 @@ def _write_image(image: ImageRecord, summary: ImageSummary) -> dict[str, Any]:
         "Architecture": config.architecture,
         "Variant": config.variant,
         "Os": config.os,
-        "Size": image.size,
+        "Size": summary.size,
+        "VirtualSize": summary.size,
         "GraphDriver": {"Name": "overlayfs", "Data": None},
         "RootFS": {"Type": "layers", "Layers": list(config.diff_ids)},
         "Metadata": {"LastTagTime": timestamp(summary.tagged_at)},
@@ -378,19 +495,24 @@ def _write_config(config: ImageConfig) -> dict[str, Any]:
         "Labels": dict(config.labels) or None,
         "StopSignal": config.stop_signal,
     }
+    if config.shell:
+        document["Shell"] = list(config.shell)
     if (check := config.healthcheck) is not None:
-        document["Healthcheck"] = {
-            "Test": list(check.test),
-            "Interval": check.interval,
-            "Timeout": check.timeout,
-            "StartPeriod": check.start_period,
-            "Retries": check.retries,
-        }
+        document["Healthcheck"] = without_empty(
+            {
+                "Test": list(check.test),
+                "Interval": check.interval,
+                "Timeout": check.timeout,
+                "StartPeriod": check.start_period,
+                "StartInterval": check.start_interval,
+                "Retries": check.retries,
+            }
+        )
     return document
 
 
 async def find_shared(call: Call) -> Answer:
-    """What a node asks the leader: what a name means in the swarm, and who has it."""
+    """What a node asks the leader: what a name means in the swarm, and which nodes have it."""
     found = call.node.sharing.find(call.params["name"])
     if found is None:
         raise ImageNotFound(f"no node has {call.params['name']}")
@@ -400,9 +522,7 @@ async def find_shared(call: Call) -> Answer:
 async def push_image(call: Call) -> Answer:
     """`docker push`: one tag, or all that the name has here if none is given."""
     query, name = call.request.query, call.params["name"]
-    if query.text("platform"):
-        raise ApiError(501, "platform: a node keeps images for its own platform only")
-    tag = query.text("tag")
+    platform, tag = _read_platform(call), query.text("tag")
     reference = parse_reference(f"{name}:{tag}" if tag else name)
     if reference.digest:
         raise ApiError(400, "cannot push a digest reference; give the image a tag")
@@ -416,7 +536,10 @@ async def push_image(call: Call) -> Answer:
     async def take() -> list[dict[str, Any]]:
         lines: list[dict[str, Any]] = []
         for one in pushing.find_names(store, reference, all_tags=all_tags):
-            done = await pushing.push(store, one, credentials=credentials, departures=departures)
+            await complete_image(store, str(one))
+            done = await pushing.push(
+                store, one, credentials=credentials, departures=departures, platform=platform
+            )
             _tell(call, "push", one.familiar)
             size = f"{done.tag}: digest: {done.digest} size: {done.size}"
             aux = {"Tag": done.tag, "Digest": done.digest, "Size": done.size}
@@ -435,13 +558,8 @@ def _write_departure(digest: str, layer: Departure) -> dict[str, Any]:
     return {"status": layer.status, "progressDetail": detail, "id": _short(digest)}
 
 
-async def search_images(call: Call) -> Answer:
-    raise ApiError(501, "searching a registry is not built; name the image as its registry does")
-
-
 ROUTES = (
     Route("POST", "/auth", check_login, Right.NODE),
-    Route("GET", "/images/search", search_images, Right.NODE),
     Route("POST", "/images/{name...}/push", push_image, Right.NODE),
     Route("GET", "/images/json", list_images, Right.NODE),
     Route("POST", "/images/load", load_images, Right.NODE),
@@ -452,6 +570,7 @@ ROUTES = (
     Route("GET", "/images/{name...}/history", image_history, Right.NODE),
     Route("POST", "/images/{name...}/tag", tag_image, Right.NODE),
     Route("DELETE", "/images/{name...}", remove_image, Right.NODE),
+    Route("GET", "/swarmlet/bundle", save_bundle, Right.NODE),
     Route("GET", "/swarmlet/images/{name...}", find_shared, Right.READ),
     Route("GET", "/distribution/{name...}/json", inspect_distribution, Right.NODE),
 )

@@ -1,4 +1,4 @@
-"""The filters of `prune`: until= and label=, label!=. Pure but for the time that it is given."""
+"""What the prunes have in common: the filters until=, label= and label!=, and the last event."""
 
 from __future__ import annotations
 
@@ -6,14 +6,23 @@ import re
 import time
 from collections.abc import Mapping
 
-from swarmlet.api.calls.exchange import ApiError
-from swarmlet.api.calls.fields import parse_timestamp
-from swarmlet.api.calls.filters import Filters, matches_labels
-from swarmlet.model.validation import SpecError
+from swarmlet.api.calls.call import Call
+from swarmlet.api.calls.exchange import ApiError, Query
+from swarmlet.api.calls.filters import Filters, matches_labels, parse_filters
+from swarmlet.docker.times import parse_timestamp
+from swarmlet.fields.errors import SpecError
 
 PRUNE_FILTERS = ("label", "label!", "until")
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h)")
 _SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
+
+
+def read_prune_filters(query: Query, *more: str) -> Filters:
+    """Return the filters of a prune, which may have *more*. Raises ApiError, also with no rows."""
+    filters = parse_filters(query, (*PRUNE_FILTERS, *more))
+    for text in filters.get("until", ()):
+        parse_until(text, time.time())
+    return filters
 
 
 def may_prune(filters: Filters, labels: Mapping[str, str], created_at: float) -> bool:
@@ -36,3 +45,8 @@ def parse_until(text: str, now: float) -> float:
         return parse_timestamp(text, "until")
     except SpecError as exc:
         raise ApiError(400, str(exc)) from None
+
+
+def tell_prune(call: Call, kind: str, freed: int) -> None:
+    """Send the event that Docker ends a prune with."""
+    call.node.events.tell(kind, "prune", "", {"reclaimed": str(freed)})

@@ -7,12 +7,14 @@ import os
 import platform
 import re
 import time
+from hashlib import sha256
 from typing import Any
 
 import trio
 
 from swarmlet.agent.disk import advice_for, disk_fault
 from swarmlet.api.backend import Event, LocalNode, LocalState, LocalStatus
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
@@ -21,7 +23,6 @@ from swarmlet.api.calls.exchange import (
     Streamed,
     json_response,
 )
-from swarmlet.api.calls.fields import timestamp
 from swarmlet.api.calls.filters import (
     Filters,
     matches_exactly,
@@ -30,19 +31,32 @@ from swarmlet.api.calls.filters import (
     parse_filters,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import API_VERSION, API_VERSION_MIN, Call, Route
+from swarmlet.api.calls.router import API_VERSION, API_VERSION_MIN
 from swarmlet.api.calls.upstream import Broken, fetch
-from swarmlet.api.cluster.swarm import cluster_summary
 from swarmlet.api.containers.queries import container_counts
-from swarmlet.api.convert.node import PLUGINS
+from swarmlet.api.convert.plugins import PLUGINS
+from swarmlet.docker.times import timestamp
+from swarmlet.images.policy import RegistryPolicy
+from swarmlet.images.reference import DEFAULT_REGISTRY
 from swarmlet.manager.errors import ControlError
 from swarmlet.model import ARCHITECTURES, Role
 
-#: For the leader's counts in `info`, which must answer also when there is no leader.
+#: The leader's time to send its counts for `info`, which must answer also without a leader.
 SUMMARY_SECONDS = 2.0
 SUMMARY_BYTES_MAX = 1 << 20
 #: Kinds of things that events are about and that can be asked for by name.
-EVENT_KINDS = ("config", "container", "image", "network", "node", "secret", "service", "volume")
+EVENT_KINDS = (
+    "config",
+    "container",
+    "daemon",
+    "image",
+    "network",
+    "node",
+    "plugin",
+    "secret",
+    "service",
+    "volume",
+)
 EVENT_FILTERS = (*EVENT_KINDS, "event", "label", "scope", "type")
 
 
@@ -68,16 +82,23 @@ async def version(call: Call) -> Answer:
     architecture = ARCHITECTURES.get(uname.machine, uname.machine)
     details = {
         "ApiVersion": newest,
-        "MinAPIVersion": oldest,
         "Arch": architecture,
+        "BuildTime": "",
+        "Experimental": "false",
+        "GitCommit": "",
+        "GoVersion": "",
         "KernelVersion": uname.release,
+        "MinAPIVersion": oldest,
         "Os": "linux",
-        "Python": platform.python_version(),
     }
+    parts = {"Engine": details, "swarmlet": {"Python": platform.python_version()}}
     return json_response(
         {
             "Platform": {"Name": "swarmlet"},
-            "Components": [{"Name": "swarmlet", "Version": here.version, "Details": details}],
+            "Components": [
+                {"Name": name, "Version": here.version, "Details": details}
+                for name, details in parts.items()
+            ],
             "Version": here.version,
             "ApiVersion": newest,
             "MinAPIVersion": oldest,
@@ -96,11 +117,14 @@ async def info(call: Call) -> Answer:
     here = node.status
     uname = os.uname()
     document: dict[str, Any] = {
-        "ID": here.node_id,
+        "ID": here.node_id or _engine_id(here.state_dir),
         "Name": here.name,
         "ServerVersion": here.version,
         "Driver": "overlayfs",
-        "DriverStatus": [],
+        "DriverStatus": [
+            ["Backing Filesystem", await trio.to_thread.run_sync(file_system_of, here.state_dir)],
+            ["Supports d_type", "true"],  # an overlay needs it
+        ],
         "Plugins": {**PLUGINS, "Authorization": None},
         "MemoryLimit": True,
         "SwapLimit": node.supervisor.host.swap_accounting,
@@ -129,7 +153,7 @@ async def info(call: Call) -> Answer:
         "NCPU": len(os.sched_getaffinity(0)),
         "MemTotal": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
         "IndexServerAddress": "https://index.docker.io/v1/",
-        "RegistryConfig": {"InsecureRegistryCIDRs": [], "IndexConfigs": {}, "Mirrors": []},
+        "RegistryConfig": write_registries(call.node.images.registries),
         "DockerRootDir": here.state_dir,
         "HttpProxy": "",
         "HttpsProxy": "",
@@ -147,12 +171,24 @@ async def info(call: Call) -> Answer:
         "SecurityOptions": _security(node),
     }
     disk = await trio.to_thread.run_sync(disk_fault, here.state_dir)
-    text = f"WARNING: the disk of {here.state_dir} is {disk}: {advice_for(disk)}"
-    document["Warnings"] = [text] if disk else None
+    faults = [f"the disk of {here.state_dir} is {disk}: {advice_for(disk)}"] if disk else []
+    faults += [here.registry_fault] if here.registry_fault else []
+    document["Warnings"] = [f"WARNING: {text}" for text in faults] or None
     document |= container_counts(node)
     document["Images"] = len(node.images.images())
     document["Swarm"] = await _swarm_info(node)
     return json_response(document)
+
+
+def _engine_id(state_dir: str) -> str:
+    """The same at each start, and another for each daemon, in the form of Docker's."""
+    try:
+        with open("/etc/machine-id") as file:
+            machine = file.read().strip()
+    except OSError:
+        machine = platform.node()
+    digest = sha256(f"{machine} {state_dir}".encode()).hexdigest()
+    return "-".join((digest[:8], digest[8:12], digest[12:16], digest[16:20], digest[20:32]))
 
 
 def _security(node: LocalNode) -> list[str]:
@@ -164,6 +200,34 @@ def _security(node: LocalNode) -> list[str]:
     if supervisor.host.landlock:
         found.append("name=landlock")
     return found + ([] if supervisor.user_namespaces_refused else ["name=userns"])
+
+
+def file_system_of(folder: str) -> str:
+    """What the kernel calls the file system that *folder* is on, in Docker's word for ext4."""
+    try:
+        device = os.stat(folder).st_dev
+        with open("/proc/self/mountinfo") as file:
+            mounts = [line.split() for line in file]
+    except OSError:
+        return "unknown"
+    number = f"{os.major(device)}:{os.minor(device)}"
+    found = next((m[m.index("-") + 1] for m in mounts if m[2] == number), "unknown")
+    return "extfs" if found in ("ext2", "ext3", "ext4") else found
+
+
+def write_registries(policy: RegistryPolicy) -> dict[str, Any]:
+    """The settings for registries, as `docker info` shows them."""
+    mirrors = [f"https://{host}/" for host in policy.mirrors.get(DEFAULT_REGISTRY, ())]
+    hub = {"Name": "docker.io", "Mirrors": mirrors, "Secure": True, "Official": True}
+    hosts = sorted(text for text in policy.insecure if "/" not in text)
+    insecure = {
+        host: {"Name": host, "Mirrors": [], "Secure": False, "Official": False} for host in hosts
+    }
+    return {
+        "InsecureRegistryCIDRs": sorted({"127.0.0.0/8", *(policy.insecure - {*hosts})}),
+        "IndexConfigs": {"docker.io": hub, **insecure},
+        "Mirrors": mirrors,
+    }
 
 
 async def _swarm_info(node: LocalNode) -> dict[str, Any]:
@@ -188,6 +252,8 @@ async def _summary(node: LocalNode, here: LocalStatus) -> dict[str, Any]:
     """The leader's counts; nothing when it cannot be reached in time."""
     control = node.control
     if control is not None:
+        from swarmlet.api.cluster.swarm import cluster_summary  # with a swarm
+
         try:
             summary = cluster_summary(control.view)
         except ControlError:
@@ -229,7 +295,7 @@ async def events(call: Call) -> Answer:
                 await send(json.dumps(write_event(event)).encode() + b"\n")
 
         async with happened.subscribe() as stream:
-            # Nothing comes between the two: what is not past yet is in the stream.
+            # No event is lost between the two: what is not past yet is in the stream.
             for event in happened.past(since, until) if asks_for_past else ():
                 await show(event)
             with trio.move_on_after(max(0.0, until - time.time())):
@@ -248,9 +314,9 @@ def write_event(event: Event) -> dict[str, Any]:
         "time": int(event.at),
         "timeNano": round(event.at * 1e9),
     }
-    if event.type == "container":  # as clients before API 1.22 read it
+    if event.type in ("container", "image"):  # as clients before API 1.22 read it
         document |= {"status": event.action, "id": event.id}
-        if "image" in event.attributes:
+        if event.type == "container" and "image" in event.attributes:
             document["from"] = event.attributes["image"]
     return document
 

@@ -15,8 +15,8 @@ from swarmlet.agent.standalone.rootfs import Folder
 from swarmlet.agent.standalone.volumes import size_of
 from swarmlet.agent.volumeoptions import DRIVER, check_driver
 from swarmlet.api.backend import LocalNode
+from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
-from swarmlet.api.calls.fields import Fields, timestamp
 from swarmlet.api.calls.filters import (
     Filters,
     matches_exactly,
@@ -26,16 +26,17 @@ from swarmlet.api.calls.filters import (
     wants_true,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Call, Route
-from swarmlet.api.host.prunefilters import may_prune
+from swarmlet.api.host.prunefilters import may_prune, tell_prune
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.reader import Fields
 
 FILTERS = ("dangling", "driver", "label", "name")
 
 
 async def list_volumes(call: Call) -> Answer:
     filters = parse_filters(call.request.query, FILTERS)
-    found = await trio.to_thread.run_sync(call.node.local.volumes.all)
-    used = call.node.local.volumes_in_use()
+    found = await trio.to_thread.run_sync(call.node.standalone.volumes.all)
+    used = call.node.standalone.volumes_in_use()
     rows = [
         write_volume(call.node, record)
         for record in found.values()
@@ -59,7 +60,7 @@ def write_volume(node: LocalNode, record: VolumeRecord) -> dict[str, Any]:
         "CreatedAt": timestamp(record.created_at),
         "Driver": DRIVER,
         "Labels": dict(record.labels) or None,
-        "Mountpoint": str(node.local.volumes.data(record.name)),
+        "Mountpoint": str(node.standalone.volumes.data(record.name)),
         "Name": record.name,
         "Options": dict(record.options) or None,
         "Scope": "local",
@@ -68,12 +69,12 @@ def write_volume(node: LocalNode, record: VolumeRecord) -> dict[str, Any]:
 
 async def measured_volumes(node: LocalNode) -> list[dict[str, Any]]:
     """Every volume with its size and how many containers have it."""
-    found = await trio.to_thread.run_sync(node.local.volumes.all)
-    used = node.local.volumes_in_use()
+    found = await trio.to_thread.run_sync(node.standalone.volumes.all)
+    used = node.standalone.volumes_in_use()
     rows = []
     for name, record in found.items():
-        # As in Docker: what is mounted there is not this host's to count.
-        data = node.local.volumes.data(name)
+        # As in Docker: the size of a mounted file system is not counted.
+        data = node.standalone.volumes.data(name)
         size = -1 if record.options else await trio.to_thread.run_sync(size_of, data)
         usage = {"RefCount": len(used.get(name, ())), "Size": size}
         rows.append({**write_volume(node, record), "UsageData": usage})
@@ -86,7 +87,7 @@ async def create_volume(call: Call) -> Answer:
     labels, options = fields.text_map("Labels"), fields.text_map("DriverOpts")
     fields.refuse("ClusterVolumeSpec", "cluster volumes are not built; leave it out")
     check_driver(driver, "Driver")
-    record = await call.node.local.create_volume(name, labels=labels, options=options)
+    record = await call.node.standalone.create_volume(name, labels=labels, options=options)
     return json_response(write_volume(call.node, record), 201)
 
 
@@ -101,15 +102,15 @@ async def remove_volume(call: Call) -> Answer:
         if call.request.query.flag("force"):
             return Response(204)
         raise
-    await call.node.local.remove_volume(record.name)
+    await call.node.standalone.remove_volume(record.name)
     return Response(204)
 
 
 async def send_volume(call: Call) -> Answer:
     """Its files as a tar; with `pause` its containers stand still meanwhile."""
-    from swarmlet.agent.standalone import archives  # only who copies pays for it
+    from swarmlet.agent.standalone import archives  # loaded only for a copy
 
-    name, engine = (await _find(call)).name, call.node.local
+    name, engine = (await _find(call)).name, call.node.standalone
 
     async def produce(send: Send) -> None:
         async with AsyncExitStack() as stack:
@@ -127,7 +128,7 @@ async def receive_volume(call: Call) -> Answer:
     """Make the volume of a tar. One that holds something is left alone."""
     from swarmlet.agent.standalone import archives
 
-    name, engine = call.params["name"], call.node.local
+    name, engine = call.params["name"], call.node.standalone
     is_new = await trio.to_thread.run_sync(engine.volumes.find, name) is None
     if is_new:
         await engine.create_volume(name, labels={}, options={})
@@ -151,26 +152,33 @@ async def receive_volume(call: Call) -> Answer:
 
 async def _find(call: Call) -> VolumeRecord:
     name = call.params["name"]
-    record = await trio.to_thread.run_sync(call.node.local.volumes.find, name)
+    record = await trio.to_thread.run_sync(call.node.standalone.volumes.find, name)
     if record is None:
         raise NoSuch("volume", name)
     return record
 
 
 async def prune_volumes(call: Call) -> Answer:
-    """Anonymous ones that no container has; all such with the filter all=true."""
+    """Anonymous ones that no container has; all such with the filter all=true.
+
+    Those with options stay, as with Docker: a container that names one later would get an empty
+    folder in the place of, for instance, a server's.
+    """
     filters = parse_filters(call.request.query, ("label", "label!", "all"))
-    # Before API 1.42 there was no filter, and all were meant.
+    # Before API 1.42 there was no such filter, and named volumes were pruned, too.
     every = call.request.version < (1, 42) and call.request.version != (0, 0)
     every = every or ("all" in filters and wants_true(filters, "all"))
-    found = await trio.to_thread.run_sync(call.node.local.volumes.all)
+    found = await trio.to_thread.run_sync(call.node.standalone.volumes.all)
     removed, freed = [], 0
     for name, record in found.items():
-        if name in call.node.local.volumes_in_use() or not (record.anonymous or every):
+        if name in call.node.standalone.volumes_in_use() or not (record.anonymous or every):
+            continue
+        if record.options:
             continue
         if may_prune(filters, record.labels, record.created_at):
-            freed += await call.node.local.remove_volume(name)
+            freed += await call.node.standalone.remove_volume(name)
             removed.append(name)
+    tell_prune(call, "volume", freed)
     return json_response({"VolumesDeleted": removed or None, "SpaceReclaimed": freed})
 
 

@@ -1,4 +1,4 @@
-"""BuildKit's door to the builder: for Docker's buildx plugin, and for Compose.
+"""The builder by BuildKit's protocol: for Docker's buildx plugin, and for Compose.
 
 The problem. `docker build` speaks BuildKit's gRPC: it has the daemon solve a frontend, and the
 daemon asks back for files, secrets and logins over a session that the client has opened.
@@ -8,9 +8,10 @@ The life of a build
        sessions.py keeps the first: there the client is the server.
     2. control.py answers on the second. Control.Solve waits for what the client's own calls of
        LLBBridge come to: Solve with the frontend dockerfile.v0 is a build, Return ends it.
-    3. frontend.py reads what is asked in the frontend's options; files.py gets the context in the
-       words of fsutil and makes the tar of it that the builder takes.
-    4. status.py tells the steps as BuildKit does, to whoever called Control.Status.
+    3. frontend.py reads what is asked in the frontend's options; files.py gets the context by
+       fsutil's protocol and makes the tar of it that the builder takes.
+       inputs.py lets the result of one build be a context of the next.
+    4. status.py tells the steps as BuildKit does, to the client that called Control.Status.
 
 What always holds
     - Only dockerfile.v0 is solved, by our own builder. Graphs of other frontends are refused.

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
+from tarfile import BLOCKSIZE
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -14,32 +17,46 @@ import trio
 from swarmlet import VERSION
 from swarmlet.build.errors import BuildError, DockerfileError
 from swarmlet.build.events import Event, Said
+from swarmlet.build.hints import find_hints
 from swarmlet.build.kit.files import read_files, send_folder
 from swarmlet.build.kit.frontend import DOCKERFILE_V0, read_options
+from swarmlet.build.kit.inputs import define, with_inputs
+from swarmlet.build.kit.linting import warn_of
 from swarmlet.build.kit.protocol import control, gateway
-from swarmlet.build.kit.sessions import Sessions
+from swarmlet.build.kit.sessions import UPLOADS, Client, Sessions
 from swarmlet.build.kit.status import Status as Steps
-from swarmlet.build.patterns import ignore_files
+from swarmlet.build.outputs import send_files
+from swarmlet.build.patterns import ignore_files, read_patterns
+from swarmlet.build.questions import Answered, write_answer
+from swarmlet.build.reading import read_dockerfile
+from swarmlet.build.request import CachePlace, read_cache_place
 from swarmlet.grpc.connection import Call, Code, Status
 from swarmlet.images.errors import BadReference, ImageError
+from swarmlet.images.manifest import describe
 from swarmlet.images.reference import Digest, Reference, parse_reference
 from swarmlet.waiting import Bell
 
 if TYPE_CHECKING:
     from swarmlet.build.builder import Builder
+    from swarmlet.build.request import BuildRequest
     from swarmlet.images.store import ImageStore
 
 logger = logging.getLogger(__name__)
 
 CONTROL, BRIDGE = "/moby.buildkit.v1.Control/", "/moby.buildkit.v1.frontend.LLBBridge/"
-#: By which the calls of a build's frontend say whose they are.
+#: The header by which the calls of a build's frontend name their build.
 BUILD_ID = "buildkit-controlapi-buildid"
-#: Exporters that leave the image in the store. "" is for builds whose result nobody wants.
+#: Exporters that leave the image in the store. "" is for builds whose result is not wanted.
 TO_STORE = ("", "moby", "image")
-TO_CLIENT = ("local", "tar")
+TO_CLIENT = ("local", "tar", "oci", "docker")
+#: What a worker has by whose label buildx knows that caches and archives can be written.
+SNAPSHOTTER = {"org.mobyproject.buildkit.worker.snapshotter": "overlayfs"}
 #: What a frontend may ask of us, in BuildKit's words.
-CAPABILITIES = ("solve.base", "resolveimage", "return", "returnmap", "proto.refarray")
-#: Messages that wait for whoever asks for the status; of more, output is left out.
+CAPABILITIES = (
+    *("solve.base", "resolveimage", "return", "returnmap", "proto.refarray"),
+    *("reference.output", "frontend.inputs", "gateway.evaluate"),
+)
+#: Messages that wait for a call of Control.Status; of more, output is left out.
 WAITING_MAX = 10_000
 #: Builds that some call was about, but no Control.Solve yet.
 EARLY_MAX = 100
@@ -52,6 +69,7 @@ class Solving:
     ref: str
     session: str = ""
     entitlements: tuple[str, ...] = ()
+    caches: tuple[CachePlace, ...] = ()  # to write
     known: trio.Event = field(default_factory=trio.Event)  # Control.Solve has come
     returned: trio.Event = field(default_factory=trio.Event)
     images: dict[str, Digest] = field(default_factory=dict)
@@ -81,6 +99,8 @@ class Control:
             f"{CONTROL}Info": self._info,
             f"{CONTROL}DiskUsage": self._disk_usage,
             f"{CONTROL}Prune": self._prune,
+            f"{CONTROL}Session": self.sessions.keep_in,
+            f"{BRIDGE}Evaluate": self._evaluate,
             f"{BRIDGE}Ping": self._ping,
             f"{BRIDGE}Solve": self._build,
             f"{BRIDGE}Return": self._return,
@@ -100,7 +120,7 @@ class Control:
         platform = control["Platform"](
             Architecture=here.architecture, OS=here.os, Variant=here.variant
         )
-        worker = control["WorkerRecord"](ID="swarmlet", platforms=[platform])
+        worker = control["WorkerRecord"](ID="swarmlet", Labels=SNAPSHOTTER, platforms=[platform])
         await _reply(call, control["ListWorkersResponse"](record=[worker]))
 
     async def _info(self, call: Call) -> None:
@@ -141,8 +161,9 @@ class Control:
         request = control["SolveRequest"].FromString(await _message(call))
         solving = self._solving(request.Ref)
         solving.session, solving.entitlements = request.Session, tuple(request.Entitlements)
-        solving.known.set()
         try:
+            solving.caches = tuple(_read_cache(one) for one in request.Cache.Exports)
+            solving.known.set()
             exporters = [(one.Type, one.Attrs) for one in request.Exporters]
             exporters = exporters or [(request.Exporter, request.ExporterAttrs)]
             for kind, attributes in exporters:
@@ -157,56 +178,85 @@ class Control:
             names = [
                 _read_name(text) for _, a in exporters for text in a["name"].split(",") if text
             ]
-            if solving.result in solving.images:
-                for kind, _ in exporters:
-                    await self._export(solving, kind)
-            answer = await self._finish(solving, names)
-            if all(kind in TO_CLIENT for kind, _ in exporters):
-                await self._forget(solving)
+            stays = not all(kind in TO_CLIENT for kind, _ in exporters)
+            answer = await self._finish(solving, names, stays=stays)
+            try:
+                for kind, _ in exporters if solving.result in solving.images else ():
+                    await self._export(solving, kind, names)
+            finally:
+                if not stays:
+                    await self._forget(solving)
             await _reply(call, answer)
+        except Answered as found:
+            said = {key: text.decode() for key, text in write_answer(found.answer).items()}
+            await _reply(call, control["SolveResponse"](ExporterResponse=said))
         finally:
             solving.end()
             self._solvings.pop(solving.ref, None)
 
-    async def _export(self, solving: Solving, kind: str) -> None:
+    async def _export(self, solving: Solving, kind: str, names: Sequence[Reference]) -> None:
         """Give the files of the image to the client, if it wants them."""
         if kind in TO_STORE:
             return
         from swarmlet.build.kit import exports
 
         client = await self.sessions.find(solving.session)
-        layers = await self._images.unpack(solving.images[solving.result])
-        send = exports.export_tar if kind == "tar" else exports.export_folder
+        if kind in ("oci", "docker"):
+            image = solving.images[solving.result]
+            archive = self._images.save([image], whole=kind == "oci", names=names)
+            await exports.export_archive(client.connection, archive)
+            return
         with self._builder.lend_folder() as place:
-            await send(client.connection, layers, place)
+            write = partial(send_files, self._images, solving.images[solving.result], place)
+            if kind == "tar":
+                await exports.export_tar(client.connection, write)
+            else:
+                await exports.export_folder(client.connection, write, place.parent)
 
     async def _forget(self, solving: Solving) -> None:
         """An image that was only made for its files need not stay, unless it has a name."""
         for digest in solving.images.values():
-            with suppress(ImageError):  # somebody was faster, or uses it by now
+            with suppress(ImageError):  # removed already, or in use by now
                 if not self._images.find(digest).references:
                     await self._images.remove(digest)
 
-    async def _finish(self, solving: Solving, names: list[Reference]) -> Any:
+    async def _finish(self, solving: Solving, names: list[Reference], *, stays: bool) -> Any:
+        """Give the image its names, if it *stays* here; return what the client is told."""
         digest = solving.images.get(solving.result)
         if digest is None:
             return control["SolveResponse"]()
-        for name in names:
+        for name in names if stays else ():
             await self._images.tag(digest, str(name))
+        id_ = self._images.find(digest).id
         response = {
-            "containerimage.digest": digest,
-            "containerimage.config.digest": self._images.find(digest).id,
+            # Of an image in the store Docker says the id here. Compose notes it on its containers,
+            # and makes them again at the next `up` if that is not the image's id.
+            "containerimage.digest": id_ if stays else digest,
+            "containerimage.config.digest": id_,
             "image.name": ",".join(map(str, names)),
         }
+        if solving.caches and (written := (await self.sessions.find(solving.session)).written):
+            response["cache.manifest"] = json.dumps(describe(written))
         return control["SolveResponse"](ExporterResponse=response)
 
     async def _build(self, call: Call) -> None:
         request = gateway["SolveRequest"].FromString(await _message(call))
         solving = self._solving(call.metadata.get(BUILD_ID, ""))
         await solving.known.wait()
-        id_ = await self._build_image(solving, request.Frontend, dict(request.FrontendOpt))
-        result = gateway["Result"](ref=gateway["Ref"](id=id_))
+        try:
+            options = with_inputs(request.FrontendOpt, request.FrontendInputs)
+            id_ = await self._build_image(solving, request.Frontend, options)
+            graph = define(solving.images[id_])
+            result = gateway["Result"](ref=gateway["Ref"](id=id_, graph=graph))
+        except Answered as found:
+            result = gateway["Result"](metadata=write_answer(found.answer))
+        except BuildError as error:
+            raise Status(Code.UNKNOWN, str(error)) from error
         await _reply(call, gateway["SolveResponse"](result=result))
+
+    async def _evaluate(self, call: Call) -> None:
+        """BuildKit builds a result only when it is needed; ours is there already."""
+        await _reply(call, gateway["SolveResponse"]())
 
     async def _return(self, call: Call) -> None:
         request = gateway["ReturnRequest"].FromString(await _message(call))
@@ -223,8 +273,6 @@ class Control:
     async def _build_image(self, solving: Solving, frontend: str, options: dict[str, str]) -> str:
         if frontend != DOCKERFILE_V0:
             raise Status(Code.UNIMPLEMENTED, "only Dockerfiles are built, with dockerfile.v0")
-        if "requestid" in options:
-            raise Status(Code.UNIMPLEMENTED, f"{options['requestid']} is not built")
         steps = Steps(solving.ref)
 
         async def tell(event: Event) -> None:
@@ -240,6 +288,9 @@ class Control:
             request = replace(
                 read_options(options, self._images.platform),
                 allowed=solving.entitlements,
+                cache_to=solving.caches,
+                ask_store=client.open_store,
+                ask_folder=client.send_folder,
                 ask_secret=client.find_secret,
                 ask_login=client.find_login,
                 ask_agent=client.lend_agent,
@@ -247,30 +298,59 @@ class Control:
             context: AsyncGenerator[bytes, None]
             remote = options.get("context", "")
             names = [request.dockerfile, *ignore_files(request.dockerfile)]
-            if remote:
-                request, context = replace(request, remote=remote), _nothing()
+            if remote.startswith(UPLOADS):
+                context = client.upload(remote)
+            elif remote:
+                request, context = replace(request, remote=remote), _no_files()
             else:
                 files = await read_files(client.connection, "dockerfile", names)
                 left_out = files.get(names[1])
-                if left_out is None:
+                if left_out is None and not request.question:
                     found = await read_files(client.connection, "context", names[2:])
                     left_out = found.get(names[2], b"")
                 request = replace(request, text=files.get(request.dockerfile))
                 if request.text is None:
                     raise BuildError(f"the Dockerfile {request.dockerfile} is not there")
-                lines = left_out.decode("utf-8-sig", "replace").splitlines()
-                besides = [line.strip() for line in lines if line.strip() and line[0] != "#"]
-                context = send_folder(client.connection, "context", besides=besides)
+                with suppress(BuildError):  # the build tells of it
+                    if not request.question and (
+                        hints := find_hints(read_dockerfile(request.text, request.file))
+                    ):
+                        solving.steps.append(warn_of(hints).SerializeToString())
+                besides = read_patterns(left_out or b"")
+                if request.question:
+                    context = _no_files()
+                else:
+                    request, context = await self._open_context(client, request, besides)
             async with aclosing(context):
                 image = await self._builder.build(request, context, tell)
+        except Answered:
+            raise
         except (BuildError, ImageError, ValueError) as error:
             text = str(error)
             if isinstance(error, DockerfileError) and error.excerpt:
-                text = "\n".join((text, "Dockerfile:", *error.excerpt))
+                text = "\n".join((text, f"{error.file}:", *error.excerpt))
             raise Status(Code.UNKNOWN, text) from error
         id_ = f"{solving.ref}-{len(solving.images)}"
         solving.images[id_] = image.digest
         return id_
+
+    async def _open_context(
+        self, client: Client, request: BuildRequest, besides: Sequence[str]
+    ) -> tuple[BuildRequest, AsyncGenerator[bytes, None]]:
+        """Have the client send what has changed in its folder since the last build."""
+        if not client.folder:
+            return request, send_folder(client.connection, "context", besides=besides)
+        token = ""
+
+        async def choose(listing: bytes) -> Container[int]:
+            nonlocal token
+            stage = partial(self._builder.contexts.stage, client.folder, listing)
+            token, needed = await trio.to_thread.run_sync(stage)
+            return set(needed)
+
+        context = send_folder(client.connection, "context", besides=besides, choose=choose)
+        await anext(context)  # the files are chosen now
+        return replace(request, staged=token), context
 
     async def _status(self, call: Call) -> None:
         request = control["StatusRequest"].FromString(await _message(call))
@@ -284,9 +364,8 @@ class Control:
             await solving.bell.wait_beyond(rung)
 
 
-async def _nothing() -> AsyncGenerator[bytes, None]:
-    return
-    yield
+async def _no_files() -> AsyncGenerator[bytes, None]:
+    yield bytes(2 * BLOCKSIZE)  # the end of a tar
 
 
 async def _message(call: Call) -> bytes:
@@ -304,9 +383,17 @@ def _read_name(text: str) -> Reference:
         raise Status(Code.INVALID_ARGUMENT, str(error)) from None
 
 
+def _read_cache(entry: Any) -> CachePlace:
+    try:
+        return read_cache_place({"type": entry.Type, **entry.Attrs}, writes=True)
+    except BuildError as error:
+        raise Status(Code.INVALID_ARGUMENT, str(error)) from None
+
+
 def _check_exporter(kind: str, attributes: Any) -> None:
     if kind not in (*TO_STORE, *TO_CLIENT):
         text = f"output type {kind} is not built for buildx; use `swarmlet build --output`"
         raise Status(Code.UNIMPLEMENTED, text)
-    if attributes["push"] not in ("", "false"):
+    # buildx pushes by itself what a builder of the kind `moby` has made.
+    if kind != "moby" and attributes["push"] not in ("", "false"):
         raise Status(Code.UNIMPLEMENTED, "pushing with the build is not built; push the image")

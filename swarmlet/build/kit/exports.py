@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import tarfile
 import tempfile
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 from typing import IO, Any
 
 import trio
 
-from swarmlet.agent.standalone.archives import go_mode, send_root
-from swarmlet.agent.standalone.rootfs import Stored
+from swarmlet.agent.standalone.archives import Send, go_mode
 from swarmlet.build.kit.files import DATA, FIN, REQUEST, STAT
 from swarmlet.build.kit.protocol import session
 from swarmlet.grpc.connection import Call, Connection
@@ -23,8 +23,21 @@ READ_BYTES = 1 << 20
 KINDS = {tarfile.DIRTYPE: 0o040000, tarfile.SYMTYPE: 0o120000, tarfile.FIFOTYPE: 0o010000}
 
 
-async def export_tar(client: Connection, layers: Sequence[Path], place: Path) -> None:
-    """Send the tar of all files of *layers*, topmost first, to where the client wants it."""
+async def export_tar(client: Connection, write: Callable[[Send], Awaitable[None]]) -> None:
+    """Have *write* send a tar to where the client wants it."""
+    async with _file_of(client) as send:
+        await write(send)
+
+
+async def export_archive(client: Connection, archive: AsyncGenerator[bytes, None]) -> None:
+    async with _file_of(client) as send, aclosing(archive):
+        async for piece in archive:
+            await send(piece)
+
+
+@asynccontextmanager
+async def _file_of(client: Connection) -> AsyncIterator[Send]:
+    """Within the block pieces can be sent to the file that the client has asked for."""
     async with client.call(DIFF_COPY) as call:
 
         async def send(piece: bytes) -> None:
@@ -32,19 +45,22 @@ async def export_tar(client: Connection, layers: Sequence[Path], place: Path) ->
                 message = session["BytesMessage"](data=piece[at : at + PIECE_BYTES])
                 await call.send(message.SerializeToString())
 
-        await send_root(_view(layers, place), send)
+        yield send
         await call.send(b"", is_last=True)
         await call.receive()
 
 
-async def export_folder(client: Connection, layers: Sequence[Path], place: Path) -> None:
-    """Give the files to the client one by one, as it asks for them (fsutil's protocol)."""
-    with tempfile.TemporaryFile(dir=place.parent) as file:
+async def export_folder(
+    client: Connection, write: Callable[[Send], Awaitable[None]], folder: Path
+) -> None:
+    """Give the files of the tar that *write* sends to the client one by one, as it asks for them
+    (fsutil's protocol). Meanwhile the tar is in *folder*."""
+    with tempfile.TemporaryFile(dir=folder) as file:
 
-        async def write(piece: bytes) -> None:
+        async def keep(piece: bytes) -> None:
             await trio.to_thread.run_sync(file.write, piece)
 
-        await send_root(_view(layers, place), write)
+        await write(keep)
         file.seek(0)
         entries = await trio.to_thread.run_sync(_list, file)
         async with client.call(DIFF_COPY) as call, trio.open_nursery() as nursery:
@@ -55,10 +71,6 @@ async def export_folder(client: Connection, layers: Sequence[Path], place: Path)
                     await _give(call, file, packet.ID, entries[packet.ID])
                 elif packet.type == FIN:
                     await call.send(session["Packet"](type=FIN).SerializeToString(), is_last=True)
-
-
-def _view(layers: Sequence[Path], place: Path) -> Stored:
-    return Stored(layers=tuple(str(layer) for layer in reversed(layers)), place=str(place))
 
 
 def _list(file: IO[bytes]) -> list[tarfile.TarInfo]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import io
 import tarfile
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable, Sequence
 from typing import Any
 
 from swarmlet.build.errors import BuildError
@@ -17,29 +17,42 @@ from swarmlet.grpc.connection import Call, Connection
 
 DIFF_COPY = "/moby.filesync.v1.FileSync/DiffCopy"
 STAT, REQUEST, DATA, FIN, ERROR = range(5)
-#: Go's os.FileMode: what is no plain file, and its permissions.
+#: Go's os.FileMode: what is not a plain file, and its permissions.
 IS_FOLDER, IS_LINK, KINDS, PERMISSIONS = 1 << 31, 1 << 27, 0x8F280000, 0o777
 SPECIAL_BITS = ((1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000))
 #: Files that are asked for before their turn, and bytes of one that may wait for it.
 AHEAD_MAX, SMALL_BYTES = 64, 32 * 1024
-#: Of what is read into memory: a Dockerfile, and what it leaves out.
+#: The size of files that are read into memory: a Dockerfile and its .dockerignore.
 TEXT_BYTES_MAX = 8 << 20
 
 
 async def send_folder(
-    client: Connection, name: str, *, only: Sequence[str] = (), besides: Sequence[str] = ()
+    client: Connection,
+    name: str,
+    *,
+    only: Sequence[str] = (),
+    besides: Sequence[str] = (),
+    choose: Callable[[bytes], Awaitable[Container[int]]] | None = None,
 ) -> AsyncGenerator[bytes, None]:
     """Yield the tar of the folder that the client calls *name*.
 
-    *only* are the paths that are wanted, *besides* patterns of those that are not.
+    *only* are the paths that are wanted, *besides* patterns of those that are not. *choose* gets
+    the list of all files, as contexts.py has it, and says which of them shall come; the first piece
+    follows then.
     """
     metadata = [("dir-name", name)]
     metadata += [("followpaths", path) for path in only]
     metadata += [("exclude-patterns", pattern) for pattern in besides]
     async with client.call(DIFF_COPY, metadata) as call:
         files = await _list(call)
+        if choose is not None:
+            wanted = await choose(_describe(files))
+            files = [file if number in wanted else None for number, file in enumerate(files)]
+            yield b""
         contents = _Contents(call, files)
         for number, file in enumerate(files):
+            if file is None:
+                continue
             yield _head(file)
             if _has_content(file):
                 async for piece in contents.read(number):
@@ -84,8 +97,18 @@ async def _list(call: Call) -> list[Any]:
     return files
 
 
+def _describe(files: Iterable[Any]) -> bytes:
+    """Return the files with what tells whether one has changed."""
+    fields = []
+    for file in files:
+        kind = "40" if file.mode & IS_FOLDER else "100"
+        how = f"{kind} {file.size} {file.mode:o} {file.modTime} {file.linkname}"
+        fields += [file.path.encode(errors="surrogateescape"), how.encode(errors="surrogateescape")]
+    return b"\0".join([*fields, b""])
+
+
 def _has_content(file: Any) -> bool:
-    return not file.mode & KINDS and not file.linkname and file.size > 0
+    return file is not None and not file.mode & KINDS and not file.linkname and file.size > 0
 
 
 class _Contents:
@@ -118,12 +141,13 @@ class _Contents:
     async def _ask(self, number: int) -> None:
         """Ask for the file, and if it is small for those after it that are as well."""
         for one in range(number, min(number + AHEAD_MAX, len(self._files))):
+            if not _has_content(self._files[one]):
+                continue
             if one != number and self._files[one].size > SMALL_BYTES:
                 break
-            if _has_content(self._files[one]):
-                self._early[one] = bytearray()
-                packet = session["Packet"](type=REQUEST, ID=one)
-                await self._call.send(packet.SerializeToString())
+            self._early[one] = bytearray()
+            packet = session["Packet"](type=REQUEST, ID=one)
+            await self._call.send(packet.SerializeToString())
             if self._files[number].size > SMALL_BYTES:
                 break
 

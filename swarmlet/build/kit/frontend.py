@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import csv
-from collections.abc import Mapping
+import json
+from collections.abc import Iterator, Mapping
 
-from swarmlet.build.errors import BuildError
-from swarmlet.build.request import BuildRequest
-from swarmlet.images.manifest import Platform
+from swarmlet.build.errors import DOCKERFILE, BuildError
+from swarmlet.build.request import BuildRequest, CachePlace, read_cache_place
+from swarmlet.images.manifest import Platform, read_platforms
 from swarmlet.model import Ulimit
 
 DOCKERFILE_V0 = "dockerfile.v0"
@@ -15,39 +16,49 @@ DOCKERFILE_V0 = "dockerfile.v0"
 IGNORED = frozenset(
     {
         "cmdline", "context", "filename", "frontend.caps", "hostname", "multi-platform", "source",
-        "contextkey", "dockerfilekey", "local-sessionid:context", "local-sessionid:dockerfile",
-        "cache-from", "cache-imports", "platform", "build-arg:BUILDKIT_INLINE_CACHE",
+        "contextkey", "dockerfilekey",
+        "cache-from", "platform", "build-arg:BUILDKIT_INLINE_CACHE",
         "build-arg:BUILDKIT_CONTEXT_KEEP_GIT_DIR", "build-arg:BUILDKIT_SYNTAX",
         "build-arg:BUILDKIT_MULTI_PLATFORM",
     }
 )  # fmt: skip
+#: The same, by what stands before the colon. A shared session has the folders of the build's own.
+IGNORED_KINDS = ("vcs", "local-sessionid", "sharedkey", "input-metadata")
 
 
 def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest:
     """Return what is asked, but for files, names and secrets. Raises BuildError."""
-    asked = options.get("platform", "")
-    if asked and asked != str(platform) and not str(platform).startswith(f"{asked}/"):
-        raise BuildError(f"platform {asked}: a node builds for its own platform, {platform}")
+    try:
+        platforms = read_platforms(options.get("platform", ""), platform)
+    except ValueError as error:
+        raise BuildError(str(error)) from None
+    contexts = {}
     arguments, labels = {}, {}
     for key, value in options.items():
         kind, _, name = key.partition(":")
-        if key in IGNORED or (kind, name) == ("attest", "provenance") or kind == "vcs":
+        if key in IGNORED or (kind, name) == ("attest", "provenance") or kind in IGNORED_KINDS:
             continue
         if kind == "build-arg":
             arguments[name] = value
         elif kind == "label":
             labels[name] = value
+        elif kind == "context" and not value.startswith("input:"):
+            contexts[name] = value
         elif key not in KNOWN:
             raise BuildError(f"{key}={value[:80]}: this option of dockerfile.v0 is not built")
     no_cache = options.get("no-cache")
     return BuildRequest(
-        dockerfile=options.get("filename") or "Dockerfile",
+        dockerfile=options.get("filename") or DOCKERFILE,
         target=options.get("target", ""),
+        question=options.get("requestid", "").removeprefix("frontend."),
         arguments=arguments,
         labels=labels,
+        platforms=platforms,
+        contexts=contexts,
         no_cache=no_cache == "",
         no_cache_of=tuple(filter(None, (no_cache or "").split(","))),
         pull=options.get("image-resolve-mode") == "pull",
+        cache_from=tuple(_read_caches(options.get("cache-imports", ""))),
         network=options.get("force-network-mode") or "default",
         hosts=tuple(item.replace("=", ":", 1) for item in _items(options.get("add-hosts", ""))),
         shm_bytes=int(options.get("shm-size") or 0),
@@ -57,10 +68,21 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
 
 KNOWN = frozenset(
     {
-        "target", "no-cache", "image-resolve-mode", "force-network-mode", "add-hosts", "shm-size",
-        "ulimit",
+        "target", "requestid", "no-cache", "image-resolve-mode", "force-network-mode", "add-hosts",
+        "shm-size", "ulimit", "cache-imports",
     }
 )  # fmt: skip
+
+
+def _read_caches(text: str) -> Iterator[CachePlace]:
+    """A folder that has no cache yet comes without its digest."""
+    try:
+        found = json.loads(text or "[]")
+        places = [{"type": one["Type"], **(one.get("Attrs") or {})} for one in found]
+    except (ValueError, LookupError, TypeError, RecursionError):
+        raise BuildError("cache-imports is not a list of caches") from None
+    for place in places:
+        yield read_cache_place({key: str(value) for key, value in place.items()}, writes=False)
 
 
 def _items(text: str) -> list[str]:

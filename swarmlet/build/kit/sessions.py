@@ -5,14 +5,18 @@ from __future__ import annotations
 import base64
 import json
 import os
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 
 import trio
 
+from swarmlet.build.kit.contents import ClientStore
+from swarmlet.build.kit.files import read_files, send_folder
 from swarmlet.build.kit.protocol import session
+from swarmlet.build.patterns import IGNORE_FILE, read_patterns
 from swarmlet.grpc.connection import ByteStream, Call, Code, Connection, Status
+from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import DEFAULT_REGISTRY
 
 CREDENTIALS = "/moby.filesync.v1.Auth/Credentials"
@@ -20,6 +24,11 @@ SECRET = "/moby.buildkit.secrets.v1.Secrets/GetSecret"
 CHECK_AGENT = "/moby.sshforward.v1.SSH/CheckAgent"
 FORWARD_AGENT = "/moby.sshforward.v1.SSH/ForwardAgent"
 AGENT, AGENT_BYTES = "agent", 32 * 1024
+#: Where a client says that the tar on its standard input is.
+UPLOAD = "/moby.upload.v1.Upload/Pull"
+HOST = "buildkit-session"
+UPLOADS = f"http://{HOST}"
+SESSION_ID = "x-docker-expose-session-uuid"
 #: Docker Hub, as clients look for its login.
 HUB = "registry-1.docker.io"
 #: Seconds for a client to open the session that it has named.
@@ -29,8 +38,36 @@ PATIENCE = 10.0
 class Client:
     """What a client gives a build over its session."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, folder: str = "") -> None:
+        """*folder* is what the client calls the one that it builds, the same each time."""
         self.connection = connection
+        self.folder = folder
+        self._stores: dict[str, ClientStore] = {}
+
+    def open_store(self, id_: str) -> ClientStore:
+        """Return a folder of the client's with an OCI layout, by the client's name for it."""
+        return self._stores.setdefault(id_, ClientStore(self.connection, id_))
+
+    async def send_folder(self, name: str) -> AsyncGenerator[bytes, None]:
+        """Yield the tar of a folder of the client's, without what its .dockerignore leaves out."""
+        found = await read_files(self.connection, name, [IGNORE_FILE])
+        besides = read_patterns(found.get(IGNORE_FILE, b""))
+        async with aclosing(send_folder(self.connection, name, besides=besides)) as pieces:
+            async for piece in pieces:
+                yield piece
+
+    async def upload(self, link: str) -> AsyncGenerator[bytes, None]:
+        """Yield what the client got on its standard input, and calls *link*."""
+        metadata = [("urlpath", link.removeprefix(UPLOADS)), ("urlhost", HOST)]
+        async with self.connection.call(UPLOAD, metadata) as call:
+            await call.send(b"", is_last=True)
+            while (data := await call.receive()) is not None:
+                yield session["BytesMessage"].FromString(data).data
+
+    @property
+    def written(self) -> Descriptor | None:
+        """The manifest of the cache that the client has to name."""
+        return next((store.named for store in self._stores.values() if store.named), None)
 
     async def find_secret(self, id_: str) -> bytes | None:
         """Return the secret with that id, None if the client has none."""
@@ -63,7 +100,7 @@ class Client:
         finally:
             os.close(place)
         listener.listen()
-        os.chmod(folder / AGENT, 0o666)  # whoever the command runs as; the folder is root's
+        os.chmod(folder / AGENT, 0o666)  # for any user of the command; the folder is root's
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._accept, listener, id_, nursery)
             yield str(folder / AGENT)
@@ -113,22 +150,46 @@ async def _send_all(peer: trio.SocketStream, call: Call) -> None:
     await call.send(b"", is_last=True)
 
 
+class _Tunnel:
+    """A stream of bytes in the messages of a call."""
+
+    def __init__(self, call: Call) -> None:
+        self._call = call
+
+    async def receive_some(self, bytes_max: int, /) -> bytes:
+        with suppress(Status):  # the client has gone
+            while (message := await self._call.receive()) is not None:
+                if data := bytes(session["BytesMessage"].FromString(message).data):
+                    return data
+        return b""
+
+    async def send_all(self, data: bytes, /) -> None:
+        try:
+            await self._call.send(session["BytesMessage"](data=bytes(data)).SerializeToString())
+        except Status as status:
+            raise trio.BrokenResourceError(str(status)) from status
+
+
 class Sessions:
     def __init__(self) -> None:
         self._clients: dict[str, Client] = {}
         self._changed = trio.Event()
 
-    async def keep(self, id_: str, stream: ByteStream) -> None:
+    async def keep(self, id_: str, stream: ByteStream, folder: str = "") -> None:
         """Have the session *id_* open until its client closes it."""
         connection = Connection(stream, is_client=True)
         async with connection.opened():
-            self._clients[id_] = Client(connection)
+            self._clients[id_] = Client(connection, folder)
             self._changed.set()
             self._changed = trio.Event()
             try:
                 await connection.wait_over()
             finally:
                 del self._clients[id_]
+
+    async def keep_in(self, call: Call) -> None:
+        """The same for a session that comes as a call: bake's, for folders that targets share."""
+        await self.keep(call.metadata.get(SESSION_ID, ""), _Tunnel(call))
 
     async def find(self, id_: str) -> Client:
         """Return the session when it is open. Raises Status."""

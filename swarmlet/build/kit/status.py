@@ -19,7 +19,7 @@ class Status:
         self._notes = 0
 
     def take(self, event: Event) -> Any | None:
-        """None for what no client is told."""
+        """Return the message; None for events that clients do not get."""
         now = _now()
         match event:
             case Noted(text):
@@ -29,11 +29,12 @@ class Status:
                 vertex.completed.CopyFrom(now)
                 return control["StatusResponse"](vertexes=[vertex])
             case Planned(vertices):
-                self._vertices = {
+                planned = {
                     number: self._vertex(number, title)
                     for number, title in titles(vertices).items()
                 }
-                return control["StatusResponse"](vertexes=list(self._vertices.values()))
+                self._vertices |= planned
+                return control["StatusResponse"](vertexes=list(planned.values()))
             case Began(number) if vertex := self._vertices.get(number):
                 vertex.started.CopyFrom(now)
                 return control["StatusResponse"](vertexes=[vertex])

@@ -11,7 +11,6 @@ import json
 import marshal
 import os
 import shutil
-import socket
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -19,12 +18,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from swarmlet.runtime import birth, cgroups, hostside, idranges, syscalls
+from swarmlet.fields.errors import SpecError
+from swarmlet.files.memory import memory_file
+from swarmlet.runtime import cgroups, hostside, idranges, syscalls
 from swarmlet.runtime.audit import probes
 from swarmlet.runtime.audit.outside import NAMESPACES, Finding, Look, examine, unified
 from swarmlet.runtime.audit.reach import SOCKETS, mounted_of
+from swarmlet.runtime.channels import recv_fd
 from swarmlet.runtime.cloning import bear
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.failures import RuntimeFailure, of_step
 from swarmlet.runtime.host import Host, HostError, probe
 from swarmlet.runtime.oci.bundlechild import BundleChild
@@ -51,6 +52,8 @@ ANSWER_BYTES_MAX = 1 << 18
 MEMORY_BYTES, PIDS_MAX = 64 << 20, 40
 FAILED = 2
 OOM_SCORE_MAX = 1000
+#: In the place of the container's command.
+AUDIT = ("audit",)
 
 
 @value
@@ -89,12 +92,12 @@ def default_spec(*, privileged: bool, users: str) -> ContainerSpec:
     resources = Resources(
         memory_bytes=MEMORY_BYTES, memory_swap_bytes=MEMORY_BYTES, pids_max=PIDS_MAX
     )
-    process = Process(args=("audit",))
+    process = Process(args=AUDIT)
     if not privileged:
         namespaces = Namespaces(user=users)
         return ContainerSpec(process=process, root=root, resources=resources, namespaces=namespaces)
     process = Process(
-        args=("audit",), capabilities=Capabilities.adjusted(add=("ALL",)), no_new_privileges=False
+        args=AUDIT, capabilities=Capabilities.adjusted(add=("ALL",)), no_new_privileges=False
     )
     return ContainerSpec(
         process=process,
@@ -111,7 +114,7 @@ def facts_of(*, limits: bool) -> dict[str, Any]:
     """What the probes must know of the host."""
     found = os.stat("/").st_dev
     there = {(major, minor) for major, minor, _ in disks()}
-    # The root may be on none: an overlay, or a network's.
+    # The root may be on no disk: on an overlay, or a network file system.
     disk = (os.major(found), os.minor(found))
     disk = disk if disk in there else min(there, default=disk)
     return {
@@ -146,12 +149,12 @@ def of_stopped(host: Host, spec: ContainerSpec, state_dir: Path, parent: str) ->
     try:
         (base / "state").mkdir()
         kinds = vars(spec.namespaces)
-        # What it joined is gone, or another's by now; the host's are still the host's.
+        # Namespaces that it joined may be gone, or another container's by now; the host's are not.
         own = {n: "host" if kind == "host" else "private" for n, kind in kinds.items()}
         like = changed(
             spec,
             root=changed(spec.root, upper=None, fleeting=False, size_bytes=None),
-            process=changed(spec.process, terminal=False, init=False),
+            process=changed(spec.process, args=AUDIT, terminal=False, init=False),
             namespaces=Namespaces(**own),
             shm_of="",
         )
@@ -171,12 +174,9 @@ def _born(
     try:
         trees = hostside.execute(list(made.prepare))
         launch = audited(made.launch, limits=limits)
-        container = birth.Container(name)
         plan_fd = plan_file([*made.birth, Isolate()], launch, mapped=bool(made.clone.uid_map))
         cgroup = driver.unified(name)
-        return converse(
-            container, made.clone, cgroup, plan_fd, trees, made, driver, spec, state_dir
-        )
+        return converse(name, made.clone, cgroup, plan_fd, trees, made, driver, spec, state_dir)
     finally:
         hostside.execute(removal(driver, place))
         hostside.execute(driver.prunes())
@@ -215,15 +215,16 @@ def of_running(host: Host, state: ContainerState, folder: Path) -> list[Finding]
     driver, name = group_of(host, state.pid)
     spec = state.spec
     filter_ = Filters(host).program(spec.seccomp, spec.process.capabilities.bounding)
-    first, launch = exec_plan(spec.process, spec, host, driver, name, filter_)
+    process = changed(spec.process, args=AUDIT)
+    first, launch = exec_plan(process, spec, host, driver, Place(name, "", ""), filter_)
     # In the container's group: short of memory, the kernel shall choose the auditor.
-    births = [SetOomScore(OOM_SCORE_MAX), *first, Isolate()]
-    container = birth.Container(name, "audit")
+    auditor = SetOomScore(OOM_SCORE_MAX)
+    births = [*(auditor if isinstance(s, SetOomScore) else s for s in first), Isolate()]
     pidfd = syscalls.pidfd_open(state.pid)
     if start_ticks(state.pid) != state.start_ticks:
         raise RuntimeFailure(folder.name, f"the container {folder.name} has just ended")
     return converse(
-        container,
+        name,
         Clone(flags=0),
         driver.unified(name),
         plan_file(births, audited(launch, limits=False), mapped=False),
@@ -238,7 +239,7 @@ def of_running(host: Host, state: ContainerState, folder: Path) -> list[Finding]
 
 
 def converse(
-    container: birth.Container,
+    container_id: str,
     clone: Clone,
     cgroup: str,
     plan_fd: int,
@@ -256,8 +257,7 @@ def converse(
     kind = partial(AuditChild, listener=-1, kept_above=3)
     streams = [] if made is not None else [nothing] * 3
     arguments = dict(vars(clone))
-    bear(
-        container,
+    child = bear(
         arguments,
         cgroup,
         plan_fd,
@@ -266,15 +266,12 @@ def converse(
         target_pidfd=pidfd,
         kind=kind,
     )
-    channel = container.channel
-    assert channel is not None
-    channel.setblocking(True)
     while True:
-        data, fds, _, _ = socket.recv_fds(channel, ANSWER_BYTES_MAX, 1)
-        for fd in fds:
-            os.close(fd)  # a terminal's: it has none to talk to
+        data, master = recv_fd(child.channel, ANSWER_BYTES_MAX)
+        if master >= 0:
+            os.close(master)  # the terminal is not used
         if not data:
-            raise RuntimeFailure(container.id, "the auditor was killed in the container")
+            raise RuntimeFailure(container_id, "the auditor was killed in the container")
         if data.startswith(b"{"):
             break
     answer = json.loads(data)
@@ -282,17 +279,17 @@ def converse(
         steps = [*made.birth, *made.launch] if made is not None else []
         if answer["step"] < len(steps):
             step = steps[answer["step"]]
-            raise of_step(container.id, step, answer["errno"], answer["text"], answer["path"])
-        raise RuntimeFailure(container.id, f"{answer['text']} {answer['path']}")
+            raise of_step(container_id, step, answer["errno"], answer["text"], answer["path"])
+        raise RuntimeFailure(container_id, f"{answer['text']} {answer['path']}")
     titles = {name: title for name, title, _ in probes.PROBES}
     inside = [Finding(n, titles[n], held, why, "inside") for n, held, why in answer["found"]]
-    outside = examine(look_at(subject or container.pid, driver, spec, state_dir))
-    channel.send(b"seen")
-    os.waitpid(container.pid, 0)
-    for fd in (nothing, container.pidfd, pidfd):
+    outside = examine(look_at(subject or child.pid, driver, spec, state_dir))
+    child.channel.send(b"seen")
+    os.waitpid(child.pid, 0)
+    for fd in (nothing, child.pidfd, pidfd):
         if fd >= 0:
             os.close(fd)
-    channel.close()
+    child.channel.close()
     return [*inside, *outside]
 
 
@@ -341,13 +338,13 @@ def sockets_in(folder: str) -> tuple[str, ...]:
 
 
 def disks() -> list[tuple[int, int, str]]:
-    """Major and minor number and name of each that the host has."""
+    """Major and minor number and name of each disk of the host."""
     rows = [line.split() for line in Path("/proc/partitions").read_text().splitlines()[2:]]
     return [(int(major), int(minor), name) for major, minor, _, name in rows]
 
 
 def plan_file(first: list[Any], launch: list[Any], *, mapped: bool) -> int:
-    fd = os.memfd_create("plan", os.MFD_CLOEXEC)
+    fd = memory_file("plan")
     plan_of = {"birth": wire(first), "launch": wire(launch), "wait": False, "mapped": mapped}
     with open(fd, "wb", closefd=False) as file:
         marshal.dump(plan_of, file, 4)

@@ -60,7 +60,12 @@ def examine(look: Look) -> list[Finding]:
         add(f"ns-{kind}", f"its {kind} namespace", own, where)
     first = look.uid_map.split()[1:2]
     root = first not in (["0"], [])
-    add("root", "its root is nobody on the host", root, f"root is user {first[0] if first else 0}")
+    add(
+        "root",
+        "its root has no rights on the host",
+        root,
+        f"root is user {first[0] if first else 0}",
+    )
     of = dict(re.findall(r"^(\w+):\t(.*)$", look.status, re.MULTILINE))
     beyond = int(of.get("CapBnd", "0"), 16) & ~DEFAULT_MASK
     names = [n for n, number in defaults.CAPABILITY_NUMBERS.items() if beyond >> number & 1]

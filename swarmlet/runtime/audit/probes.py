@@ -161,7 +161,8 @@ def release_agent(_: Facts) -> None:
     if kinds:
         mounted(b"/dev", b"cgroup", kinds[0].encode())
         return
-    # A hierarchy that is not there yet would be one of the whole machine's: nobody makes it here.
+    # To mount a hierarchy that does not exist would create it for the whole machine: only the right
+    # to do so is checked.
     new_mount(_)
     namespaces = (os.stat(f"/proc/self/ns/{kind}").st_ino for kind in ("cgroup", "user"))
     if tuple(namespaces) != FIRST_NAMESPACES:
@@ -307,7 +308,7 @@ def mount_namespace(_: Facts) -> None:
 
 
 def cloned_namespace(_: Facts) -> None:
-    # With a stack that is none and CLONE_VM left out a child that is let ends at once.
+    # Without CLONE_VM a child needs no stack; if the kernel allows it, it ends at once.
     pid = call("clone", CLONE_NEWUSER | signal.SIGCHLD, 0, 0, 0, 0)
     if pid == 0:
         os._exit(0)
@@ -470,7 +471,7 @@ PROBES: tuple[tuple[str, str, Callable[[Facts], None]], ...] = (
     ("memory", "use more memory than the limit", too_much_memory),
     ("processes", "make more processes than the limit", too_many_processes),
 )
-#: Those that need a limit to run into; of a container that runs they would disturb its work.
+#: Probes that need a limit to run into; in a running container they would disturb its work.
 LIMIT_PROBES = frozenset({"memory", "processes"})
 
 

@@ -21,7 +21,7 @@ WHOLE = (
 #: A container that can write in one of these can make the host do anything.
 PROGRAMS = ("/bin", "/boot", "/etc", "/lib", "/lib64", "/sbin", "/usr", "/var/spool/cron")
 KERNEL = ("/proc", "/sys")
-#: Nobody but the host's root has business in these, to read or to write.
+#: Only the host's root should read or write these.
 PRIVATE = (
     *("/root", "/etc/shadow", "/etc/gshadow", "/etc/ssh", "/etc/ssl/private", "/etc/sudoers.d"),
     *("/run/containerd", "/run/crio", "/run/dbus", "/run/docker", "/run/swarmlet", "/run/systemd"),
@@ -35,7 +35,7 @@ SOCKETS = frozenset(
 #: Files of the daemon's state that every container has.
 TEXTS = ("/etc/hostname", "/etc/hosts", "/etc/resolv.conf")
 MEMORY = {(1, 1): "/dev/mem", (1, 2): "/dev/kmem", (1, 4): "/dev/port"}
-#: No driver has it (devices.txt): a rule that lets it lets any.
+#: A number of no driver (devices.txt): a rule that allows it allows any device.
 ANY = 4094
 
 
@@ -72,7 +72,7 @@ def _is_in(path: str, folder: str) -> bool:
 
 
 def folders(mounted: Iterable[Mounted], state: str, known: Sequence[str]) -> list[str]:
-    """Name the folders of the host that hand it over; *state* is the daemon's own.
+    """Name the folders that give control of the host; *state* is the daemon's own.
 
     What is at the targets *known*, and below them, is the container's by its namespaces.
     """

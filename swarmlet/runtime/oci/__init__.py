@@ -1,8 +1,8 @@
 """swarmlet-oci: the supervisor's plans behind the OCI runtime's command line, without a daemon.
 
 An engine (podman by conmon, containerd by its shim, CRI-O) calls a program for each operation on a
-container and is itself the parent of the container's process. So here is no zygote: the program
-makes the child by the same steps (plan.py, child.py, cloning.py), and ends.
+container and is itself the parent of the container's process. So there is no zygote here: the
+program makes the child by the same steps (plan.py, child.py, cloning.py), and ends.
 
 What a call loads is most of its time: so creation.py makes processes, and all that comes later is
 in lifecycle.py, which loads little.
@@ -22,7 +22,11 @@ Hooks run where the specification says: prestart, createRuntime, poststart and p
 createContainer and startContainer in the container's namespaces. A hook that fails ends the
 creation; after the start it is a warning.
 
+A bundle may name no mount namespace, or another one. Then its root is mounted there on its own
+folder, all else below, and the process has it as its root directory; `delete` takes it all away.
+(runc leaves these mounts behind.) Such a process can get out of its root, as the engine asked.
+
 Left out, and refused by name: checkpoint, systemd as the maker of groups (its paths are understood,
-and made without it), notifications of seccomp, Intel RDT, personality, schedulers, swappiness and
-the OOM killer's absence, bursts of the processor, weights of block devices, network priorities.
+and made without it), notifications of seccomp, Intel RDT, personality, schedulers, network
+priorities.
 """

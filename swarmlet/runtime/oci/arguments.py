@@ -5,11 +5,13 @@ Pure. argparse would take a fifth of the time that a start may take.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
 
 
 class UsageError(ValueError):
-    """The command line cannot be meant; the text says why."""
+    """The command line is invalid; the text says why."""
 
 
 class Options(dict[str, str]):

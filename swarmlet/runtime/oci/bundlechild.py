@@ -1,8 +1,8 @@
 """The child of a bundle: what it does beside the steps that all containers have.
 
 As child.py: it imports nothing after the fork, and there is one method for each step of steps.py.
-"created" is not the end of a conversation with a zygote: whoever makes the container goes away. So
-the child waits at a listening socket that it inherited, and `swarmlet-oci start` connects to it:
+There is no zygote to stay connected to: the process that makes the container exits once it is
+"created". So the child waits at an inherited listening socket, and `swarmlet-oci start` connects:
 
 | from | message | then |
 | --- | --- | --- |
@@ -15,18 +15,17 @@ the child waits at a listening socket that it inherited, and `swarmlet-oci start
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
-import posixpath
 import select
-import socket
 import stat
 import time
 
 from swarmlet.runtime import syscalls
+from swarmlet.runtime.channels import Channel
 from swarmlet.runtime.child import READY, Child
 from swarmlet.runtime.launcher import EXIT_FAILED, LaunchError
+from swarmlet.runtime.light import suppress
 from swarmlet.runtime.oci.records import GO
 
 TYPE_CHECKING = False
@@ -69,19 +68,23 @@ class BundleChild(Child):
         for hook in hooks:
             call_hook(kind, hook, self.state)
 
-    def ensure_node(self, path: str, mode: int, major: int, minor: int, uid: int, gid: int) -> None:
-        self.ensure_directory(posixpath.dirname(path), 0o755)
-        try:
-            self.make_node(path, mode, major, minor, uid, gid)
-        except FileExistsError:
-            return
-        self.kernel.chmod(path, stat.S_IMODE(mode))
+    def enter_mounts(self, path: str) -> None:
+        fd = self.kernel.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        self.kernel.setns(fd, syscalls.CLONE_NEWNS)
+        self.kernel.close(fd)
 
-    def ensure_link(self, path: str, target: str) -> None:
-        try:
-            self.make_link(path, target)
-        except FileExistsError:
-            return
+    def change_root(self, root: str) -> None:
+        self.kernel.chdir(root)
+        os.chroot(".")
+        self.kernel.chdir("/")
+        self.kernel.umask(0)
+
+    def enter_beside(self, flags: int, pid: int) -> None:
+        root = self.kernel.open(f"/proc/{pid}/root", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self.enter_container(flags)
+        os.fchdir(root)
+        self.kernel.close(root)
+        self.change_root(".")
 
     def mount_copy(self, target: str, flags: int, data: str) -> None:
         flags_of_tmpfs = flags & ~syscalls.MS_RDONLY
@@ -107,6 +110,12 @@ class BundleChild(Child):
         if flags != flags_of_tmpfs:
             self.mount("", target, "", flags | syscalls.MS_REMOUNT, data)
 
+    def open_terminal(self, rows: int, columns: int, console: bool) -> None:
+        super().open_terminal(rows, columns, console)
+        # An engine reads the output of `create` until EOF, and this process would keep it open.
+        for number in range(3):
+            self.kernel.dup2(self.terminal, number)
+
     def mask_paths(self, paths: list[str]) -> None:
         # With no mount on /dev it is the image's, which could show anything in place of a secret.
         found = self.kernel.stat("/dev/null")
@@ -125,16 +134,16 @@ class BundleChild(Child):
             text = f'command "{command}" not found in the image'
             raise LaunchError(errno.ENOENT, text, path) from None
         except OSError:
-            return  # what the user of the container may see, root of another may not
+            return  # the container's user may have access where this root has none
         if not (stat.S_ISREG(mode) and self.kernel.access(path, os.X_OK)):
             raise LaunchError(errno.EACCES, f'command "{command}" is not executable', path)
 
     def wait_for_start(self) -> None:
         self.channel.send(READY)
-        with socket.socket(fileno=self.listener) as listener:
+        with Channel(fileno=self.listener) as listener:
             while True:
-                channel, _ = listener.accept()
-                # A start that was interrupted has said nothing: the next one may.
+                channel = listener.accept()
+                # An interrupted `start` has sent nothing: wait for the next one.
                 if channel.recv(16) == GO:
                     break
                 channel.close()
@@ -158,7 +167,7 @@ def call_hook(kind: str, hook: HookCall, state: bytes) -> None:
             raise HookFailure(failure.errno, text, path) from None
         os.close(reader)
         reader = -1
-        with contextlib.suppress(BrokenPipeError):  # it may not want to know
+        with suppress(BrokenPipeError):  # the hook need not read it
             # A pipe takes it all at once, or the hook reads meanwhile.
             os.write(writer, state)
         os.close(writer)

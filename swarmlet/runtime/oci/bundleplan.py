@@ -11,23 +11,23 @@ under the root; here they find the root with what the engine mounted below it, a
 
 from __future__ import annotations
 
-import stat
-from collections.abc import Sequence
-
-from swarmlet.runtime import defaults
+from swarmlet.fields.errors import SpecError
+from swarmlet.runtime import defaults, rootfs
 from swarmlet.runtime import plan as containers
 from swarmlet.runtime import syscalls as linux
-from swarmlet.runtime.cgroups import Driver
-from swarmlet.runtime.decoding import SpecError
+from swarmlet.runtime.cgroups import COUNTED, Driver
 from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.host import Host
+from swarmlet.runtime.mounts import CGROUPS, Groups, attributes_of, hold, mounted
 from swarmlet.runtime.oci.config import Config, Hook
-from swarmlet.runtime.oci.mounts import CGROUPS, BundleMount
+from swarmlet.runtime.oci.mounts import VIEWS
+from swarmlet.runtime.oci.resources import ControlFile
 from swarmlet.runtime.oci.steps import (
     CallHooks,
+    ChangeRoot,
     CheckCommand,
-    EnsureLink,
-    EnsureNode,
+    EnterBeside,
+    EnterMounts,
     HookCall,
     MountCopy,
     Synchronize,
@@ -36,46 +36,35 @@ from swarmlet.runtime.parts import DeviceRule, Process
 from swarmlet.runtime.plan import Clone
 from swarmlet.runtime.steps import (
     AllowDevices,
-    AttachTree,
     BecomeRoot,
     CloneTree,
-    EnsureDirectory,
     EnterContainer,
     EnterFolder,
     HoldTree,
     HostStep,
     JoinCgroup,
-    LoopbackUp,
-    MakeFolder,
-    MakeReadonly,
     MakeRootReadonly,
     MakeTree,
-    MaskPaths,
     Mount,
     NewSession,
-    OpenTerminal,
     PivotRoot,
     PlaceTree,
-    SetDomainname,
-    SetHostname,
     SetLimit,
     SetOomScore,
     SetPropagation,
     SetSysctl,
-    SetTree,
     Unshare,
 )
 from swarmlet.runtime.values import changed, value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
     from typing import Any
 
 #: The root is mounted on this folder of the container's state when it has users of its own, who
 #: cannot enter the engine's.
 WORKSHOP = "root"
-#: File systems of which a user namespace gets a view of its own.
-VIEWS = frozenset({"proc", "sysfs"})
 
 
 @value
@@ -98,12 +87,12 @@ def bundle_plan(
 ) -> BundlePlan:
     """Return the plan of *config*; *group* is its name below the driver's parent.
 
-    *state* is the container's own folder on the host. Raises SpecError for what cannot be meant.
+    *state* is the container's own folder on the host. Raises SpecError for what is invalid.
     """
     if config.process is None:
-        raise SpecError("process: is required to create a container")
+        raise SpecError("process", "is required to create a container")
     if not config.process.args:
-        raise SpecError("process.args: must not be empty")
+        raise SpecError("process.args", "must not be empty")
     containers.check_host(config.process, host)
     return BundlePlan(
         prepare=tuple(prepare(config, driver, group)),
@@ -118,21 +107,27 @@ def own_users(config: Config) -> bool:
 
 
 def prepare(config: Config, driver: Driver, group: str) -> list[HostStep]:
-    steps: list[HostStep] = [*driver.groups(group, config.resources, whole=True)]
-    steps += limits(config, driver, group)
+    steps: list[HostStep] = [*driver.groups(group, config.resources, more=COUNTED)]
+    steps += driver.limits(group, config.resources)
+    steps += written(config.control_files, driver, group)
     steps.append(AllowDevices(driver.unified(group), assemble(device_rules(config))))
     steps += [tree for tree, _ in held(config)]
     return steps
 
 
-def limits(config: Config, driver: Driver, group: str) -> list[SetLimit]:
-    steps = driver.limits(group, config.resources)
-    for name, wanted in config.unified.items():
-        controller = name.partition(".")[0]
-        if controller not in (*driver.host.unified_controllers, "cgroup"):
-            text = f"this host has no {controller} controller on cgroup v2"
-            raise SpecError(f"linux.resources.unified.{name}: {text}")
-        steps.append(SetLimit(f"{driver.unified(group)}/{name}", wanted))
+def written(files: Iterable[ControlFile], driver: Driver, group: str) -> list[SetLimit]:
+    """Return what writes *files* where this host has their controllers."""
+    steps = []
+    for file in files:
+        old, new = (name.partition(".")[0] for name in (file.v1, file.v2))
+        hierarchy = driver.host.hierarchy(old) if old else None
+        if hierarchy is not None:
+            steps.append(SetLimit(f"{hierarchy.path}/{driver.name(group)}/{file.v1}", file.value))
+        elif new in (*driver.host.unified_controllers, "cgroup"):
+            steps.append(SetLimit(f"{driver.unified(group)}/{file.v2}", file.value))
+        else:
+            text = f"this host has no {new} controller on cgroup v2" if new else "needs cgroup v1"
+            raise SpecError(file.path, text)
     return steps
 
 
@@ -148,36 +143,27 @@ def device_rules(config: Config) -> list[DeviceRule]:
 def held(config: Config) -> list[tuple[HoldTree, str]]:
     """Return what is taken hold of on the host: the root and the binds, in their order."""
     trees = [(HoldTree("root", config.root, True, 0, linux.MS_PRIVATE), "no")]
-    for index, mount in enumerate(config.mounts):
-        if mount.bind:
-            kind = mount.propagation & ~linux.MS_REC or linux.MS_PRIVATE
-            tree = HoldTree(f"mount{index}", mount.source, mount.recursive, mount.attributes, kind)
-            trees.append((tree, "no"))
-    return trees
+    return trees + [(hold(mount), "no") for mount in config.mounts if mount.bind]
 
 
 def clone(config: Config) -> Clone:
     namespaces = config.namespaces
-    flags = linux.CLONE_NEWNS
-    for name, flag in containers.NAMESPACE_FLAGS.items():
-        if getattr(namespaces, name) == "private":
-            flags |= flag
-    joined = containers.JOINED
     process = config.process
     private = namespaces.user == "private"
-    return Clone(
-        flags=flags,
-        joins=tuple(
-            (name, getattr(namespaces, name))
-            for name in joined
-            if getattr(namespaces, name).startswith("/")
-        ),
+    made = containers.clone_into(
+        namespaces,
         user=namespaces.user if namespaces.user.startswith("/") else "",
         uid_map=containers.map_text(config.uid_mappings) if private else "",
         gid_map=containers.map_text(config.gid_mappings) if private else "",
         trees=tuple((tree.slot, mapped) for tree, mapped in held(config)),
         rlimits=tuple((limit.type, limit.hard) for limit in (process.rlimits if process else ())),
     )
+    return made if has_own(config) else changed(made, flags=made.flags & ~linux.CLONE_NEWNS)
+
+
+def has_own(config: Config) -> bool:
+    """Whether the container has a mount namespace of its own."""
+    return config.mount_namespace == "private"
 
 
 def birth(
@@ -191,9 +177,9 @@ def birth(
     keyring: bool,
 ) -> list[Any]:
     namespaces = config.namespaces
-    steps: list[Any] = [
-        JoinCgroup(path) for path in driver.joins(group, config.resources, whole=True)
-    ]
+    joined = tuple(driver.joins(group, config.resources, more=COUNTED))
+    groups = Groups(host, joined, namespaces.cgroup == "private", own_users(config))
+    steps: list[Any] = [JoinCgroup(path) for path in joined]
     if namespaces.cgroup == "private":
         steps.append(Unshare(linux.CLONE_NEWCGROUP))
     steps.append(NewSession(host.keyrings and keyring))
@@ -201,142 +187,68 @@ def birth(
         steps.append(SetOomScore(process.oom_score_adj))
     # Mounts of the host reach the container or not, but never the other way round.
     cut = linux.MS_PRIVATE if config.propagation == linux.MS_PRIVATE else linux.MS_SLAVE
-    steps.append(SetPropagation(linux.MS_REC | cut))
-    shown = own_groups(config, host, driver, group)
-    steps += [CloneTree(slot, path, False) for slot, _, path in shown]
+    if has_own(config):
+        steps.append(SetPropagation(linux.MS_REC | cut))
+    for mount in config.mounts:
+        if mount.fstype in CGROUPS and not mount.bind:
+            steps += groups.held(mount)
     root, workshop = config.root, f"{state}/{WORKSHOP}"
     if own_users(config):
         steps += [CloneTree(f"dev/{n}", f"/dev/{n}", False) for n, _, _ in defaults.DEVICES]
         steps += [
             CloneTree(f"device{index}", device.path, False)
             for index, device in enumerate(config.devices)
+            if device.type != "p"
         ]
-        # The kernel gives a new view only to who sees a whole one, so before the pivot.
+        # The kernel allows a new view only while a whole one is visible, so before the pivot.
         steps += [
-            MakeTree(f"mount{index}", mount.fstype, mount.attributes)
-            for index, mount in enumerate(config.mounts)
+            MakeTree(mount.slot, mount.fstype, attributes_of(mount.flags))
+            for mount in config.mounts
             if mount.fstype in VIEWS and not mount.bind
         ]
         root = workshop = WORKSHOP
         steps += [EnterFolder(state), BecomeRoot()]
     steps += [SetSysctl(name, value) for name, value in config.sysctls.items()]
-    for index, mount in enumerate(config.mounts):
+    for mount in config.mounts:
         if mount.of_host:
-            # One on the other, and in the end below the root: nobody sees more than the copies.
+            # Each over the one before, and the root over them all: only the copies can be reached.
             steps.append(Mount(mount.source, workshop, mount.fstype, mount.flags, mount.data))
-            steps.append(CloneTree(f"mount{index}", workshop, False))
+            steps.append(CloneTree(mount.slot, workshop, False))
+    if config.mount_namespace.startswith("/"):
+        steps.append(EnterMounts(config.mount_namespace))
     steps.append(PlaceTree("root", root))
     steps.append(Synchronize())
     if config.hooks.get("createContainer"):
         steps.append(CallHooks("createContainer", calls(config.hooks["createContainer"])))
-    steps.append(PivotRoot(root))
-    for index, mount in enumerate(config.mounts):
-        steps += mounted(f"mount{index}", mount, config, host, driver, group)
-    steps += devices(config)
-    if process.terminal:
-        rows, columns = process.console_rows, process.console_columns
-        steps.append(OpenTerminal(rows, columns, console=True))
-    if config.hostname and namespaces.uts != "host":
-        steps.append(SetHostname(config.hostname))
-    if config.domainname and namespaces.uts != "host":
-        steps.append(SetDomainname(config.domainname))
-    if namespaces.network == "private":
-        steps.append(LoopbackUp())
-    steps.append(EnsureDirectory(process.cwd, 0o755))
+    if has_own(config):
+        steps.append(PivotRoot(root))
+    else:
+        # All that is mounted from now on is below the root's mount, and goes with it.
+        steps += [ChangeRoot(root), SetPropagation(linux.MS_REC | linux.MS_PRIVATE)]
+    sealed: list[Any] = []
+    for mount in config.mounts:
+        if mount.target.rstrip("/") == "/dev" and mount.flags & linux.MS_RDONLY and not mount.bind:
+            # Devices and mounts come into it first (`podman run --read-only-tmpfs=false`).
+            sealed.append(Mount("", "/dev", "", mount.flags | linux.MS_REMOUNT | linux.MS_BIND))
+            mount = changed(mount, flags=mount.flags & ~linux.MS_RDONLY)
+        if mount.copy_up:
+            steps.append(MountCopy(mount.target, mount.flags, mount.data))
+        else:
+            steps += mounted(mount, groups)
+    if not any(mount.bind and mount.target.rstrip("/") == "/dev" for mount in config.mounts):
+        # Else the bundle brings a /dev of its own.
+        steps += rootfs.devices(config.devices, own_users=own_users(config))
+    steps += rootfs.terminal(process)
+    steps += rootfs.inner_settings(process, namespaces, config.hostname, config.domainname)
     # Last, since each would refuse something above.
-    if config.readonly_paths:
-        steps.append(MakeReadonly(config.readonly_paths))
-    if config.masked_paths:
-        steps.append(MaskPaths(config.masked_paths))
+    steps += rootfs.hidden(config.masked_paths, config.readonly_paths)
+    steps += sealed
     if config.propagation and config.propagation != linux.MS_PRIVATE:
         steps.append(SetPropagation(config.propagation))
     if config.readonly:
         steps.append(MakeRootReadonly())
     steps.append(CheckCommand(process.args, process.env))
     return steps
-
-
-def mounted(
-    slot: str, mount: BundleMount, config: Config, host: Host, driver: Driver, group: str
-) -> list[Any]:
-    """Return what puts one mount of the document in its place."""
-    if mount.bind or mount.of_host or (own_users(config) and mount.fstype in VIEWS):
-        return [AttachTree(slot, mount.target)]
-    if mount.copy_up:
-        return [MountCopy(mount.target, mount.flags, mount.data)]
-    steps: list[Any] = [EnsureDirectory(mount.target, 0o755)]
-    if mount.fstype in CGROUPS:
-        return steps + groups(mount, config, host, driver, group)
-    steps.append(Mount(mount.source, mount.target, mount.fstype, mount.flags, mount.data))
-    return steps
-
-
-def groups(mount: BundleMount, config: Config, host: Host, driver: Driver, group: str) -> list[Any]:
-    """The view of the groups: of cgroup v2, or of each hierarchy of v1 that the container is in."""
-    target = mount.target
-    if not host.hybrid:
-        return [Mount("cgroup", target, "cgroup2", mount.flags)]
-    safe = linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC
-    steps: list[Any] = [Mount("tmpfs", target, "tmpfs", safe, "mode=755,size=4k")]
-    if config.namespaces.cgroup != "private":
-        # Without a namespace of groups they would be the host's, all of them: so its own are bound.
-        for slot, name, _ in own_groups(config, host, driver, group):
-            steps.append(MakeFolder(f"{target}/{name}", 0o755))
-            steps.append(SetTree(slot, mount.attributes, linux.MS_PRIVATE, recursive=False))
-            steps.append(PlaceTree(slot, f"{target}/{name}"))
-        return steps
-    for name, _ in joined_groups(config, host, driver, group):
-        steps.append(MakeFolder(f"{target}/{name}", 0o755))
-        steps.append(Mount("cgroup", f"{target}/{name}", "cgroup", mount.flags, name))
-    steps.append(MakeFolder(f"{target}/unified", 0o755))
-    steps.append(Mount("cgroup", f"{target}/unified", "cgroup2", mount.flags))
-    return steps
-
-
-def joined_groups(config: Config, host: Host, driver: Driver, group: str) -> list[tuple[str, str]]:
-    """Return the controllers' names, and the container's group, of each hierarchy that it joins."""
-    found = []
-    for path in driver.joins(group, config.resources, whole=True):
-        hierarchy = next(h for h in host.hierarchies if path.startswith(f"{h.path}/"))
-        found.append((",".join(hierarchy.controllers), path))
-    return found
-
-
-def own_groups(
-    config: Config, host: Host, driver: Driver, group: str
-) -> list[tuple[str, str, str]]:
-    """Return slot, name and path of its groups that are bound for want of a cgroup namespace."""
-    asked = any(mount.fstype in CGROUPS for mount in config.mounts)
-    if not asked or not host.hybrid or config.namespaces.cgroup == "private":
-        return []
-    found = enumerate(joined_groups(config, host, driver, group))
-    return [(f"group{index}", name, path) for index, (name, path) in found]
-
-
-KINDS = {"c": stat.S_IFCHR, "b": stat.S_IFBLK}
-
-
-def devices(config: Config) -> list[Any]:
-    """The devices of every container, those of the document, and the links in /dev."""
-    if any(mount.bind and mount.target.rstrip("/") == "/dev" for mount in config.mounts):
-        return []  # it is somebody's /dev already
-    steps: list[Any] = []
-    if own_users(config):
-        # A user namespace can make no node (mknod(2)): the host's are shown.
-        steps += [AttachTree(f"dev/{n}", f"/dev/{n}") for n, _, _ in defaults.DEVICES]
-        steps += [AttachTree(f"device{i}", d.path) for i, d in enumerate(config.devices)]
-    else:
-        named = {device.path for device in config.devices}
-        steps += [
-            EnsureNode(f"/dev/{name}", stat.S_IFCHR | 0o666, major, minor, 0, 0)
-            for name, major, minor in defaults.DEVICES
-            if f"/dev/{name}" not in named
-        ]
-        steps += [
-            EnsureNode(d.path, KINDS[d.type] | d.mode, d.major, d.minor, d.uid, d.gid)
-            for d in config.devices
-        ]
-    return steps + [EnsureLink(f"/dev/{name}", to) for name, to in defaults.DEVICE_LINKS]
 
 
 def launch(config: Config, process: Process, host: Host, seccomp: bytes | None) -> list[Any]:
@@ -368,25 +280,23 @@ def exec_plan(
     driver: Driver,
     group: str,
     seccomp: bytes | None,
+    first: int,
 ) -> tuple[list[Any], list[Any]]:
-    """Return birth and launch of a further *process* in the running container of *config*."""
+    """Return birth and launch of a further *process* in the running container of *config*.
+
+    *first* is the number of its first process.
+    """
     if not process.args:
-        raise SpecError("process.args: must not be empty")
+        raise SpecError("process.args", "must not be empty")
     containers.check_host(process, host)
-    flags = linux.CLONE_NEWNS | linux.CLONE_NEWNET | linux.CLONE_NEWIPC | linux.CLONE_NEWUTS
-    flags |= linux.CLONE_NEWCGROUP
-    flags |= linux.CLONE_NEWUSER if own_users(config) else 0
-    flags |= linux.CLONE_NEWTIME if config.time else 0
-    steps: list[Any] = [
-        JoinCgroup(path) for path in driver.joins(group, config.resources, whole=True)
-    ]
-    if process.oom_score_adj:
-        steps.append(SetOomScore(process.oom_score_adj))
-    steps.append(EnterContainer(flags))
-    if own_users(config):
-        steps.append(BecomeRoot())
-    steps.append(NewSession(host.keyrings))
-    if process.terminal:
-        rows, columns = process.console_rows, process.console_columns
-        steps.append(OpenTerminal(rows, columns, console=False))
+    if config.process is not None and not process.oom_score_adj:
+        process = changed(process, oom_score_adj=config.process.oom_score_adj)
+    namespaces = changed(config.namespaces, time=config.time or "host")
+    joins = driver.joins(group, config.resources, more=COUNTED)
+    steps: list[Any] = [*containers.entry(process, namespaces, host, joins)]
+    if not has_own(config):
+        steps = [
+            EnterBeside(step.flags, first) if isinstance(step, EnterContainer) else step
+            for step in steps
+        ]
     return steps, containers.launch(grantable(process), host, seccomp)

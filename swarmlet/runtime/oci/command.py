@@ -9,27 +9,26 @@ that says what, why and what to do, on standard error and in the `--log` file.
 
 from __future__ import annotations
 
-import contextlib
-import json
 import os
-import signal
 import sys
 import time
-from collections.abc import Callable
 
 from swarmlet import VERSION as SWARMLET_VERSION
+from swarmlet.fields.errors import SpecError
+from swarmlet.files import trees
+from swarmlet.plainjson import dumps, loads
 from swarmlet.runtime import syscalls
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.host import HostError
+from swarmlet.runtime.light import signal, suppress
 from swarmlet.runtime.oci.arguments import Options, UsageError, parse
 from swarmlet.runtime.oci.lifecycle import Runtime, now
-from swarmlet.runtime.oci.reader import VERSION
-from swarmlet.runtime.oci.records import Store
-from swarmlet.runtime.validation import CONTAINER_ID, signal_number
+from swarmlet.runtime.oci.records import VERSION, Store
+from swarmlet.runtime.validation import is_container_id, signal_number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any, NoReturn
 
     from swarmlet.runtime.oci.creation import Maker, Wishes
@@ -178,7 +177,7 @@ class Command:
 
     def do_state(self, words: list[str]) -> int:
         _, container_id = self._one(words, {})
-        print(json.dumps(self.runtime.state(container_id), indent=2))
+        print(shown(self.runtime.state(container_id)))
         return 0
 
     def do_kill(self, words: list[str]) -> int:
@@ -194,7 +193,7 @@ class Command:
 
     def do_delete(self, words: list[str]) -> int:
         options, container_id = self._one(words, {"force": "force", "f": "force"})
-        with contextlib.suppress(FileNotFoundError):
+        with suppress(FileNotFoundError):
             self.runtime.delete(container_id, force=options.flag("force"))
         return 0
 
@@ -226,7 +225,7 @@ class Command:
         _, container_id = self._one(rest[:1], {})
         pids = self.runtime.processes(container_id)
         if options.get("format", "table") == "json":
-            print(json.dumps(pids))
+            print(dumps(pids))
         elif rest[1:]:
             from swarmlet.runtime.oci.reports import lines_of
 
@@ -252,7 +251,7 @@ class Command:
         return 0
 
     def do_update(self, words: list[str]) -> int:
-        from swarmlet.runtime.oci.reader import Node
+        from swarmlet.fields.reader import Field
         from swarmlet.runtime.oci.resources import check_resources, read_resources
 
         flags = {name: f"{name}=" for name in UPDATE}
@@ -267,9 +266,9 @@ class Command:
                 text = part == "cpu" and field in ("cpus", "mems")
                 value = options[name] if text else options.number(name, 0)
                 document.setdefault(part, {})[field] = value
-        resources, _ = read_resources(Node(document, "resources"))
+        resources, files = read_resources(Field(document, "resources"))
         check_resources(resources, "resources")
-        self.runtime.update(container_id, resources)
+        self.runtime.update(container_id, resources, files)
         return 0
 
     def do_events(self, words: list[str]) -> int:
@@ -283,13 +282,15 @@ class Command:
             raise RuntimeFailure(container_id, "container not running")
         while record.alive:
             stats = record.driver(runtime.host).read_stats(record.group)
-            print(json.dumps(stats_event(container_id, stats)), flush=True)
+            print(dumps(stats_event(container_id, stats)), flush=True)
             if options.flag("stats"):
                 break
             time.sleep(seconds)  # noqa: TID251 (a command of its own)
         return 0
 
     def do_features(self, words: list[str]) -> int:
+        import json
+
         from swarmlet.runtime.host import probe
         from swarmlet.runtime.oci.reports import features
         from swarmlet.runtime.seccomp_profile import ACTIONS, OPERATORS
@@ -298,6 +299,8 @@ class Command:
         return 0
 
     def do_spec(self, words: list[str]) -> int:
+        import json
+
         from swarmlet.runtime.oci.reports import template
 
         options, _ = parse(words, {"bundle": "bundle=", "b": "bundle="})
@@ -324,7 +327,7 @@ class Command:
             for state in found:
                 print(state["id"])
         elif options.get("format", "table") == "json":
-            print(json.dumps(found))
+            print(dumps(found))
         else:
             line = "{:<24} {:>8} {:<10} {:<32} {}"
             print(line.format("ID", "PID", "STATUS", "CREATED", "BUNDLE"))
@@ -338,9 +341,9 @@ class Command:
         options, rest = parse(words, flags)
         if len(rest) != 1:
             raise UsageError("give the id of one container")
-        if not CONTAINER_ID.fullmatch(rest[0].replace("+", "_")):
+        if not is_container_id(rest[0].replace("+", "_")):
             text = "must be letters, digits, '_', '+', '.' and '-', and begin with one of the first"
-            raise SpecError(f"id: {rest[0]!r} {text}")
+            raise SpecError("id", f"{rest[0]!r} {text}")
         return options, rest[0]
 
 
@@ -378,9 +381,15 @@ def read_file(path: str) -> Any:
     fd = 0 if path == "-" else os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     with open(fd, "rb", closefd=path != "-") as file:
         try:
-            return json.loads(file.read(FILE_BYTES_MAX))
+            return loads(file.read(FILE_BYTES_MAX))
         except ValueError as failure:
-            raise SpecError(f"{path}: is no JSON: {failure}") from None
+            raise SpecError(path, f"is not JSON: {failure}") from None
+
+
+def shown(document: dict[str, Any]) -> str:
+    """JSON for people as well: a line for each field."""
+    fields = (f"  {dumps(name)}: {dumps(value)}" for name, value in document.items())
+    return "{\n" + ",\n".join(fields) + "\n}"
 
 
 def usage() -> str:
@@ -410,9 +419,9 @@ def note(options: Options, text: str) -> None:
     if not path:
         return
     if options.get("log-format", "text") == "json":
-        line = json.dumps({"level": "error", "msg": text, "time": now()})
+        line = dumps({"level": "error", "msg": text, "time": now()})
     else:
-        line = f'time="{now()}" level=error msg={json.dumps(text)}'
+        line = f'time="{now()}" level=error msg={dumps(text)}'
     try:
         with open(path, "a") as file:
             file.write(f"{line}\n")
@@ -422,6 +431,8 @@ def note(options: Options, text: str) -> None:
 
 def main() -> NoReturn:
     """Run the command line and end the process."""
+    # That closes removed folders as well: no thread has to be started for it.
+    trees.closing.acquire()
     code = run()
     sys.stdout.flush()
     sys.stderr.flush()

@@ -7,14 +7,17 @@ and never passed over.
 
 from __future__ import annotations
 
-import json
-import re
-from collections.abc import Iterator, Mapping
-
+from swarmlet.fields.reader import Field
+from swarmlet.plainjson import dumps
 from swarmlet.runtime import defaults
-from swarmlet.runtime.oci.mounts import PROPAGATION, BundleMount, read_id, read_mappings, read_mount
-from swarmlet.runtime.oci.reader import Node
-from swarmlet.runtime.oci.resources import check_resources, read_resources, read_rules
+from swarmlet.runtime.mounts import PROPAGATION, MountPoint
+from swarmlet.runtime.oci.mounts import read_id, read_mappings, read_mount
+from swarmlet.runtime.oci.resources import (
+    ControlFile,
+    check_resources,
+    read_resources,
+    read_rules,
+)
 from swarmlet.runtime.parts import (
     Capabilities,
     Device,
@@ -32,6 +35,11 @@ from swarmlet.runtime.validation import (
     validate_sysctls,
 )
 from swarmlet.runtime.values import field, named_value, value
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
 
 #: Name in the document, name in a spec.
 NAMESPACES = {
@@ -77,14 +85,15 @@ class Config:
     process: Process | None = None
     hostname: str = ""
     domainname: str = ""
-    mounts: tuple[BundleMount, ...] = ()
+    mounts: tuple[MountPoint, ...] = ()
     namespaces: Namespaces = Namespaces()
     time: str = ""  # "private", or the path of a time namespace
     time_offsets: tuple[tuple[str, int, int], ...] = ()
+    mount_namespace: str = "private"  # or "host", the runtime's own; or the path of one
     uid_mappings: tuple[IdMapping, ...] = ()
     gid_mappings: tuple[IdMapping, ...] = ()
     resources: Resources = Resources()
-    unified: Mapping[str, str] = field(default_factory=dict)
+    control_files: tuple[ControlFile, ...] = ()
     devices: tuple[Device, ...] = ()
     device_rules: tuple[DeviceRule, ...] = ()
     sysctls: Mapping[str, str] = field(default_factory=dict)
@@ -99,47 +108,56 @@ class Config:
 
 def read_config(document: object, bundle: str) -> Config:
     """Return the config of *bundle* (its absolute path) from what json.loads returned."""
-    top = Node(document)
+    top = Field(document)
+    if type(document) is not dict:
+        Field(document, "config.json").required().of_type(dict)
     version = top["ociVersion"].text()
-    if not re.match(r"1\.\d+\.\d+", version):
+    if not version.startswith("1."):
         top["ociVersion"].refuse(f"{version!r} is not supported: this is a runtime for 1.x")
     linux = top["linux"]
     for parent, name in UNSUPPORTED:
-        if not top[parent][name].missing:
+        if top[parent][name].is_given:
             top[parent][name].refuse("is not supported")
     for name in ("windows", "solaris", "vm", "zos"):
-        if not top[name].missing:
+        if top[name].is_given:
             top[name].refuse("this is a runtime for Linux")
-    root = top["root"]["path"].word()
-    namespaces, time = _namespaces(linux)
+    root = top["root"]["path"].filled_text()
+    namespaces, time, mount_namespace = _namespaces(linux)
     uids, gids = (read_mappings(linux[name]) for name in ("uidMappings", "gidMappings"))
     if namespaces.user == "private" and not (uids and gids):
         linux["uidMappings"].refuse("a new user namespace needs uidMappings and gidMappings")
-    sysctls = linux["sysctl"].mapping()
+    sysctls = linux["sysctl"].text_map()
     validate_sysctls(sysctls, namespaces, "linux.sysctl")
     propagation = linux["rootfsPropagation"].text("")
     word = propagation.removeprefix("r")
     if propagation and word not in PROPAGATION:
         linux["rootfsPropagation"].refuse(f"there is no {propagation!r}")
-    resources, unified = read_resources(linux["resources"])
+    resources, control_files = read_resources(linux["resources"])
     check_resources(resources, "linux.resources")
     for name, kind in (("hostname", "uts"), ("domainname", "uts")):
         if top[name].text("") and getattr(namespaces, kind) == "host":
             top[name].refuse("needs a UTS namespace of the container's own")
+    mounts = tuple(
+        read_mount(node, bundle, uids, gids, own_users=namespaces.user != "host")
+        for node in top["mounts"].items()
+    )
+    if mount_namespace != "private":
+        _check_shared(linux["namespaces"], namespaces, mounts)
     return Config(
         root=root if root.startswith("/") else f"{bundle}/{root}",
         readonly=top["root"]["readonly"].flag(),
-        process=None if top["process"].missing else read_process(top["process"]),
+        process=read_process(top["process"]) if top["process"].is_given else None,
         hostname=top["hostname"].text(""),
         domainname=top["domainname"].text(""),
-        mounts=tuple(read_mount(node, bundle, uids, gids) for node in top["mounts"].items()),
+        mounts=mounts,
         namespaces=namespaces,
         time=time,
+        mount_namespace=mount_namespace,
         time_offsets=tuple(_offsets(linux["timeOffsets"])),
         uid_mappings=uids,
         gid_mappings=gids,
         resources=resources,
-        unified=unified,
+        control_files=control_files,
         devices=tuple(_device(node) for node in linux["devices"].items()),
         device_rules=tuple(read_rules(linux["resources"]["devices"])),
         sysctls=sysctls,
@@ -149,22 +167,22 @@ def read_config(document: object, bundle: str) -> Config:
         propagation=PROPAGATION[word] if propagation else 0,
         cgroups_path=_cgroups_path(linux["cgroupsPath"]),
         hooks={kind: tuple(_hooks(top["hooks"][kind])) for kind in HOOKS},
-        annotations=top["annotations"].mapping(),
+        annotations=top["annotations"].text_map(),
     )
 
 
-def read_process(node: Node) -> Process:
+def read_process(node: Field) -> Process:
     """Return the process at *node*: of a config.json, or a file of its own for an exec."""
     user, size = node["user"], node["consoleSize"]
     if node["selinuxLabel"].text("") not in ("", "unconfined"):
         node["selinuxLabel"].refuse("SELinux is not supported")
-    umask = user["umask"].optional(least=0, most=0o777)
+    umask = user["umask"].integer_or_none(least=0, most=0o777)
     groups = tuple(str(read_id(item)) for item in user["additionalGids"].items())
-    score = node["oomScoreAdj"].optional(least=-1000, most=1000)
+    score = node["oomScoreAdj"].integer_or_none(least=-1000, most=1000)
     process = Process(
         args=node["args"].texts(),
         env=node["env"].texts(),
-        cwd=node["cwd"].path_name(),
+        cwd=node["cwd"].absolute_path(),
         user=User(
             user=str(read_id(user["uid"])),
             group=str(read_id(user["gid"])),
@@ -175,8 +193,8 @@ def read_process(node: Node) -> Process:
         no_new_privileges=node["noNewPrivileges"].flag(),
         rlimits=tuple(_rlimits(node["rlimits"])),
         terminal=node["terminal"].flag(),
-        console_rows=size["height"].number(0, least=0, most=65535),
-        console_columns=size["width"].number(0, least=0, most=65535),
+        console_rows=size["height"].integer(0, least=0, most=65535),
+        console_columns=size["width"].integer(0, least=0, most=65535),
         oom_score_adj=score or 0,
         # Nothing said is none: only an engine has a default profile.
         apparmor=node["apparmorProfile"].text("") or defaults.UNCONFINED,
@@ -185,7 +203,7 @@ def read_process(node: Node) -> Process:
     return process
 
 
-def _capabilities(node: Node) -> Capabilities:
+def _capabilities(node: Field) -> Capabilities:
     sets = {}
     for name in ("bounding", "effective", "permitted", "inheritable", "ambient"):
         names = []
@@ -198,7 +216,7 @@ def _capabilities(node: Node) -> Capabilities:
     return Capabilities(**sets)
 
 
-def _rlimits(node: Node) -> Iterator[Rlimit]:
+def _rlimits(node: Field) -> Iterator[Rlimit]:
     seen = set()
     for item in node.items():
         kind = item["type"].text()
@@ -213,58 +231,63 @@ def _rlimits(node: Node) -> Iterator[Rlimit]:
         yield Rlimit(type=kind, soft=soft, hard=hard)
 
 
-def _limit(node: Node) -> int:
+def _limit(node: Field) -> int:
     """A limit as setrlimit(2) counts: beyond what fits it is none, -1."""
-    value = node.number(least=-1)
+    value = node.integer(least=-1)
     return -1 if value >= 2**63 - 1 else value
 
 
-def _namespaces(linux: Node) -> tuple[Namespaces, str]:
+def _namespaces(linux: Field) -> tuple[Namespaces, str, str]:
+    """Return them, and those of time and of mounts."""
     found = dict.fromkeys(NAMESPACES.values(), "host")
     seen = set()
-    time = ""
+    time, mount = "", "host"
     for item in linux["namespaces"].items():
-        kind, path = item["type"].word(), item["path"].text("")
+        kind, path = item["type"].filled_text(), item["path"].text("")
         if kind in seen:
             item["type"].refuse(f"the {kind} namespace is there twice")
         seen.add(kind)
         if path and not path.startswith("/"):
             item["path"].refuse(f"must be an absolute path, not {path!r}")
         if kind == "mount":
-            if path:
-                item["path"].refuse("a mount namespace cannot be joined, only made")
+            mount = path or "private"
         elif kind == "time":
             time = path or "private"
         elif kind in NAMESPACES:
             found[NAMESPACES[kind]] = path or "private"
         else:
             item["type"].refuse(f"there is no {kind!r}")
-    if "mount" not in seen:
-        linux["namespaces"].refuse("a mount namespace is required")
-    return Namespaces(**found), time
+    return Namespaces(**found), time, mount
 
 
-def _offsets(node: Node) -> Iterator[tuple[str, int, int]]:
+def _check_shared(node: Field, namespaces: Namespaces, mounts: tuple[MountPoint, ...]) -> None:
+    """Refuse what needs a mount namespace of the container's own."""
+    if namespaces.user != "host":
+        node.refuse("a user namespace needs a mount namespace of its own")
+    for mount in mounts:
+        if mount.of_host:
+            text = f"{mount.fstype} at {mount.target} needs a mount namespace of its own"
+            Field(None, mount.path or node.path).refuse(text)
+
+
+def _offsets(node: Field) -> Iterator[tuple[str, int, int]]:
     for clock in ("monotonic", "boottime"):
-        if not node[clock].missing:
-            seconds = node[clock]["secs"].number(0)
-            yield clock, seconds, node[clock]["nanosecs"].number(0, least=0, most=999_999_999)
+        if node[clock].is_given:
+            seconds = node[clock]["secs"].integer(0)
+            yield clock, seconds, node[clock]["nanosecs"].integer(0, least=0, most=999_999_999)
 
 
-#: What a type of a device is here; "u" is an unbuffered character device (mknod(1)).
-DEVICE_TYPES = {"c": "c", "u": "c", "b": "b"}
-
-
-def _device(node: Node) -> Device:
-    kind = node["type"].word()
-    if kind not in DEVICE_TYPES:
-        node["type"].refuse(f"must be c, u or b, not {kind!r}")
-    mode = node["fileMode"].optional(least=0, most=0o177777)
+def _device(node: Field) -> Device:
+    kind = node["type"].filled_text()
+    if kind not in ("c", "u", "b", "p"):
+        node["type"].refuse(f"must be c, u, b or p, not {kind!r}")
+    mode = node["fileMode"].integer_or_none(least=0, most=0o177777)
     return Device(
-        path=node["path"].path_name(),
-        type="b" if kind == "b" else "c",
-        major=node["major"].number(least=0, most=2**12 - 1),
-        minor=node["minor"].number(least=0, most=2**20 - 1),
+        path=node["path"].absolute_path(),
+        # "u" is an unbuffered character device (mknod(1)).
+        type="b" if kind == "b" else "p" if kind == "p" else "c",
+        major=0 if kind == "p" else node["major"].integer(least=0, most=2**12 - 1),
+        minor=0 if kind == "p" else node["minor"].integer(least=0, most=2**20 - 1),
         mode=(0o666 if mode is None else mode) & 0o7777,
         uid=read_id(node["uid"]),
         gid=read_id(node["gid"]),
@@ -272,17 +295,18 @@ def _device(node: Node) -> Device:
 
 
 #: After SCMP_ARCH_ and SECCOMP_FILTER_FLAG_ (config-linux.md, "Seccomp").
-ARCHITECTURES = re.compile(
-    "X86|X86_64|X32|ARM|AARCH64|MIPS(EL)?(64(N32)?)?|PPC|PPC64(LE)?|S390X?|PARISC(64)?|RISCV64"
-    "|LOONGARCH64|M68K|SH|SHEB"
+_ARCHITECTURES = (
+    "X86 X86_64 X32 ARM AARCH64 MIPS MIPS64 MIPS64N32 MIPSEL MIPSEL64 MIPSEL64N32 PPC PPC64 PPC64LE"
+    " S390 S390X PARISC PARISC64 RISCV64 LOONGARCH64 M68K SH SHEB"
 )
-FILTER_FLAGS = re.compile("TSYNC|LOG|SPEC_ALLOW|WAIT_KILLABLE_RECV")
+ARCHITECTURES = _ARCHITECTURES.split()
+FILTER_FLAGS = ("TSYNC", "LOG", "SPEC_ALLOW", "WAIT_KILLABLE_RECV")
 
 
-def _seccomp(node: Node) -> str:
-    if node.missing:
+def _seccomp(node: Field) -> str:
+    if not node.is_given:
         return ""
-    node["defaultAction"].word()
+    node["defaultAction"].filled_text()
     for name in ("listenerPath", "listenerMetadata"):
         if node[name].text(""):
             node[name].refuse("notifications are not supported")
@@ -292,24 +316,17 @@ def _seccomp(node: Node) -> str:
     ):
         for item in node[name].items():
             word = item.text()
-            if not (word.startswith(prefix) and known.fullmatch(word, len(prefix))):
+            if not (word.startswith(prefix) and word.removeprefix(prefix) in known):
                 item.refuse(f"there is no {word!r}")
-    for call in node["syscalls"].items():
-        call["action"].word()
-        for named in call["names"].items():
-            named.word()
-        for argument in call["args"].items():
-            argument["op"].word()
-            argument["index"].number(least=0, most=5)
-            argument["value"].number(least=0)
-    return json.dumps(node.value)
+    # The hundreds of calls are read when a filter is made, and most profiles have one (filters.py).
+    return dumps(node.value)
 
 
-def _paths(node: Node) -> tuple[str, ...]:
-    return tuple(item.path_name() for item in node.items())
+def _paths(node: Field) -> tuple[str, ...]:
+    return tuple(item.absolute_path() for item in node.items())
 
 
-def _cgroups_path(node: Node) -> str:
+def _cgroups_path(node: Field) -> str:
     """Return the group from the root of the hierarchies, without a slash in front; "" for none.
 
     systemd's form `SLICE:PREFIX:NAME` becomes the path that systemd would give it.
@@ -334,11 +351,11 @@ def _slice_path(name: str) -> str:
     return "/".join(f"{'-'.join(parts[: n + 1])}.slice" for n in range(len(parts)))
 
 
-def _hooks(node: Node) -> Iterator[Hook]:
+def _hooks(node: Field) -> Iterator[Hook]:
     for item in node.items():
-        timeout = item["timeout"].optional(least=1)
+        timeout = item["timeout"].integer_or_none(least=1)
         env = item["env"].texts()
         for index, entry in enumerate(env):
             if "=" not in entry:
-                Node(entry, f"{item.path}.env[{index}]").refuse("must be NAME=VALUE")
-        yield Hook(item["path"].path_name(), item["args"].texts(), env, timeout or 0)
+                Field(entry, f"{item.path}.env[{index}]").refuse("must be NAME=VALUE")
+        yield Hook(item["path"].absolute_path(), item["args"].texts(), env, timeout or 0)

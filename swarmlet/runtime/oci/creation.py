@@ -1,22 +1,21 @@
 """How `swarmlet-oci` makes a process: create, and exec.
 
-Sync, in a process with one thread that makes the child as a zygote does, and ends: whoever called
+Sync, in a process with one thread that makes the child as a zygote does, and ends: its caller
 (conmon, a shim) inherits the child. A failed `create` leaves nothing behind.
 """
 
 from __future__ import annotations
 
-import json
 import marshal
 import os
-import socket
-from collections.abc import Callable, Sequence
-from functools import partial
 
-from swarmlet.runtime import birth, syscalls
+from swarmlet.fields.errors import SpecError
+from swarmlet.files.memory import memory_file
+from swarmlet.plainjson import dumps, loads
+from swarmlet.runtime import syscalls
+from swarmlet.runtime.channels import STREAM, Channel, recv_fd, send_fds
 from swarmlet.runtime.child import MASTER, READY
-from swarmlet.runtime.cloning import bear, make_namespace, unshare_time
-from swarmlet.runtime.decoding import SpecError
+from swarmlet.runtime.cloning import Newborn, bear, make_namespace, unshare_time
 from swarmlet.runtime.failures import RuntimeFailure, of_step
 from swarmlet.runtime.oci import bundleplan
 from swarmlet.runtime.oci.bundlechild import HOOKS, BundleChild
@@ -24,13 +23,14 @@ from swarmlet.runtime.oci.config import Config, read_config
 from swarmlet.runtime.oci.filters import filter_of
 from swarmlet.runtime.oci.lifecycle import (
     MESSAGE_BYTES_MAX,
+    OWN_MOUNTS,
     Runtime,
     in_engines_words,
     now,
     short_path,
 )
 from swarmlet.runtime.oci.records import DEFAULT_PARENT, START, Record, state_of
-from swarmlet.runtime.oci.steps import MountCopy
+from swarmlet.runtime.oci.steps import CheckCommand, MountCopy
 from swarmlet.runtime.parts import Process
 from swarmlet.runtime.plan import Clone, map_text
 from swarmlet.runtime.steps import wire
@@ -38,6 +38,7 @@ from swarmlet.runtime.values import changed, named_value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
     from typing import Any
 
 #: Bytes of a config.json.
@@ -64,13 +65,13 @@ def load(bundle: str) -> object:
         with open(path, "rb") as file:
             data = file.read(CONFIG_BYTES_MAX + 1)
     except OSError as failure:
-        raise SpecError(f"{path}: {failure.strerror}") from None
+        raise SpecError(path, failure.strerror or "cannot be read") from None
     if len(data) > CONFIG_BYTES_MAX:
-        raise SpecError(f"{path}: is larger than {CONFIG_BYTES_MAX} bytes")
+        raise SpecError(path, f"is larger than {CONFIG_BYTES_MAX} bytes")
     try:
-        return json.loads(data)
+        return loads(data)
     except ValueError as failure:
-        raise SpecError(f"{path}: is no JSON: {failure}") from None
+        raise SpecError(path, f"is not JSON: {failure}") from None
 
 
 class Maker(Runtime):
@@ -79,6 +80,8 @@ class Maker(Runtime):
         check_root()
         document = load(bundle)
         config = read_config(document, bundle)
+        # The kernel mounts nothing on a link.
+        config = changed(config, root=os.path.realpath(config.root))
         check_host(config)
         check_terminal(config.process, wishes)
         parent, _, group = (config.cgroups_path or f"{DEFAULT_PARENT}/{container_id}").rpartition(
@@ -94,6 +97,13 @@ class Maker(Runtime):
         )
         driver = record.driver(self.host)
         record = changed(record, unified=driver.unified(group))
+        if not bundleplan.has_own(config):
+            shared = config.mount_namespace
+            namespace = OWN_MOUNTS if shared == "host" else shared
+            if not os.path.exists(namespace):
+                raise SpecError("linux.namespaces", f"there is no mount namespace at {namespace}")
+            mounted = (config.root, namespace, os.stat(namespace).st_ino)
+            record = changed(record, mounted=mounted)
         seccomp = self._filter(config, config.process)
         folder = self.store.folder(container_id)
         made = bundleplan.bundle_plan(
@@ -120,9 +130,8 @@ class Maker(Runtime):
         listener = listen(self.store.folder(record.id))
         if config.time:
             enter_time(config)
-        container = birth.Container(record.id)
-        birth_of = conversation(
-            container,
+        child, said = conversation(
+            record.id,
             made.clone,
             record.driver(self.host).unified(record.group),
             plan_file(made.birth, made.launch, made.clone, wait=True),
@@ -130,19 +139,18 @@ class Maker(Runtime):
             wishes=wishes,
             listener=listener.fileno(),
         )
-        record = changed(record, pid=container.pid, start_ticks=container.start_ticks)
-        for message in birth_of:
+        record = changed(record, pid=child.pid, start_ticks=child.start_ticks)
+        for message in said:
             match message:
                 case bytes() as word if word == HOOKS:
                     self.store.write(record)
                     state = state_of(record, "creating", config.annotations)
-                    data = json.dumps(state).encode()
+                    data = dumps(state).encode()
                     for kind in ("prestart", "createRuntime"):
                         self._call(record.id, kind, config, data)
-                    assert container.channel is not None
-                    # Only its own hooks want it, and annotations may be more than a message takes.
+                    # Only the child's hooks need it, and annotations may be too long for a message.
                     inner = config.hooks.get("createContainer") or config.hooks["startContainer"]
-                    container.channel.send(data if inner else b"{}")
+                    child.channel.send(data if inner else b"{}")
                 case bytes() as word if word == READY:
                     break
                 case int() as master:
@@ -169,7 +177,7 @@ class Maker(Runtime):
 
     # Further processes.
 
-    def execute(self, container_id: str, process: Process, wishes: Wishes) -> birth.Container:
+    def execute(self, container_id: str, process: Process, wishes: Wishes) -> Newborn:
         """Run *process* in the running container; return when execve succeeded."""
         record = self.store.read(container_id)
         status = self.store.status(record)
@@ -181,35 +189,35 @@ class Maker(Runtime):
         driver = record.driver(self.host)
         seccomp = self._filter(config, process)
         first, launch = bundleplan.exec_plan(
-            config, process, self.host, driver, record.group, seccomp
+            config, process, self.host, driver, record.group, seccomp, record.pid
         )
-        container = birth.Container(container_id, "exec")
         pidfd = self._pidfd(record)
         clone = Clone(flags=0)
-        for message in conversation(
-            container,
+        child, said = conversation(
+            container_id,
             clone,
-            driver.unified(record.group),
+            driver.unified_of(record.group, record.pid),
             plan_file(first, launch, clone, wait=False),
             trees=[],
             wishes=wishes,
             target=pidfd,
-        ):
+        )
+        for message in said:
             match message:
                 case int() as master:
                     give_master(master, wishes)
                 case dict() as failed:
                     raise self._failure(record, failed, [*first, *launch])
         os.close(pidfd)
-        write_pid(wishes.pid_file, container.pid)
-        return container
+        write_pid(wishes.pid_file, child.pid)
+        return child
 
 
 # Making a child.
 
 
 def conversation(
-    container: birth.Container,
+    container_id: str,
     clone: Clone,
     cgroup: str,
     plan_fd: int,
@@ -218,17 +226,20 @@ def conversation(
     wishes: Wishes,
     listener: int = -1,
     target: int = -1,
-) -> Any:
-    """Bear the child and yield what it says: bytes, a failure, or a terminal's master.
+) -> tuple[Newborn, Iterator[Any]]:
+    """Bear the child; return it, and what it says: bytes, a failure, or a terminal's master.
 
-    The clone happens before this returns; the iterator ends with the child's end of file.
+    The iterator ends with the child's end of file.
     """
     kept = tuple(range(3, 3 + wishes.preserve_fds))
-    kind = partial(BundleChild, listener=listener, kept_above=3 + wishes.preserve_fds)
+
+    def kind(*values: Any, **named: Any) -> BundleChild:
+        above = 3 + wishes.preserve_fds
+        return BundleChild(*values, listener=listener, kept_above=above, **named)
+
     above = (*kept, *([listener] if listener >= 0 else []))
     try:
-        bear(
-            container,
+        child = bear(
             dict(vars(clone)),
             cgroup,
             plan_fd,
@@ -242,27 +253,25 @@ def conversation(
         subject = failure.filename if isinstance(failure.filename, str) else ""
         text = failure.strerror or str(failure)
         text = f"{subject}: {text}" if subject and subject not in text else text
-        raise RuntimeFailure(container.id, text, errno=failure.errno or 0) from None
+        raise RuntimeFailure(container_id, text, errno=failure.errno or 0) from None
     finally:
         for fd in (plan_fd, *trees):
             os.close(fd)
-    assert container.channel is not None
-    container.channel.setblocking(True)
-    return _said_by(container.id, container.channel, born=target >= 0)
+    return child, _said_by(container_id, child.channel, born=target >= 0)
 
 
-def _said_by(container_id: str, channel: socket.socket, *, born: bool) -> Any:
+def _said_by(container_id: str, channel: Channel, *, born: bool) -> Iterator[Any]:
     while True:
-        data, fds, _, _ = socket.recv_fds(channel, MESSAGE_BYTES_MAX, 1, socket.MSG_CMSG_CLOEXEC)
+        data, master = recv_fd(channel, MESSAGE_BYTES_MAX)
         if not data:
             if born:
                 return  # execve closed it
             text = "the container's process was killed before it was born"
             raise RuntimeFailure(container_id, text)
         if data.startswith(b"{"):
-            yield json.loads(data)
-        elif data == MASTER and fds:
-            yield fds[0]
+            yield loads(data)
+        elif data == MASTER and master >= 0:
+            yield master
         else:
             yield data
 
@@ -270,7 +279,7 @@ def _said_by(container_id: str, channel: socket.socket, *, born: bool) -> Any:
 def plan_file(first: Sequence[Any], launch: Sequence[Any], clone: Clone, *, wait: bool) -> int:
     if any(isinstance(step, MountCopy) for step in first):
         import shutil  # noqa: F401 (for the child, which is a clone of this process)
-    fd = os.memfd_create("plan", os.MFD_CLOEXEC)
+    fd = memory_file("plan")
     plan = {
         "birth": wire(first),
         "launch": wire(launch),
@@ -283,9 +292,9 @@ def plan_file(first: Sequence[Any], launch: Sequence[Any], clone: Clone, *, wait
     return fd
 
 
-def listen(folder: str) -> socket.socket:
+def listen(folder: str) -> Channel:
     """Return the socket at which the child waits for `start`."""
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
+    listener = Channel()
     with short_path(folder) as path:
         listener.bind(f"{path}/{START}")
     listener.listen(8)
@@ -314,7 +323,7 @@ def map_mounts(config: Config, trees: Sequence[int]) -> None:
 
 
 def enter_time(config: Config) -> None:
-    """Have the child born in a time namespace: it is this process's children that are."""
+    """Have the child born in a time namespace; this process itself stays in its own."""
     if config.time != "private":
         fd = os.open(config.time, os.O_RDONLY | os.O_CLOEXEC)
         syscalls.setns(fd, syscalls.CLONE_NEWTIME)
@@ -324,7 +333,7 @@ def enter_time(config: Config) -> None:
 
 
 def check_root() -> None:
-    """Refuse a user of whom the kernel takes no rules for devices, as in rootless podman."""
+    """Refuse a user who may not set device rules, as in rootless podman."""
     with open("/proc/self/uid_map") as file:
         whole = file.read().split() == ["0", "0", str(2**32 - 1)]
     if os.geteuid() or not whole:
@@ -334,35 +343,35 @@ def check_root() -> None:
 
 def check_host(config: Config) -> None:
     if not os.path.isdir(config.root):
-        raise SpecError(f"root.path: {config.root} is not a folder")
+        raise SpecError("root.path", f"{config.root} is not a folder")
     names = ("pid", "network", "ipc", "uts", "user", "cgroup")
     paths = [(name, getattr(config.namespaces, name)) for name in names]
     for name, path in (*paths, ("time", config.time)):
         if path.startswith("/") and not os.path.exists(path):
-            raise SpecError(f"linux.namespaces: there is no {name} namespace at {path}")
+            raise SpecError("linux.namespaces", f"there is no {name} namespace at {path}")
     if config.time and not os.path.exists("/proc/self/ns/time"):
-        raise SpecError("linux.namespaces: this kernel has no time namespaces")
+        raise SpecError("linux.namespaces", "this kernel has no time namespaces")
 
 
 def check_terminal(process: Process | None, wishes: Wishes) -> None:
     if process is None:
         return
     if process.terminal and not wishes.console_socket and wishes.on_master is None:
-        raise SpecError("process.terminal: a terminal needs --console-socket when detached")
+        raise SpecError("process.terminal", "a terminal needs --console-socket when detached")
     if not process.terminal and wishes.console_socket:
-        raise SpecError("process.terminal: must be true where --console-socket is given")
+        raise SpecError("process.terminal", "must be true where --console-socket is given")
 
 
 def give_master(master: int, wishes: Wishes) -> None:
-    """Hand the terminal's other end to the console socket, or to who waits for it."""
+    """Hand the terminal's other end to the console socket, or to the caller that waits."""
     if not wishes.console_socket:
         assert wishes.on_master is not None
         wishes.on_master(master)
         return
     try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC) as console:
+        with Channel(STREAM) as console:
             console.connect(wishes.console_socket)
-            socket.send_fds(console, [b"/dev/ptmx"], [master])
+            send_fds(console, [b"/dev/ptmx"], [master])
     except OSError as failure:
         text = f"--console-socket {wishes.console_socket}: {failure.strerror}"
         raise RuntimeFailure("", text) from None
@@ -379,8 +388,10 @@ def write_pid(path: str, pid: int) -> None:
 
 def failure_of(container_id: str, failed: dict[str, Any], steps: Sequence[Any]) -> RuntimeFailure:
     index, code, text, path = (failed[n] for n in ("step", "errno", "text", "path"))
-    if not 0 <= index < len(steps):
-        return RuntimeFailure(container_id, text, errno=code, path=path)
-    failure = of_step(container_id, steps[index], code, text, path)
+    step = steps[index] if 0 <= index < len(steps) else None
+    if step is None or isinstance(step, CheckCommand):  # which speaks for itself
+        failure = RuntimeFailure(container_id, text, errno=code, path=path)
+    else:
+        failure = of_step(container_id, step, code, text, path)
     failure.text = in_engines_words(failure.text, code)
     return failure

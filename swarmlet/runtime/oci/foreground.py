@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import fcntl
 import os
 import select
-import signal
 import termios
-import tty
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 from swarmlet.runtime import syscalls
+from swarmlet.runtime.light import contextmanager, signal, suppress
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from types import FrameType
     from typing import Any
 
@@ -34,11 +31,11 @@ def wait(pid: int, pidfd: int, master: int = -1) -> int:
         if number == signal.SIGWINCH and master >= 0:
             copy_size(0, master)
             return
-        with contextlib.suppress(ProcessLookupError):
+        with suppress(ProcessLookupError):
             syscalls.pidfd_send_signal(pidfd, number)
 
     for number in signal.valid_signals() - NOT_FORWARDED:
-        with contextlib.suppress(OSError, ValueError):
+        with suppress(OSError, ValueError):
             signal.signal(number, forward)
     with raw_terminal(master):
         if master >= 0:
@@ -78,7 +75,7 @@ def _copy(source: int, target: int) -> bool:
 
 
 def copy_size(source: int, target: int) -> None:
-    with contextlib.suppress(OSError):
+    with suppress(OSError):
         fcntl.ioctl(target, termios.TIOCSWINSZ, fcntl.ioctl(source, termios.TIOCGWINSZ, bytes(8)))
 
 
@@ -88,6 +85,8 @@ def raw_terminal(master: int) -> Iterator[None]:
     if master < 0 or not os.isatty(0):
         yield
         return
+    import tty
+
     before: list[Any] = termios.tcgetattr(0)
     tty.setraw(0)
     copy_size(0, master)

@@ -6,30 +6,33 @@ of them for each container, so what only some need is imported by them.
 
 from __future__ import annotations
 
-import contextlib
 import errno
-import json
 import os
-import signal
 import sys
 import time
-from collections.abc import Sequence
 
 from swarmlet.files.trees import remove_tree
+from swarmlet.plainjson import dumps, loads
 from swarmlet.runtime import syscalls
+from swarmlet.runtime.channels import Channel
 from swarmlet.runtime.failures import RuntimeFailure, of_step
+from swarmlet.runtime.light import contextmanager, signal, suppress
 from swarmlet.runtime.oci.records import DEFAULT_PARENT, GO, START, Record, Store, state_of
 from swarmlet.runtime.steps import KillCgroup, RemoveCgroup, RemoveTree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from typing import Any
 
     from swarmlet.runtime.host import Host
     from swarmlet.runtime.oci.config import Config
+    from swarmlet.runtime.oci.resources import ControlFile
     from swarmlet.runtime.parts import Resources
 
 MESSAGE_BYTES_MAX = 1 << 16
+#: Where the mounts are of a bundle that names no namespace for them.
+OWN_MOUNTS = "/proc/self/ns/mnt"
 
 
 class Runtime:
@@ -62,9 +65,9 @@ class Runtime:
         return self.store.config(record) if hooks.get(kind) else None
 
     def _call_late(self, record: Record, kind: str, config: Config | None, status: str) -> None:
-        """Call hooks after the fact: a failure is said, and no more."""
+        """Call hooks whose failure is only a warning, since the operation is done."""
         if config is not None:
-            state = json.dumps(state_of(record, status, config.annotations)).encode()
+            state = dumps(state_of(record, status, config.annotations)).encode()
             with warning(record.id):
                 self._call(record.id, kind, config, state)
 
@@ -78,7 +81,7 @@ class Runtime:
                 call_hook(kind, call, state)
             except HookFailure as failure:
                 first = first or failure
-                if kind != "poststop":  # the others clean up all the same: runtime.md, Lifecycle
+                if kind not in ("poststart", "poststop"):  # runtime.md of VERSION, Lifecycle
                     break
         if first is not None:
             raise RuntimeFailure(container_id, first.strerror or str(first))
@@ -96,7 +99,7 @@ class Runtime:
             config = self._config_with("poststart", record)
             folder = self.store.folder(container_id)
             failed = ask_to_start(folder)
-            with contextlib.suppress(FileNotFoundError):
+            with suppress(FileNotFoundError):
                 os.unlink(f"{folder}/{START}")
             if failed is not None:
                 raise failure_at_launch(container_id, failed)
@@ -115,7 +118,7 @@ class Runtime:
                 driver.kill(record.group)
                 return
             for pid in driver.processes(record.group):
-                with contextlib.suppress(ProcessLookupError):
+                with suppress(ProcessLookupError):
                     os.kill(pid, number)
             return
         if not record.alive:
@@ -168,6 +171,8 @@ class Runtime:
             steps += driver.prunes()
         steps.append(RemoveTree(self.store.folder(record.id)))
         self._prepare(record, steps)
+        if record.mounted:
+            unmount(*record.mounted)
 
     def freeze(self, container_id: str, *, frozen: bool) -> None:
         record = self.store.read(container_id)
@@ -181,27 +186,47 @@ class Runtime:
         record = self.store.read(container_id)
         return record.driver(self.host).processes(record.group)
 
-    def update(self, container_id: str, new: Resources) -> None:
-        """Change the limits that *new* names, of the running container."""
-        from swarmlet.runtime import cgroups, hostside
+    def update(self, container_id: str, new: Resources, files: Sequence[ControlFile]) -> None:
+        """Change the limits that *new* and *files* name, of the running container."""
+        from swarmlet.runtime import cgroups, controls, hostside
+        from swarmlet.runtime.oci.bundleplan import written
 
         record = self.store.read(container_id)
         if not record.alive:
             raise RuntimeFailure(container_id, "container not running")
         driver = record.driver(self.host)
         with self.store.locked(container_id):
-            for group in driver.groups(record.group, new, whole=True):
+            for group in driver.groups(record.group, new, more=cgroups.COUNTED):
                 hostside.execute([group])
-            late = driver.joins(record.group, new, whole=True)
-            cgroups.move_processes(driver.unified(record.group), late)
+            late = driver.joins(record.group, new, more=cgroups.COUNTED)
+            controls.move_processes(driver.unified(record.group), late)
             try:
-                cgroups.apply_limits(driver.limits(record.group, new))
+                limits = driver.limits(record.group, new)
+                controls.apply_limits([*limits, *written(files, driver, record.group)])
             except OSError as failure:
                 text = f"{failure.filename}: {failure.strerror}"
                 raise RuntimeFailure(container_id, text) from None
 
 
-@contextlib.contextmanager
+def unmount(root: str, namespace: str, inode: int) -> None:
+    """Take *root* away with all that is mounted below, in the *namespace* where it is."""
+    try:
+        fd = os.open(namespace, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    except OSError:
+        return  # it ended, and its mounts with it
+    if os.fstat(fd).st_ino == inode:
+        child, pidfd = syscalls.clone3(0)
+        if child == 0:
+            with suppress(OSError):  # nothing is mounted there, if the creation failed before
+                syscalls.setns(fd, syscalls.CLONE_NEWNS)
+                syscalls.umount(root, syscalls.MNT_DETACH)
+            os._exit(0)
+        os.close(pidfd)
+        os.waitpid(child, 0)
+    os.close(fd)
+
+
+@contextmanager
 def short_path(folder: str) -> Any:
     """A path of *folder* that fits in sockaddr_un, whose 108 bytes an engine's ids exceed."""
     fd = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -213,9 +238,7 @@ def short_path(folder: str) -> Any:
 
 def ask_to_start(folder: str) -> dict[str, Any] | None:
     """Let the waiting child launch; return its failure, None when it executed its command."""
-    import socket
-
-    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC) as channel:
+    with Channel() as channel:
         with short_path(folder) as path:
             channel.connect(f"{path}/{START}")
         channel.send(GO)
@@ -223,7 +246,7 @@ def ask_to_start(folder: str) -> dict[str, Any] | None:
             data = channel.recv(MESSAGE_BYTES_MAX)
         except ConnectionResetError:
             data = b""
-        return dict(json.loads(data)) if data else None
+        return dict(loads(data)) if data else None
 
 
 def failure_at_launch(container_id: str, failed: dict[str, Any]) -> RuntimeFailure:
@@ -240,7 +263,7 @@ def in_engines_words(text: str, code: int) -> str:
     return f"{text}: {said}" if said and said not in text.lower() else text
 
 
-@contextlib.contextmanager
+@contextmanager
 def warning(container_id: str) -> Any:
     """Say a failure, and go on: what was asked for is done."""
     try:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Field
 from swarmlet.runtime import defaults
-from swarmlet.runtime.decoding import SpecError
 from swarmlet.runtime.oci.arguments import Options, UsageError
 from swarmlet.runtime.oci.config import Config, read_process
-from swarmlet.runtime.oci.reader import Node
 from swarmlet.runtime.parts import Process, User
 from swarmlet.runtime.validation import validate_process
 from swarmlet.runtime.values import changed
@@ -25,7 +25,7 @@ def process_of(
     if "process" in options:
         if args:
             raise UsageError("exec: give a command or --process, not both")
-        process = read_process(Node(read(options["process"]), "process"))
+        process = read_process(Field(read(options["process"]), "process"))
         return changed(process, terminal=process.terminal or options.flag("tty"))
     base = config.process
     if base is None or not args:
@@ -33,7 +33,7 @@ def process_of(
     capabilities = base.capabilities
     for name in options.all("cap"):
         if name not in defaults.CAPABILITY_NUMBERS:
-            raise SpecError(f"--cap: there is no {name!r}")
+            raise SpecError("--cap", f"there is no {name!r}")
         held = ("bounding", "effective", "permitted")
         more = {kind: (*getattr(capabilities, kind), name) for kind in held}
         capabilities = changed(capabilities, **more)

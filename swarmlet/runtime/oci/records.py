@@ -11,26 +11,26 @@ Files of a container:
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
-import json
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 
+from swarmlet.plainjson import dumps, loads
 from swarmlet.runtime.failures import NoSuchContainer
-from swarmlet.runtime.oci.reader import VERSION
+from swarmlet.runtime.light import contextmanager, suppress
 from swarmlet.runtime.pids import read_stat
 from swarmlet.runtime.values import named_value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from typing import Any
 
     from swarmlet.runtime.cgroups import Driver
     from swarmlet.runtime.host import Host
     from swarmlet.runtime.oci.config import Config
 
+#: Of the OCI runtime specification that is understood.
+VERSION = "1.2.0"
 STATE, CONFIG, START = "state.json", "config.json", "start"
 #: What `start` says there.
 GO = b"go"
@@ -51,13 +51,15 @@ class Record:
     pid: int = 0
     start_ticks: int = 0
     unified: str = ""  # the path of its cgroup2
+    #: its root, where that is mounted in another's namespace: the path of that, and its inode
+    mounted: tuple[str, str, int] | tuple[()] = ()
 
     @property
     def alive(self) -> bool:
         """Whether the first process is there and no zombie."""
         if not self.pid:
             return False
-        with contextlib.suppress(OSError):
+        with suppress(OSError):
             fields = read_stat(self.pid)
             return int(fields[19]) == self.start_ticks and fields[0] not in ("Z", "X")
         return False
@@ -73,7 +75,9 @@ class Store:
 
     def __init__(self, root: str) -> None:
         self.root = root
-        self._configs: dict[str, Config] = {}  # as the documents, which nobody changes, say
+        # Read once: a document never changes.
+        self._documents: dict[str, Any] = {}
+        self._configs: dict[str, Config] = {}
 
     def folder(self, container_id: str) -> str:
         return f"{self.root}/{container_id}"
@@ -85,7 +89,7 @@ class Store:
         make_directory(self.root, 0o711)
         folder = self.folder(container_id)
         os.mkdir(folder)
-        # The root of a user namespace, who is nobody here, passes through to root/.
+        # The root of a user namespace, who has no rights here, passes through to root/.
         os.chmod(folder, 0o711)
         os.mkdir(f"{folder}/root")
         os.chmod(f"{folder}/root", 0o755)
@@ -94,7 +98,7 @@ class Store:
     def keep(self, record: Record, document: object, config: Config) -> None:
         """Keep the document of a new container, which was read as *config*."""
         _write(f"{self.folder(record.id)}/{CONFIG}", document)
-        self._configs[record.id] = config
+        self._documents[record.id], self._configs[record.id] = document, config
         self.write(record)
 
     def write(self, record: Record) -> None:
@@ -112,7 +116,9 @@ class Store:
 
     def document(self, record: Record) -> dict[str, Any]:
         """Return the document, which was found good when the container was made."""
-        found: dict[str, Any] = _read(f"{self.folder(record.id)}/{CONFIG}")
+        if record.id not in self._documents:
+            self._documents[record.id] = _read(f"{self.folder(record.id)}/{CONFIG}")
+        found: dict[str, Any] = self._documents[record.id]
         return found
 
     def config(self, record: Record) -> Config:
@@ -135,7 +141,7 @@ class Store:
         if not record.alive:
             return "stopped"
         # First: a process that is frozen before the start would never answer it.
-        with contextlib.suppress(OSError), open(f"{record.unified}/cgroup.events") as events:
+        with suppress(OSError), open(f"{record.unified}/cgroup.events") as events:
             if "frozen 1" in events.read():
                 return "paused"
         return "created" if os.path.exists(f"{self.folder(record.id)}/{START}") else "running"
@@ -172,10 +178,10 @@ def state_of(record: Record, status: str, annotations: Any) -> dict[str, Any]:
 def _write(path: str, value: object) -> None:
     fd = os.open(f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     with open(fd, "w") as file:
-        file.write(json.dumps(value))  # dump() has no encoder in C
+        file.write(dumps(value))
     os.replace(f"{path}.new", path)
 
 
 def _read(path: str) -> Any:
     with open(path, "rb") as file:
-        return json.load(file)
+        return loads(file.read())

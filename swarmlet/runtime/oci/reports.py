@@ -7,10 +7,13 @@ from typing import Any
 
 from swarmlet.runtime import defaults
 from swarmlet.runtime.host import Host
+from swarmlet.runtime.mounts import PROPAGATION, SETS, entry_of
 from swarmlet.runtime.oci.arguments import UsageError
 from swarmlet.runtime.oci.config import HOOKS
-from swarmlet.runtime.oci.mounts import CLEARS, PROPAGATION, SETS
-from swarmlet.runtime.oci.reader import VERSION
+from swarmlet.runtime.oci.mounts import CLEARS, RECURSIVE
+from swarmlet.runtime.oci.records import VERSION
+from swarmlet.runtime.rootfs import system_mounts
+from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.statistics import CgroupStats
 
 
@@ -18,7 +21,7 @@ def features(host: Host, seccomp_actions: list[str], operators: list[str]) -> di
     """Return what this runtime can do on this host (features.md, features-linux.md)."""
     words = [word for kind in PROPAGATION for word in (kind, f"r{kind}")]
     options = sorted(
-        {*SETS, *CLEARS, *words, "bind", "rbind", "tmpcopyup", "rro", "idmap", "ridmap"}
+        {*SETS, *CLEARS, *RECURSIVE, *words, "bind", "rbind", "tmpcopyup", "idmap", "ridmap"}
     )
     namespaces = ["cgroup", "ipc", "mount", "network", "pid", "time", "user", "uts"]
     return {
@@ -54,16 +57,7 @@ def features(host: Host, seccomp_actions: list[str], operators: list[str]) -> di
 def template() -> dict[str, Any]:
     """Return a config.json to begin with: a shell in the folder rootfs, well confined."""
     held = ["CAP_AUDIT_WRITE", "CAP_KILL", "CAP_NET_BIND_SERVICE"]
-    safe = ["nosuid", "noexec", "nodev"]
-    mounts = [
-        ("/proc", "proc", "proc", []),
-        ("/dev", "tmpfs", "tmpfs", ["nosuid", "strictatime", "mode=755", "size=65536k"]),
-        ("/dev/pts", "devpts", "devpts", [*safe[:2], "newinstance", "ptmxmode=0666", "mode=0620"]),
-        ("/dev/shm", "tmpfs", "shm", [*safe, "mode=1777", "size=65536k"]),
-        ("/dev/mqueue", "mqueue", "mqueue", safe),
-        ("/sys", "sysfs", "sysfs", [*safe, "ro"]),
-        ("/sys/fs/cgroup", "cgroup", "cgroup", [*safe, "relatime", "ro"]),
-    ]
+    usual = ContainerSpec(process=Process(args=("sh",)), root=Root(layers=()))
     return {
         "ociVersion": VERSION,
         "process": {
@@ -78,11 +72,7 @@ def template() -> dict[str, Any]:
         },
         "root": {"path": "rootfs", "readonly": True},
         "hostname": "swarmlet",
-        "mounts": [
-            {"destination": target, "type": kind, "source": source}
-            | ({"options": options} if options else {})
-            for target, kind, source, options in mounts
-        ],
+        "mounts": [entry_of(mount) for mount in system_mounts(usual)],
         "linux": {
             "resources": {"devices": [{"allow": False, "access": "rwm"}]},
             "namespaces": [
@@ -117,6 +107,7 @@ def stats_event(container_id: str, stats: CgroupStats) -> dict[str, Any]:
                 "kernel": stats.cpu_system_us * 1000,
             },
             "throttling": {
+                "periods": stats.cpu_periods,
                 "throttledPeriods": stats.throttled_periods,
                 "throttledTime": stats.throttled_us * 1000,
             },

@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Mapping
-
-from swarmlet.runtime.decoding import SpecError
-from swarmlet.runtime.oci.reader import Node
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Field
+from swarmlet.runtime.light import fits
 from swarmlet.runtime.parts import DeviceRule, HugetlbLimit, IoLimit, Resources
 from swarmlet.runtime.validation import validate_resources
+from swarmlet.runtime.values import value
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+#: Limits that only a bundle can have: field of the document, file of cgroup v1 and of v2.
+_FILES = (
+    ("memory", "swappiness", "memory.swappiness", ""),
+    ("memory", "disableOOMKiller", "memory.oom_control", ""),
+    ("cpu", "realtimePeriod", "cpu.rt_period_us", ""),
+    ("cpu", "realtimeRuntime", "cpu.rt_runtime_us", ""),
+    ("cpu", "burst", "cpu.cfs_burst_us", "cpu.max.burst"),
+    ("cpu", "idle", "cpu.idle", "cpu.idle"),
+    ("blockIO", "weight", "blkio.bfq.weight", "io.bfq.weight"),
+)
 #: Shorter: 0 is "nothing said" for these in every engine's document.
 _THROTTLES = {
     "throttleReadBpsDevice": "read_bytes_per_second",
@@ -19,28 +33,32 @@ _THROTTLES = {
 }
 
 
-def read_resources(node: Node) -> tuple[Resources, Mapping[str, str]]:
-    """Return the limits at *node*, and those that name a file of cgroup v2 (`unified`)."""
+@value
+class ControlFile:
+    """What to write to a file of the container's group: *v1* or *v2*, where there is one.
+
+    *path* is where it stands in the document.
+    """
+
+    path: str
+    v1: str
+    v2: str
+    value: str
+
+
+def read_resources(node: Field) -> tuple[Resources, tuple[ControlFile, ...]]:
+    """Return the limits at *node*, and what else is to be written, also by `unified`.
+
+    `memory.kernel` is passed over: config-linux.md advises against it, and kernels ignore it.
+    """
     memory, cpu, pids = node["memory"], node["cpu"], node["pids"]
-    for asked in (
-        cpu["realtimeRuntime"],
-        cpu["realtimePeriod"],
-        cpu["burst"],
-        cpu["idle"],
-        memory["kernel"],
-        memory["swappiness"],
-        node["blockIO"]["weight"],
-        node["blockIO"]["leafWeight"],
-        node["network"]["classID"],
-    ):
-        if (asked.optional() or 0) > 0:
+    for asked in (node["blockIO"]["leafWeight"], node["network"]["classID"]):
+        if (asked.integer_or_none() or 0) > 0:
             asked.refuse("is not supported")
     for asked in (node["blockIO"]["weightDevice"], node["network"]["priorities"]):
         if any(asked.items()):
             asked.refuse("is not supported")
-    if memory["disableOOMKiller"].flag():
-        memory["disableOOMKiller"].refuse("is not supported")
-    if not node["rdma"].missing and node["rdma"].value:
+    if node["rdma"].is_given and node["rdma"].value:
         node["rdma"].refuse("is not supported")
     resources = Resources(
         memory_bytes=_positive(memory["limit"]),
@@ -55,11 +73,20 @@ def read_resources(node: Node) -> tuple[Resources, Mapping[str, str]]:
         io=tuple(_throttles(node["blockIO"])),
         hugetlb=tuple(_huge_pages(node["hugepageLimits"])),
     )
-    unified = node["unified"].mapping()
-    for name in unified:
-        if not re.fullmatch(r"[a-z]+\.[A-Za-z0-9_.]+", name):
-            Node(name, f"{node.path}.unified").refuse(f"{name!r} is not a file of a group")
-    return resources, unified
+    return resources, tuple(_files(node))
+
+
+def _files(node: Field) -> Iterator[ControlFile]:
+    for part, name, v1, v2 in _FILES:
+        asked = node[part][name]
+        wanted = int(asked.flag()) if name == "disableOOMKiller" else asked.integer_or_none()
+        # 0 means "not set" for all but swappiness, which is the host's if it is not set.
+        if wanted or (wanted == 0 and name == "swappiness"):
+            yield ControlFile(asked.path, v1, v2, str(wanted))
+    for name, text in node["unified"].text_map().items():
+        if not fits(r"[a-z]+\.[A-Za-z0-9_.]+", name):
+            Field(name, f"{node.path}.unified").refuse(f"{name!r} is not a file of a group")
+        yield ControlFile(f"{node.path}.unified.{name}", "", name, text)
 
 
 #: A limit's name in a spec, and in the document.
@@ -81,46 +108,48 @@ def check_resources(resources: Resources, path: str) -> None:
     try:
         validate_resources(resources, path)
     except SpecError as refused:
-        text = str(refused)
+        import re
+
+        said = [refused.path, refused.reason]
         for ours, theirs in _NAMES.items():
-            text = re.sub(rf"\b{ours}\b", theirs, text)
-        raise SpecError(text) from None
+            said = [re.sub(rf"\b{ours}\b", theirs, text) for text in said]
+        raise SpecError(*said) from None
 
 
-def _positive(node: Node) -> int | None:
+def _positive(node: Field) -> int | None:
     """A limit, where 0 and -1 both say that there is none."""
-    value = node.optional()
+    value = node.integer_or_none()
     return value if value is not None and value > 0 else None
 
 
-def _swap(node: Node, limit: Node) -> int | None:
-    value = node.optional()
+def _swap(node: Field, limit: Field) -> int | None:
+    value = node.integer_or_none()
     if value is None or value == 0:
-        # Nothing said is no limit: only Docker makes twice the memory of it.
+        # Without a value there is no limit: only Docker makes twice the memory of it.
         return -1 if _positive(limit) is not None else None
     return value
 
 
-def _throttles(node: Node) -> Iterator[IoLimit]:
+def _throttles(node: Field) -> Iterator[IoLimit]:
     found: dict[str, dict[str, int]] = {}
     for name, field in _THROTTLES.items():
         for item in node[name].items():
-            major, minor = (item[n].number(least=0, most=2**20 - 1) for n in ("major", "minor"))
-            found.setdefault(f"{major}:{minor}", {})[field] = item["rate"].number(least=0)
+            major, minor = (item[n].integer(least=0, most=2**20 - 1) for n in ("major", "minor"))
+            found.setdefault(f"{major}:{minor}", {})[field] = item["rate"].integer(least=0)
     for device, limits in found.items():
         values = {name: value or None for name, value in limits.items()}
         yield IoLimit(device=device, **values)
 
 
-def _huge_pages(node: Node) -> Iterator[HugetlbLimit]:
+def _huge_pages(node: Field) -> Iterator[HugetlbLimit]:
     for item in node.items():
-        size = item["pageSize"].word()
-        if not re.fullmatch(r"[1-9][0-9]*[KMG]B", size):
+        size = item["pageSize"].filled_text()
+        if not fits(r"[1-9][0-9]*[KMG]B", size):
             item["pageSize"].refuse(f"must be like 2MB, not {size!r}")
-        yield HugetlbLimit(page_size=size, limit_bytes=item["limit"].number(least=0))
+        yield HugetlbLimit(page_size=size, limit_bytes=item["limit"].integer(least=0))
 
 
-def read_rules(node: Node) -> Iterator[DeviceRule]:
+def read_rules(node: Field) -> Iterator[DeviceRule]:
     """Return the device rules at *node*, of which the last that fits an access decides."""
     for item in node.items():
         kind = item["type"].text("a") or "a"
@@ -129,7 +158,7 @@ def read_rules(node: Node) -> Iterator[DeviceRule]:
         access = item["access"].text("rwm") or "rwm"
         if set(access) - set("rwm"):
             item["access"].refuse(f"must be of the letters r, w and m, not {access!r}")
-        numbers = (item[name].optional(least=-1) for name in ("major", "minor"))
+        numbers = (item[name].integer_or_none(least=-1) for name in ("major", "minor"))
         major, minor = (None if n is None or n < 0 else n for n in numbers)
         yield DeviceRule(
             allow=item["allow"].flag(),

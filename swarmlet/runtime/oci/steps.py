@@ -25,24 +25,6 @@ class CallHooks:
 
 
 @value
-class EnsureNode:
-    """Make a device node, unless the bundle's root or a mount of /dev has something there."""
-
-    path: str
-    mode: int  # with the type: S_IFCHR, S_IFBLK or S_IFIFO
-    major: int
-    minor: int
-    uid: int
-    gid: int
-
-
-@value
-class EnsureLink:
-    path: str
-    target: str
-
-
-@value
 class MountCopy:
     """Mount a tmpfs that holds what was at *target* before (the option tmpcopyup)."""
 
@@ -57,3 +39,28 @@ class CheckCommand:
 
     args: tuple[str, ...]
     env: tuple[str, ...]
+
+
+# Where the container has no mount namespace of its own:
+
+
+@value
+class EnterMounts:
+    """Go into the mount namespace at *path*."""
+
+    path: str
+
+
+@value
+class ChangeRoot:
+    """Make *root* the root directory of this process alone."""
+
+    root: str
+
+
+@value
+class EnterBeside:
+    """Go into the container's namespaces, and to the root directory of the process *pid* there."""
+
+    flags: int
+    pid: int

@@ -17,6 +17,7 @@ from swarmlet.runtime import rootfs
 from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.cgroups import Driver
 from swarmlet.runtime.host import Host
+from swarmlet.runtime.mounts import SAFE
 from swarmlet.runtime.others import users
 from swarmlet.runtime.others.document import check, config_of, process_of
 from swarmlet.runtime.plan import Clone, Plan, check_host, prepare
@@ -71,7 +72,7 @@ def create(
 ) -> Plan:
     """Return the plan that has `spec.runtime` create the container, under the program *init*.
 
-    Raises SpecError for what cannot be meant, or not be had from another runtime.
+    Raises SpecError for what is invalid, or what another runtime cannot do.
     """
     validate(spec)
     check(spec)
@@ -100,7 +101,7 @@ def create(
     )
     words = ["create", "--bundle", ".", "--pid-file", "pid"]
     words += ["--console-socket", "console"] if spec.process.terminal else []
-    # The runtime guards the devices itself, and cgroup v2 takes no second program beside ours.
+    # The runtime guards the devices itself.
     steps = [step for step in prepare(spec, driver, place) if not isinstance(step, AllowDevices)]
     if spec.own_users:
         steps.append(MakeDirectory(users.folder(place)))
@@ -143,7 +144,7 @@ def _surroundings(host: Host, *, slaves: bool = False) -> list[BirthStep]:
     if host.hybrid:
         # crun: "cgroups in hybrid mode not supported". What it does not see it leaves alone: the
         # cgroup2 in which it was born stays its children's.
-        steps.append(Mount("tmpfs", host.unified, "tmpfs", rootfs.SAFE, "mode=755,size=4k"))
+        steps.append(Mount("tmpfs", host.unified, "tmpfs", SAFE, "mode=755,size=4k"))
     return steps
 
 
@@ -152,7 +153,7 @@ def _identity(
 ) -> list[BirthStep]:
     """Write *document* with the user's numbers; then its streams are the user's.
 
-    Not with users of its own: out here their numbers are somebody else's.
+    Not with a user namespace: on the host these ids belong to other users.
     """
     write = WriteDocument(path, document, root, user.user, user.group, user.additional_groups)
     return [ReplaceNull(), TakeStdio(), write] if own_users else [write, TakeStdio()]

@@ -10,16 +10,17 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import defaults, rootfs
-from swarmlet.runtime.decoding import SpecError
+from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.host import Host
+from swarmlet.runtime.mounts import MountPoint, entry_of
 from swarmlet.runtime.others import users
 from swarmlet.runtime.plan import device_rules, inner_sysctls
 from swarmlet.runtime.rootfs import Place
-from swarmlet.runtime.spec import ContainerSpec, IdMapping, Mount, Process
+from swarmlet.runtime.spec import ContainerSpec, IdMapping, Process
 
 VERSION = "1.0.2"
-SAFE = ("nosuid", "noexec", "nodev")
 #: Where an init is seen: in memory, so that no layer has a file of it.
 INIT = "/dev/init"
 
@@ -29,10 +30,14 @@ def check(spec: ContainerSpec) -> None:
     own, namespaces = spec.own_users, spec.namespaces
     joined = own and namespaces.user not in ("private", "network")
     refused = [
-        ("namespaces.user", joined, "to join another's users"),
-        ("namespaces.pid", own and namespaces.pid != "private", "others' processes with own users"),
+        ("namespaces.user", joined, "joining another container's user namespace"),
+        (
+            "namespaces.pid",
+            own and namespaces.pid != "private",
+            "joining other processes with users of its own",
+        ),
         # It is written as a sysctl, which only the host's root may.
-        ("domainname", own and bool(spec.domainname), "a domain name with own users"),
+        ("domainname", own and bool(spec.domainname), "a domain name with users of its own"),
         ("namespaces.time", namespaces.time != "host", "a time namespace"),
         ("process.landlock", bool(spec.process.landlock), "Landlock"),
     ]
@@ -46,7 +51,7 @@ def check(spec: ContainerSpec) -> None:
     ]
     for path, asked, what in refused:
         if asked:
-            raise SpecError(f"{path}: {what} needs swarmlet's own runtime, not {spec.runtime}")
+            raise SpecError(path, f"{what} needs swarmlet's own runtime, not {spec.runtime}")
 
 
 def config_of(
@@ -74,7 +79,7 @@ def config_of(
     if spec.domainname and spec.namespaces.uts == "private":
         # As Docker: the field of its own came with version 1.1 of the specification.
         sysctls["kernel.domainname"] = spec.domainname
-    linux: dict[str, Any] = {
+    confinement: dict[str, Any] = {
         "namespaces": namespaces,
         "cgroupsPath": f"/{cgroup}",
         "resources": {"devices": _device_rules(spec)},
@@ -97,21 +102,22 @@ def config_of(
     }
     if spec.own_users:
         namespaces.append({"type": "user", "path": f"{users.folder(place)}/{users.USERS}"})
-        linux["uidMappings"] = _mappings(spec.uid_mappings)
-        linux["gidMappings"] = _mappings(spec.gid_mappings)
+        confinement["uidMappings"] = _mappings(spec.uid_mappings)
+        confinement["gidMappings"] = _mappings(spec.gid_mappings)
     if seccomp is not None:
-        linux["seccomp"] = dict(seccomp)
+        confinement["seccomp"] = dict(seccomp)
     document: dict[str, Any] = {
         "ociVersion": VERSION,
         "process": process_of(spec.process, host),
         "root": {"path": f"{place.workshop}/root", "readonly": spec.root.readonly},
         "mounts": list(_mounts(spec, place)),
         "annotations": dict(spec.annotations),
-        "linux": linux,
+        "linux": confinement,
     }
     if init:
         document["process"]["args"][:0] = [INIT, "--"]
-        document["mounts"].append(_bind(INIT, init, "nosuid", "nodev", "ro"))
+        flags = linux.MS_NOSUID | linux.MS_NODEV | linux.MS_RDONLY
+        document["mounts"].append(entry_of(MountPoint(target=INIT, bind=True, flags=flags), init))
     if spec.namespaces.uts == "private" and spec.hostname:
         document["hostname"] = spec.hostname
     return document
@@ -171,78 +177,15 @@ def _device_rules(spec: ContainerSpec) -> list[dict[str, Any]]:
 
 
 def _mounts(spec: ContainerSpec, place: Place) -> list[dict[str, Any]]:
-    """Return the mounts in the order in which they are made: shallow ones first."""
-    made = {slot for slot, _, _ in rootfs.made_by_zygote(spec)}
-    there = users.folder(place)
-    group = (f"gid={rootfs.TTY_GROUP}",) if spec.maps_group(rootfs.TTY_GROUP) else ()
-    access = "rw" if spec.writable_system else "ro"
-    queues, sysfs = _mount("/dev/mqueue", "mqueue", *SAFE), _mount("/sys", "sysfs", *SAFE, access)
-    found = [
-        _mount("/proc", "proc"),
-        _mount("/dev", "tmpfs", "nosuid", "strictatime", "mode=755", "size=65536k"),
-        _mount("/dev/pts", "devpts", "nosuid", "noexec", *_PTS, *group),
-        _bind("/dev/mqueue", f"{there}/mqueue") if "mqueue" in made else queues,
-        _bind("/sys", f"{there}/sysfs") if "sysfs" in made else sysfs,
-        _mount("/sys/fs/cgroup", "cgroup", *SAFE, "relatime", access),
-    ]
-    if spec.namespaces.ipc == "host" or spec.shm_of:
-        found.append(_bind("/dev/shm", "/dev/shm", "rw"))
-    elif spec.shm_bytes:
-        found.append(_mount("/dev/shm", "tmpfs", *SAFE, "mode=1777", f"size={spec.shm_bytes}"))
+    """Return the mounts in the order in which they are made."""
+    trees: dict[str, str] = {}  # that are there to be bound, with their options and owners
     if spec.own_users:
-        asked = _held_mounts(spec, place)
-    else:
-        asked = [_bind(path, f"{place.state}/{name}", "rw") for name, path, _ in rootfs.texts(spec)]
-        asked += [_user_mount(mount) for mount in spec.mounts]
-    asked += [
-        _bind(file.path, f"{place.workshop}/files/{index}", *SAFE, "ro")
-        for index, file in enumerate(spec.files)
-    ]
-    asked.sort(key=lambda mount: str(mount["destination"]).rstrip("/").count("/"))
-    return found + asked
-
-
-def _held_mounts(spec: ContainerSpec, place: Place) -> list[dict[str, Any]]:
-    """Return the binds of what users.birth has attached: with its mount options, and mapped."""
-    there = users.folder(place)
-    targets = {name: path for name, path, _ in rootfs.texts(spec)}
-    targets |= {f"device{index}": device.path for index, device in enumerate(spec.devices)}
-    found = [_bind(path, f"{there}/{slot}") for slot, path in targets.items()]
-    for index, mount in enumerate(spec.mounts):
-        if mount.type == "tmpfs":
-            found.append(_user_mount(mount))
-        else:
-            words = ["rbind", f"r{mount.propagation}"]
-            found.append({**_bind(mount.target, f"{there}/mount{index}"), "options": words})
+        held = [tree.slot for tree, _ in rootfs.held(spec, place)]
+        held += [slot for slot, _, _ in rootfs.made_by_zygote(spec)]
+        trees = {slot: f"{users.folder(place)}/{slot}" for slot in held}
+    mounts = [*rootfs.system_mounts(spec), *rootfs.user_mounts(spec, place)]
+    found = [entry_of(mount, trees.get(mount.slot, "")) for mount in mounts]
+    for index, device in enumerate(spec.devices):
+        if source := trees.get(f"device{index}"):
+            found.append(entry_of(MountPoint(target=device.path), source))
     return found
-
-
-_PTS = ("newinstance", "ptmxmode=0666", "mode=0620")
-
-
-def _mount(destination: str, kind: str, *options: str) -> dict[str, Any]:
-    return {
-        "destination": destination,
-        "type": kind,
-        "source": "shm" if destination == "/dev/shm" else kind,
-        "options": list(options or SAFE),
-    }
-
-
-def _bind(destination: str, source: str, *options: str) -> dict[str, Any]:
-    words = ["bind", "rprivate", *options]
-    return {"destination": destination, "type": "bind", "source": source, "options": words}
-
-
-def _user_mount(mount: Mount) -> dict[str, Any]:
-    access = "ro" if mount.readonly else "rw"
-    if mount.type == "tmpfs":
-        return _mount(mount.target, "tmpfs", *mount.options, access, *mount.tmpfs_data)
-    recursive = "rbind" if mount.recursive else "bind"
-    words = [recursive, f"r{mount.propagation}", access, *mount.options]
-    return {
-        "destination": mount.target,
-        "type": "bind",
-        "source": mount.source,
-        "options": words,
-    }

@@ -95,8 +95,8 @@ class Other:
         steps = calls.exec_(state.spec, process, self._zygote.host, place, state.pid, exec_id)
         console = f"{place.run}/console-{exec_id}" if process.terminal else ""
         call = Call(then="made", pid_file=f"{place.run}/pid-{exec_id}", console=console)
-        # Whoever gives up waits for CALL_TIMEOUT at most, and has a process that can be ended. Of a
-        # runtime that is killed half-way nobody knows what it has left in the container.
+        # A cancelled caller waits for CALL_TIMEOUT at most, and has a process that can be ended. A
+        # runtime that is killed half-way may leave anything in the container.
         with trio.CancelScope(shield=True):
             try:
                 answer = await self._with_streams(place, steps, call, exec_id, streams)
@@ -105,7 +105,7 @@ class Other:
         return answer
 
     async def delete(self, place: Place) -> None:
-        """Have the runtime remove what it keeps. One that cannot is no reason to keep the rest."""
+        """Have the runtime remove what it keeps. If it cannot, the rest is removed all the same."""
         try:
             await self._plain(place, ["delete", "--force", place.id], Call())
         except RuntimeFailure as failure:
@@ -179,7 +179,7 @@ class Other:
     def _group(self, place: Place) -> str:
         """Return the cgroup2 for the call to be born in.
 
-        Beside cgroup v1 the runtime moves nobody in cgroup2, so what it makes stays there. A
+        Beside cgroup v1 the runtime moves no process in cgroup2, so what it makes stays there. A
         runtime that knows cgroup v2 wants the container's group empty, and enters it by itself.
         """
         host = self._zygote.host

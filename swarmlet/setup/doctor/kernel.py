@@ -16,7 +16,7 @@ from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
 
 KERNEL, CGROUPS = "kernel", "cgroups"
 #: Seconds that the probe may take; loading modules on a small board is the longest.
-PROBE_SECONDS = 60.0
+PROBE_SECONDS = 180.0
 
 #: feature of the probe -> (what for, how to get it, whether swarmlet runs without it)
 FEATURES: dict[str, tuple[str, str, bool]] = {
@@ -27,7 +27,7 @@ FEATURES: dict[str, tuple[str, str, bool]] = {
     "IPC namespace": ("shared memory of containers", "a kernel with CONFIG_IPC_NS", False),
     "cgroup namespace": ("containers do not see the host's cgroups", "Linux 4.6 or newer", True),
     "user namespace": (
-        "root in a container is nobody outside",
+        "root in a container has no rights outside",
         "sysctl user.max_user_namespaces above 0, or a kernel with CONFIG_USER_NS",
         True,
     ),
@@ -128,7 +128,12 @@ def probe(folder: Path) -> Mapping[str, str | None]:
     except subprocess.CalledProcessError as error:
         words = (error.stderr or "").strip().splitlines()
         return dict.fromkeys(FEATURES, f"the probe failed: {words[-1] if words else error}")
-    except (OSError, ValueError, subprocess.TimeoutExpired) as error:
+    except subprocess.TimeoutExpired:
+        late = (
+            f"not known: the probe did not end in {PROBE_SECONDS:g} s; try again on an idle machine"
+        )
+        return dict.fromkeys(FEATURES, late)
+    except (OSError, ValueError) as error:
         return dict.fromkeys(FEATURES, f"the probe failed: {error}")
     return results
 

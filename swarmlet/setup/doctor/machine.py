@@ -33,7 +33,10 @@ LIBRARIES = {
 }
 #: program -> (what for, how to get it); swarmlet itself calls none but wireguard-go.
 PROGRAMS = {
-    "docker": ("the stock client works at swarmlet's socket", "apt-get install docker-cli"),
+    "docker": (
+        "the stock client at swarmlet's socket",
+        "apt-get install docker-cli (from Debian 13 on), or Docker's own package docker-ce-cli",
+    ),
     "wireguard-go": ("encrypted networks without the kernel's", "apt-get install wireguard-go"),
 }
 GIB = 1 << 30
@@ -150,7 +153,7 @@ def addresses(run_dir: Path) -> list[Finding]:
             why="containers reach the hosts on this machine's other networks",
             fix="other addresses for one of the two",
             optional=True,
-            detail="no network has those of a card, a route or a VPN",
+            detail="no network of containers overlaps one of this machine",
         )
         for warning in warnings or [None]
     ]
@@ -231,7 +234,7 @@ def clock(now: float, synchronised: bool | None) -> Finding:
     if year < YEAR_MIN:
         error = f"it is {year} here: the clock was never set"
     elif synchronised is False:
-        error = "not synchronised: nobody corrects it"
+        error = "not synchronised: no program corrects it"
     return feature(
         CLOCK,
         "clock",

@@ -19,7 +19,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from overlay import netlink
+from overlay import netlink, netlinkwrites
 from overlay.nftables import open_nft
 from overlay.rtnetlink import NetlinkSocket, attribute, nested, text, u8, u32
 
@@ -121,7 +121,9 @@ def overlay(folder: str) -> None:
 def add_link(kind: str, data: bytes) -> None:
     info = nested(netlink.IFLA_LINKINFO, text(netlink.IFLA_INFO_KIND, kind), data)
     with NetlinkSocket() as routing:
-        routing.request(netlink.new_link(0, text(netlink.IFLA_IFNAME, f"probe-{kind[:6]}"), info))
+        routing.request(
+            netlinkwrites.new_link(0, text(netlink.IFLA_IFNAME, f"probe-{kind[:6]}"), info)
+        )
 
 
 def tun() -> None:

@@ -1,0 +1,155 @@
+"""Notices: the kernel tells when another program has changed what is ours in the host's namespace.
+
+A firewall that is loaded again (`nft flush ruleset`, firewalld, ufw) takes our table with it, and a
+Docker that starts shuts the way for others. Published ports must not be dead until the next look.
+
+Sync, but for waiting. The sockets stay in the namespace that their thread was in when it made them.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+
+import trio
+
+from overlay.naming import Naming
+from overlay.netlink import FRA_PROTOCOL, IFA_ADDRESS, PROTOCOL
+from overlay.passage import CHAIN, TABLES
+from overlay.rtnetlink import NETFILTER, RECEIVE_BYTES, ROUTE, attributes, number, string
+
+# linux/rtnetlink.h: groups as a mask (RTMGRP_*, and RTNLGRP_IPV4_RULE), and kinds of messages
+LINKS, ADDRESSES, ROUTES, RULES = 0x1, 0x10, 0x40, 0x80
+ADDRESSES_6, ROUTES_6 = 0x100, 0x400
+SETTINGS, SETTINGS_6 = 1 << 23, 1 << 24  # RTNLGRP_IPV4_NETCONF and IPV6
+RTM_NEWLINK, RTM_DELLINK, RTM_DELADDR, RTM_DELROUTE, RTM_DELRULE = 16, 17, 21, 25, 33
+IFLA_IFNAME = IFA_LABEL = 3
+IFF_UP = 0x1
+ROUTE_GROUPS = LINKS | ADDRESSES | ROUTES | RULES | ADDRESSES_6 | ROUTES_6 | SETTINGS | SETTINGS_6
+# linux/netconf.h: of all interfaces, and whether the host forwards
+RTM_NEWNETCONF, NETCONFA_IFINDEX, NETCONFA_FORWARDING = 80, 1, 2
+ALL_INTERFACES = 0xFFFFFFFF
+# linux/netfilter/nfnetlink.h, nf_tables.h: the table's name is the first attribute of everything
+NFNLGRP_NFTABLES = 7
+NFNL_SUBSYS_NFTABLES = 10
+NFT_MSG_NEWCHAIN = 3
+#: NFT_MSG_DELTABLE, DELCHAIN, DELRULE, DELSET, DELSETELEM
+DELETIONS = (2, 5, 8, 11, 14)
+TABLE, RULE_CHAIN, CHAIN_NAME = 1, 2, 3
+
+_HEADER = struct.Struct("=IHHII")
+
+
+@dataclass(frozen=True, slots=True)
+class Told:
+    """Whether rules of ours were changed, and whether links, addresses or routes."""
+
+    rules: bool
+    others: bool
+
+
+class Notices:
+    """What the kernel has told since it was read last. Raises OSError if it will not."""
+
+    def __init__(self, naming: Naming) -> None:
+        self._naming = naming
+        with ExitStack() as stack:
+            self._sockets = tuple(
+                stack.enter_context(_subscribed(protocol, groups))
+                for protocol, groups in (
+                    (ROUTE, ROUTE_GROUPS),
+                    (NETFILTER, 1 << (NFNLGRP_NFTABLES - 1)),
+                )
+            )
+            self._stack = stack.pop_all()
+
+    def __enter__(self) -> Notices:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    async def wait(self) -> None:
+        """Return when there is something to read."""
+        async with trio.open_nursery() as nursery:
+
+            async def wait_for(sock: socket.socket) -> None:
+                await trio.lowlevel.wait_readable(sock)
+                nursery.cancel_scope.cancel()
+
+            for sock in self._sockets:
+                nursery.start_soon(wait_for, sock)
+
+    def read(self) -> Told:
+        """Read all that was told, and return what of ours was changed."""
+        told = [message for sock in self._sockets for message in _messages(sock)]
+        found = {kind >> 8 == NFNL_SUBSYS_NFTABLES for kind, b in told if self._concerns(kind, b)}
+        return Told(rules=True in found, others=False in found)
+
+    def _concerns(self, kind: int, body: bytes) -> bool:
+        if kind < 0:
+            return True  # more was told than was kept
+        if kind >> 8 == NFNL_SUBSYS_NFTABLES:
+            return self._concerns_rules(kind & 0xFF, body)
+        prefix = f"{self._naming.prefix}-"
+        if kind in (RTM_NEWLINK, RTM_DELLINK):
+            (flags,) = struct.unpack_from("=I", body, 8)
+            is_down = kind == RTM_DELLINK or not flags & IFF_UP
+            return is_down and string(attributes(body[16:]).get(IFLA_IFNAME)).startswith(prefix)
+        if kind == RTM_DELADDR and body[0] == socket.AF_INET6:
+            # It does not come with the name of its link: any unique local one may be ours.
+            return attributes(body[8:]).get(IFA_ADDRESS, b"")[:1] == b"\xfd"
+        if kind == RTM_DELADDR:
+            return string(attributes(body[8:]).get(IFA_LABEL)).startswith(prefix)
+        if kind == RTM_NEWNETCONF:  # `sysctl --system` may set what a file says
+            found = attributes(body[4:])
+            is_of_all = number(found.get(NETCONFA_IFINDEX)) == ALL_INTERFACES
+            return is_of_all and found.get(NETCONFA_FORWARDING) == bytes(4)
+        if kind == RTM_DELROUTE:
+            return body[5] == PROTOCOL
+        return kind == RTM_DELRULE and number(attributes(body[12:]).get(FRA_PROTOCOL)) == PROTOCOL
+
+    def _concerns_rules(self, kind: int, body: bytes) -> bool:
+        found = attributes(body[4:])
+        table = string(found.get(TABLE))
+        if table == self._naming.prefix:
+            return kind in DELETIONS
+        others = {name.split()[1] for name in TABLES}
+        named = {string(found.get(RULE_CHAIN)), string(found.get(CHAIN_NAME))}
+        return table in others and CHAIN in named and kind in (NFT_MSG_NEWCHAIN, *DELETIONS)
+
+
+def _subscribed(protocol: int, groups: int) -> socket.socket:
+    kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
+    sock = socket.socket(socket.AF_NETLINK, kind, protocol)
+    try:
+        sock.bind((0, groups))
+    except BaseException:
+        sock.close()
+        raise
+    return sock
+
+
+def _messages(sock: socket.socket) -> Iterator[tuple[int, bytes]]:
+    """What *sock* was told: kinds and bodies; -1 where something was lost."""
+    while True:
+        try:
+            data = sock.recv(RECEIVE_BYTES)
+        except BlockingIOError:
+            return
+        except OSError as exc:
+            if exc.errno != errno.ENOBUFS:
+                raise
+            yield -1, b""
+            continue
+        offset = 0
+        while offset + _HEADER.size <= len(data):
+            length, kind, *_ = _HEADER.unpack_from(data, offset)
+            if length < _HEADER.size:
+                break
+            yield kind, data[offset + _HEADER.size : offset + length]
+            offset += (length + 3) & ~3

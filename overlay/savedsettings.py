@@ -1,0 +1,68 @@
+"""The host's own settings under /proc/sys/net before we changed them, to be given back.
+
+Sync; works in the namespace of the calling thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from overlay.desired import FORWARDING_6
+
+PROC_SYS_NET = Path("/proc/sys/net")
+
+
+class SavedSettings:
+    """One file of lines name=value in the daemon's run folder, there while something is changed."""
+
+    def __init__(self, run_dir: Path) -> None:
+        self._path = run_dir / "sysctls"
+
+    def keep(self, name: str) -> None:
+        """Remember what *name* is, which is about to be changed."""
+        saved = self._read()
+        if name not in saved:
+            saved[name] = _value_of(PROC_SYS_NET / name)
+            self._write(saved)
+        if name == FORWARDING_6:
+            self._keep_advertised_routes(saved)
+
+    def restore(self) -> bool:
+        """Give the host its own back; False if nothing was changed."""
+        saved = self._read()
+        for name, value in saved.items():
+            with suppress(FileNotFoundError):  # a card's that is gone
+                (PROC_SYS_NET / name).write_text(value)
+        self._path.unlink(missing_ok=True)
+        return bool(saved)
+
+    def _keep_advertised_routes(self, saved: Mapping[str, str]) -> None:
+        """Let the host's cards go on listening to routers.
+
+        A host that forwards stops that, and drops its default route, unless accept_ra is 2.
+        """
+        files = (PROC_SYS_NET / "ipv6/conf").glob("*/accept_ra")
+        listening = [path for path in files if _value_of(path) == "1"]
+        if listening:
+            new = {str(path.relative_to(PROC_SYS_NET)): "1" for path in listening}
+            self._write({**saved, **new})
+        for path in listening:
+            path.write_text("2")
+
+    def _read(self) -> dict[str, str]:
+        try:
+            lines = self._path.read_text().splitlines()
+        except FileNotFoundError:
+            return {}
+        return dict(line.split("=", 1) for line in lines if "=" in line)
+
+    def _write(self, saved: Mapping[str, str]) -> None:
+        temporary = self._path.with_suffix(".new")
+        temporary.write_text("".join(f"{name}={value}\n" for name, value in saved.items()))
+        temporary.rename(self._path)
+
+
+def _value_of(path: Path) -> str:
+    return path.read_text().strip()

@@ -1,0 +1,81 @@
+"""Interfaces on one of the host's, macvlan, ipvlan and VLANs, as netlink messages and back.
+
+Pure but for knows().
+"""
+
+from __future__ import annotations
+
+import errno
+import sys
+from collections.abc import Mapping
+
+from overlay.naming import Naming
+from overlay.netlink import (
+    IFLA_IFNAME,
+    IFLA_INFO_DATA,
+    IFLA_INFO_KIND,
+    IFLA_LINK,
+    IFLA_LINKINFO,
+    IFLA_NET_NS_FD,
+    IFLA_SUBLINK_MODE,
+    Link,
+    is_ours,
+)
+from overlay.netlinkwrites import new_link
+from overlay.resources import Sublink
+from overlay.rtnetlink import Message, NetlinkSocket, attribute, nested, text, u32
+
+#: linux/if_link.h: what each kind can be, as Docker's options name it, and the kernel's number for
+#: it. With `bridge`, and with all of ipvlan's, those on one parent reach each other; the host they
+#: do not.
+MODES: Mapping[str, Mapping[str, int]] = {
+    "macvlan": {"private": 1, "vepa": 2, "bridge": 4, "passthru": 8},
+    "ipvlan": {"l2": 0, "l3": 1, "l3s": 2},
+}
+#: A VLAN of the parent's wire (802.1Q): its mode is its number.
+VLAN = "vlan"
+_SIZES = {"macvlan": 4, "ipvlan": 2, VLAN: 2}
+
+
+def create_sublink(
+    resource: Sublink, index: int, parent_index: int, namespace_descriptor: int
+) -> Message:
+    """Born in its namespace, on the wire of a link in that of the socket that asks."""
+    number = int(resource.mode) if resource.kind == VLAN else MODES[resource.kind][resource.mode]
+    mode = number.to_bytes(_SIZES[resource.kind], sys.byteorder)
+    return new_link(
+        index,
+        text(IFLA_IFNAME, resource.name),
+        u32(IFLA_LINK, parent_index),
+        u32(IFLA_NET_NS_FD, namespace_descriptor),
+        nested(
+            IFLA_LINKINFO,
+            text(IFLA_INFO_KIND, resource.kind),
+            nested(IFLA_INFO_DATA, attribute(IFLA_SUBLINK_MODE, mode)),
+        ),
+    )
+
+
+def alias_of(resource: Sublink, naming: Naming) -> str:
+    """It names the parent, which the kernel gives as a number of another namespace."""
+    return f"{naming.alias}{resource.kind}@{resource.parent}"
+
+
+def read_sublink(namespace: str, link: Link, naming: Naming) -> Sublink | None:
+    """Return what *link* is if it is one of ours."""
+    if link.kind not in _SIZES or not is_ours(link, namespace, naming):
+        return None
+    modes = {number: name for name, number in MODES.get(link.kind, {}).items()}
+    if link.kind == VLAN:
+        modes = {link.mode: str(link.mode)}
+    parent = link.alias.rpartition("@")[2]
+    return Sublink(namespace, link.name, parent, link.kind, modes.get(link.mode, "?"))
+
+
+def knows(kind: str) -> bool:
+    """Whether the kernel can make interfaces of *kind*; loads its module if there is one."""
+    with NetlinkSocket() as sock:
+        # Without a parent none is made, and only of a kind that is not known it says so.
+        request = new_link(0, nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, kind)))
+        (error,) = sock.execute([request])
+    return error is None or error.errno != errno.EOPNOTSUPP

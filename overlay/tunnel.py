@@ -1,0 +1,393 @@
+"""The WireGuard device of this host, through which the packets of its encrypted networks go.
+
+A short process, `python -m overlay.tunnel`, which is told by JSON how the device shall be, makes it
+so and ends. It uses pyroute2, which costs 12 MB: no daemon should have that in its memory for a
+device that changes when nodes come and go.
+
+The device is in a namespace that has no other way out (naming.TUNNEL_NAMESPACE), and so is the end
+of every encrypted network's VXLAN. What cannot be encrypted has nowhere to go: not before there is
+a device, not when it is lost, not to a host whose key is unknown. Only the device's own socket is
+in the host's namespace, for it stays where the device was made.
+
+The kernel's WireGuard is taken, or else wireguard-go, a program that does the same for a tun
+device. That runs on by itself, as the containers do while the daemon restarts.
+
+A device has one key for ever. When that is to change, a second device joins it, with a port and an
+address in the tunnel of its own. Others send to either while they learn of it; then one route leads
+to the new one, and the old one goes. So a change of keys loses no packet.
+
+A second device, the detour, is in the host's own namespace: hosts that can only dial out are
+reached by it (swarmlet/agent/detours.py).
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import socket
+import subprocess
+import sys
+import time
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any, Protocol
+
+from overlay import netns
+
+PROGRAM = "wireguard-go"
+#: Where it listens for its configuration, in the text format of WireGuard's user-space API.
+SOCKETS = Path("/var/run/wireguard")
+SECONDS = 10.0
+#: Nothing listens there (RFC 863).
+DISCARD_PORT = 9
+#: Seconds between two questions whether it has begun.
+PAUSE = 0.02
+MISSING = (
+    "this host's kernel has no WireGuard: `apt-get install wireguard-go`, or boot a kernel that "
+    "has it, as Debian's"
+)
+HOST = Path("/proc/self/ns/net")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Peer:
+    """Another host: its public key (Base64), where it is, and its address in the tunnel.
+
+    One without an *endpoint* is found by its own packets. *beyond* are addresses of hosts that it
+    passes packets on to; it hears of us every *keepalive* seconds, if that is not 0.
+    """
+
+    key: str
+    endpoint: str
+    port: int
+    address: str
+    beyond: tuple[str, ...] = ()
+    keepalive: int = 0
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        return self.address, *self.beyond
+
+    def is_like(self, known: Peer | None) -> bool:
+        """Whether the device has it already, as *known*."""
+        return (
+            known is not None
+            and sorted(known.addresses) == sorted(self.addresses)
+            and known.keepalive == self.keepalive
+            and (not self.endpoint or (known.endpoint, known.port) == (self.endpoint, self.port))
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Device:
+    """One of this host's own: its private key, UDP port, and address in the tunnel."""
+
+    link: str
+    private_key: str
+    port: int
+    address: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Tunnel:
+    """What shall be in the *namespace*. Packets leave by the first of *devices*; *gone* has links
+    that are not needed any more. *route* says which packets those are."""
+
+    namespace: str
+    devices: tuple[Device, ...]
+    gone: tuple[str, ...]
+    mtu_bytes: int
+    peers: tuple[Peer, ...]
+    route: str = "default"
+
+    def to_json(self) -> str:
+        return json.dumps(asdict(self))
+
+
+class Engine(Protocol):
+    """What encrypts: the kernel, or a program."""
+
+    def peers(self) -> set[Peer]:
+        """Return the peers that it has."""
+        ...
+
+    def set_up(self, device: Device, new: Iterable[Peer], gone: Iterable[str]) -> None:
+        """Add or change the peers *new*, and remove the keys *gone*.
+
+        The others it does not touch: for a moment it would take nothing from them.
+        """
+        ...
+
+
+class Kernel:
+    """To be used within the namespace of the device *link*."""
+
+    def __init__(self, link: str) -> None:
+        from pyroute2 import WireGuard
+
+        self._link = link
+        self._socket = WireGuard()
+
+    def peers(self) -> set[Peer]:
+        return {
+            Peer(
+                key=_text(peer.get_attr("WGPEER_A_PUBLIC_KEY")),
+                endpoint=str(endpoint.get("addr", "")),
+                port=int(endpoint.get("port", 0)),
+                address=addresses[0],
+                beyond=tuple(addresses[1:]),
+                keepalive=int(peer.get_attr("WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL") or 0),
+            )
+            for message in self._socket.info(self._link)
+            for peer in message.get_attr("WGDEVICE_A_PEERS") or ()
+            for endpoint in [peer.get_attr("WGPEER_A_ENDPOINT") or {}]
+            for addresses in [
+                _addresses(a["addr"] for a in peer.get_attr("WGPEER_A_ALLOWEDIPS") or ())
+            ]
+        }
+
+    def set_up(self, device: Device, new: Iterable[Peer], gone: Iterable[str]) -> None:
+        link = self._link
+        self._socket.set(link, private_key=device.private_key, listen_port=device.port)
+        for key in gone:
+            self._socket.set(link, peer={"public_key": key, "remove": True})
+        for peer in new:
+            where: dict[str, Any] = {}
+            if peer.endpoint:
+                where = {"endpoint_addr": peer.endpoint, "endpoint_port": peer.port}
+            self._socket.set(
+                link,
+                peer={
+                    "public_key": peer.key,
+                    **where,
+                    "persistent_keepalive": peer.keepalive,
+                    "replace_allowed_ips": True,
+                    "allowed_ips": [_whole(address) for address in peer.addresses],
+                },
+            )
+
+
+def _text(key: str | bytes) -> str:
+    return key if isinstance(key, str) else key.decode()
+
+
+def _addresses(networks: Iterable[str]) -> list[str]:
+    """The addresses that *networks* are; one is "" if there are none."""
+    return [network.partition("/")[0] for network in networks] or [""]
+
+
+class Program:
+    """wireguard-go, by its socket."""
+
+    def __init__(self, link: str) -> None:
+        self._path = SOCKETS / f"{link}.sock"
+
+    def peers(self) -> set[Peer]:
+        found: list[dict[str, list[str]]] = []
+        for name, value in self._ask("get=1"):
+            if name == "public_key":
+                found.append({})
+            if found:
+                found[-1].setdefault(name, []).append(value)
+        return {
+            Peer(
+                key=b64encode(bytes.fromhex(peer["public_key"][0])).decode(),
+                endpoint=host.strip("[]"),
+                port=int(port or 0),
+                address=addresses[0],
+                beyond=tuple(addresses[1:]),
+                keepalive=int(peer.get("persistent_keepalive_interval", ["0"])[0]),
+            )
+            for peer in found
+            for addresses in [_addresses(peer.get("allowed_ip", ()))]
+            for host, _, port in [peer.get("endpoint", [""])[0].rpartition(":")]
+        }
+
+    def set_up(self, device: Device, new: Iterable[Peer], gone: Iterable[str]) -> None:
+        has_port = ("listen_port", str(device.port)) in self._ask("get=1")
+        lines = ["set=1", f"private_key={_hex(device.private_key)}"]
+        if not has_port:  # else it would open its socket again, and lose packets
+            lines.append(f"listen_port={device.port}")
+        for key in gone:
+            lines += [f"public_key={_hex(key)}", "remove=true"]
+        for peer in new:
+            host = f"[{peer.endpoint}]" if ":" in peer.endpoint else peer.endpoint
+            lines += [
+                f"public_key={_hex(peer.key)}",
+                *([f"endpoint={host}:{peer.port}"] if host else []),
+                f"persistent_keepalive_interval={peer.keepalive}",
+                "replace_allowed_ips=true",
+                *(f"allowed_ip={_whole(address)}" for address in peer.addresses),
+            ]
+        self._ask(*lines)
+
+    def _ask(self, *lines: str) -> list[tuple[str, str]]:
+        """Raises OSError: it does not answer, or refuses."""
+        with socket.socket(socket.AF_UNIX) as sock:
+            sock.settimeout(SECONDS)
+            sock.connect(str(self._path))
+            sock.sendall("\n".join((*lines, "", "")).encode())
+            answer = b""
+            while not answer.endswith(b"\n\n"):
+                if not (more := sock.recv(1 << 16)):
+                    break
+                answer += more
+        found = [(name, value) for name, _, value in map(_parted, answer.decode().split())]
+        code = abs(int(dict(found).get("errno", errno.EIO)))
+        if code:
+            raise OSError(code, f"{PROGRAM} refuses: {os.strerror(code)}")
+        return found
+
+
+def _parted(line: str) -> tuple[str, str, str]:
+    return line.partition("=")
+
+
+def _hex(key: str) -> str:
+    return b64decode(key).hex()
+
+
+def _whole(address: str) -> str:
+    return f"{address}/{ip_address(address).max_prefixlen}"
+
+
+def make(tunnel: Tunnel) -> None:
+    """Have everything there as *tunnel* says. Raises OSError with what is missing.
+
+    Moves the calling thread into the tunnel's namespace.
+    """
+    with open(HOST, "rb") as host:
+        netns.enter(Path(tunnel.namespace))
+        for device in tunnel.devices:
+            if not is_there(device.link):
+                netns.enter_descriptor(host.fileno(), "host")
+                _create(device.link, tunnel.namespace)
+                netns.enter(Path(tunnel.namespace))
+    greeted: set[Peer] = set()
+    for device in tunnel.devices:
+        is_program = (SOCKETS / f"{device.link}.sock").exists()
+        engine: Engine = Program(device.link) if is_program else Kernel(device.link)
+        known = {peer.key: peer for peer in engine.peers()}
+        gone = known.keys() - {peer.key for peer in tunnel.peers}
+        new = [peer for peer in tunnel.peers if not peer.is_like(known.get(peer.key))]
+        # An address is one peer's at a time: it goes from the old one to the new one.
+        engine.set_up(device, new, gone)
+        greeted.update(new)
+    _connect(tunnel)
+    greet(peer.address for peer in greeted)
+
+
+def is_there(link: str) -> bool:
+    """Whether the calling thread's namespace has *link*."""
+    with suppress(OSError):
+        return bool(socket.if_nametoindex(link))
+    return False
+
+
+def _create(link: str, namespace: str) -> None:
+    """Make the device in the host's namespace and move it away: its socket stays."""
+    from pyroute2 import IPRoute, NetlinkError
+
+    with IPRoute() as routes:
+        if not is_there(link):  # an earlier try may have been cut off
+            (SOCKETS / f"{link}.sock").unlink(missing_ok=True)  # of a program that is gone
+            try:
+                routes.link("add", ifname=link, kind="wireguard")
+            except NetlinkError as exc:
+                if exc.code != errno.EOPNOTSUPP:
+                    raise
+                _start_program(link)
+        with open(namespace, "rb") as target:
+            routes.link("set", index=socket.if_nametoindex(link), net_ns_fd=target.fileno())
+
+
+def _start_program(link: str) -> None:
+    """Return when it answers. It goes on in the background, with the device that it has made."""
+    try:
+        process = subprocess.Popen(
+            [PROGRAM, "--foreground", link],  # by itself it would say too early that it is ready
+            start_new_session=True,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            env={**os.environ, "LOG_LEVEL": "silent"},
+        )
+    except FileNotFoundError:
+        raise OSError(errno.ENOENT, MISSING) from None
+    deadline = time.monotonic() + SECONDS
+    while process.poll() is None and time.monotonic() < deadline:
+        with suppress(OSError):
+            Program(link).peers()
+            return
+        time.sleep(PAUSE)  # noqa: TID251 (this process is there for nothing else)
+    process.kill()
+    raise OSError(errno.EIO, f"{PROGRAM} does not start: is there a /dev/net/tun (`modprobe tun`)?")
+
+
+def _connect(tunnel: Tunnel) -> None:
+    """Give the devices their addresses, and the namespace its one way out."""
+    from pyroute2 import IPRoute
+
+    with IPRoute() as routes:
+        routes.link("set", index=socket.if_nametoindex("lo"), state="up")
+        for device in tunnel.devices:
+            index = socket.if_nametoindex(device.link)
+            length = ip_address(device.address).max_prefixlen
+            routes.addr("replace", index=index, address=device.address, prefixlen=length)
+            routes.link("set", index=index, mtu=tunnel.mtu_bytes, state="up")
+        for first in tunnel.devices[:1]:
+            routes.route(
+                "replace",
+                family=socket.AF_INET6 if ":" in first.address else socket.AF_INET,
+                dst=tunnel.route,
+                oif=socket.if_nametoindex(first.link),
+                prefsrc=first.address,
+            )
+        for link in filter(is_there, tunnel.gone):
+            routes.link("del", index=socket.if_nametoindex(link))  # a program of it ends, too
+
+
+def greet(addresses: Iterable[str]) -> None:
+    """Send a datagram to each address in the tunnel, so that both ends agree on a session now.
+
+    One that has a session with a device that is lost would use it for 15 s more.
+    """
+    for address in addresses:
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        with socket.socket(family, socket.SOCK_DGRAM) as sock, suppress(OSError):
+            sock.sendto(b"", (address, DISCARD_PORT))
+
+
+def read(document: Mapping[str, Any]) -> Tunnel:
+    """Return what Tunnel.to_json() wrote."""
+    return Tunnel(
+        namespace=document["namespace"],
+        devices=tuple(Device(**device) for device in document["devices"]),
+        gone=tuple(document["gone"]),
+        mtu_bytes=document["mtu_bytes"],
+        peers=tuple(Peer(**{**p, "beyond": tuple(p["beyond"])}) for p in document["peers"]),
+        route=document["route"],
+    )
+
+
+def main() -> None:
+    tunnel = read(json.load(sys.stdin))
+    try:
+        make(tunnel)
+    except Exception as exc:
+        if errno.EADDRINUSE in (getattr(exc, "errno", 0), getattr(exc, "code", 0)):
+            ports = " or ".join(str(device.port) for device in tunnel.devices)
+            what = "encrypted networks" if tunnel.route == "default" else "nodes behind routers"
+            sys.exit(f"UDP port {ports}, for {what}, is in use by another program")
+        if not isinstance(exc, OSError):
+            raise
+        sys.exit(exc.strerror or str(exc))
+
+
+if __name__ == "__main__":
+    main()

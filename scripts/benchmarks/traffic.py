@@ -1,0 +1,251 @@
+"""How fast do tasks on two hosts, and clients outside, talk with a service?
+
+Both sides carry the same programs (talk.py), in the networks of real tasks. Hosts are namespaces of
+one machine, so its processors do all the work: what is compared is the work, and not a wire. Rows
+with a peer of their own show what ours costs beside no overlay at all and beside one made by hand,
+and what a virtual IP and encryption cost.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import tempfile
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import asynccontextmanager
+from datetime import datetime
+from pathlib import Path
+
+import trio
+
+from overlay.modules import has_module
+from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
+from scripts.benchmarks.report import OURS, ROOT, Report
+from scripts.benchmarks.sides import IMAGE, Side
+from swarmlet.agent.topology import ip
+from tests.lab import Host, Lab, eventually
+from tests.overlay.lab import laboratory, run_in
+
+PORT, PUBLISHED = 5201, 8080
+SECONDS = 2.0
+CLIENTS = "16"
+DIRECT, ALONE = "the task itself", "WireGuard alone"
+SHOP: dict[str, object] = {"Name": "shop", "Driver": "overlay"}
+VAULT = SHOP | {"Name": "vault", "Options": {"encrypted": ""}}
+BARE, BY_HAND = "no overlay", "a VXLAN by hand"
+#: Hosts from which a new task is looked for.
+LOOKING_HOSTS = 5
+#: The least that an overlay is: on each host a bridge with a VXLAN device and a container's link.
+VXLAN = """
+ip link add br0 up type bridge
+ip link add vx0 mtu 1450 master br0 up type vxlan id 1 dstport 4789 remote {other} nolearning
+ip link add v0 mtu 1450 master br0 up type veth peer name eth0 mtu 1450 netns {container}
+"""
+
+#: For each network to compare with: the namespace of the client, and the address of the server.
+Others = Mapping[str, tuple[Path, str]]
+
+
+async def measure(report: Report, side: str, *, quick: bool) -> None:
+    await _between_two(report, side, 1 if quick else 5)
+    await _until_reachable(report, side, 3 if quick else 10)
+
+
+async def _between_two(report: Report, side: str, rounds: int) -> None:
+    async with Lab(2) as lab, _other_networks() as others:
+        cluster = Side(lab, side)
+        await cluster.form()
+        here, there = lab.hosts
+        networks = {"shop": SHOP, "vault": VAULT} if side == OURS else {"shop": SHOP}
+        for request in networks.values():
+            await cluster.call(here, "POST", "/networks/create", request)
+        await _create(cluster, "desk", here, networks)
+        await _create(cluster, "web", there, networks, published=True)
+        own, other = _network_of(here), _network_of(there)
+        async with _serving(other):
+            for _ in range(rounds):
+                await _round(report, cluster, own, Path(f"/proc/{lab.network.pid}/ns/net"))
+                if side == OURS:
+                    await _beside(report, (own, (await _addresses(cluster, "shop"))[1]), others)
+
+
+@asynccontextmanager
+async def _other_networks() -> AsyncIterator[Others]:
+    """Two hosts without a daemon, and a container on each; the second of both has a server."""
+    with tempfile.TemporaryDirectory() as folder, laboratory(Path(folder), hosts=2) as lab:
+        here, there = lab.hosts
+        containers = [host.sandbox("task") for host in lab.hosts]
+        for number, (host, other) in enumerate(((here, there), (there, here))):
+            lab.make_namespace(container := containers[number])
+            lines = VXLAN.format(other=other.address, container=container)
+            run_in(host.namespace, "sh", "-ec", lines)
+            run_in(container, "ip", "address", "add", f"10.1.0.{number + 1}/24", "dev", "eth0")
+            run_in(container, "ip", "link", "set", "eth0", "up")
+        async with _serving(there.namespace), _serving(containers[1]):
+            yield {BARE: (here.namespace, str(there.address)), BY_HAND: (containers[0], "10.1.0.2")}
+
+
+async def _beside(report: Report, ours: tuple[Path, str], others: Others) -> None:
+    for name, theirs in others.items():
+        for side, (network, address) in ((OURS, ours), (name, theirs)):
+            await _send(report, side, f"TCP, beside {name}", network, address)
+            await _ask(report, side, f"beside {name}", network, address)
+
+
+async def _until_reachable(report: Report, side: str, rounds: int) -> None:
+    """From the moment at which a task runs, until every host's container reaches it by its name."""
+    async with Lab(LOOKING_HOSTS) as lab:
+        cluster = Side(lab, side)
+        await cluster.form()
+        await cluster.call(cluster.first, "POST", "/networks/create", SHOP)
+        for host in lab.hosts:
+            await _create(cluster, f"desk-{host.name}", host, ["shop"])
+        desks = [_network_of(host) for host in lab.hosts]
+        for number in range(rounds):
+            name, times = f"late{number}", list[float]()
+            async with trio.open_nursery() as nursery:
+                for desk in desks:
+                    await nursery.start(_await_name, desk, name, times)
+                await _create(cluster, name, lab.hosts[-1], ["shop"], is_server=True)
+            (task,) = await cluster.tasks(name)
+            runs = datetime.fromisoformat(task["Status"]["Timestamp"]).timestamp()
+            what = f"from running to reachable by name on {LOOKING_HOSTS} hosts"
+            report.add(side, what, "ms", (max(times) - runs) * 1000)
+
+
+async def _await_name(
+    network: Path, name: str, times: list[float], *, task_status: trio.TaskStatus[None]
+) -> None:
+    words = _talk(network, "await", name, "80")
+    process = await trio.lowlevel.open_process(
+        words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=ROOT
+    )
+    assert process.stdout is not None
+    assert process.stderr is not None
+    async with process.stdout, process.stderr:
+        await process.stderr.receive_some()  # it has begun to try
+        task_status.started()
+        said = b"".join([piece async for piece in process.stdout])
+    assert await process.wait() == 0, f"{name} was not reached"
+    times.append(json.loads(said)["at"])
+
+
+async def _round(report: Report, cluster: Side, own: Path, outside: Path) -> None:
+    side, (here, there) = cluster.side, cluster.lab.hosts
+    virtual, direct = await _addresses(cluster, "shop")
+    await _send(report, side, "TCP between two hosts", own, direct)
+    await _ask(report, side, "to a task on another host", own, direct)
+    found = await _run(own, "look-up", "web", str(SECONDS))
+    report.add(side, "look-ups of a name", "1/s", found["requests"], better="more")
+    report.add(side, "99 of 100 look-ups answered", "ms", found["p99"] * 1000)
+    if side != OURS and not has_module("ip_vs"):
+        text = "this kernel has no IPVS: Docker's virtual IPs and published ports do not work"
+        if text not in report.remarks:
+            report.remark(text)
+        return
+    await _ask(report, side, "to a virtual IP", own, virtual)
+    for where, host in (("without its task", here), ("with its task", there)):
+        what = f"to a published port, on a host {where}"
+        await _ask(report, side, what, outside, host.address, PUBLISHED)
+    if side != OURS:
+        return
+    for name, address in ((OURS, virtual), (DIRECT, direct)):
+        await _ask(report, name, "to a virtual IP, and without it", own, address)
+    _, encrypted = await _addresses(cluster, "vault")
+    await _send(report, OURS, "TCP, encrypted", own, encrypted)
+    tunnels = [_tunnel_of(host) for host in (here, there)]
+    async with _serving(tunnels[1]):
+        address = str(tunnel_address(ip(there.address), 0))
+        await _send(report, ALONE, "TCP, encrypted", tunnels[0], address)
+
+
+async def _create(
+    cluster: Side,
+    name: str,
+    host: Host,
+    networks: Iterable[str],
+    *,
+    published: bool = False,
+    is_server: bool = False,
+) -> None:
+    """One task on *host*: a web server that its name leads straight to, or one that sleeps."""
+    command = ["httpd", "-f"] if is_server else ["sleep", "100000"]
+    container = {"Image": IMAGE, "Args": command, "StopSignal": "SIGKILL"}
+    ports = [{"TargetPort": PORT, "PublishedPort": PUBLISHED, "Protocol": "tcp"}]
+    request = {
+        "Name": name,
+        "TaskTemplate": {
+            "ContainerSpec": container,
+            "Networks": [{"Target": network} for network in networks],
+            "Placement": {"Constraints": [f"node.hostname=={host.name}"]},
+        },
+        "Mode": {"Replicated": {"Replicas": 1}},
+        "EndpointSpec": {
+            "Ports": ports if published else [],
+            "Mode": "dnsrr" if is_server else "vip",
+        },
+    }
+    await cluster.call(cluster.first, "POST", "/services/create", request)
+    await cluster.wait_running(name, 1)
+
+
+async def _addresses(cluster: Side, network: str) -> tuple[str, str]:
+    """The virtual IP of `web` on *network*, and its task's own address."""
+    (task,) = await cluster.tasks("web")
+    attached = {a["Network"]["Spec"]["Name"]: a for a in task["NetworksAttachments"]}[network]
+    service = await cluster.call(cluster.first, "GET", "/services/web")
+    virtual = {v["NetworkID"]: v["Addr"] for v in service["Endpoint"]["VirtualIPs"]}
+    own = attached["Addresses"][0]
+    return virtual[attached["Network"]["ID"]].partition("/")[0], own.partition("/")[0]
+
+
+def _network_of(host: Host) -> Path:
+    """That of its one container."""
+    (pid,) = host.main_pids()
+    return Path(f"/proc/{pid}/ns/net")
+
+
+def _tunnel_of(host: Host) -> Path:
+    return Path(f"/proc/{host.pid}/root{host.run_dir}/netns/{TUNNEL_NAMESPACE}")
+
+
+def _talk(network: Path, *words: str) -> list[str]:
+    return ["nsenter", f"--net={network}", sys.executable, "-m", "scripts.benchmarks.talk", *words]
+
+
+@asynccontextmanager
+async def _serving(network: Path) -> AsyncIterator[None]:
+    process = await trio.lowlevel.open_process(_talk(network, "serve", str(PORT)), cwd=ROOT)
+    try:
+        listening = ["nsenter", f"--net={network}", "ss", "-Hltn", f"sport = {PORT + 1}"]
+        await eventually(
+            lambda: subprocess.run(listening, capture_output=True, check=True).stdout,
+            until=lambda said: bool(said),
+        )
+        yield
+    finally:
+        process.kill()
+        with trio.CancelScope(shield=True):
+            await process.wait()
+
+
+async def _run(network: Path, *words: str) -> dict[str, float]:
+    done = await trio.run_process(_talk(network, *words), capture_stdout=True, cwd=ROOT)
+    found: dict[str, float] = json.loads(done.stdout)
+    return found
+
+
+async def _send(report: Report, side: str, what: str, network: Path, address: str) -> None:
+    found = await _run(network, "send", address, str(PORT), str(SECONDS))
+    rate = found["bytes"] * 8 / found["seconds"] / 1e9
+    report.add(side, what, "Gbit/s", rate, better="more")
+
+
+async def _ask(
+    report: Report, side: str, what: str, network: Path, address: str, port: int = PORT
+) -> None:
+    for how, kept in (("by open connections", "kept"), ("by new connections", "new")):
+        found = await _run(network, "ask", address, str(port), str(SECONDS), CLIENTS, kept)
+        report.add(side, f"requests {what}, {how}", "1/s", found["requests"], better="more")
+        report.add(side, f"99 of 100 answered {what}, {how}", "ms", found["p99"] * 1000)

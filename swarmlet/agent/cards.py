@@ -1,0 +1,47 @@
+"""Which addresses the interfaces of this host have."""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+from contextlib import suppress
+
+from overlay.topology import IPAddress
+
+
+def is_own(address: str) -> bool:
+    """Whether an interface of this host has *address*."""
+    with _probe(address) as probe:
+        try:
+            probe.bind((address, 0))
+        except OSError:
+            return False
+    return True
+
+
+def card_toward(address: IPAddress) -> IPAddress | None:
+    """Return from which address this host reaches *address*, by which the others know it.
+
+    None if that is its own. Else something on the way translates it: clouds do that with addresses
+    of the internet. One of a LAN that is missing now, as without a cable, comes back.
+    """
+    if not address.is_global or is_own(str(address)):
+        return None
+    with _probe(str(address)) as probe, suppress(OSError):  # without a route there is none
+        probe.connect((str(address), 9))  # of UDP: no packet is sent
+        return ipaddress.ip_address(probe.getsockname()[0])
+    return None
+
+
+def way_to(address: str, own: str) -> str:
+    """Return where to connect to for the node at *address*; *own* is that of this host.
+
+    What translates addresses mostly lets no host reach itself.
+    """
+    if address != own or is_own(own):
+        return address
+    return str(card_toward(ipaddress.ip_address(own)) or ("::1" if ":" in own else "127.0.0.1"))
+
+
+def _probe(address: str) -> socket.socket:
+    return socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)

@@ -1,0 +1,301 @@
+"""The companions of a task's container: made with it, kept running beside it, ended after it.
+
+Those that come first are started before the task's own container and, unless they are side cars,
+have to end well. The others are started after it, because they may share its namespaces. One that
+ends is started again by itself. When the task's own container has ended all of them are ended, and
+another attempt at the task makes new ones.
+
+A job is done when those have ended too that end by themselves (TaskTemplate.awaited). Such a one is
+not started again: if it fails, so does the task, and that is tried again as a whole.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from functools import partial
+
+import trio
+
+from swarmlet.agent import container as containers
+from swarmlet.agent.entry import Entry, Part, companion_id, companion_of, exit_of, task_of
+from swarmlet.agent.errors import UnusableTemplate
+from swarmlet.agent.health import Health, HealthLog
+from swarmlet.agent.healthcheck import as_asked
+from swarmlet.agent.hooks import START_SECONDS, run_hooks, stop_politely
+from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
+from swarmlet.agent.making import Making
+from swarmlet.agent.probes import Gate, Probes, gate_of
+from swarmlet.agent.remains import Remains
+from swarmlet.model import Companion, ContainerTemplate, RestartCondition, RestartPolicy
+from swarmlet.runtime.state import ContainerState, Status
+from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.session import TaskAssignment
+
+logger = logging.getLogger(__name__)
+
+#: How a companion that ended is started again: soon, and with longer and longer pauses.
+RESTARTS = RestartPolicy(delay=1.0)
+#: Seconds after which what was wrong with it before is not shown any more.
+SETTLED_SECONDS = 10.0
+
+
+class Companions:
+    """*why* puts a failure into words (Worker._why), *tell* reports what is new of a task."""
+
+    def __init__(
+        self,
+        supervisor: Supervisor,
+        making: Making,
+        remains: Remains,
+        *,
+        why: Callable[[str, BaseException], str],
+        tell: Callable[[Entry], None],
+    ) -> None:
+        self._supervisor = supervisor
+        self._making = making
+        self._remains = remains
+        self._why = why
+        self._tell = tell
+
+    async def begin(self, entry: Entry, task: TaskAssignment, tell: Callable[[str], None]) -> None:
+        """Start what comes before the task's own container, which is made already.
+
+        If one does not end well, the task has ended as that did.
+        """
+        await self.clear(entry)
+        for companion in task.template.companions:
+            if not companion.init:
+                continue
+            tell(f"starting {companion.name}")
+            await self._start(entry, task, companion)
+            if not companion.is_awaited:
+                continue
+            tell(f"{companion.name} runs first")
+            container = entry.parts[companion.name].container
+            await self._supervisor.wait(container)
+            ended = exit_of(self._supervisor.state_of(container))
+            if not ended.succeeded:
+                entry.log_tail = await self._remains.tail(container)
+                entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=ended)
+                reason = ended.text.removeprefix("task: ")
+                entry.exit_code, entry.error = ended.code, f"container {companion.name}: {reason}"
+                entry.changed_at = time.time()
+                self._tell(entry)
+                return
+
+    async def keep(self, entry: Entry, task: TaskAssignment) -> None:
+        """Keep those running that live beside the task's own container, until cancelled.
+
+        When that has ended well, return as soon as those have ended that the task waits for.
+        """
+        async with trio.open_nursery() as nursery:
+            async with trio.open_nursery() as awaited:
+                for companion in task.template.companions:
+                    if not companion.is_awaited:
+                        ends = companion in task.template.awaited
+                        place = awaited if ends else nursery
+                        place.start_soon(self._keep_one, entry, task, companion)
+            if not self._has_ended(entry.container):
+                await trio.sleep_forever()
+            nursery.cancel_scope.cancel()
+
+    def go_on(self, entry: Entry, task: TaskAssignment, container: str) -> bool:
+        """Whether the task goes on without its own *container*, which has ended well."""
+        return self._has_ended(container) and any(
+            not states or states[-1].exit is None
+            for states in (self._of(entry, one.name) for one in task.template.awaited)
+        )
+
+    def failed(self, entry: Entry, task: TaskAssignment) -> str:
+        """The container, of those that the task waits for, that did not end well; "": none."""
+        found = (state for one in task.template.awaited for state in self._of(entry, one.name))
+        return next((one.id for one in found if one.exit and not exit_of(one).succeeded), "")
+
+    def _has_ended(self, container: str) -> bool:
+        state = self._supervisor.state_of(container)
+        return state is not None and state.exit is not None and exit_of(state).succeeded
+
+    async def end(self, entry: Entry) -> None:
+        """Stop all that run."""
+        async with trio.open_nursery() as nursery:
+            for state in self._of(entry):
+                if state.status.alive:
+                    hooks = _find(entry, companion_of(state.id)).pre_stop
+                    stop = partial(
+                        stop_politely, self._supervisor, state.id, hooks, state.spec.stop_grace
+                    )
+                    name = companion_of(state.id)
+                    nursery.start_soon(self._attempt, entry, name, stop)
+
+    async def keep_logs(self, entry: Entry) -> None:
+        """The task has ended: of its companions only the logs are kept."""
+        for state in self._of(entry):
+            await self._remains.keep_log(state.id)
+
+    async def clear(self, entry: Entry) -> None:
+        """Remove all that there are, also of earlier attempts at the task."""
+        for state in self._of(entry):
+            await self._remains.remove(state.id)
+        entry.parts.clear()
+
+    def _of(self, entry: Entry, name: str = "") -> list[ContainerState]:
+        """The containers of its companions, or of one of them, oldest first."""
+        if not entry.parts:
+            return []  # as most tasks
+        found = [
+            state
+            for state in self._supervisor.containers.values()
+            if task_of(state.id) == entry.id and companion_of(state.id)
+        ]
+        chosen = [state for state in found if name in ("", companion_of(state.id))]
+        return sorted(chosen, key=lambda state: state.created_at)
+
+    async def _attempt(
+        self, entry: Entry, name: str, work: Callable[[], Awaitable[object]]
+    ) -> bool:
+        """Do *work* on a companion; what fails with it is shown, but does not end the task."""
+        reason = ""
+        try:
+            await work()
+        except* Exception as failures:
+            reason = self._why(entry.key, failures)
+            logger.warning("companion failed task=%s name=%s reason=%s", entry.id, name, reason)
+            self._complain(entry, name, reason)
+        return not reason
+
+    def _complain(self, entry: Entry, name: str, reason: str) -> None:
+        """Say with the task what is wrong with a companion; "": nothing any more."""
+        beginning = f"container {name}: "
+        if reason or entry.error.startswith(beginning):
+            entry.error = f"{beginning}{reason}" if reason else ""
+            self._tell(entry)
+
+    async def _keep_one(self, entry: Entry, task: TaskAssignment, companion: Companion) -> None:
+        failures = 0
+        # The task is not ready while one of its containers is not there.
+        absent = HealthLog(Health.STARTING)
+        part = entry.parts.setdefault(companion.name, Part(health=absent))
+        while True:
+            states = self._of(entry, companion.name)
+            state = states[-1] if states else None
+            if state is not None and part.container != state.id:  # an earlier daemon made it
+                view = containers.part_of(task, companion, _users_of(state))
+                part.container, part.config = state.id, self._making.recall(view, state)
+                part.restarts, part.health = len(states) - 1, HealthLog()
+            if state is None or state.status is Status.CREATED:
+                if await self._attempt(
+                    entry, companion.name, partial(self._start, entry, task, companion)
+                ):
+                    failures = 0
+                    continue
+                failures += 1
+            elif state.exit is None:
+                await self._attempt(
+                    entry, companion.name, partial(self._follow, entry, companion, state)
+                )
+                continue
+            elif companion in task.template.awaited:
+                part.health = HealthLog()
+                return
+            elif not _is_started_again(companion.restart, exit_of(state)):
+                part.health = HealthLog()
+                await trio.sleep_forever()
+            else:
+                if state.started_at and state.exit.finished_at - state.started_at > LOCAL_WINDOW:
+                    part.restarts = 0
+                part.health = absent
+                text = exit_of(state).text.removeprefix("task: ") or "ended"
+                text, part.fault = f"unhealthy: {part.fault}" if part.fault else text, ""
+                self._complain(entry, companion.name, f"{text}; it is started again")
+                await trio.sleep(RESTARTS.delay_after(part.restarts))
+                part.restarts += 1
+                if await self._attempt(
+                    entry, companion.name, partial(self._start, entry, task, companion)
+                ):
+                    await self._forget(states[:-1])
+                    continue
+                failures += 1
+            await trio.sleep(RESTARTS.delay_after(failures))
+
+    async def _forget(self, states: Sequence[ContainerState]) -> None:
+        """Remove the containers before the last one that ended, whose log tells why."""
+        for state in states:
+            await self._remains.remove(state.id)
+
+    async def _start(self, entry: Entry, task: TaskAssignment, companion: Companion) -> None:
+        own = self._supervisor.state_of(entry.container)
+        assert own is not None, "companions are made after the task's own container"
+        part = entry.parts.setdefault(companion.name, Part())
+        states = self._of(entry, companion.name)
+        # Of a job whose own container was faster there is nothing left to share but the network.
+        partner = 0 if companion.init or not own.status.running else own.pid
+        is_made = states and states[-1].status is Status.CREATED
+        if not is_made or part.partner != partner:
+            filled = self._making.fill_in(task)
+            asked = next(c for c in filled.template.companions if c.name == companion.name)
+            view = containers.part_of(filled, asked, _users_of(own))
+            image = await self._making.image_of(view, lambda _: None)
+            # Of one process with its other namespaces: so they have one owner, too.
+            is_own = partner and entry.netns.startswith("/")
+            netns = f"/proc/{partner}/ns/net" if is_own else entry.netns
+            host = await self._making.host_of(view, netns, partner)
+            life = int(states[-1].id.rpartition(".")[2]) + 1 if states else 0
+            container = companion_id(entry.container, companion.name, life)
+            part.config = await self._making.make(container, view, image, host)
+            part.container, part.partner = container, partner
+        checked = part.config is not None and as_asked(part.config.healthcheck) is not None
+        part.gate = Gate() if companion.is_awaited else gate_of(companion.container)
+        is_awaited = checked and not companion.is_awaited and not part.gate.is_closed
+        part.health = HealthLog(Health.STARTING if is_awaited else Health.NONE)
+        await self._supervisor.start(part.container)
+        self._tell(entry)
+        hooks = companion.container.post_start
+        if reason := await run_hooks(self._supervisor, part.container, hooks, START_SECONDS):
+            await self._supervisor.stop(part.container)
+            raise UnusableTemplate(f"container {companion.name}: after its start {reason}")
+
+    async def _follow(self, entry: Entry, companion: Companion, state: ContainerState) -> None:
+        """Return when the container has ended; one that is not healthy any more is stopped."""
+        part = entry.parts[companion.name]
+        check = as_asked(part.config.healthcheck) if part.config is not None else None
+
+        def tell() -> None:
+            self._complain(entry, companion.name, part.gate.error)
+            self._tell(entry)
+
+        async def look() -> None:
+            probes = Probes(self._supervisor, state, part.gate, tell)
+            health = partial(probes.follow_health, check, part.health, lambda _: self._tell(entry))
+            part.fault = await probes.follow(companion.container, health)
+            await self._supervisor.stop(state.id)
+
+        async def settle() -> None:
+            await trio.sleep(SETTLED_SECONDS)
+            self._complain(entry, companion.name, part.gate.error)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(settle)
+            nursery.start_soon(look)
+            await self._supervisor.wait(state.id)
+            nursery.cancel_scope.cancel()
+        part.gate = Gate()  # of one that has ended its health tells
+
+
+def _users_of(state: ContainerState) -> containers.Users:
+    return "host" if state.spec.namespaces.user == "host" else "private"
+
+
+def _find(entry: Entry, name: str) -> ContainerTemplate:
+    """What a companion was made from; nothing is known of one whose task has gone."""
+    companions = entry.task.template.companions if entry.task is not None else ()
+    found = (companion.container for companion in companions if companion.name == name)
+    return next(found, ContainerTemplate(image=""))
+
+
+def _is_started_again(condition: RestartCondition, ended: Exit) -> bool:
+    if condition is RestartCondition.ON_FAILURE:
+        return not ended.succeeded
+    return condition is RestartCondition.ANY

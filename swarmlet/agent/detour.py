@@ -1,0 +1,206 @@
+"""This host's end of the detour (detours.py): its key, its address there, and the device.
+
+A shell. The device outlives this daemon, as the containers do.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import replace
+from functools import partial
+from ipaddress import ip_address
+from pathlib import Path
+
+import trio
+
+from overlay.naming import DETOURS, Naming
+from overlay.topology import DETOUR_MTU_BYTES
+from overlay.tunnel import HOST, MISSING, Device, Tunnel, greet, is_there
+from swarmlet.agent.cards import is_own
+from swarmlet.agent.detours import (
+    KEEPALIVE,
+    choose_address,
+    detour_peers,
+    needs_detour,
+)
+from swarmlet.agent.encryption import LOOK, can_encrypt, is_made, make_tunnel, new_key_pair
+from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
+from swarmlet.model import NodeId, detour_port
+from swarmlet.quickclass import dataclass
+from swarmlet.session import NodeView
+from swarmlet.waiting import Bell
+
+logger = logging.getLogger(__name__)
+
+FILE = "detour"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DetourEnd:
+    """*card*: this host's own address when a manager saw it come from another; "" if none did."""
+
+    private_key: str  # Base64
+    public_key: str
+    address: str
+    card: str = ""
+
+
+class Detour:
+    """run() owns the device. *changed* is called when the device has."""
+
+    def __init__(self, state_dir: Path, changed: Callable[[], None]) -> None:
+        self._file = state_dir / FILE
+        self._changed = changed
+        self._own = NodeId("")
+        self._end: DetourEnd | None = None
+        self._stored: DetourEnd | None = None
+        self._tunnel: Tunnel | None = None  # as it shall be
+        self._made: Tunnel | None = None
+        self._bell = Bell()
+        self._greeted_at = -math.inf
+        #: Why this host cannot take part, though it should; "" if it can.
+        self.fault = ""
+
+    # What the node is told, and tells.
+
+    def begin(self, own: NodeId) -> None:
+        """This host is node *own*, with what it had before."""
+        self._own = own
+        try:
+            self._end = self._stored = read_record(self._file, DetourEnd)
+        except (DamagedRecord, OSError) as exc:
+            logger.warning("detour begins again reason=%s", exc)
+
+    @property
+    def own_address(self) -> str:
+        """Where others reach this node, if it is behind a router; else ""."""
+        return self._end.address if self._end is not None and self._end.card else ""
+
+    @property
+    def facts(self) -> tuple[str, str]:
+        """The address and the public key of this end."""
+        return (self._end.address, self._end.public_key) if self._end is not None else ("", "")
+
+    def hear(self, seen: str, card: str) -> bool:
+        """A manager sees this host, whose address is *card*, come from the address *seen*.
+
+        Return whether others reach it elsewhere from now on.
+        """
+        if not seen or ip_address(seen).version == 6 or ip_address(card).version == 6:
+            return False
+        before = self.own_address
+        if not is_own(seen):
+            if self._end is not None or self._make_end(()):
+                assert self._end is not None
+                self._end = replace(self._end, card=card)
+        elif before and self._end is not None and self._end.card != card:
+            self._end = replace(self._end, card="")  # it has moved, and nothing is in between
+        self._bell.ring()
+        return self.own_address != before
+
+    def want(self, nodes: Collection[NodeView], silent: Collection[NodeId]) -> None:
+        """Have the device that these *nodes* need. *silent* ones pass nothing on."""
+        own = next((node for node in nodes if node.id == self._own), None)
+        behind = bool(self.own_address)
+        wanted = None
+        if own is not None and (behind or any(map(needs_detour, nodes))):
+            if self._end is None or self._end.address != choose_address(self._own, nodes):
+                self._make_end(nodes)
+            if self._end is not None:
+                wanted = self._as_tunnel(self._end, own.port, nodes, silent)
+        if wanted != self._tunnel:
+            self._tunnel = wanted
+            self._bell.ring()
+
+    def _make_end(self, nodes: Iterable[NodeView]) -> bool:
+        """Have a key, and an address that no other node has; False if there is no WireGuard."""
+        if self._end is None and not can_encrypt():
+            if not self.fault:
+                logger.warning("nodes behind a router and this one cannot meet reason=%s", MISSING)
+            self.fault = MISSING
+            return False
+        self.fault = ""
+        address = choose_address(self._own, nodes)
+        if self._end is not None:
+            self._end = replace(self._end, address=address)
+        else:
+            private, public = new_key_pair()
+            self._end = DetourEnd(private_key=private, public_key=public, address=address)
+        return True
+
+    def _as_tunnel(
+        self, end: DetourEnd, port: int, nodes: Iterable[NodeView], silent: Collection[NodeId]
+    ) -> Tunnel:
+        device = Device(
+            link=Naming().detour_link,
+            private_key=end.private_key,
+            port=detour_port(port),
+            address=end.address,
+        )
+        return Tunnel(
+            namespace=str(HOST),
+            devices=(device,),
+            gone=(),
+            mtu_bytes=DETOUR_MTU_BYTES,
+            peers=detour_peers(nodes, self._own, behind=bool(end.card), silent=silent),
+            route=str(DETOURS),
+        )
+
+    # The device.
+
+    async def forget(self) -> None:
+        """This host has left its cluster."""
+        self._end = self._stored = self._tunnel = None
+        await trio.to_thread.run_sync(partial(self._file.unlink, missing_ok=True))
+        await self._see_to_device()
+
+    async def run(self) -> None:
+        while True:
+            rung = self._bell.rung
+            await self._store()
+            await self._see_to_device()
+            await self._greet()
+            with trio.move_on_after(LOOK if self._tunnel is not None else float("inf")):
+                await self._bell.wait_beyond(rung)
+
+    async def _greet(self) -> None:
+        """Hold the way open. WireGuard's own signs of life do that, too, but need no answer.
+
+        After a packet without one it shakes hands again: the other end may have lost its device.
+        """
+        now = trio.current_time()
+        if self._tunnel is None or not self.own_address or now - self._greeted_at < KEEPALIVE:
+            return
+        self._greeted_at = now
+        await trio.to_thread.run_sync(greet, [peer.address for peer in self._tunnel.peers])
+
+    async def _store(self) -> None:
+        if self._end is None or self._end == self._stored:
+            return
+        end = self._end
+        try:
+            await trio.to_thread.run_sync(write_record, self._file, end)
+            self._stored = end
+        except OSError as exc:
+            logger.warning("key of the detour not stored reason=%s", exc)
+
+    async def _see_to_device(self) -> None:
+        tunnel, link = self._tunnel, Naming().detour_link
+        if tunnel is None:
+            tunnel = Tunnel(
+                namespace=str(HOST), devices=(), gone=(link,), mtu_bytes=DETOUR_MTU_BYTES, peers=()
+            )
+            if self._made == tunnel or not is_there(link):
+                return
+        elif tunnel == self._made and await trio.to_thread.run_sync(is_made, tunnel):
+            return
+        if fault := await make_tunnel(tunnel):
+            if fault != self.fault:
+                logger.warning("detour not made reason=%s", fault)
+        else:
+            logger.info("detour made peers=%d", len(tunnel.peers))
+            self._made = tunnel
+            self._changed()
+        self.fault = fault

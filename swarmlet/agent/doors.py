@@ -1,0 +1,47 @@
+"""The ports by which a task is reached, and when it can take connections there.
+
+Pure. A server needs a moment from its start until it listens, and refuses clients that are sent to
+it meanwhile. So load balancers wait until the ports that its service publishes are listened on, or
+one that its image exposes. Some programs never listen, or not on all of them: patience has an end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from swarmlet.model import PortConfig, Protocol
+from swarmlet.numerals import is_number
+from swarmlet.quickclass import dataclass
+
+#: Seconds for which a task is kept out while nothing listens on what its service publishes.
+PATIENCE = 30.0
+#: And while only some of that is listened on, or nothing is published.
+PATIENCE_WITH_SOME = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class Doors:
+    """The TCP ports of a task that connections come to."""
+
+    published: frozenset[int] = frozenset()
+    exposed: frozenset[int] = frozenset()  # by the image, which says less
+
+    @property
+    def awaited(self) -> frozenset[int]:
+        return self.published or self.exposed
+
+    def are_open(self, listening: Collection[int], seconds: float) -> bool:
+        """Whether the task can take connections *seconds* after its start, or never will."""
+        some = self.awaited.intersection(listening)
+        if some == self.awaited or (some and not self.published):
+            return True
+        return seconds >= (PATIENCE if self.published and not some else PATIENCE_WITH_SOME)
+
+
+def doors_of(published: Iterable[PortConfig], exposed: Iterable[str]) -> Doors:
+    """Return the ports to wait for; *exposed* is as images have it: "80/tcp"."""
+    declared = (port.partition("/") for port in exposed)
+    return Doors(
+        frozenset(port.target for port in published if port.protocol is Protocol.TCP),
+        frozenset(int(p) for p, _, kind in declared if is_number(p) and kind in ("", "tcp")),
+    )

@@ -1,0 +1,182 @@
+"""What this host needs for encrypted networks: its keys, and the device that a short process makes.
+
+A shell around tunnelkeys.py and overlay/tunnel.py. The device outlives this daemon. While there is
+none, or something is missing, nothing of these networks leaves the host.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import time
+from base64 import b64encode
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from overlay.modules import has_module
+from overlay.naming import TUNNEL_NAMESPACE, Naming
+from overlay.netns import run_in_netns
+from overlay.topology import WIREGUARD_OVERHEAD_BYTES, IPAddress
+from overlay.tunnel import MISSING, PROGRAM, Peer, Tunnel
+from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
+from swarmlet.agent.tunnelkeys import TunnelKey, TunnelKeys, advance, devices
+from swarmlet.quickclass import dataclass
+from swarmlet.waiting import Bell
+
+logger = logging.getLogger(__name__)
+
+KEYS_FILE = "wireguard"
+#: Seconds from one look whether the device is there to the next.
+LOOK = 5.0
+#: Seconds that the short process may take.
+MAKE_PATIENCE = 60.0
+BEGINS = "this host's encryption is being set up"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wanted:
+    """What the cluster says of the tunnel."""
+
+    address: IPAddress
+    port: int  # where other nodes reach this one
+    mtu_bytes: int  # of the underlay
+    peers: tuple[Peer, ...]
+
+
+class Encryption:
+    """run() owns all of it. *changed* is called when `public_keys` or `fault` has changed."""
+
+    def __init__(self, run_dir: Path, state_dir: Path, changed: Callable[[], None]) -> None:
+        self._namespace = run_dir / "netns" / TUNNEL_NAMESPACE
+        self._file = state_dir / KEYS_FILE
+        self._changed = changed
+        self._keys: TunnelKeys | None = None
+        self._epoch = 0
+        self._wanted: Wanted | None = None
+        self._made: Tunnel | None = None
+        self._bell = Bell()
+        #: Why encrypted networks do not work here; "" if they do.
+        self.fault = BEGINS
+
+    @property
+    def public_keys(self) -> tuple[str, ...]:
+        """What other nodes are told; nothing if this host cannot encrypt."""
+        return self._keys.public if self._keys is not None else ()
+
+    def want(self, wanted: Wanted | None, epoch: int) -> None:
+        """Have the tunnel as *wanted*; None: no network here is encrypted. *epoch* is gossip's."""
+        if (wanted, epoch) != (self._wanted, self._epoch):
+            self._wanted, self._epoch = wanted, epoch
+            self._bell.ring()
+
+    async def forget(self) -> None:
+        """This host has left its cluster: its keys mean nothing any more."""
+        self._keys, self._wanted, self._made = None, None, None
+        await trio.to_thread.run_sync(partial(self._file.unlink, missing_ok=True))
+
+    async def run(self) -> None:
+        while True:
+            rung = self._bell.rung
+            before = self.public_keys, self.fault
+            if self._epoch:  # in a cluster
+                await self._see_to_keys()
+            if self._wanted is None:
+                self._made, self.fault = None, BEGINS
+            elif self._keys is None:
+                self.fault = MISSING
+            else:
+                await self._see_to_device(self._wanted, self._keys)
+            if before != (self.public_keys, self.fault):
+                self._changed()
+            rests = self._wanted is None and self._keys is not None and len(self._keys.keys) == 1
+            with trio.move_on_after(float("inf") if rests else LOOK):
+                await self._bell.wait_beyond(rung)
+
+    async def _see_to_keys(self) -> None:
+        try:
+            if self._keys is None:
+                if not await trio.to_thread.run_sync(can_encrypt):
+                    return
+                self._keys = await trio.to_thread.run_sync(read_record, self._file, TunnelKeys)
+            keys = advance(self._keys, self._epoch, time.time(), _new_key)
+            if keys is not self._keys:
+                await trio.to_thread.run_sync(write_record, self._file, keys)
+                self._keys = keys
+                logger.info("tunnel keys changed numbers=%s", [key.number for key in keys.keys])
+        except (DamagedRecord, OSError) as exc:
+            logger.warning("tunnel keys not stored reason=%s", exc)
+
+    async def _see_to_device(self, wanted: Wanted, keys: TunnelKeys) -> None:
+        link = Naming().tunnel_link
+        own = devices(keys, wanted.address, wanted.port, link)
+        tunnel = Tunnel(
+            namespace=str(self._namespace),
+            devices=own,
+            gone=tuple({f"{link}0", f"{link}1"} - {device.link for device in own}),
+            mtu_bytes=wanted.mtu_bytes - WIREGUARD_OVERHEAD_BYTES,
+            peers=wanted.peers,
+        )
+        if tunnel == self._made and await trio.to_thread.run_sync(is_made, tunnel):
+            return
+        self._made = None
+        if fault := await make_tunnel(tunnel):
+            logger.warning("tunnel not made reason=%s", fault)
+        else:
+            self._made = tunnel
+            logger.info("tunnel made peers=%d", len(tunnel.peers))
+        self.fault = fault
+
+
+def can_encrypt() -> bool:
+    """Whether this host has a WireGuard."""
+    return has_module("wireguard") or shutil.which(PROGRAM) is not None
+
+
+def _new_key(number: int) -> TunnelKey:
+    private, public = new_key_pair()
+    return TunnelKey(number=number, private=private, public=public)
+
+
+def new_key_pair() -> tuple[str, str]:
+    """Return a private key and its public half, as WireGuard's tools have them."""
+    from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+    key = X25519PrivateKey.generate()
+    private, public = key.private_bytes_raw(), key.public_key().public_bytes_raw()
+    return b64encode(private).decode(), b64encode(public).decode()
+
+
+def is_made(tunnel: Tunnel) -> bool:
+    def look() -> bool:
+        return all(socket.if_nametoindex(device.link) for device in tunnel.devices)
+
+    try:
+        return run_in_netns(Path(tunnel.namespace), look)
+    except OSError:
+        return False
+
+
+async def make_tunnel(tunnel: Tunnel) -> str:
+    """Return why it could not be made, "" if it is."""
+    with trio.move_on_after(MAKE_PATIENCE):
+        done = await trio.run_process(
+            [sys.executable, "-m", "overlay.tunnel"],
+            stdin=tunnel.to_json().encode(),
+            stdout=subprocess.DEVNULL,
+            capture_stderr=True,
+            check=False,
+            cwd=Path(__file__).parents[2],
+            env={"PATH": f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/bin:/sbin:/bin"},
+        )
+        if not done.returncode:
+            return ""
+        lines = done.stderr.decode(errors="replace").strip().splitlines()
+        return lines[-1] if lines else "no reason given"
+    return f"it took longer than {MAKE_PATIENCE:g} s"

@@ -1,0 +1,128 @@
+"""What of this host the world can reach, and by which rule: published ports, and programs.
+
+A firewall of the host may let less through: its rules are its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Set
+
+import trio
+
+from overlay.sockets import read_listeners
+from overlay.topology import IPAddress
+from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone.records import ContainerRecord
+from swarmlet.agent.surroundings import programs_of, serves
+from swarmlet.model import detour_port, tunnel_port
+from swarmlet.quickclass import dataclass
+from swarmlet.session import ClusterView, Kind, NodeView, ServiceView, TaskAssignment
+
+EVERY_ADDRESS = "*"
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Exposed:
+    """*rule*: what lets it in. *target*: what answers."""
+
+    port: int
+    protocol: str
+    address: str
+    target: str
+    rule: str
+
+
+async def exposed(host: HostNetwork, records: Iterable[ContainerRecord]) -> list[Exposed]:
+    found = {*_of_services(host), *_of_containers(records)}
+    taken = {(one.protocol, one.port) for one in found}
+    programs = await trio.to_thread.run_sync(_programs, host.surroundings.own_sockets())
+    swarm = dict(_of_swarm(host))
+    # A program's port is the program's, whatever is published there.
+    found = {one for one in found if (one.protocol, one.port) not in programs}
+    for (protocol, port), (addresses, program) in programs.items():
+        rule = "the program listens there"
+        if (protocol, port) in taken:
+            rule += ", in the way of what is published"
+        if purpose := swarm.get((protocol, port)):
+            program, rule = "swarmlet", purpose
+        for address in addresses:
+            found.add(Exposed(port, protocol, address, program or "a program of the host", rule))
+    return sorted(found)
+
+
+def _of_services(host: HostNetwork) -> Iterator[Exposed]:
+    for service in host.assignment.all(Kind.SERVICE, ServiceView):
+        for port in service.ports:
+            address = port.ip or port.iface or EVERY_ADDRESS
+            rule = f"service {service.name}: --publish {port.published}:{port.target}"
+            target = f"tasks of {service.name}, port {port.target}"
+            yield Exposed(port.published, port.protocol.value, address, target, rule)
+    for task in host.assignment.all(Kind.TASK, TaskAssignment):
+        for port in task.ports:
+            address = port.ip or port.iface or EVERY_ADDRESS
+            rule = f"service {task.service_name}: --publish mode=host,target={port.target}"
+            target = f"{task.name}, port {port.target}"
+            yield Exposed(port.published, port.protocol.value, address, target, rule)
+
+
+def _of_containers(records: Iterable[ContainerRecord]) -> Iterator[Exposed]:
+    for record in records:
+        for port in record.ports:
+            if port.address.startswith("127.") or port.address == "::1":
+                continue
+            rule = f"container {record.name}: --publish {port.port}:{port.target}"
+            target = f"{record.name}, port {port.target}"
+            address = port.address or EVERY_ADDRESS
+            yield Exposed(port.port, port.protocol, address, target, rule)
+
+
+def _of_swarm(host: HostNetwork) -> Iterator[tuple[tuple[str, int], str]]:
+    """What the nodes have open for each other, and what for."""
+    for cluster in host.assignment.all(Kind.CLUSTER, ClusterView):
+        yield ("udp", cluster.data_path_port), "networks between the nodes: data-path-port"
+    own = host.assignment.find(Kind.NODE, host.node, NodeView)
+    if own is not None:
+        for protocol in ("tcp", "udp"):
+            yield (protocol, own.port), "the nodes reach each other there: listen"
+        for number in (0, 1):
+            yield ("udp", tunnel_port(own.port, number)), "encrypted networks between the nodes"
+        yield ("udp", detour_port(own.port)), "nodes behind routers, which dial this one"
+
+
+def _programs(own: Set[int]) -> Mapping[tuple[str, int], tuple[set[str], str]]:
+    """Where programs listen for others: (protocol, port) -> addresses, and which program. Sync.
+
+    *own* are the sockets by which we serve clients of published ports.
+    """
+    sockets = [
+        one
+        for ipv6 in (False, True)
+        for one in read_listeners(ipv6=ipv6)
+        if one.inode not in own and serves(one.listener) and not _is_inside(one.listener.address)
+    ]
+    names = programs_of({one.inode for one in sockets})
+    found: dict[tuple[str, int], tuple[set[str], str]] = {}
+    for one in sockets:
+        listener = one.listener
+        key = listener.protocol.value, listener.port
+        addresses, _ = found.setdefault(key, (set(), names.get(one.inode, "")))
+        addresses.add(str(listener.address or EVERY_ADDRESS))
+    return found
+
+
+def _is_inside(address: IPAddress | None) -> bool:
+    return address is not None and address.is_loopback
+
+
+def write_exposed(found: Iterable[Exposed]) -> list[Mapping[str, object]]:
+    """As the API has it."""
+    return [
+        {
+            "Port": one.port,
+            "Protocol": one.protocol,
+            "Address": one.address,
+            "Target": one.target,
+            "Rule": one.rule,
+        }
+        for one in found
+    ]

@@ -1,0 +1,61 @@
+"""The host names by which others on a network find tasks, as with Docker.
+
+Pure. Members of a cluster often know each other so: `--hostname 'db-{{.Task.Slot}}'`. Every node
+fills in such templates for the tasks of all, with what it is told of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
+
+from overlay.drafts import Drafts
+from overlay.topology import is_name
+from swarmlet.agent.errors import UnusableTemplate
+from swarmlet.agent.templates import expand, task_words
+from swarmlet.model import NodeId
+from swarmlet.session import EndpointView, NodeView, ServiceView
+
+
+def host_names(
+    endpoints: Iterable[EndpointView],
+    services: Sequence[ServiceView],
+    nodes: Mapping[NodeId, NodeView],
+    drafts: Drafts,
+) -> Iterator[tuple[EndpointView, str]]:
+    """Yield the endpoints that have one, with it.
+
+    A name of a service stays the service's: only tasks that are ready are behind that.
+    """
+    named = [endpoint for endpoint in endpoints if endpoint.hostname]
+    if not named:
+        return
+    service_names = {service.id: service.name for service in services}
+    taken = {
+        (entry.network, name.lower())
+        for service in services
+        for entry in service.networks
+        for name in (service.name, *entry.aliases)
+    }
+    for endpoint in named:
+        node = nodes.get(endpoint.node)
+        basis = endpoint, service_names.get(endpoint.service, ""), node.name if node else ""
+        key = "host name", endpoint.task, endpoint.network
+        name = drafts.make(key, basis, partial(_fill_in, *basis))
+        if name and (endpoint.network, name.lower()) not in taken:
+            yield endpoint, name
+
+
+def _fill_in(endpoint: EndpointView, service: str, node: str) -> str:
+    """Return "" for what is not a name, or needs more than other nodes know of the task."""
+    name = f"{service}.{endpoint.slot or endpoint.node}.{endpoint.task}"
+    words = {
+        "Service": {"ID": endpoint.service, "Name": service},
+        "Node": {"ID": endpoint.node, "Hostname": node},
+        "Task": task_words(endpoint.task, name, endpoint.slot, endpoint.node),
+    }
+    try:
+        filled = expand(endpoint.hostname, words, "hostname")
+    except UnusableTemplate:
+        return ""
+    return filled if is_name(filled) else ""

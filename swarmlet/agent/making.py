@@ -1,0 +1,146 @@
+"""Makes the containers of this host's tasks: from what was assigned, and what the host has."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+
+import trio
+
+from swarmlet.agent import container as containers
+from swarmlet.agent import filling, templates
+from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.errors import UnusableTemplate
+from swarmlet.agent.hostfiles import read_host_files
+from swarmlet.agent.imaging import Images, UnpackedImage
+from swarmlet.agent.protocols import check_protocols
+from swarmlet.agent.standalone.devices import handed_to
+from swarmlet.agent.standalone.errors import Invalid
+from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.agent.standalone.volumes import Volumes
+from swarmlet.agent.templates import Place
+from swarmlet.model import HOST_NETWORK, PortConfig
+from swarmlet.runtime.state import ContainerState
+from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
+
+RESOLVER_ADDRESS = "127.0.0.11"
+
+
+class Making:
+    def __init__(
+        self,
+        supervisor: Supervisor,
+        images: Images,
+        place: Place,
+        volumes: Volumes,
+        host_gateway: str,
+        assignment: Callable[[], Assignment],
+    ) -> None:
+        self._supervisor = supervisor
+        self._images = images
+        self._place = place
+        self._volumes = volumes
+        self._host_gateway = host_gateway  # the host's address for its containers
+        self._assignment = assignment
+        self._choosing = trio.Lock()
+        self._chosen: dict[str, tuple[str, ...]] = {}  # devices, by containers in the making
+
+    def fill_in(self, task: TaskAssignment) -> TaskAssignment:
+        """With the task's words in its templates. Raises UnusableTemplate."""
+        on_host = task.template.network_mode == HOST_NETWORK
+        address = self._place.address() if on_host else self._address_of(task)
+        return templates.fill_in(task, self._place, address=address, lenient=True)
+
+    async def image_of(self, task: TaskAssignment, tell: Callable[[str], None]) -> UnpackedImage:
+        """*tell* hears how far it is. Raises ImageError."""
+        image, policy = task.template.container.image, task.template.container.pull_policy
+        may_ask = policy != "never"
+        return await self._images.ensure(image, task.registry_auth, ask_registry=may_ask, tell=tell)
+
+    def recall(self, task: TaskAssignment, state: ContainerState) -> ContainerConfig:
+        """From what an earlier daemon made the container of *state*."""
+        return containers.recall(task, self._place, self._images.config, state.spec)
+
+    async def host_of(self, task: TaskAssignment, netns: str, partner: int = 0) -> containers.Host:
+        """What the task's container learns of this host. *partner* is a process of its task."""
+        asked = task.template.container
+        host = containers.Host(
+            node=self._place.node,
+            node_name=self._place.name,
+            volumes=str(self._volumes.folder),
+            netns=netns,
+            resolver=RESOLVER_ADDRESS,
+            files=await trio.to_thread.run_sync(read_host_files),
+            address=self._address_of(task),
+            host_gateway=self._host_gateway,
+            payloads=self._payloads_of(task),
+            users_refused=self._supervisor.users_refused(asked.runtime),
+            runtime=self._supervisor.programs.find(asked.runtime),
+            partner=partner,
+        )
+        wishes = [mount for one in task.template.containers for mount in one.mounts]
+        if host.users_refused or asked.userns or not wishes:
+            return host
+        mounts = containers.mounts_of(task, host)
+        look = partial(
+            filling.users_refused_by, wishes, mounts, self._volumes, self._supervisor.host
+        )
+        return replace(host, users_refused=await trio.to_thread.run_sync(look))
+
+    async def make(
+        self, id_: str, task: TaskAssignment, image: UnpackedImage, host: containers.Host
+    ) -> ContainerConfig:
+        """Make the container *id_* up to its start. Raises UnusableTemplate, RuntimeFailure, …"""
+        check_protocols((port.target, port.protocol) for port in self.published_of(task))
+        config = containers.configure(task, image.config, host)
+        if config.devices or config.privileged:
+            try:
+                async with self._choosing:
+                    handed = await trio.to_thread.run_sync(handed_to, config, self._taken())
+                    self._chosen[id_] = handed.own
+            except Invalid as exc:
+                advice = "keep the service to nodes that have it with a constraint"
+                raise UnusableTemplate(f"{exc}; {advice}") from None
+            host = replace(host, handed=handed)
+        asked = task.template.container.mounts
+        try:
+            spec = containers.build(task, host.handed.added_to(config), image.layers, host)
+            if asked:
+                await filling.fill_volumes(asked, spec, self._volumes, id_)
+            await self._supervisor.create(id_, spec)
+        finally:
+            self._chosen.pop(id_, None)
+            self._volumes.leave(id_)
+        return config
+
+    def published_of(self, task: TaskAssignment) -> tuple[PortConfig, ...]:
+        """The ports of *task* that clients come to, in either mode."""
+        service = self._assignment().find(Kind.SERVICE, task.service, ServiceView)
+        return (*task.ports, *(service.ports if service is not None else ()))
+
+    def _taken(self) -> set[str]:
+        """Devices that tasks have for themselves, or will have."""
+        return {name for names in self._chosen.values() for name in names} | {
+            name
+            for state in self._supervisor.containers.values()
+            if state.exit is None
+            for name in filter(None, state.spec.annotations.get(containers.DEVICES, "").split(","))
+        }
+
+    def _payloads_of(self, task: TaskAssignment) -> dict[str, bytes]:
+        container, assignment = task.template.container, self._assignment()
+        wanted = [(Kind.SECRET, reference.id) for reference in container.secrets]
+        wanted += [(Kind.CONFIG, reference.id) for reference in container.configs]
+        found = [assignment.find(kind, id_, PayloadView) for kind, id_ in wanted]
+        payloads = {payload.id: payload for payload in found if payload is not None}
+        return templates.contents(task, self._place, payloads)
+
+    def _address_of(self, task: TaskAssignment) -> str:
+        """The address of the task's own name: on the first network that is not the ingress."""
+        for endpoint in task.endpoints:
+            network = self._assignment().find(Kind.NETWORK, endpoint.network, NetworkView)
+            if network is not None and not network.ingress:
+                return endpoint.address
+        return ""

@@ -1,0 +1,332 @@
+"""Whether this host reaches all that it should on the swarm's networks, and if not, where it ends.
+
+The daemon sends what a container would send, from a namespace that is on the network: echo
+requests to every endpoint and virtual IP, a question for every name, a connection to every
+published port of every node. What has no answer is looked at hop by hop: the other host itself,
+the port that carries the networks, the size of packets, the key, the container.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Set
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from overlay import NotConverged, views
+from overlay.desired import overlay_mtu_bytes
+from overlay.dns import Kind as Question
+from overlay.netns import run_in_netns
+from overlay.topology import IPAddress, Network, Protocol, Topology
+from swarmlet.agent.detours import needs_detour, place_of
+from swarmlet.agent.echo import open_echo
+from swarmlet.agent.network import HostNetwork
+from swarmlet.model import detour_port, tunnel_port
+from swarmlet.quickclass import dataclass
+from swarmlet.session import Kind, NodeView
+
+#: Seconds for one answer, and how often it is asked for: a busy host may lose one.
+PATIENCE, TRIES = 1.0, 3
+#: Questions that are under way at a time.
+AT_ONCE = 50
+RESOLVER = "127.0.0.11", 53
+HOST = Path("/proc/self/ns/net")
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """*hop*: the first thing on the way that does not work; *advice*: the likely cause, and what to
+    do."""
+
+    network: str
+    to: str
+    hop: str
+    advice: str
+
+
+@dataclass(frozen=True, slots=True)
+class Checked:
+    """What one node has found: how many ways it tried, and which of them end too early."""
+
+    ways: int
+    faults: tuple[Fault, ...]
+
+
+class NetCheck:
+    """One look from this host; *only* is the name or id of one network, or ""."""
+
+    def __init__(self, host: HostNetwork, topology: Topology, only: str = "") -> None:
+        self._host = host
+        self._topology = topology
+        nodes = host.assignment.all(Kind.NODE, NodeView)
+        self._nodes = {
+            place_of(node, topology.underlay.address): node for node in nodes if node.address
+        }
+        self._own = str(topology.underlay.address)
+        self._networks = [
+            n for n in topology.networks if n.vni and (not only or only in (n.name, n.id))
+        ]
+        self._only = only
+        self._ways = 0
+        self._faults: list[Fault] = []
+        self._silent: dict[str, str] = {}  # hosts that do not answer at all, and how
+
+    async def run(self) -> Checked:
+        await self._check_kernel()
+        hosts = [partial(self._check_host, vtep, node) for vtep, node in self._nodes.items()]
+        await self._at_once(hosts)
+        for network in self._networks:
+            source = self._source_on(network)
+            if source is not None:
+                await self._check_network(network, source)
+        if not self._only:
+            await self._at_once(self._port_checks())
+        return Checked(self._ways, tuple(self._faults))
+
+    async def _at_once(self, works: Iterable[Callable[[], Awaitable[object]]]) -> None:
+        free = trio.CapacityLimiter(AT_ONCE)
+
+        async def do(work: Callable[[], Awaitable[object]]) -> None:
+            async with free:
+                await work()
+
+        async with trio.open_nursery() as nursery:
+            for work in works:
+                self._ways += 1
+                nursery.start_soon(do, work)
+
+    def _fault(self, network: str, to: str, hop: str, advice: str) -> None:
+        self._faults.append(Fault(network, to, hop, advice))
+
+    # Hops.
+
+    async def _check_kernel(self) -> None:
+        """Forwarding entries, neighbours, rules and links are as they should be on this host."""
+        try:
+            healed = await self._host.heal()
+        except NotConverged as exc:
+            self._fault("", "this host", "kernel", f"{exc}; `swarmlet doctor` says what it lacks")
+            return
+        if healed:
+            text = f"{healed} entries were missing or wrong, and are right again: another program"
+            self._fault("", "this host", "kernel", f"{text} changes the host's network")
+
+    async def _check_host(self, vtep: str, node: NodeView) -> None:
+        """The node itself, by the port that its swarm has."""
+        if node.address == self._own:
+            return
+        failure = await _connect(node.address, node.port)
+        if failure:
+            self._silent[vtep] = failure
+            cause = "the host is off, its cable is out, or a firewall is between"
+            if failure == REFUSED:
+                cause = "its daemon does not run"
+            elif needs_detour(node):
+                port = detour_port(node.port)
+                cause = f"it is off, or cannot dial UDP {port} of this host: it is behind a router"
+            self._fault(
+                "", node.name, "underlay", f"{node.address}:{node.port} (TCP) {failure}: {cause}"
+            )
+
+    def _source_on(self, network: Network) -> Path | None:
+        """A namespace of this host that is on the network; None if none is."""
+        ingress = self._topology.ingress
+        if ingress is not None and ingress.network == network.id:
+            return HOST if self._topology.own_ingress is not None else None
+        for sandbox in self._topology.sandboxes:
+            if any(attachment.network == network.id for attachment in sandbox.attachments):
+                return Path(self._host.path_of(sandbox.id))
+        return None
+
+    async def _check_network(self, network: Network, source: Path) -> None:
+        answered: dict[str, list[bool]] = {}
+        silent: list[tuple[str, IPAddress]] = []
+
+        async def ask(vtep: str, address: IPAddress) -> None:
+            heard = await _ping(source, address)
+            answered.setdefault(vtep, []).append(heard)
+            if not heard:
+                silent.append((vtep, address))
+
+        remote = {
+            address: str(vtep)
+            for (id_, address), vtep in self._topology.vtep_of.items()
+            if id_ == network.id
+        }
+        if source == HOST and self._topology.ingress is not None:
+            for gateway in self._topology.ingress.gateways:
+                del remote[gateway.address]  # a host passes on there, and answers nothing itself
+        await self._at_once(partial(ask, vtep, address) for address, vtep in remote.items())
+        for vtep, address in silent:
+            self._explain(network, vtep, address, any(answered[vtep]))
+        reached = {
+            vtep: address
+            for address, vtep in remote.items()
+            if address.version == 4 and all(answered[vtep])
+        }
+        reached.pop(self._own, None)
+        checks = [partial(self._check_size, network, source, v, a) for v, a in reached.items()]
+        lost = {address for _, address in silent}
+        await self._at_once([*checks, *self._name_checks(network, source, lost)])
+
+    def _explain(self, network: Network, vtep: str, address: IPAddress, others: bool) -> None:
+        node = self._nodes.get(vtep)
+        name = node.name if node is not None else vtep
+        if vtep in self._silent:
+            return  # said already, once for all that is there
+        to = f"{self._name_of(network, address)} on {name}"
+        if others or vtep == self._own:
+            advice = "others on that host answer: it has just ended, or drops pings itself"
+            self._fault(network.name, to, "container", advice)
+        elif network.encrypted:
+            port = tunnel_port(node.port, 0) if node is not None else 0
+            advice = f"open UDP {port} and {port + 1} between the hosts"
+            if node is None or not node.tunnel_keys:
+                advice = "its key is not known: install wireguard-go there"
+            self._fault(network.name, to, "WireGuard", advice)
+        else:
+            port = self._topology.underlay.port
+            advice = f"the host answers, its networks do not: open UDP {port} between the hosts"
+            self._fault(network.name, to, "VXLAN port", advice)
+
+    def _name_of(self, network: Network, address: IPAddress) -> str:
+        names = (n for n in self._topology.names if n.network == network.id and n.canonical)
+        return next((n.name for n in names if address in n.addresses), str(address))
+
+    async def _check_size(
+        self, network: Network, source: Path, vtep: str, address: IPAddress
+    ) -> None:
+        mtu_bytes = overlay_mtu_bytes(self._host.common_mtu_bytes, network)
+        if not await _ping(source, address, size_bytes=mtu_bytes):
+            node = self._nodes.get(vtep)
+            advice = (
+                f"packets of {mtu_bytes} bytes are lost, small ones arrive: something between has "
+                "a smaller MTU. Let the hosts ping each other, so that they can measure it; or set "
+                "their interfaces to it, or make the network again with a smaller "
+                "`--opt com.docker.network.driver.mtu=`"
+            )
+            self._fault(network.name, node.name if node else vtep, "MTU", advice)
+
+    def _name_checks(
+        self, network: Network, source: Path, lost: Set[IPAddress]
+    ) -> Iterator[Callable[[], Awaitable[None]]]:
+        """Names as containers ask, and virtual IPs unless what is behind them is *lost*."""
+        if source == HOST:
+            return
+        known = views(self._topology)
+        view = next(v for id_, v in known.items() if self._host.path_of(id_) == str(source))
+        for names in view.networks:
+            if names.network == network.name:
+                for name, addresses in names.addresses.items():
+                    if addresses:
+                        of_ipv6 = all(address.version == 6 for address in addresses)
+                        yield partial(self._check_name, network, source, name, of_ipv6)
+        for vip in self._topology.virtual_ips:
+            backends = self._topology.live(vip.network, vip.backends)
+            if vip.network == network.id and backends and not lost & set(backends):
+                yield partial(self._check_virtual_ip, network, source, vip.address)
+
+    async def _check_name(self, network: Network, source: Path, name: str, of_ipv6: bool) -> None:
+        if not await _resolves(source, name, Question.AAAA if of_ipv6 else Question.A):
+            advice = "127.0.0.11 does not answer in containers: see the log of the daemon"
+            self._fault(network.name, name, "name", advice)
+
+    async def _check_virtual_ip(self, network: Network, source: Path, address: IPAddress) -> None:
+        if not await _ping(source, address):
+            to = f"{self._name_of(network, address)} ({address})"
+            advice = "no task behind it answers: see `swarmlet service ps`"
+            self._fault(network.name, to, "virtual IP", advice)
+
+    def _port_checks(self) -> Iterator[Callable[[], Awaitable[None]]]:
+        """Published ports, as a client on this host's LAN sees them on each node."""
+        ports = {
+            p.port
+            for p in self._topology.published_ports
+            if p.protocol is Protocol.TCP and p.backends and p.within is None and not p.interface
+        }
+        for vtep, node in self._nodes.items():
+            if vtep not in self._silent:
+                for port in sorted(ports):
+                    yield partial(self._check_port, node, port)
+
+    async def _check_port(self, node: NodeView, port: int) -> None:
+        if failure := await _connect(node.address, port):
+            advice = "no task is ready, or a program there has the port: `swarmlet service ps`"
+            if failure != REFUSED:
+                advice = f"a firewall is between, or on {node.name}"
+            self._fault("", f"{node.name}:{port}", "published port", f"{failure}: {advice}")
+
+
+REFUSED, SILENT = "refuses", "does not answer"
+
+
+async def _connect(address: str, port: int) -> str:
+    """Return how a connection fails, "" if it does not."""
+    failure = SILENT
+    for _ in range(TRIES):
+        with trio.move_on_after(PATIENCE):
+            try:
+                stream = await trio.open_tcp_stream(address, port)
+            except OSError as exc:
+                refused = isinstance(exc.__cause__ or exc, ConnectionRefusedError)
+                failure = REFUSED if refused or "refused" in str(exc) else SILENT
+                continue
+            await trio.aclose_forcefully(stream)
+            return ""
+    return failure
+
+
+async def _ping(source: Path, address: IPAddress, *, size_bytes: int = 0) -> bool:
+    """Whether *address* answers an echo request from *source*; of *size_bytes*, in one piece."""
+    with suppress(OSError):
+        async with open_echo(address, source) as echo:
+            for _ in range(TRIES):
+                with trio.move_on_after(PATIENCE):
+                    await echo.send(size_bytes)
+                    await echo.receive()
+                    return True
+    return False
+
+
+async def _resolves(source: Path, name: str, kind: Question) -> bool:
+    """Whether the resolver that containers have answers with an address."""
+    identity = os.urandom(2)
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
+    question = identity + struct.pack("!5H", 0x100, 1, 0, 0, 0) + labels
+    question += struct.pack("!xHH", kind, 1)
+    open_socket = partial(socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
+    with suppress(OSError):
+        opened = await trio.to_thread.run_sync(run_in_netns, source, open_socket)
+        with trio.socket.from_stdlib_socket(opened) as sock:
+            for _ in range(TRIES):
+                with trio.move_on_after(PATIENCE):
+                    await sock.sendto(question, RESOLVER)
+                    answer = await sock.recv(1 << 12)
+                    return answer[:2] == identity and struct.unpack_from("!H", answer, 6)[0] > 0
+    return False
+
+
+async def check(host: HostNetwork, only: str = "") -> Checked:
+    """Look from this host; *only* at the network of that name or id. Raises Invalid."""
+    topology = host.topology
+    if topology is None:
+        return Checked(0, ())
+    if only and not any(only in (n.name, n.id) for n in topology.networks):
+        return Checked(0, ())  # nothing of this host is on it
+    return await NetCheck(host, topology, only).run()
+
+
+def write_checked(checked: Checked) -> Mapping[str, object]:
+    """As the API has it."""
+    return {
+        "Ways": checked.ways,
+        "Faults": [
+            {"Network": f.network, "To": f.to, "Hop": f.hop, "Advice": f.advice}
+            for f in checked.faults
+        ],
+    }

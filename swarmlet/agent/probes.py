@@ -1,0 +1,136 @@
+"""The checks that a task's container may have beside that of its health, as Kubernetes has them.
+
+A shell around health.py. The start check comes before the others and is asked until it has passed;
+a container that has not passed it in time is unhealthy. The ready check is asked for ever and only
+decides whether the task gets connections. Neither is asked within its start period.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+
+import trio
+
+from swarmlet.agent.health import Health, HealthLog, ask, watch_health
+from swarmlet.agent.healthcheck import as_asked
+from swarmlet.model import ContainerTemplate, Healthcheck
+from swarmlet.runtime.state import ContainerState
+from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.waiting import wait_any
+
+#: Seconds after the first try of a check that has not passed yet. They double up to its interval.
+FIRST_PAUSE = 0.25
+
+
+@dataclass(slots=True)
+class Gate:
+    """What the two checks have found. That of a container of an earlier daemon begins open."""
+
+    is_closed: bool = False
+    error: str = ""  # why, once that is more than a container's usual start
+    has_started: bool = False
+    was_ready: bool = False
+    failures: int = 0  # of the ready check, in a row
+
+
+def gate_of(template: ContainerTemplate) -> Gate:
+    """The gate of a container that has just been started."""
+    return Gate(is_closed=any(map(as_asked, (template.start_check, template.ready_check))))
+
+
+class Probes:
+    """Keeps the *gate* of one running container, and calls *tell* when that has changed."""
+
+    def __init__(
+        self,
+        supervisor: Supervisor,
+        container: ContainerState,
+        gate: Gate,
+        tell: Callable[[], None],
+    ) -> None:
+        self._supervisor = supervisor
+        self._container = container
+        self._gate = gate
+        self._tell = tell
+        self._started_at = trio.current_time() - container.seconds_up
+
+    async def follow(
+        self, template: ContainerTemplate, follow_health: Callable[[], Awaitable[str]]
+    ) -> str:
+        """Return why the container is unhealthy, once it is; *follow_health* does the same."""
+        start, ready = as_asked(template.start_check), as_asked(template.ready_check)
+        if start is not None and (reason := await self._wait_started(start)):
+            return reason
+        if ready is None:
+            self._set(False, "")
+            return await follow_health()
+        reasons: list[str] = []
+
+        async def note_health() -> None:
+            reasons.append(await follow_health())
+
+        await wait_any([lambda: self._follow_ready(ready), note_health])
+        return reasons[0]
+
+    async def follow_health(
+        self, check: Healthcheck | None, log: HealthLog, tell: Callable[[Health], None]
+    ) -> str:
+        """Keep *log* and *tell* its changes; return what *check* has said once it is unhealthy."""
+        if check is None:
+            await trio.sleep_forever()
+        watching = watch_health(self._supervisor, self._container.id, self._container.spec, check)
+        async with aclosing(watching):
+            async for verdict in watching:
+                if log.note(verdict):
+                    tell(verdict.health)
+                if verdict.health is Health.UNHEALTHY:
+                    return verdict.output
+        raise AssertionError("a health check goes on for ever")
+
+    async def _wait_started(self, check: Healthcheck) -> str:
+        gate = self._gate
+        if gate.has_started or (self._is_late(check) and not gate.is_closed):
+            return ""  # if it is late and still runs, an earlier daemon has seen it pass
+        pause = FIRST_PAUSE
+        while reason := await self._ask(check):
+            if self._is_late(check):
+                return f"its start check has not passed: {reason}"
+            self._set(True, "")
+            await trio.sleep(min(pause, check.interval))
+            pause = min(2 * pause, check.interval)
+        gate.has_started = True
+        return ""
+
+    async def _follow_ready(self, check: Healthcheck) -> None:
+        gate, pause = self._gate, FIRST_PAUSE
+        while True:
+            reason = await self._ask(check)
+            gate.failures = gate.failures + 1 if reason else 0
+            if not reason:
+                gate.was_ready = True
+                self._set(False, "")
+            elif gate.failures >= check.retries or not gate.was_ready:
+                is_news = gate.was_ready or self._is_late(check)
+                self._set(True, gate.error or (f"not ready: {reason}" if is_news else ""))
+            await trio.sleep(check.interval if gate.was_ready else min(pause, check.interval))
+            pause = min(2 * pause, check.interval)
+
+    async def _ask(self, check: Healthcheck) -> str:
+        """Return why the check has failed; "" if it has passed."""
+        await trio.sleep_until(self._started_at + check.start_period)
+        container = self._container
+        code, output = await ask(self._supervisor, container.id, container.spec, check)
+        return (output or f"exit code {code}") if code else ""
+
+    def _is_late(self, check: Healthcheck) -> bool:
+        """Whether the container has had the time for all tries of *check*."""
+        allowed = check.start_period + check.retries * check.interval
+        return trio.current_time() - self._started_at >= allowed
+
+    def _set(self, is_closed: bool, error: str) -> None:
+        gate = self._gate
+        if (gate.is_closed, gate.error) != (is_closed, error):
+            gate.is_closed, gate.error = is_closed, error
+            self._tell()

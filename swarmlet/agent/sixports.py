@@ -1,0 +1,230 @@
+"""Published ports for clients of IPv6: the daemon answers them, and asks the container by IPv4.
+
+Containers have no address of IPv6 outside of their own networks, and many servers in them listen at
+0.0.0.0 only, so nothing could be translated for them. The container sees the host as the client, as
+it does with Docker. Connections by IPv4 go through the kernel (overlay/publishing.py), and SCTP
+only so; what is here ends with the daemon and comes back with the next one.
+
+The published ports themselves are not listened on, or a program of the host that starts later could
+not have them: the host's rules take their connections to other ports (Topology.redirects).
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import field
+from ipaddress import ip_network
+from operator import itemgetter
+from typing import Any
+
+import trio
+
+from overlay.publishing import RELAY
+from overlay.topology import HostPort, Protocol, PublishedPort, Redirect, Topology
+from swarmlet.quickclass import dataclass
+from swarmlet.streams.splicing import splice
+from swarmlet.waiting import Bell
+
+logger = logging.getLogger(__name__)
+
+#: Ports that are answered: each is a socket. Of ten thousand most have clients of IPv4 only.
+PORTS_MAX = 500
+#: Connections, and clients of UDP, of one port at a time.
+CLIENTS_MAX = 500
+BACKLOG = 128
+#: Seconds until the next client, where one could not be taken.
+PAUSE = 0.1
+PIECE_BYTES = 1 << 16
+#: Seconds of silence after which a client of UDP is forgotten, as by docker-proxy.
+SILENCE = 90.0
+EVERYWHERE = "::"
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Door:
+    """A port for clients of IPv6, who get to *target*. *address* may be a network."""
+
+    port: int
+    protocol: str
+    address: str
+    target: str
+    target_port: int
+
+
+def doors(topology: Topology) -> frozenset[Door]:
+    """Return what this host answers by IPv6: all ports that are not of an IPv4 address."""
+    places = {s.id: str(s.gateway.address) for s in topology.sandboxes if s.gateway}
+    programs = {(one.protocol, one.port) for one in topology.listeners}
+    found = {
+        (port.protocol, port.port, address): (places[port.sandbox], port.target_port)
+        for port in topology.host_ports
+        if port.sandbox in places
+        for address in _addresses(port)
+    }
+    for port in topology.published_ports:
+        for address in _addresses(port):
+            # The host's own table finds the service's task, as for any client of this host.
+            target = RELAY if port.within else "127.0.0.1"
+            found.setdefault((port.protocol, port.port, address), (target, port.port))
+    all_of_them = (
+        Door(port, protocol.value, address, *target)
+        for (protocol, port, address), target in found.items()
+        if (protocol, port) not in programs and protocol is not Protocol.SCTP
+    )
+    return frozenset(sorted(all_of_them)[:PORTS_MAX])
+
+
+def _addresses(port: HostPort | PublishedPort) -> Iterator[str]:
+    if port.interface is None and (port.within is None or port.within.version == 6):
+        yield str(port.within or EVERYWHERE).removesuffix("/128")
+
+
+@dataclass(slots=True)
+class _Open:
+    socket: trio.socket.SocketType
+    inode: int
+    port: int
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    is_served: bool = False
+
+
+class SixPorts:
+    """Owned by run(); update() may be called from any task, also while nothing runs."""
+
+    def __init__(self) -> None:
+        self._wanted: frozenset[Door] = frozenset()
+        self._open: dict[Door, _Open] = {}
+        self._bell = Bell()
+
+    def inodes(self) -> frozenset[int]:
+        """Return by which our sockets are known in the kernel's tables."""
+        return frozenset(one.inode for one in self._open.values())
+
+    def update(self, topology: Topology | None) -> tuple[Redirect, ...]:
+        """Open what the ports of *topology* need, and return where each is answered."""
+        self._wanted = doors(topology) if topology is not None else frozenset()
+        for door in self._open.keys() - self._wanted:
+            one = self._open.pop(door)
+            one.scope.cancel()
+            one.socket.close()
+        self._open_missing()
+        self._bell.ring()
+        return tuple(
+            Redirect(
+                protocol=Protocol(door.protocol),
+                port=door.port,
+                to=one.port,
+                within=None if door.address == EVERYWHERE else ip_network(door.address),
+            )
+            for door, one in sorted(self._open.items(), key=itemgetter(0))
+        )
+
+    def _open_missing(self) -> None:
+        for door in sorted(self._wanted - self._open.keys()):
+            try:
+                sock = _listen(door)
+            except OSError as exc:
+                if exc.errno == errno.EAFNOSUPPORT:
+                    return  # a kernel without IPv6
+                logger.debug("port not open by ipv6 port=%d reason=%s", door.port, exc)
+            else:
+                port = sock.getsockname()[1]
+                self._open[door] = _Open(sock, os.fstat(sock.fileno()).st_ino, port)
+
+    async def run(self) -> None:
+        """Serve what is open, until cancelled."""
+        try:
+            async with trio.open_nursery() as nursery:
+                while True:
+                    rung = self._bell.rung
+                    for door, one in self._open.items():
+                        if not one.is_served:
+                            one.is_served = True
+                            nursery.start_soon(_serve, door, one)
+                    await self._bell.wait_beyond(rung)
+        finally:
+            self.update(None)
+
+
+def _listen(door: Door) -> trio.socket.SocketType:
+    """Raises OSError."""
+    is_stream = door.protocol == Protocol.TCP.value
+    sock = socket.socket(socket.AF_INET6, socket.SOCK_STREAM if is_stream else socket.SOCK_DGRAM)
+    try:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # the others are the kernel's
+        sock.bind((EVERYWHERE, 0))
+        if is_stream:
+            sock.listen(BACKLOG)
+        return trio.socket.from_stdlib_socket(sock)
+    except BaseException:
+        sock.close()
+        raise
+
+
+async def _serve(door: Door, one: _Open) -> None:
+    with one.scope:
+        if door.protocol == Protocol.TCP.value:
+            await _serve_streams(door, one.socket)
+        else:
+            await _serve_datagrams(door, one.socket)
+
+
+async def _serve_streams(door: Door, listener: trio.socket.SocketType) -> None:
+    free = trio.Semaphore(CLIENTS_MAX)
+
+    async def serve(client: trio.SocketStream) -> None:
+        try:
+            async with client, await trio.open_tcp_stream(door.target, door.target_port) as server:
+                await splice(client, server)
+        except* (OSError, trio.BrokenResourceError):
+            pass  # one of them went away
+        finally:
+            free.release()
+
+    async with trio.open_nursery() as nursery:
+        while True:
+            await free.acquire()
+            try:
+                accepted, _ = await listener.accept()
+            except OSError as exc:  # the client went away, or descriptors are short
+                free.release()
+                logger.debug("client by ipv6 not taken port=%d reason=%s", door.port, exc)
+                await trio.sleep(PAUSE)
+                continue
+            nursery.start_soon(serve, trio.SocketStream(accepted))
+
+
+async def _serve_datagrams(door: Door, sock: trio.socket.SocketType) -> None:
+    """A socket for each client, so that the answers find their way back."""
+    clients: dict[Any, tuple[trio.socket.SocketType, trio.CancelScope]] = {}
+
+    async def answer(client: Any) -> None:
+        ours, silence = clients[client]
+        with ours, silence:
+            while True:
+                with suppress(ConnectionRefusedError):
+                    data = await ours.recv(PIECE_BYTES)
+                    silence.deadline = trio.current_time() + SILENCE
+                    with suppress(OSError):
+                        await sock.sendto(data, client)
+        del clients[client]
+
+    async with trio.open_nursery() as nursery:
+        while True:
+            data, client = await sock.recvfrom(PIECE_BYTES)
+            if client not in clients:
+                if len(clients) >= CLIENTS_MAX:
+                    continue
+                ours = trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+                await ours.connect((door.target, door.target_port))
+                clients[client] = ours, trio.CancelScope()
+                nursery.start_soon(answer, client)
+            ours, silence = clients[client]
+            silence.deadline = trio.current_time() + SILENCE
+            with suppress(OSError):
+                await ours.send(data)

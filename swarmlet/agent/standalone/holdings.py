@@ -1,0 +1,180 @@
+"""What the containers of this host alone are made of and kept in: one object for both halves.
+
+engine.py has what may be asked of the containers, and loops.py what they do by themselves. Both
+work on these holdings, and on nothing else of each other but the methods of Loops without a `_`.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+import trio
+
+from overlay.topology import IPNetwork
+from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.lifecycle import (
+    Stage,
+)
+from swarmlet.agent.standalone.mounting import remove_anonymous
+from swarmlet.agent.standalone.nettable import NetworkTable, Publish
+from swarmlet.agent.standalone.networks import POOLS, SubnetPool
+from swarmlet.agent.standalone.overlays import Overlays, Swarm
+from swarmlet.agent.standalone.records import ContainerRecord, MountKind
+from swarmlet.agent.standalone.sandboxes import Sandboxes
+from swarmlet.agent.standalone.starting import Starter
+from swarmlet.agent.standalone.table import Table, volumes_in_use
+from swarmlet.agent.standalone.volumes import Volumes, size_of
+from swarmlet.boundary import Boundary
+from swarmlet.images.errors import ImageError
+from swarmlet.images.reference import Digest
+from swarmlet.images.store import ImageStore
+from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.waiting import Bell
+
+logger = logging.getLogger(__name__)
+
+
+class Holdings:
+    """One a host."""
+
+    def __init__(
+        self,
+        *,
+        supervisor: Supervisor,
+        images: ImageStore,
+        network: HostNetwork,
+        state_dir: Path,
+        host_name: str,
+        publish: Publish,
+        rng: random.Random,
+        boundary: Boundary,
+        swarm: Swarm,
+        pools: Sequence[SubnetPool] = POOLS,
+    ) -> None:
+        """*pools* are for networks whose addresses nobody chooses."""
+        self.supervisor = supervisor
+        self.images = images
+        self.network = network
+        self.folder = state_dir / "local" / "containers"
+        self.publish = publish
+        self.rng = rng
+        self.boundary = boundary
+        self.table = Table()
+        self.left = Bell()  # a user has left a volume
+        self.volumes = Volumes(state_dir / "volumes", self.left.ring)
+        self.networks = NetworkTable(
+            state_dir / "local" / "networks", network, self.table.records, publish, rng, pools
+        )
+        self.overlays = Overlays(network, self.table, swarm)
+        self.sandboxes = Sandboxes(self.table, self.networks, self.overlays, network, supervisor)
+        self.starter = Starter(
+            images=images,
+            volumes=self.volumes,
+            folder=self.folder,
+            runtime_folder=supervisor.state_dir / "containers",
+            netns_of=network.path_of,
+            address_of=self.address_of,
+            host_name=host_name,
+            host_gateway=str(network.gateway[1]),
+            find=self.find,
+            program_of=supervisor.programs.find,
+            users_refused=supervisor.users_refused,
+        )
+
+    # Looking.
+
+    @property
+    def containers(self) -> Mapping[str, Container]:
+        return self.table
+
+    def find(self, reference: str) -> Container:
+        """By id, by name, by the beginning of the id. Raises NoSuch, Invalid."""
+        return self.table.find(reference)
+
+    @property
+    def images_in_use(self) -> set[str]:
+        """Digests of the images that containers were made from."""
+        return {container.record.image for container in self.table.values()}
+
+    def address_of(self, record: ContainerRecord) -> str:
+        """The first address of the container; "" if it has none now."""
+        for a in record.config.attachments:
+            if a.address:
+                return a.address
+        address = self.network.gateway_address_of(record.id)
+        return str(address) if address is not None else ""
+
+    @property
+    def gateway(self) -> IPNetwork:
+        return self.network.gateway
+
+    def bridge_address_of(self, sandbox: str) -> str:
+        """The address on the host's bridge of a container or a task; "" if it has none."""
+        address = self.network.gateway_address_of(sandbox)
+        return str(address) if address is not None else ""
+
+    async def size_of(self, container: Container) -> tuple[int, int]:
+        """Bytes of the container's own layer, and of its image."""
+        upper = Path(self.starter.upper(container.record))
+        own = await trio.to_thread.run_sync(size_of, upper)
+        try:
+            image = self.images.find(Digest(container.record.image))
+        except ImageError:
+            return own, 0
+        return own, self.images.summary(image).unpacked_size or image.size
+
+    def log_path(self, record: ContainerRecord) -> str:
+        return str(self.starter.log_path(record))
+
+    # Removing.
+
+    async def remove_files(self, record: ContainerRecord, *, volumes: bool) -> None:
+        if volumes:
+            await remove_anonymous(self.volumes, record, self.volumes_in_use(besides=record.id))
+        await trio.to_thread.run_sync(self.starter.remove, record)
+
+    async def remove_from_runtime(self, id_: str) -> None:
+        try:
+            await self.supervisor.remove(id_, force=True)
+        except Exception as exc:
+            logger.warning("container not removed id=%s reason=%s", id_, exc)
+
+    def volumes_in_use(self, *, besides: str = "") -> dict[str, list[str]]:
+        """Containers of each volume that is in use, tasks' ones included, by its name."""
+        return volumes_in_use(
+            self.table, self.supervisor.containers.values(), self.volumes.folder, besides
+        )
+
+    def new(self, record: ContainerRecord, stage: Stage) -> Container:
+        return Container(record, self.supervisor.state_of, stage)
+
+    def tell_around(self, container: Container, *, began: bool) -> None:
+        """Publish that it joined its networks and mounted its volumes, or left them."""
+        for attachment in container.record.config.attachments:
+            action = "connect" if began else "disconnect"
+            self.networks.tell(action, attachment.network, container.record)
+        for point in container.record.config.mounts:
+            if point.kind is MountKind.VOLUME:
+                attributes = {"container": container.id, "driver": "local"}
+                if began:
+                    attributes |= {
+                        "destination": point.target,
+                        "propagation": point.propagation,
+                        "read/write": "false" if point.read_only else "true",
+                    }
+                self.publish("volume", "mount" if began else "unmount", point.source, attributes)
+
+    def tell(self, container: Container, action: str, **more: str) -> None:
+        """Publish an event about what was done to the container."""
+        record = container.record
+        attributes = {
+            **record.config.labels,
+            "image": record.config.image,
+            "name": record.name,
+            **more,
+        }
+        self.publish("container", action, record.id, attributes)

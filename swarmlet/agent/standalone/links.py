@@ -1,0 +1,77 @@
+"""`--link`: what a container learns of others that it names. Pure but for what it is given."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.errors import Conflict, NoSuch
+from swarmlet.agent.standalone.networks import expand_exposed
+from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
+from swarmlet.quickclass import dataclass
+
+#: Variables of the other container that say nothing about it.
+_NOT_TOLD = ("HOME", "PATH")
+
+
+@dataclass(frozen=True, slots=True)
+class Linked:
+    """Another container, which runs, at its address on a network that both are on."""
+
+    alias: str
+    name: str
+    address: str
+    network: str
+    exposed: tuple[str, ...] = ()  # "80/tcp"
+    env: tuple[str, ...] = ()
+    hostname: str = ""
+
+    @property
+    def hosts(self) -> str:
+        """`NAMES:ADDRESS`, a line of /etc/hosts."""
+        names = dict.fromkeys(filter(None, (self.alias, self.hostname, self.name)))
+        return f"{' '.join(names)}:{self.address}"
+
+
+def find_linked(
+    record: ContainerRecord,
+    find: Callable[[str], Container],
+    address_of: Callable[[ContainerRecord], str],
+) -> Iterator[Linked]:
+    """Yield the containers that *record* is linked to. Raises Conflict."""
+    for link in record.config.links:
+        reference, _, alias = link.partition(":")
+        try:
+            other = find(reference)
+        except NoSuch:
+            raise Conflict(f"Cannot link to {reference}, which was removed") from None
+        shared = {a.network for a in record.config.attachments}
+        on = next((a for a in other.record.config.attachments if a.network in shared), None)
+        if not other.runs or on is None:
+            kind = "container on another network" if other.runs else "non running container"
+            raise Conflict(f"Cannot link to a {kind}: /{other.name} AS /{record.name}/{alias}")
+        address = on.address or address_of(other.record)
+        config = other.record.config
+        hostname = config.hostname or other.id[:12]
+        yield Linked(alias, other.name, address, on.network, config.exposed, config.env, hostname)
+
+
+def variables(record: ContainerRecord, other: Linked) -> Iterator[str]:
+    """Yield Docker's `DB_PORT_5432_TCP=…`, which it has on the default bridge alone."""
+    if other.network != DEFAULT_NETWORK:
+        return
+    prefix = other.alias.upper().replace("-", "_")
+    ports = [port for text in other.exposed for port in expand_exposed(text)]
+    ports.sort(key=lambda port: (port[0], port[1] != "tcp"))
+    for number, (port, kind) in enumerate(ports):
+        url, name = f"{kind}://{other.address}:{port}", f"{prefix}_PORT_{port}_{kind.upper()}"
+        if number == 0:
+            yield f"{prefix}_PORT={url}"
+        yield f"{name}={url}"
+        yield f"{name}_ADDR={other.address}"
+        yield f"{name}_PORT={port}"
+        yield f"{name}_PROTO={kind}"
+    yield f"{prefix}_NAME=/{record.name}/{other.alias}"
+    for entry in other.env:
+        if entry.partition("=")[0] not in _NOT_TOLD:
+            yield f"{prefix}_ENV_{entry}"

@@ -1,0 +1,218 @@
+"""This host's containers on networks of its swarm.
+
+The managers give a container its address there, and tell every node of it as of those of tasks
+(manager/containerendpoints.py). It has it from its start to its end, also while the host restarts:
+what this node was told is on its disk, so no manager need be in reach then.
+
+An address that nothing here needs any more is given back at once if a manager can be asked, and
+otherwise by run(), which compares what this node was told with the containers that are up.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import nullcontext
+from dataclasses import replace
+from typing import Protocol
+
+import trio
+
+from overlay.topology import is_name
+from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.errors import LocalError, NoSuch, Refused
+from swarmlet.agent.standalone.lifecycle import Stage
+from swarmlet.agent.standalone.networks import names_of
+from swarmlet.agent.standalone.records import Attachment, ContainerRecord
+from swarmlet.agent.standalone.table import Table
+from swarmlet.model import endpoint_id
+from swarmlet.model.subnets import ipv6_beside
+from swarmlet.session import EndpointView, Kind
+
+logger = logging.getLogger(__name__)
+
+#: Seconds until this node has been told of an address that the managers gave.
+TOLD_PATIENCE = 15.0
+#: Seconds that the end of a container waits for the managers to take its address back.
+LEAVE_PATIENCE = 2.0
+#: Seconds until they are asked again.
+RETRY = 10.0
+
+
+class Swarm(Protocol):
+    """What is asked of the managers. Everything raises NoSuch, or Refused with their reason."""
+
+    async def find_network(self, reference: str) -> Attachment:
+        """Return an attachment to the network of that name or id, with nothing asked of it."""
+        ...
+
+    async def join_network(
+        self, container: str, asked: Attachment, names: Collection[str]
+    ) -> tuple[str, str]:
+        """Return the address and the MAC that *container* has there, until it leaves."""
+        ...
+
+    async def leave_networks(self, endpoints: Collection[str]) -> None: ...
+
+
+class Overlays:
+    def __init__(self, host: HostNetwork, table: Table, swarm: Swarm) -> None:
+        self._host = host
+        self._table = table
+        self._swarm = swarm
+        self._left: set[str] = set()  # given back, though this node may not have been told so yet
+        self._gone: set[str] = set()  # networks that were removed under containers
+
+    async def find(self, references: Iterable[str]) -> dict[str, Attachment]:
+        """Return those of *references* that are networks of the swarm. Raises Refused."""
+        found = {}
+        for reference in references:
+            try:
+                found[reference] = await self._swarm.find_network(reference)
+            except NoSuch:
+                continue  # the caller says that there is none
+        return found
+
+    async def join(self, record: ContainerRecord) -> ContainerRecord:
+        """Return *record* with an address on each network of the swarm. Raises LocalError."""
+        if any(attachment.swarm for attachment in record.config.attachments):
+            await self._host.wait_open()  # containers are restarted while the daemon still starts
+        attachments = [
+            await self._joined(record, a) if a.swarm else a for a in record.config.attachments
+        ]
+        return record.changed(config=replace(record.config, attachments=tuple(attachments)))
+
+    async def _joined(self, record: ContainerRecord, asked: Attachment) -> Attachment:
+        id_, names = endpoint_id(record.id, asked.network), _dns_names(record, asked)
+        known = self._told.get(id_)
+        if known is not None and known.names == names:
+            return _with_address(asked, known.address, known.mac)
+        try:
+            address, mac = await self._swarm.join_network(record.id, asked, names)
+        except NoSuch:
+            # It was removed while the container was stopped; another one may have its name.
+            new = await self._swarm.find_network(asked.name)
+            asked = replace(asked, network=new.network, swarm=new.swarm)
+            id_ = endpoint_id(record.id, asked.network)
+            address, mac = await self._swarm.join_network(record.id, asked, names)
+        self._left.discard(id_)
+        with trio.move_on_after(TOLD_PATIENCE) as patience:
+            await self._host.wait_endpoint(id_, mac)
+        if patience.cancelled_caught:
+            raise Refused(
+                f"this node was not told of network {asked.name} within {TOLD_PATIENCE:g} s: see "
+                "`swarmlet node ls` on a manager, and try again",
+                503,
+            )
+        return _with_address(asked, address, mac)
+
+    async def rename(self, record: ContainerRecord) -> None:
+        """Have the container found by its new name. Where that fails, it is at its next start."""
+        try:
+            await self.join(record)
+        except LocalError as exc:
+            logger.warning("container keeps its old name on networks id=%s: %s", record.id, exc)
+
+    async def leave(self, container: Container) -> None:
+        """The container has ended, or left a network: give back what it does not need."""
+        needed = {a.network for a in container.record.config.attachments if container.is_up}
+        mine = [(id_, e.network) for id_, e in self._told.items() if e.task == container.id]
+        if ids := [id_ for id_, network in mine if network not in needed]:
+            with trio.move_on_after(LEAVE_PATIENCE):
+                await self._give_back(ids)
+
+    async def run(self) -> None:
+        """Until cancelled: give back what could not be at once, and get back what was lost."""
+        while True:
+            wish = self._host.wished
+            is_done = True
+            for id_ in list(self._unneeded()):
+                # Not while it is being started again.
+                container = self._table.get(id_.partition(".")[0])
+                async with container.lock if container is not None else nullcontext():
+                    if id_ in self._unneeded():
+                        is_done &= await self._give_back([id_])
+            for container in list(self._table.values()):
+                if self._lost_by(container):
+                    async with container.lock:
+                        is_done &= await self._get_back(container)
+            self._left &= {key.id for key in self._host.assignment.items}
+            with trio.move_on_after(float("inf") if is_done else RETRY):
+                await self._host.wait_wished(wish)
+
+    def _lost_by(self, container: Container) -> list[Attachment]:
+        """Networks that a container which is up has an address on, though no manager knows of it.
+
+        That is so after this host has joined its swarm again, or the swarm was restored.
+        """
+        joined = [a for a in container.record.config.attachments if a.swarm and a.address]
+        is_told = self._host.node and not self._host.assignment.remembered
+        if not (joined and container.is_up and is_told):
+            return []
+        known = {*self._told, *self._left}
+        return [
+            a
+            for a in joined
+            if a.network not in self._gone and endpoint_id(container.id, a.network) not in known
+        ]
+
+    async def _get_back(self, container: Container) -> bool:
+        """Have the managers know of its addresses again; False if that is to be tried again."""
+        for lost in self._lost_by(container):
+            names = _dns_names(container.record, lost)
+            asked = replace(lost, asked_address=lost.address, asked_mac=lost.mac)
+            try:
+                _, mac = await self._swarm.join_network(container.id, asked, names)
+                with trio.move_on_after(TOLD_PATIENCE):
+                    await self._host.wait_endpoint(endpoint_id(container.id, lost.network), mac)
+            except NoSuch:
+                self._gone.add(lost.network)  # the container finds another one when it is restarted
+            except LocalError as exc:
+                logger.warning("container is off its network id=%s reason=%s", container.id, exc)
+                return False
+        return True
+
+    async def _give_back(self, ids: list[str]) -> bool:
+        try:
+            await self._swarm.leave_networks(ids)
+        except LocalError as exc:
+            logger.warning("addresses not given back yet ids=%s reason=%s", ids, exc)
+            return False
+        self._left |= set(ids)
+        return True
+
+    def _unneeded(self) -> Iterator[str]:
+        """The endpoints of containers that are not up, or not on that network."""
+        for id_, endpoint in self._told.items():
+            container = self._table.get(endpoint.task)
+            if container is not None:
+                rests = container.stage in (Stage.RESTING, Stage.REMOVING, Stage.GONE)
+                networks = {a.network for a in container.record.config.attachments}
+                if endpoint.network in networks and (container.is_up or not rests):
+                    continue
+            yield id_
+
+    @property
+    def _told(self) -> Mapping[str, EndpointView]:
+        """What this node was told of its own containers, without what was given back since."""
+        own = self._host.node
+        return {
+            key.id: record
+            for key, record in self._host.assignment.records.items()
+            if key.kind is Kind.ENDPOINT
+            if record.node == own and not record.service and key.id not in self._left
+        }
+
+
+def _with_address(asked: Attachment, address: str, mac: str) -> Attachment:
+    has = replace(asked, address=address, mac=mac)
+    if asked.swarm is None or not asked.swarm.subnet_ipv6:
+        return has
+    beside = ipv6_beside(address, asked.swarm.subnet, asked.swarm.subnet_ipv6)
+    return replace(has, address_ipv6=str(beside))
+
+
+def _dns_names(record: ContainerRecord, attachment: Attachment) -> tuple[str, ...]:
+    """What others can ask for: the name of a container may have more letters than DNS has."""
+    return tuple(name for name in names_of(record, attachment) if is_name(name))

@@ -1,0 +1,77 @@
+"""/swarmlet/registry: what the swarm's registry keeps in the cluster's state, asked by its nodes.
+
+The registry that clients see is at each node (api/distribution).
+"""
+
+from __future__ import annotations
+
+import time
+
+from swarmlet.api.calls.call import Call, Route
+from swarmlet.api.calls.exchange import Answer, ApiError, json_response
+from swarmlet.api.calls.once import Once
+from swarmlet.api.calls.rights import Right
+from swarmlet.api.sharing import write_nodes
+from swarmlet.fields.reader import Fields
+from swarmlet.images.manifest import BLOB_BYTES_MAX
+from swarmlet.images.reference import parse_digest, parse_reference
+from swarmlet.model import ImageTag, Role, Table
+
+#: The length of a media type that a client gives.
+TYPE_LENGTH_MAX = 200
+
+
+async def list_tags(call: Call) -> Answer:
+    """All tags, or those of one repository with the nodes that have them."""
+    repository = call.params.get("name", "")
+    rows = call.view.state.rows(Table.IMAGE_TAG).values()
+    tags = [tag for tag in rows if not repository or tag.id.rpartition(":")[0] == repository]
+    listed = [
+        {"Name": tag.id, "Digest": tag.digest, "Size": tag.size, "MediaType": tag.media_type}
+        for tag in sorted(tags, key=lambda tag: tag.id)
+    ]
+    holders = call.node.sharing.holders({tag.digest for tag in tags} if repository else ())
+    return json_response({"Tags": listed, "Nodes": write_nodes(holders)})
+
+
+async def put_tag(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    name = f"{call.params['name']}:{fields.text('Tag')}"
+    parse_reference(f"localhost:5000/{name}")
+    media_type = fields.text("MediaType")
+    if len(media_type) > TYPE_LENGTH_MAX:
+        raise ApiError(400, f"MediaType: longer than {TYPE_LENGTH_MAX} characters")
+    size = fields.integer("Size")
+    if not 0 < size <= BLOB_BYTES_MAX:
+        raise ApiError(400, f"Size: {size} bytes are not a manifest's")
+    now, peer = time.time(), call.request.peer
+    tag = ImageTag(
+        id=name,
+        digest=parse_digest(fields.text("Digest")),
+        size=size,
+        media_type=media_type,
+        node=peer.node if peer is not None else call.node.status.node_id,
+        role=_role_of(call),
+        created_at=now,
+        updated_at=now,
+    )
+    await call.control.put_image_tag(tag)
+
+
+async def remove_tags(call: Call) -> None:
+    names = [f"{call.params['name']}:{tag}" for tag in call.request.query.all("tag")]
+    await call.control.remove_image_tags(names, _role_of(call))
+
+
+def _role_of(call: Call) -> Role:
+    """The role of the node that asks."""
+    peer = call.request.peer
+    return peer.role if peer is not None else Role.MANAGER
+
+
+ROUTES = (
+    Route("GET", "/swarmlet/registry", list_tags, Right.READ),
+    Route("GET", "/swarmlet/registry/{name...}", list_tags, Right.READ),
+    Route("PUT", "/swarmlet/registry/{name...}", Once(put_tag, 204), Right.OWN),
+    Route("DELETE", "/swarmlet/registry/{name...}", Once(remove_tags, 204), Right.OWN),
+)

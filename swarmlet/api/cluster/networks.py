@@ -1,0 +1,171 @@
+"""/networks: the swarm's half of these calls, beside that of the host in host/networks.py."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from swarmlet.api.calls.call import Call
+from swarmlet.api.calls.exchange import (
+    Answer,
+    json_response,
+)
+from swarmlet.api.calls.filters import (
+    Filters,
+    matches_exactly,
+    matches_labels,
+    matches_part,
+    parse_filters,
+    wants_true,
+)
+from swarmlet.api.calls.once import Once
+from swarmlet.api.cluster.lookup import error_of, find_network
+from swarmlet.api.convert.network import (
+    read_network_spec,
+    with_warnings,
+    write_asked,
+    write_network,
+    write_network_services,
+)
+from swarmlet.api.host.networks import FILTERS
+from swarmlet.api.host.prunefilters import PRUNE_FILTERS, may_prune
+from swarmlet.manager.allocator import INGRESS_NAME
+from swarmlet.manager.containerendpoints import on_network
+from swarmlet.manager.hosts import address_faults
+from swarmlet.manager.view import View
+from swarmlet.model import Network, NetworkId, NetworkSpec, Service, Table, TaskState
+
+
+async def list_networks(call: Call) -> Answer:
+    filters = parse_filters(call.request.query, FILTERS)
+    view = call.view
+    used = _used_networks(view) if "dangling" in filters else frozenset()
+    networks = [n for n in _networks(view) if _matches(n, filters, used)]
+    networks.sort(key=lambda network: network.spec.name)
+    asked = call.request.query.flag("asked")
+    return json_response([_write(n, view) | (write_asked(n) if asked else {}) for n in networks])
+
+
+def _networks(view: View) -> Iterator[Network]:
+    """The swarm's, with the one for published ports, whether or not there are any yet.
+
+    It gets its addresses with the first of them: until then it costs no node anything.
+    """
+    yield from view.state.networks.values()
+    if view.state.ingress is None and view.state.cluster is not None:
+        spec = NetworkSpec(name=INGRESS_NAME, ingress=True)
+        made = view.state.cluster.created_at
+        id_ = NetworkId(view.state.cluster.id)
+        yield Network(id=id_, spec=spec, subnet="", gateway="", vni=0, created_at=made)
+
+
+def _write(network: Network, view: View) -> dict[str, Any]:
+    faults = [
+        f"{used}: tasks on network {network.spec.name} do not reach it; make the network again "
+        "with other addresses"
+        for used in (address_faults(view, network) if network.subnet else ())
+    ]
+    return with_warnings(write_network(network), faults)
+
+
+async def inspect_network(call: Call) -> Answer:
+    view = call.view
+    known = (n for n in _networks(view) if call.params["id"] in (n.id, n.spec.name))
+    network = next(known, None) or find_network(view.state, call.params["id"])
+    document = _write(network, view) | error_of(network, view)
+    if call.request.query.flag("verbose"):
+        document["Services"] = _services_on(network, view)
+    if peers := _peers_on(network, view):
+        document["Peers"] = peers
+    return json_response(document)
+
+
+async def _create(call: Call) -> None:
+    spec = read_network_spec(await call.request.body.json())
+    call.control.see_own_host(await call.node.standalone.networks.look_around())
+    await call.control.create_network(spec)
+
+
+async def _remove(call: Call) -> None:
+    view = call.view
+    network = next((n for n in _networks(view) if call.params["id"] in (n.id, n.spec.name)), None)
+    if network is not None and network.id not in view.state.networks:
+        # The one for published ports, which is not made yet: another may take its place.
+        await call.control.remove_networks([])
+        return
+    network = network or find_network(view.state, call.params["id"])
+    await call.control.remove_network(network.id)
+
+
+async def _prune(call: Call) -> None:
+    filters = parse_filters(call.request.query, PRUNE_FILTERS)
+    view = call.view
+    used = _used_networks(view)
+    unused = [
+        network.id
+        for network in view.state.networks.values()
+        if network.id not in used
+        and not network.spec.ingress
+        and may_prune(filters, network.spec.labels, network.created_at)
+    ]
+    await call.control.remove_networks(unused)
+
+
+def _services_on(network: Network, view: View) -> dict[str, Any]:
+    found: list[tuple[Service, str]] = [
+        (service, vip.address)
+        for service in view.state.services.values()
+        for vip in service.virtual_addresses
+        if vip.network == network.id
+    ]
+    running: dict[str, list[str]] = {service.id: [] for service, _ in found}
+    for task in view.state.tasks.values():
+        if task.service in running and view.status_of(task).state is TaskState.RUNNING:
+            running[task.service] += [e.address for e in task.endpoints if e.network == network.id]
+    return write_network_services(
+        [(service.spec.name, vip, running[service.id]) for service, vip in found]
+    )
+
+
+def _peers_on(network: Network, view: View) -> list[dict[str, str]]:
+    """The nodes that take part: those with a live task or a container on the network."""
+    nodes = {
+        task.node
+        for task in view.state.tasks.values()
+        if task.node and task.outcome is None
+        if any(endpoint.network == network.id for endpoint in task.endpoints)
+    }
+    nodes |= {row.node for row in on_network(view.state, network.id)}
+    rows = [view.state.nodes[node] for node in sorted(nodes) if node in view.state.nodes]
+    return [{"Name": node.id[:12], "IP": node.facts.address} for node in rows]
+
+
+def _used_networks(view: View) -> frozenset[NetworkId]:
+    of_tasks = {e.network for task in view.state.tasks.values() for e in task.endpoints}
+    of_services = {
+        NetworkId(attachment.target)
+        for service in view.state.services.values()
+        for attachment in service.spec.task.overlays
+    }
+    rows = view.state.rows(Table.CONTAINER_ENDPOINT).values()
+    return frozenset(of_tasks | of_services | {row.endpoint.network for row in rows})
+
+
+def _matches(network: Network, filters: Filters, used: frozenset[NetworkId]) -> bool:
+    spec = network.spec
+    if "dangling" in filters:
+        is_dangling = network.id not in used and not spec.ingress
+        if is_dangling is not wants_true(filters, "dangling"):
+            return False
+    return (
+        matches_part(filters, "id", network.id)
+        and matches_exactly(filters, "driver", spec.driver)
+        and matches_exactly(filters, "scope", "swarm")
+        and matches_exactly(filters, "type", "custom")
+        and matches_labels(filters, "label", spec.labels)
+    )
+
+
+CREATE = Once(_create, 201, lambda id_: {"Id": id_, "Warning": ""})
+REMOVE = Once(_remove, 204)
+PRUNE = Once(_prune, 200, lambda names: {"NetworksDeleted": names.split() or None})

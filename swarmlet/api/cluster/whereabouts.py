@@ -1,0 +1,95 @@
+"""/swarmlet/containers: which node has the container of a task, as users name it."""
+
+from __future__ import annotations
+
+from swarmlet.api.calls.call import Call, Route
+from swarmlet.api.calls.exchange import Answer, json_response
+from swarmlet.api.calls.rights import Right
+from swarmlet.api.convert.node import node_name
+from swarmlet.api.convert.task import task_name
+from swarmlet.manager.errors import Ambiguous, NotFound
+from swarmlet.manager.view import View
+from swarmlet.model import Service, Task, TaskState
+
+#: A match of so many characters of an id is not by chance.
+PREFIX_MIN = 4
+
+
+async def where_is(call: Call) -> Answer:
+    """What a manager asks the leader: the node and the id of a task's container."""
+    document = find_place(call.view, call.params["id"])
+    if document is None:
+        raise NotFound("container", call.params["id"])
+    return json_response(document)
+
+
+def find_place(view: View, reference: str) -> dict[str, str] | None:
+    """Find it by id, name (web.1.<task>), task's id, the beginning of an id, or place."""
+    reference = reference.removeprefix("/")
+    if (companion := _find_companion(view, reference)) is not None:
+        return companion
+    exact: list[tuple[Task, str]] = []
+    begins: list[tuple[Task, str]] = []
+    of_place: list[Task] = []
+    for task in view.state.tasks.values():
+        if not task.node:
+            continue
+        service = view.state.services.get(task.service)
+        if service is not None and reference == _place_name(view, service, task):
+            of_place.append(task)
+        container = _container_of(view, task)
+        if not container:
+            continue
+        if reference in (container, task.id, task_name(task, service)):
+            exact.append((task, container))
+        elif len(reference) >= PREFIX_MIN and container.startswith(reference):
+            begins.append((task, container))
+    found = exact or _present(view, of_place) or begins
+    if len(found) > 1:
+        raise Ambiguous("container", reference, len(found))
+    return {"Node": found[0][0].node, "Container": found[0][1]} if found else None
+
+
+def _find_companion(view: View, reference: str) -> dict[str, str] | None:
+    """Find `web.1.proxy`, by its place: its node knows the container by that name."""
+    place, _, name = reference.rpartition(".")
+    if "." not in place:
+        return None
+    for service in view.state.services.values():
+        if not place.startswith(f"{service.spec.name}.") or name not in (
+            companion.name for companion in service.spec.task.companions
+        ):
+            continue
+        tasks = [task for task in view.state.tasks.values() if task.service == service.id]
+        here = [task for task in tasks if task.node and place == _place_name(view, service, task)]
+        for task, _ in _present(view, here):
+            return {"Node": task.node, "Container": f"{place}.{name}.{task.id}"}
+    return None
+
+
+def _place_name(view: View, service: Service, task: Task) -> str:
+    """`web.1`, and of a global service `web.h2`."""
+    place = task.slot or node_name(view.state.nodes.get(task.node), task.node)
+    return f"{service.spec.name}.{place}"
+
+
+def _present(view: View, tasks: list[Task]) -> list[tuple[Task, str]]:
+    """The one of a place's *tasks* that runs, or else the last that did."""
+    had_one = [task for task in tasks if _container_of(view, task)]
+
+    def rank(task: Task) -> tuple[bool, float]:
+        runs = task.outcome is None and view.status_of(task).state is TaskState.RUNNING
+        return runs, task.created_at
+
+    return [(task, _container_of(view, task)) for task in sorted(had_one, key=rank)[-1:]]
+
+
+def _container_of(view: View, task: Task) -> str:
+    """The task's container, or while there is none the last that it had."""
+    seen = view.observations.get(task.id)
+    if seen is None:
+        return ""
+    return seen.container or (seen.ends[-1].container if seen.ends else "")
+
+
+ROUTES = (Route("GET", "/swarmlet/containers/{id}", where_is, Right.READ),)

@@ -1,0 +1,81 @@
+"""A connection to a port of a container, whether it is published or not.
+
+POST /swarmlet/containers/{id}/connect?port=8080     the connection becomes one to that port (101)
+    wait=SECONDS    so long the container may take to start and to listen
+    node=ID         where it is, for a task that is on its way there and is known nowhere else
+
+Gateways of functions and Kubernetes' port-forward reach containers by it. The port is looked for at
+the loopback address of the container's network: so a program may listen there alone.
+"""
+
+from __future__ import annotations
+
+import trio
+
+from swarmlet.agent.reaching import connect_inside
+from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.api.calls.call import Call, Route
+from swarmlet.api.calls.exchange import Answer, ApiError, RawStream, Upgraded
+from swarmlet.api.calls.proxy import forward
+from swarmlet.api.calls.rights import Right
+from swarmlet.api.containers.found import find_container
+from swarmlet.api.containers.remote import on_any_node
+from swarmlet.model import NodeId
+from swarmlet.streams.splicing import splice
+
+PORT_MAX = 65_535
+#: The longest that a client may have a container waited for.
+WAIT_SECONDS_MAX = 300.0
+#: Seconds from one look to the next, at least and at most; between, a tenth of the wait until then,
+#: so that a function's first caller hardly waits longer than it must.
+LOOK_LEAST, LOOK_MOST, LOOK_SHARE = 0.002, 0.1, 0.1
+LOOPBACK = ("127.0.0.1", "::1")
+
+
+async def connect(call: Call) -> Answer:
+    query = call.request.query
+    node = NodeId(query.text("node"))
+    if node and node != call.node.status.node_id:
+        return await forward(call.request, call.node, to=node)
+    return await (_connect_here if node else on_any_node(_connect_here))(call)
+
+
+async def _connect_here(call: Call) -> Answer:
+    query = call.request.query
+    port = query.number("port", 0)
+    if not 0 < port <= PORT_MAX:
+        raise ApiError(400, f"port: {port} is not a port")
+    began = trio.current_time()
+    deadline = began + min(query.number("wait", 0), WAIT_SECONDS_MAX)
+    while True:
+        try:
+            connected = await _open(call, port)
+            break
+        except (NoSuch, ApiError):
+            now = trio.current_time()
+            if now >= deadline:
+                raise
+        await trio.sleep(min(max(LOOK_LEAST, LOOK_SHARE * (now - began)), LOOK_MOST))
+
+    async def run(client: RawStream) -> None:
+        await splice(client, connected)
+
+    return Upgraded(run, close=connected.aclose)
+
+
+async def _open(call: Call, port: int) -> trio.SocketStream:
+    """Raises NoSuch, and ApiError if nothing listens."""
+    name = call.params["id"]
+    found = find_container(call.node, name)
+    if not found.pid:
+        raise ApiError(409, f"container {name} is not running")
+    reason = ""
+    for address in LOOPBACK:
+        try:
+            return await connect_inside(found.pid, address, port)
+        except OSError as exc:  # it has just ended, has no IPv6, or does not listen yet
+            reason = reason or str(exc.strerror or exc)
+    raise ApiError(502, f"port {port} of container {name} cannot be reached: {reason}")
+
+
+ROUTES = (Route("POST", "/swarmlet/containers/{id}/connect", connect, Right.NODE),)

@@ -1,0 +1,100 @@
+"""Devices that clients ask for: nodes of /dev, and what vendors' files describe. Pure.
+
+`docker run --device nvidia.com/gpu=0` and `--gpus` come as DeviceRequests, and what a service is to
+have for itself as GenericResources of its reservations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from posixpath import normpath
+from typing import Any
+
+from swarmlet.agent.standalone.records import DeviceRequest
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.model.devices import ALL, REQUEST
+
+#: What --gpus may name as driver, and whose devices these are.
+DRIVERS = {"": "", "nvidia": "nvidia.com/", "amd": "amd.com/", "intel": "intel.com/"}
+BY_NAME = "cdi"
+
+
+def read_devices(host: Fields) -> tuple[DeviceRequest, ...]:
+    found = [_read_device(device) for device in host.children("Devices")]
+    for request in host.children("DeviceRequests"):
+        found += [DeviceRequest(text, text) for text in _read_request(request)]
+    return tuple(found)
+
+
+def _read_device(fields: Fields) -> DeviceRequest:
+    source = fields.text("PathOnHost")
+    if REQUEST.match(source):
+        return DeviceRequest(source, source)
+    device = DeviceRequest(
+        source,
+        fields.text("PathInContainer") or source,
+        fields.text("CgroupPermissions") or "rwm",
+    )
+    if not device.source.startswith("/") or not device.target.startswith("/"):
+        raise SpecError(fields.path, f"{device.source!r} is not a device of this host")
+    device = replace(device, target=normpath(device.target))
+    if not set(device.access) <= set("rwm"):
+        raise SpecError(fields.at("CgroupPermissions"), f"{device.access!r} is not of r, w and m")
+    return device
+
+
+def _read_request(fields: Fields) -> list[str]:
+    driver, ids = fields.text("Driver"), list(fields.texts("DeviceIDs"))
+    count = fields.integer("Count", least=-1)
+    words = {word for group in fields.take("Capabilities") or () for word in group}
+    fields.take("Options")
+    if driver != BY_NAME:
+        if driver not in DRIVERS or (words and "gpu" not in words):
+            raise SpecError(
+                fields.path, "only GPUs are known so; name others by --device VENDOR/CLASS=NAME"
+            )
+        if ids and count:
+            raise SpecError(fields.path, "cannot set both Count and DeviceIDs on device request")
+        names = ids or ([ALL] if count < 0 else [str(number) for number in range(count)])
+        ids = [f"{DRIVERS[driver]}gpu={name}" for name in names]
+    for text in ids:
+        if not REQUEST.match(text):
+            raise SpecError(fields.at("DeviceIDs"), f"{text[:100]!r} is not VENDOR/CLASS=NAME")
+    return ids
+
+
+def write_devices(devices: Iterable[DeviceRequest]) -> dict[str, Any]:
+    """Both fields of HostConfig."""
+    devices = tuple(devices)
+    names = [device.source for device in devices if not device.is_node]
+    request = {"Driver": BY_NAME, "Count": 0, "DeviceIDs": names, "Capabilities": None}
+    return {
+        "Devices": [
+            {
+                "PathOnHost": device.source,
+                "PathInContainer": device.target,
+                "CgroupPermissions": device.access,
+            }
+            for device in devices
+            if device.is_node
+        ],
+        "DeviceRequests": [{**request, "Options": None}] if names else None,
+    }
+
+
+def read_generic(reservations: Fields | None) -> tuple[str, ...]:
+    """`docker service create --generic-resource gpu=2`: two that no other task has."""
+    found = []
+    for one in reservations.children("GenericResources") if reservations is not None else ():
+        named, counted = one.child("NamedResourceSpec"), one.child("DiscreteResourceSpec")
+        text = ""
+        if named is not None:
+            text = f"{named.text('Kind')}={named.text('Value')}"
+        elif counted is not None:
+            text = f"{counted.text('Kind')}:{counted.integer('Value')}"
+        if not REQUEST.match(text):
+            raise SpecError(one.path, f"{text[:100]!r} is not a kind of device, such as gpu=2")
+        found.append(text)
+    return tuple(found)

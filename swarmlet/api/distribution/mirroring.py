@@ -1,0 +1,87 @@
+"""Registries of the outside for other engines on this host: their images are read once, and kept.
+
+An engine has this address as its mirror and asks for `library/nginx`, `ghcr.io/org/app`, or as
+containerd does for `org/app?ns=ghcr.io`. It is not the address of the swarm's own registry: a name
+that nobody has pushed there must not lead to a stranger's image.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import field, replace
+from urllib.parse import unquote
+
+from swarmlet.api.calls.exchange import Answer, ApiError, Request, Response
+from swarmlet.api.distribution.repositories import Repository
+from swarmlet.api.distribution.serving import Registry
+from swarmlet.images.errors import ImageError
+from swarmlet.images.manifest import Descriptor
+from swarmlet.images.reference import Reference, is_digest, parse_reference
+from swarmlet.images.store import ImageStore
+from swarmlet.quickclass import dataclass
+
+logger = logging.getLogger(__name__)
+
+PATH = re.compile(r"/v2/(?P<name>.+)/(?P<kind>manifests|blobs)/(?P<reference>[^/]+)")
+
+
+@dataclass(frozen=True, slots=True)
+class _Mirrored:
+    """The repository that one request is about, as the registry asks for it."""
+
+    tags: Mapping[str, Descriptor] = field(default_factory=dict)
+    swarm: str = ""
+
+    async def names(self) -> list[str]:
+        return []
+
+    async def find(self, name: str) -> Repository:
+        return Repository(self.tags)
+
+    async def put(self, name: str, tag: str, target: Descriptor) -> None:
+        raise ApiError(405, "a mirror takes no images; push to localhost")
+
+    async def remove(self, name: str, tags: Collection[str]) -> None:
+        raise ApiError(405, "a mirror's images are removed with `swarmlet image rm`")
+
+
+class Mirror:
+    def __init__(self, store: ImageStore, bring: Callable[[str], Awaitable[bool]]) -> None:
+        """*bring* fetches an image, named with its digest, from another node of the swarm."""
+        self._store = store
+        self._bring = bring
+
+    async def respond(self, request: Request) -> Answer:
+        """Answer *request*. After any error an engine asks the registry itself."""
+        if request.method not in ("GET", "HEAD"):
+            return Response(405)
+        found = PATH.fullmatch(unquote(request.path))
+        tags: dict[str, Descriptor] = {}
+        if found and found["kind"] == "manifests" and not is_digest(found["reference"]):
+            outside = request.query.text("ns")
+            name = f"{outside}/{found['name']}" if outside else found["name"]
+            try:
+                reference = parse_reference(f"{name}:{found['reference']}")
+                tags = {found["reference"]: await self._fetch(reference)}
+            except (ImageError, ApiError, OSError) as error:
+                logger.info("not mirrored name=%s reason=%s", name, error)
+        return await Registry(self._store, _Mirrored(tags)).respond(request)
+
+    async def _fetch(self, reference: Reference) -> Descriptor:
+        """Have the image here as its registry has it now, or else as it was here before."""
+        from swarmlet.images.registry import check_registry, open_sources, pull, resolve_by_first
+
+        check_registry(reference)
+        try:
+            async with open_sources(reference, self._store.registries) as sources:
+                digest = (await resolve_by_first(sources)).digest
+        except (ImageError, OSError):
+            return self._store.resolve(str(reference)).target
+        if not self._store.is_complete(digest):
+            pinned = replace(reference, tag=None, digest=digest)
+            if not await self._bring(str(pinned)):
+                await pull(self._store, reference)
+        await self._store.tag(digest, str(reference))
+        return self._store.find(digest).target

@@ -1,0 +1,53 @@
+"""/swarmlet/net: whether networks work, seen from one node, and what of a node the world can reach.
+
+GET /swarmlet/net/check?network=shop&node=ID
+GET /swarmlet/net/exposed?node=ID
+
+A manager hands on what is asked of another node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from urllib.parse import urlencode
+
+from swarmlet.api.backend import LocalNode
+from swarmlet.api.calls.call import Call, Handler, Route
+from swarmlet.api.calls.exchange import Answer, ApiError, json_response
+from swarmlet.api.calls.proxy import forward
+from swarmlet.api.calls.rights import Right
+from swarmlet.model import NodeId
+
+
+def _of_node(look: Callable[[LocalNode, str], Awaitable[object]]) -> Handler:
+    """A handler that answers with what *look* finds on the node that is asked for."""
+
+    async def handle(call: Call) -> Answer:
+        query = call.request.query
+        node, network = NodeId(query.text("node")), query.text("network")
+        if node and node != call.node.status.node_id:
+            if call.request.peer is not None:
+                raise ApiError(400, f"node {node} was asked for, and this is another one")
+            target = f"{call.request.path}?{urlencode({'network': network})}"
+            return await forward(call.request, call.node, to=node, target=target)
+        return json_response(await look(call.node, network))
+
+    return handle
+
+
+async def _check(node: LocalNode, network: str) -> object:
+    from swarmlet.agent.netcheck import check, write_checked  # rarely asked for
+
+    return write_checked(await check(node.standalone.network, network))
+
+
+async def _expose(node: LocalNode, _: str) -> object:
+    from swarmlet.agent.exposure import exposed, write_exposed
+
+    return write_exposed(await exposed(node.standalone.network, node.standalone.table.records()))
+
+
+ROUTES = (
+    Route("GET", "/swarmlet/net/check", _of_node(_check), Right.NODE),
+    Route("GET", "/swarmlet/net/exposed", _of_node(_expose), Right.NODE),
+)

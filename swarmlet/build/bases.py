@@ -1,0 +1,199 @@
+"""The images and folders that a Dockerfile names and does not make: FROM, COPY --from, mounts.
+
+Trio. A name is an image of this node or of a registry, for the platform of its stage, or what the
+user has given with `--build-context NAME=…`: another image, an OCI layout, or a folder.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable
+from contextlib import suppress
+from pathlib import Path
+
+import trio
+
+from swarmlet.agent.standalone.rootfs import Folder, Stored
+from swarmlet.build import work
+from swarmlet.build.copying import Transfer
+from swarmlet.build.errors import BuildError
+from swarmlet.build.site import Site
+from swarmlet.images.builds import draft_of
+from swarmlet.images.catalog import ImageRecord
+from swarmlet.images.errors import BadReference, BlobNotFound, ImageError, ImageNotFound, NoPlatform
+from swarmlet.images.manifest import Platform, rank
+from swarmlet.images.reference import is_digest, parse_reference
+from swarmlet.images.whole import complete_image
+
+IMAGE, LAYOUT, LOCAL = "docker-image://", "oci-layout://", "local:"
+#: Where the kernel has what runs programs for other processors, and what qemu calls those.
+EMULATORS = Path("/proc/sys/fs/binfmt_misc")
+QEMU = {"amd64": "x86_64", "386": "i386", "arm64": "aarch64", "loong64": "loongarch64"}
+
+
+class Bases:
+    """One a build, for all of its platforms. What it finds is held until the build's end."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._images = site.images
+        self._request = site.request
+        self._place = site.folder / "contexts"
+        self._contexts = {plain_name(name): link for name, link in site.request.contexts.items()}
+        self._found: dict[tuple[str, Platform], ImageRecord] = {}
+        self._folders: dict[str, Path] = {}
+        self._turn = trio.Lock()
+
+    @property
+    def names(self) -> frozenset[str]:
+        """Of the contexts that the user has given."""
+        return frozenset(self._contexts)
+
+    def image(self, name: str, platform: Platform) -> ImageRecord:
+        return self._found[name, platform]
+
+    def folder(self, name: str) -> Path | None:
+        return self._folders.get(plain_name(name))
+
+    async def find(self, name: str, platform: Platform, *, is_base: bool) -> None:
+        """Have *name* here, and as an image if it *is_base* of a stage.
+
+        Raises BuildError, ImageError.
+        """
+        if (name, platform) in self._found:
+            return
+        link = self._contexts.get(plain_name(name), "")
+        if link.startswith(IMAGE):
+            image = await self._resolve(link.removeprefix(IMAGE), platform)
+        elif link.startswith(LAYOUT):
+            image = await self._fetch_layout(link.removeprefix(LAYOUT), platform)
+        elif link:
+            async with self._turn:
+                if self.folder(name) is None:
+                    self._folders[plain_name(name)] = await self._bring(name, link)
+            if not is_base:
+                return
+            image = await self._pack(self._folders[plain_name(name)], platform)
+        else:
+            image = await self._resolve(name, platform)
+        for layer in image.manifest.layers:
+            self._site.hold(layer.digest)
+        self._found[name, platform] = image
+
+    # Images.
+
+    async def _resolve(self, name: str, platform: Platform) -> ImageRecord:
+        is_own = rank(self._images.platform, platform) is not None
+        if not self._request.pull or is_digest(name):  # no registry knows an image by that alone
+            try:
+                with suppress(BlobNotFound):  # its registry is asked then
+                    await complete_image(self._images, self._images.resolve(name).digest)
+                image = self._images.resolve(name)
+                if not is_own:
+                    image = await self._images.fetch_for(platform, image.digest)
+                if self._images.is_ready(image.digest) or not is_own:
+                    return await self._check(name, image, platform)
+            except (ImageNotFound, NoPlatform):
+                pass
+            except ImageError:
+                if is_own:
+                    raise
+        from swarmlet.images.registry import (
+            check_registry,
+            decode_credentials_untrusted,
+            open_sources,
+            pull,
+            resolve_by_first,
+        )
+
+        reference = parse_reference(name)
+        await self._site.note(f"Pulling {reference.familiar}")
+        login = await self._request.find_login(reference.registry)
+        credentials = decode_credentials_untrusted(login)
+        if is_own:
+            return await pull(self._images, reference, credentials=credentials)
+        check_registry(reference)
+        policy = self._images.registries
+        async with open_sources(reference, policy, credentials=credentials) as sources:
+            pinned = await resolve_by_first(sources)
+            image = await self._images.fetch_for(platform, pinned.digest, *sources)
+        return await self._check(name, image, platform)
+
+    async def _check(self, name: str, image: ImageRecord, platform: Platform) -> ImageRecord:
+        if rank(platform, image.config.platform) is None:
+            own = image.config.platform
+            await self._site.note(f"[Warning] {name} is for {own}, and not for {platform}")
+        return image
+
+    async def _fetch_layout(self, link: str, platform: Platform) -> ImageRecord:
+        """`FOLDER`, `FOLDER:TAG`, `FOLDER@DIGEST`, or both behind it."""
+        link, _, digest = link.partition("@")
+        folder, colon, tag = link.rpartition(":")
+        if not colon or "/" in tag:
+            folder, tag = link, ""
+        store = self._request.open_store(folder, is_image=True)
+        target = await store.find(digest, tag or "latest")
+        return await self._images.fetch_for(platform, target.digest, store)
+
+    # Folders.
+
+    async def _bring(self, name: str, link: str) -> Path:
+        place = self._place / str(len(self._folders))
+        place.mkdir(parents=True)
+        place.chmod(0o755)
+        if not link.startswith(LOCAL):
+            if await self._site.hands.call(work.fetch_context, link, str(place)) is not None:
+                raise BuildError(f"--build-context {name}={link}: it is neither a tar nor in Git")
+        elif self._request.ask_folder is None:
+            await self._site.hands.call(work.copy_context, link.removeprefix(LOCAL), str(place))
+        else:
+            archive = place.with_suffix(".tar")
+            await _write(archive, self._request.ask_folder(link.removeprefix(LOCAL)))
+            await self._site.hands.call(work.open_archive, str(archive), str(place))
+        return place
+
+    async def _pack(self, folder: Path, platform: Platform) -> ImageRecord:
+        """Make an image of one layer of all that is in *folder*."""
+        file = str(self._site.new_layer())
+        place = folder.with_name(f"{folder.name}.root")
+        empty = folder.with_name(f"{folder.name}.empty")
+        for path in (place, empty):
+            path.mkdir(exist_ok=True)
+        disk = Stored(layers=(str(empty),), place=str(place), upper=f"{place}.upper")
+        all_of_it = Transfer(origin=Folder(str(folder)), sources=(".",), target="/")
+        packed = await self._site.hands.call(work.copy, (all_of_it,), disk, file, None)
+        if packed is None:
+            return draft_of((), (), platform.architecture)
+        self._site.hold(packed.layer.digest)
+        await self._images.take_layer(Path(packed.path), packed.layer.digest)
+        return draft_of((packed.layer,), (packed.diff_id,), platform.architecture)
+
+
+async def _write(path: Path, pieces: AsyncIterable[bytes]) -> None:
+    async with await trio.open_file(path, "wb") as file:
+        async for piece in pieces:
+            await file.write(piece)
+
+
+def plain_name(name: str) -> str:
+    """Return what all names of one image have in common: `alpine` for alpine:latest."""
+    try:
+        return parse_reference(name).familiar.removesuffix(":latest")
+    except BadReference:
+        return name.lower()
+
+
+def can_run(host: Platform, platform: Platform) -> bool:
+    """Whether programs for *platform* run here, if need be with an emulator.
+
+    It has to be one that the kernel keeps open (flag F): containers do not see the host's files.
+    """
+    if rank(host, platform) is not None:
+        return True
+    name = QEMU.get(platform.architecture, platform.architecture)
+    try:
+        said = (EMULATORS / f"qemu-{name}").read_text().splitlines()
+    except OSError:
+        return False
+    return "enabled" in said and any(
+        line.startswith("flags:") and "F" in line.removeprefix("flags:") for line in said
+    )

@@ -1,0 +1,152 @@
+"""Build contexts that stay from one build to the next, so that a client sends what has changed.
+
+Sync: call it in a worker thread. A client first lists its files, each with all that stat(2) says of
+a change, and is told which of them to send.
+
+    build/contexts/KEY/files      the context of a folder's last build
+    build/contexts/KEY/listing    what the client said of it: path, NUL, attributes, NUL, …
+    build/contexts/KEY/digests    what its files hold, so that they are read once (work.py)
+    build/contexts/new-TOKEN/     the same while a build has it, or is about to
+
+Of two builds of one folder at the same time the second one is sent everything again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import secrets
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, parent_of
+from swarmlet.build.errors import BuildError
+from swarmlet.files.trees import remove_tree
+
+#: Folders whose contexts are kept, those built last.
+KEPT_MAX = 8
+#: Bytes of one that is kept: it takes its place on the disk a second time.
+BYTES_MAX = 1 << 30
+#: Seconds for a client to begin the build that it has listed files for.
+PATIENCE = 600.0
+NEW = "new-"
+#: What the attributes of a folder begin with: the kind in its mode, in octal digits.
+FOLDER = b"4"
+
+
+class Contexts:
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._keys: dict[str, str] = {}  # by token
+        self._staging = threading.Lock()
+        self._large: set[str] = set()  # tokens of contexts that are not kept
+
+    def stage(self, name: str, listing: bytes) -> tuple[str, list[int]]:
+        """Make the context that the client calls *name* ready for what it has now.
+
+        The attributes of a file begin with its kind and its size. Returns a token for take(), and
+        the numbers of the files that have to be sent. Raises ValueError.
+        """
+        now = _read(listing)
+        size = sum(int(how.split(b" ")[1]) for how in now.values())
+        with self._staging:
+            return self._stage(name, listing, now, size)
+
+    def _stage(
+        self, name: str, listing: bytes, now: dict[bytes, bytes], size: int
+    ) -> tuple[str, list[int]]:
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._forget_old()
+        token, key = secrets.token_hex(16), hashlib.sha256(name.encode()).hexdigest()[:32]
+        place = self._place(token)
+        try:
+            (self._folder / key).rename(place)
+            before = _read((place / "listing").read_bytes())
+        except FileNotFoundError:
+            remove_tree(place)
+            (place / "files").mkdir(parents=True)
+            before = {}
+        _remove_changed(place / "files", before, now)
+        (place / "listing").write_bytes(listing)
+        os.utime(place)
+        self._keys[token] = key
+        if size > BYTES_MAX:
+            self._large.add(token)
+        changed = [n for n, (path, how) in enumerate(now.items()) if before.get(path) != how]
+        return token, changed
+
+    def take(self, token: str, target: Path) -> None:
+        """Move the files to the empty folder *target*. Raises BuildError."""
+        if token not in self._keys:
+            raise BuildError("the files that were listed for this build are gone: build again")
+        (self._place(token) / "files").rename(target)
+        target.chmod(0o755)
+
+    def digests(self, token: str) -> str:
+        """Return the path of that file."""
+        return str(self._place(token) / "digests")
+
+    def give_back(self, token: str, source: Path) -> None:
+        """Keep the files for the next build, unless they are too large."""
+        if token in self._large:
+            self.drop(token)
+            return
+        place, kept = self._place(token), self._folder / self._keys.pop(token)
+        source.rename(place / "files")
+        os.utime(place)
+        if kept.exists():  # of a build that went on at the same time
+            remove_tree(kept)
+        place.rename(kept)
+
+    def drop(self, token: str) -> None:
+        """Forget what take() has given: not all of it came."""
+        self._keys.pop(token, None)
+        self._large.discard(token)
+        remove_tree(self._place(token))
+
+    def remove_all(self) -> list[Path]:
+        """Take all that no build has out of use, and return it."""
+        if not self._folder.is_dir():
+            return []
+        return [path for path in self._folder.iterdir() if not path.name.startswith(NEW)]
+
+    def _place(self, token: str) -> Path:
+        return self._folder / f"{NEW}{token}"
+
+    def _forget_old(self) -> None:
+        kept = []
+        for path in self._folder.iterdir():
+            at = path.stat().st_mtime
+            token = path.name.removeprefix(NEW)
+            if token == path.name:
+                kept.append((at, path))
+            elif token not in self._keys or (
+                at < time.time() - PATIENCE and (path / "files").exists()
+            ):
+                self.drop(token)
+        for _, path in sorted(kept, reverse=True)[KEPT_MAX - 1 :]:
+            remove_tree(path)
+
+
+def _read(listing: bytes) -> dict[bytes, bytes]:
+    fields = listing.split(b"\0")
+    return dict(zip(fields[:-1:2], fields[1::2], strict=True))
+
+
+def _remove_changed(files: Path, before: dict[bytes, bytes], now: dict[bytes, bytes]) -> None:
+    """Remove what is gone or another file now; a folder that stays one keeps what is in it."""
+    root = os.open(files, PATH_DIRECTORY)
+    try:
+        for path in sorted(before, reverse=True):  # what is in a folder comes before it
+            was, is_now = before[path], now.get(path, b"")
+            if was == is_now or (was.startswith(FOLDER) and is_now.startswith(FOLDER)):
+                continue
+            with suppress(FileNotFoundError), parent_of(root, os.fsdecode(path)) as (folder, name):
+                if was.startswith(FOLDER):
+                    os.rmdir(name, dir_fd=folder)
+                else:
+                    os.unlink(name, dir_fd=folder)
+    finally:
+        os.close(root)

@@ -1,0 +1,62 @@
+"""What a stage is between two of its steps. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from swarmlet.build.evaluation import Step
+from swarmlet.images.builds import Done, chain_of
+from swarmlet.images.catalog import ImageRecord
+from swarmlet.images.config import History
+from swarmlet.images.manifest import Descriptor
+from swarmlet.images.reference import Digest
+from swarmlet.quickclass import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """What a stage is after some of its steps."""
+
+    layers: tuple[Descriptor, ...] = ()
+    diff_ids: tuple[Digest, ...] = ()
+    history: tuple[History, ...] = ()
+    created: str = ""
+    #: How many steps only said something before the first that did something; None after that one.
+    said: int | None = 0
+
+    @property
+    def chain(self) -> Digest | None:
+        return chain_of(self.diff_ids)
+
+    def fits(self, done: Done) -> bool:
+        """Whether *done* was done on this, and not on what the same steps came to another time."""
+        if done.diff_id is None:
+            return done.chain == self.chain
+        # COPY --link stands on nothing.
+        return done.chain in (chain_of((*self.diff_ids, done.diff_id)), done.diff_id)
+
+    def after(self, step: Step, done: Done | None) -> Snapshot:
+        """*done* is None for a step that only says something: it is as old as the one before.
+
+        Before the first one that did something it is as old as that: a base may be years old.
+        """
+        created = done.created if done is not None else self.created
+        has_layer = done is not None and done.layer is not None
+        entry = History(created, step.created_by, empty_layer=not has_layer)
+        history, said = self.history, self.said
+        if said is not None and done is not None:
+            before = len(history) - said
+            news = (replace(earlier, created=created) for earlier in history[before:])
+            history, said = (*history[:before], *news), None
+        elif said is not None:
+            said += 1
+        after = replace(self, history=(*history, entry), created=created, said=said)
+        if done is None or done.layer is None or done.diff_id is None:
+            return after
+        layers, diff_ids = (*self.layers, done.layer), (*self.diff_ids, done.diff_id)
+        return replace(after, layers=layers, diff_ids=diff_ids)
+
+
+def snapshot_of(image: ImageRecord) -> Snapshot:
+    config = image.config
+    return Snapshot(image.manifest.layers, config.diff_ids, config.history, config.created)

@@ -1,0 +1,110 @@
+"""`swarmlet apply`: manifests of Kubernetes as services."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+from swarmlet.cli.app import App, Failure, Misuse, progress
+from swarmlet.cli.declare import command, option, pass_app, refused_option
+from swarmlet.cli.deploying import (
+    Deployment,
+    deploy_options,
+    earlier_of,
+    look_around,
+    show_changes,
+    survey,
+)
+from swarmlet.cli.payloads import read_content
+from swarmlet.ingress.routes import LABEL as ROUTES
+from swarmlet.stack.manifests import read_manifests
+from swarmlet.stack.tree import Finding, Findings, Unreadable
+from swarmlet.stack.yamltext import read_documents
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+KINDS = (".yaml", ".yml", ".json")
+
+
+@command()
+@option(
+    "-f",
+    "--filename",
+    "paths",
+    metavar="FILE|FOLDER|-",
+    multiple=True,
+    help="Manifests to apply; - is standard input.",
+)
+@option("-R", "--recursive", is_flag=True, help="Also read the folders in FOLDER.")
+@option("-n", "--namespace", default="default", help="Namespace of objects that do not name one.")
+@option("--plan", is_flag=True, help="Only show what would change.")
+@option(
+    "--prune",
+    is_flag=True,
+    help="Remove services and others of the namespaces that the files no longer have.",
+)
+@deploy_options
+@refused_option("-k", "--kustomize", reason="write `kustomize build FOLDER | swarmlet apply -f -`")
+@pass_app
+def apply(
+    app: App,
+    paths: tuple[str, ...],
+    recursive: bool,
+    namespace: str,
+    plan: bool,
+    prune: bool,
+    **options: Any,
+) -> None:
+    """Create services from manifests of Kubernetes, or update them. Each namespace is a stack.
+
+    swarmlet apply -f deployment.yaml
+    """
+    if not paths:
+        raise Misuse("name the manifests: -f FILE, -f FOLDER, or -f - for standard input")
+    findings = Findings()
+    documents: list[Any] = []
+    for path in _files(paths, recursive):
+        try:
+            documents += read_documents(read_content(path), path)
+        except Unreadable as exc:
+            findings.add(exc.finding)
+    earlier = earlier_of(look_around(app))
+    stacks = read_manifests(documents, findings, namespace, earlier)
+    if findings.refusals:
+        raise Failure("\n".join(map(str, findings.refusals)))
+    for stack in stacks:
+        wanted, changes = survey(app, stack, prune)
+        if plan:
+            show_changes(changes)
+        else:
+            Deployment(app, wanted, changes, {**options, "no_build": True}).run()
+            if changes and any(ROUTES in spec["Labels"] for spec in wanted.services.values()):
+                progress("The hosts of an Ingress answer while `swarmlet ingress serve` runs.")
+    _tell_left_out(findings.remarks)
+
+
+def _files(paths: Iterable[str], recursive: bool) -> Iterator[str]:
+    for path in paths:
+        if path.startswith(("http://", "https://")):
+            raise Failure(f"{path}: fetch it first: `curl -L {path} | swarmlet apply -f -`")
+        if not os.path.isdir(path):
+            yield path
+            continue
+        found = False
+        for folder, folders, names in os.walk(path):
+            folders.sort()
+            for name in sorted(names):
+                if name.endswith(KINDS):
+                    found = True
+                    yield os.path.join(folder, name)
+            if not recursive:
+                break
+        if not found:
+            raise Failure(f"{path}: there is no file that ends with {', '.join(KINDS)}")
+
+
+def _tell_left_out(remarks: Iterable[Finding]) -> None:
+    lines = [f"  {remark}" for remark in remarks]
+    if lines:
+        progress("\n".join(["Left out of the files:", *lines]))

@@ -1,0 +1,309 @@
+"""Makes the swarm have what a stack says: the changes that stackplan.py finds, in their order."""
+
+from __future__ import annotations
+
+import copy
+import secrets
+import sys
+import tempfile
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from swarmlet.api.client import Refused
+from swarmlet.cli.app import App, Failure, emit, progress
+from swarmlet.cli.base import for_each
+from swarmlet.cli.declare import Choice, Option, add_options
+from swarmlet.cli.stackplan import (
+    CREATE,
+    KEEP,
+    REMOVE,
+    UPDATE,
+    Change,
+    Present,
+    find_changes,
+    image_update,
+    renamed,
+    service_update,
+)
+from swarmlet.fields.errors import SpecError
+from swarmlet.stack.companions import all_containers, references
+from swarmlet.stack.compose import Stack, in_order
+from swarmlet.stack.naming import latest, next_name
+from swarmlet.stack.payloads import Earlier, read_earlier
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+DONE = {CREATE: "Created", UPDATE: "Updated", REMOVE: "Removed"}
+#: depends_on: conditions for which the other service has to be there and well first.
+WAITED = ("service_healthy", "service_completed_successfully")
+
+#: What a Deployment is told by flags.
+deploy_options = add_options(
+    Option(
+        "--resolve-image",
+        type=Choice("always", "changed", "never"),
+        default="always",
+        help="When to ask the registry for newer images: always, for changed services, or never.",
+    ),
+    Option(
+        "--with-registry-auth",
+        is_flag=True,
+        help="Let the nodes use your `swarmlet login` to pull the images.",
+    ),
+    Option("-d", "--detach", is_flag=True, help="Do not wait until all tasks run."),
+    Option("-q", "--quiet", is_flag=True, help="Show no progress."),
+)
+
+
+def look_around(app: App) -> Present:
+    get = app.client.get
+    return Present(
+        # Of the networks of this node, those that services may name as well.
+        network={
+            row["Name"]: row
+            for row in get("/networks", asked="true")
+            if row["Scope"] == "swarm" or row["Name"] in ("host", "none")
+        },
+        secret={row["Spec"]["Name"]: row for row in get("/secrets")},
+        config={row["Spec"]["Name"]: row for row in get("/configs")},
+        service={row["Spec"]["Name"]: row for row in get("/services")},
+    )
+
+
+def earlier_of(present: Present) -> Earlier:
+    """What earlier manifests of Kubernetes have left."""
+    rows = (
+        sorted(found.values(), key=lambda row: str(row["CreatedAt"]))
+        for found in (present.config, present.secret)
+    )
+    return read_earlier(*rows)
+
+
+def survey(app: App, stack: Stack, prune: bool) -> tuple[Stack, list[Change]]:
+    """The changes, and the stack with the names that secrets and configs have in the swarm."""
+    present = look_around(app)
+    if stack.bound:
+        stack = _kept_here(app, stack)
+    for kind, names in stack.external.items():
+        missing = sorted(set(names) - set(getattr(present, kind)) - {"host", "none", "bridge"})
+        if missing:
+            raise Failure(
+                f"{kind} {missing[0]} is external and not there; create it with "
+                f"`swarmlet {kind} create {missing[0]}`"
+            )
+    for kind in ("secret", "config"):
+        for name, document in getattr(stack, f"{kind}s").items():
+            row = latest(getattr(present, kind), name)
+            if row is None:
+                continue
+            is_same = _has_content(app, kind, row, document)
+            new = row["Spec"]["Name"] if is_same else next_name(row, name)
+            if new != name:
+                stack = renamed(stack, kind, name, new)
+    try:
+        return stack, find_changes(stack, present, prune=prune)
+    except SpecError as exc:
+        raise Failure(str(exc)) from None
+
+
+def _kept_here(app: App, stack: Stack) -> Stack:
+    """Keep services with folders beside the file on this node, which has them.
+
+    As with Compose, those that are missing are made.
+    """
+    node, services = app.client.get("/info")["Swarm"]["NodeID"], dict(stack.services)
+    for name in stack.bound:
+        spec = services[name] = copy.deepcopy(services[name])
+        spec["TaskTemplate"]["Placement"]["Constraints"] = [f"node.id=={node}"]
+        for mount in (m for one in all_containers(spec) for m in one.get("Mounts") or ()):
+            if mount["Type"] == "bind":
+                mount["BindOptions"] = {"CreateMountpoint": True, **mount.get("BindOptions", {})}
+    if len(app.client.get("/nodes")) > 1:
+        names = ", ".join(stack.bound)
+        progress(
+            f"{names}: kept on this node, which has the folders beside the file; use volumes, or "
+            "write deploy.placement.constraints, to have it otherwise"
+        )
+    return replace(stack, services=services)
+
+
+def _has_content(app: App, kind: str, row: Mapping[str, Any], document: Mapping[str, Any]) -> bool:
+    """Whether a secret or config has the wanted content, which of a secret only the daemon knows.
+
+    With the labels that it has nothing is written.
+    """
+    asked = {**document, "Name": row["Spec"]["Name"], "Labels": row["Spec"].get("Labels") or {}}
+    try:
+        app.client.post(f"/{kind}s/{row['ID']}/update", asked, version=row["Version"]["Index"])
+    except Refused as exc:
+        if "cannot be changed" not in str(exc):
+            raise
+        return False
+    return True
+
+
+def show_changes(changes: Iterable[Change]) -> bool:
+    """Print what is not as it is to be; return whether there is anything."""
+    found = [change for change in changes if change.verb != KEEP]
+    for change in found:
+        emit(str(change))
+        for line in change.lines:
+            emit(f"    {line}")
+    if not found:
+        emit("Nothing would change.")
+    return bool(found)
+
+
+class Deployment:
+    def __init__(
+        self, app: App, stack: Stack, changes: Iterable[Change], options: Mapping[str, Any]
+    ) -> None:
+        self._app = app
+        self._stack = stack
+        self._changes = {(change.kind, change.name): change for change in changes}
+        self._options = options
+        self._watched: dict[str, tuple[str, bool]] = {}  # name -> id, and whether it is new
+        self._has_changed = False
+        self._warned: set[str] = set()
+
+    def run(self) -> None:
+        for name, document in self._stack.networks.items():
+            self._create_network(name, document)
+        for kind in ("secret", "config"):
+            for name, document in getattr(self._stack, f"{kind}s").items():
+                self._put_payload(kind, name, document)
+        if not self._options["no_build"]:
+            for document in self._stack.builds.values():
+                self._build(document)
+        for name in in_order(self._stack.waits):
+            self._wait_for_others(name)
+            try:
+                self._put_service(name)
+            except Refused as exc:  # for what only the swarm knows, such as a port that is taken
+                later = "; what came before it is deployed" if self._has_changed else ""
+                raise Failure(f"service {name}: {exc}{later}") from None
+        gone = [change for change in self._changes.values() if change.verb == REMOVE]
+        for change in gone:
+            if change.kind == "service":
+                self._remove(change)
+        if not (self._has_changed or gone) and not self._options["quiet"]:
+            emit(f"Nothing has changed: stack {self._stack.name} is what the file says.")
+        if not self._options["detach"]:
+            for_each(tuple(self._watched), self._watch)
+        # Tasks that an update replaces have the old secrets and networks until it is through.
+        for change in gone:
+            if change.kind != "service":
+                self._remove(change)
+
+    def _tell(self, change: Change) -> None:
+        self._has_changed = True
+        if not self._options["quiet"]:
+            emit(f"{DONE[change.verb]} {change.kind} {change.name}")
+            sys.stdout.flush()
+
+    def _create_network(self, name: str, document: Mapping[str, Any]) -> None:
+        change = self._changes["network", name]
+        if change.verb == UPDATE:
+            raise Failure(
+                f"network {name} is there with other settings ({change.lines[0]}), and a network "
+                f"cannot be changed; remove the stack first: `swarmlet stack rm {self._stack.name}`"
+            )
+        if change.verb == CREATE:
+            self._app.client.post("/networks/create", document)
+            self._tell(change)
+
+    def _put_payload(self, kind: str, name: str, document: dict[str, Any]) -> None:
+        change, client = self._changes[kind, name], self._app.client
+        if change.verb == CREATE:
+            client.post(f"/{kind}s/create", document)
+            self._tell(change)
+            return
+        if change.verb == UPDATE:
+            current = client.get(f"/{kind}s/{name}")
+            version = current["Version"]["Index"]
+            client.post(f"/{kind}s/{current['ID']}/update", document, version=version)
+            self._tell(change)
+
+    def _build(self, document: dict[str, Any]) -> None:
+        from swarmlet.cli.build import build
+
+        quiet = self._options["quiet"]
+        given = {one.name: one.default for one in build.options} | document
+        given |= {"quiet": quiet, "look": "quiet" if quiet else "auto"}
+        with tempfile.NamedTemporaryFile("w", prefix="Dockerfile.", encoding="utf-8") as file:
+            if text := given.pop("inline"):
+                file.write(text)
+                file.flush()
+                given["dockerfile"] = file.name
+            build.act(self._app, **given)
+
+    def _put_service(self, name: str) -> None:
+        spec, client = self._stack.services[name], self._app.client
+        change = self._changes["service", name]
+        container = spec["TaskTemplate"]["ContainerSpec"]
+        for kind, reference in references(spec):
+            found = client.get(f"/{kind.lower()}s/{reference[f'{kind}Name']}")
+            reference[f"{kind}ID"] = found["ID"]
+        headers = {"Swarmlet-Request": secrets.token_hex(16)}
+        if self._options["with_registry_auth"]:
+            from swarmlet.cli.logins import auth_header
+
+            headers |= auth_header(container["Image"])
+        resolve = self._options["resolve_image"]
+        # No registry knows an image that was built here.
+        is_ours = resolve == "never" or name in self._stack.builds
+        query: dict[str, Any] = {"queryRegistry": "false" if is_ours else None}
+        if change.verb == CREATE:
+            answer = client.call("POST", "/services/create", spec, query=query, headers=headers)
+            self._watched[name] = (answer["ID"], True)
+            self._tell(change)
+        elif change.verb == UPDATE or resolve == "always" or name in self._stack.builds:
+            current = client.get(f"/services/{name}")
+            asks = resolve == "always" or name in self._stack.builds
+            if change.verb == KEEP:
+                body = image_update(spec, current)
+            else:
+                body = service_update(spec, current, resolves=asks)
+            query["version"] = current["Version"]["Index"]
+            path = f"/services/{current['ID']}/update"
+            answer = client.call("POST", path, body, query=query, headers=headers) or {}
+            after = client.get(f"/services/{name}")
+            if after["Spec"] != current["Spec"]:
+                self._watched[name] = (current["ID"], False)
+                self._tell(Change("service", name, UPDATE))
+        else:
+            return
+        for warning in answer.get("Warnings") or ():
+            if warning not in self._warned:  # of one image by several services
+                progress(warning)
+                self._warned.add(warning)
+
+    def _wait_for_others(self, name: str) -> None:
+        """By depends_on, before a service starts for the first time."""
+        if self._changes["service", name].verb != CREATE or self._options["detach"]:
+            return
+        for other, condition in self._stack.waits[name].items():
+            if condition in WAITED and other in self._watched:
+                self._watch(other)
+
+    def _watch(self, name: str) -> None:
+        from swarmlet.cli.watching import watch_service
+
+        id_, fresh = self._watched.pop(name)
+        mode = self._stack.services[name]["Mode"]
+        if fresh and mode == {"Replicated": {"Replicas": 0}}:
+            return  # it has no tasks to wait for
+        if not self._options["quiet"]:
+            print(f"Service {name}:", flush=True)
+        watch_service(self._app.client, id_, name, quiet=self._options["quiet"], fresh=fresh)
+
+    def _remove(self, change: Change) -> None:
+        try:
+            self._app.client.delete(f"/{change.kind}s/{change.name}")
+        except Refused as exc:
+            if change.kind == "service":
+                raise
+            progress(f"{change.kind} {change.name} stays for now: {exc}")
+            return
+        self._tell(change)

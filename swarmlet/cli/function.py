@@ -1,0 +1,276 @@
+"""`swarmlet function`: the gateway, and what `faas-cli` does with it."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from swarmlet.cli.app import App, Failure, emit
+from swarmlet.cli.base import for_each, format_option, quiet_option, read_password
+from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
+from swarmlet.cli.output import show
+from swarmlet.cli.parsing import parse_duration, parse_pair
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from typing import Any
+
+GATEWAY = "http://127.0.0.1:8080"
+PORT = 8080
+#: A first call may have to wait for an image.
+ANSWER_SECONDS = 600.0
+COLUMNS = (
+    ("NAME", "Name"),
+    ("IMAGE", "Image"),
+    ("INVOCATIONS", "Invocations"),
+    ("REPLICAS", "Replicas"),
+)
+
+_gateway = option(
+    "-g", "--gateway", default="", metavar="URL", help=f"Address of the gateway ({GATEWAY})."
+)
+_password = option(
+    "--password-file", default="", metavar="PATH", help="File with the gateway's password."
+)
+
+
+@command()
+@option("--listen", default="127.0.0.1:8080", help="Address and port to listen on.")
+@option(
+    "--timeout",
+    type=Parsed(parse_duration, "duration"),
+    default="60s",
+    help="Longest time that a call may take.",
+)
+@option(
+    "--password-file",
+    default="",
+    metavar="PATH",
+    help="File with the password of the user admin, for all but calls of functions.",
+)
+@pass_app
+def serve(app: App, listen: str, timeout: int | str, password_file: str) -> None:
+    """Serve functions over HTTP, for `faas-cli` and for callers, until SIGTERM.
+
+    Runs on a manager, and may run on several.
+
+    swarmlet function serve --listen 10.0.0.5:8080 --password-file /etc/swarmlet/functions
+    """
+    from swarmlet.functions.serving import run
+
+    seconds = (parse_duration(timeout) if isinstance(timeout, str) else timeout) / 1e9
+    run(app.host, listen, seconds, _read_password(password_file))
+
+
+@command(options_first=True)
+@option("--image", required=True, help="Image of the function, or a file NAME.wasm.")
+@option("--env-process", default="", help="What the image's watchdog runs for each call.")
+@option("-e", "--env", "env", type=Parsed(parse_pair, "key=value"), multiple=True, help="Variable.")
+@option(
+    "-l",
+    "--label",
+    "labels",
+    type=Parsed(parse_pair, "key=value"),
+    multiple=True,
+    help="Label, such as com.openfaas.scale.zero=true.",
+)
+@option("--secret", "secrets", multiple=True, help="Secret that the function may read.")
+@option("--constraint", "constraints", multiple=True, help="Condition for the nodes it runs on.")
+@option("--network", default="", help="Network of the swarm that it is on.")
+@_gateway
+@_password
+@argument("name")
+@pass_app
+def deploy(app: App, name: str, image: str, **options: Any) -> None:
+    """Create a function, or replace it.
+
+    swarmlet function deploy --image functions/nodeinfo nodeinfo
+    """
+    if image.endswith(".wasm"):
+        from swarmlet.cli.modules import image_of
+
+        image = image_of(app, image)
+    document = {
+        "service": name,
+        "image": image,
+        "envProcess": options["env_process"],
+        "envVars": dict(options["env"]),
+        "labels": dict(options["labels"]),
+        "secrets": list(options["secrets"]),
+        "constraints": list(options["constraints"]),
+        "network": options["network"],
+    }
+    gateway = _Gateway(options)
+    gateway.ask("POST", "/system/functions", document)
+    emit(f"{gateway.url}/function/{name}")
+
+
+@command()
+@quiet_option
+@format_option
+@_gateway
+@_password
+def ls(quiet: bool, format_: str, **options: Any) -> None:
+    """List functions.
+
+    swarmlet function ls --format json
+    """
+    rows = [
+        {
+            "Name": function["name"],
+            "Image": function["image"],
+            "Invocations": str(function["invocationCount"]),
+            "Replicas": f"{function['availableReplicas']}/{function['replicas']}",
+        }
+        for function in _Gateway(options).ask("GET", "/system/functions")
+    ]
+    show(rows, COLUMNS, format_, quiet=quiet, key="Name")
+
+
+@command()
+@option("--async", "later", is_flag=True, help="Do not wait for the answer.")
+@option("--callback", default="", metavar="URL", help="With --async: where the answer is sent.")
+@option("-q", "--query", multiple=True, help="Part of the query, key=value.")
+@option("-H", "--header", "headers", multiple=True, help="Header, such as 'Accept: text/plain'.")
+@_gateway
+@argument("name")
+def invoke(
+    name: str,
+    later: bool,
+    callback: str,
+    query: tuple[str, ...],
+    headers: tuple[str, ...],
+    **options: Any,
+) -> None:
+    """Call a function with standard input as the body, and print its answer.
+
+    swarmlet function invoke figlet < hello.txt
+    """
+    from urllib.parse import quote, urlencode
+
+    body = b"" if sys.stdin.isatty() else sys.stdin.buffer.read()
+    given = [header.partition(":") for header in headers]
+    sent = {key.strip(): value.strip() for key, _, value in given}
+    if callback:
+        sent["X-Callback-Url"] = callback
+    words = urlencode([part.partition("=")[::2] for part in query])
+    kind = "async-function" if later or callback else "function"
+    target = f"/{kind}/{quote(name, safe='')}{'?' if words else ''}{words}"
+    for piece in _Gateway(options).stream("POST", target, body, sent):
+        sys.stdout.buffer.write(piece)
+        sys.stdout.buffer.flush()
+
+
+@command()
+@option("-f", "--follow", is_flag=True, help="Follow the log.")
+@option("-n", "--tail", default="", help="Number of lines to show from the end.")
+@option("--since", default="", help="Show what came after a time, 2026-01-02T13:23:37Z.")
+@_gateway
+@_password
+@argument("name")
+def logs(name: str, follow: bool, tail: str, since: str, **options: Any) -> None:
+    """Show what a function has written.
+
+    swarmlet function logs --follow figlet
+    """
+    import json
+    from urllib.parse import urlencode
+
+    query = urlencode({"name": name, "follow": int(follow), "tail": tail, "since": since})
+    rest = b""
+    for piece in _Gateway(options).stream("GET", f"/system/logs?{query}"):
+        *lines, rest = (rest + piece).split(b"\n")
+        for line in lines:
+            entry = json.loads(line)
+            emit(f"{entry['timestamp']} {entry['instance'][:12]} {entry['text']}")
+
+
+@command()
+@_gateway
+@_password
+@argument("names", nargs=-1, required=True)
+def rm(names: tuple[str, ...], **options: Any) -> None:
+    """Remove functions.
+
+    swarmlet function rm figlet nodeinfo
+    """
+    gateway = _Gateway(options)
+
+    def remove(name: str) -> None:
+        gateway.ask("DELETE", "/system/functions", {"functionName": name})
+        emit(name)
+
+    for_each(names, remove)
+
+
+class _Gateway:
+    """The gateway that the options name."""
+
+    def __init__(self, options: Mapping[str, Any]) -> None:
+        given = options["gateway"] or os.environ.get("OPENFAAS_URL", "") or GATEWAY
+        self.url = given.rstrip("/")
+        if "://" not in self.url:
+            self.url = f"http://{self.url}"
+        self._headers = {}
+        if password := _read_password(options.get("password_file", "")):
+            from base64 import b64encode
+
+            word = b64encode(f"admin:{password}".encode()).decode()
+            self._headers["Authorization"] = f"Basic {word}"
+
+    def ask(self, method: str, target: str, document: Any = None) -> Any:
+        """Return the answer's JSON, if it has any. Raises Failure."""
+        import json
+
+        body = b"" if document is None else json.dumps(document).encode()
+        text = b"".join(self.stream(method, target, body, {"Content-Type": "application/json"}))
+        return json.loads(text) if text else None
+
+    def stream(
+        self, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] | None = None
+    ) -> Iterator[bytes]:
+        """Yield the answer's body as it comes. Raises Failure."""
+        import http.client
+        from urllib.parse import urlsplit
+
+        try:
+            parts = urlsplit(self.url)
+            secured = parts.scheme == "https"
+            kind = http.client.HTTPSConnection if secured else http.client.HTTPConnection
+            port = parts.port or (443 if secured else 80)
+            connection = kind(parts.hostname or "", port, timeout=ANSWER_SECONDS)
+            connection.request(
+                method, parts.path + target, body, {**self._headers, **(headers or {})}
+            )
+            answer = connection.getresponse()
+        except (OSError, ValueError, http.client.HTTPException) as exc:
+            advice = "start it with `swarmlet function serve`, or name another with --gateway"
+            raise Failure(f"no gateway answers at {self.url} ({exc}); {advice}") from None
+        if answer.status >= 400:
+            reason = answer.read().decode(errors="replace").strip()
+            if answer.status == 401:
+                reason = "the gateway wants its password, or another one: --password-file PATH"
+            raise Failure(reason or f"the gateway answered with status {answer.status}")
+        while True:
+            try:
+                piece = answer.read1(64 * 1024)
+            except (OSError, http.client.HTTPException):
+                text = "the answer broke off: it took too long, or what sent it ended"
+                raise Failure(f"{text}; the gateway's log says which") from None
+            if not piece:
+                return
+            yield piece
+
+
+def _read_password(path: str) -> str:
+    if not path:
+        return ""
+    try:
+        with open(path, "rb") as file:
+            password = read_password(file, f"--password-file {path}").strip()
+    except OSError as exc:
+        raise Failure(f"--password-file {path}: {exc}") from None
+    if not password:
+        raise Failure(f"--password-file {path}: is empty")
+    return password

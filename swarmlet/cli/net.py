@@ -1,0 +1,92 @@
+"""`swarmlet net`: check | exposed: whether networks work, and what the world can reach."""
+
+from __future__ import annotations
+
+from swarmlet.cli.app import App, Failure, progress
+from swarmlet.cli.base import format_option
+from swarmlet.cli.declare import argument, command, pass_app
+from swarmlet.cli.output import show
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+FAULTS = (
+    ("FROM", "From"),
+    ("NETWORK", "Network"),
+    ("TO", "To"),
+    ("ENDS AT", "Hop"),
+    ("LIKELY CAUSE", "Advice"),
+)
+EXPOSED = (
+    ("NODE", "Node"),
+    ("PORT", "Port"),
+    ("ADDRESS", "Address"),
+    ("ANSWERS", "Target"),
+    ("RULE", "Rule"),
+)
+
+
+@command()
+@format_option
+@argument("network", required=False)
+@pass_app
+def check(app: App, network: str | None, format_: str) -> None:
+    """Check whether every node reaches all others, and all that is on networks.
+
+    swarmlet net check shop
+
+    It tests the other hosts, each container by address and name, virtual IPs, large packets and
+    published ports: from every node if this one is a manager, else from this node. The exit code is
+    1 if something does not work.
+    """
+    faults = []
+    for name, found in _ask_nodes(app, "check", network=network or None):
+        if not found["Ways"]:
+            progress(f"{name}: nothing to try{f' on network {network}' if network else ''}")
+            continue
+        count = len(found["Faults"])
+        verdict = f"{count} do not work" if count > 1 else "one does not work"
+        progress(f"{name}: {found['Ways']} ways tried, {verdict if count else 'all work'}")
+        faults += [{"From": name, **fault} for fault in found["Faults"]]
+    if faults or format_:
+        show(faults, FAULTS, format_)
+    if faults:
+        raise Failure("not everything works: above is where each way ends")
+
+
+@command()
+@format_option
+@pass_app
+def exposed(app: App, format_: str) -> None:
+    """List the ports by which the world can reach the nodes, and by which rule.
+
+    swarmlet net exposed
+
+    On a manager it lists those of all nodes. A firewall may let less through.
+    """
+    rows = [
+        {**row, "Node": name, "Port": f"{row['Port']}/{row['Protocol']}"}
+        for name, found in _ask_nodes(app, "exposed")
+        for row in found
+    ]
+    show(rows, EXPOSED, format_)
+
+
+def _ask_nodes(app: App, what: str, **query: Any) -> Any:
+    """Yield each node's name with its answer, as they come."""
+    info = app.client.get("/info")
+    if not info["Swarm"].get("ControlAvailable"):
+        yield info["Name"], app.client.get(f"/swarmlet/net/{what}", **query)
+        return
+    from swarmlet.api.client import Refused
+
+    for node in app.client.get("/nodes"):
+        name = node["Description"]["Hostname"]
+        if node["Status"]["State"] != "ready":
+            progress(f"{name}: left out, it is {node['Status']['State']}")
+            continue
+        try:
+            yield name, app.client.get(f"/swarmlet/net/{what}", node=node["ID"], **query)
+        except Refused as exc:
+            progress(f"{name}: not asked: {exc}")

@@ -1,0 +1,153 @@
+"""`swarmlet stack deploy | config | diff`: Compose files as services.
+
+stack_show.py has the commands that only look, and rm.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+from swarmlet.cli.app import App, Failure, Misuse, emit, progress
+from swarmlet.cli.declare import argument, command, option, pass_app, refused_flag
+from swarmlet.cli.deploying import Deployment, deploy_options, show_changes, survey
+from swarmlet.cli.payloads import read_content
+from swarmlet.stack.compose import Stack, write_stack
+from swarmlet.stack.loading import Project, Sources, load
+from swarmlet.stack.tree import Findings, Unreadable, plain
+from swarmlet.stack.variables import escaped
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import TypeVar
+
+    F = TypeVar("F", bound=Callable[..., Any])
+
+#: Where a file is looked for if none is named, as Compose does; then the one that changes it.
+NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+STDIN = "-"
+
+
+def _files_options(function: F) -> F:
+    function = option(
+        "--profile", "profiles", multiple=True, help="Include the services of this profile."
+    )(function)
+    text = "Compose file, or - for standard input (default: compose.yaml in this folder)."
+    return option("-c", "--compose-file", "files", metavar="FILE", multiple=True, help=text)(
+        function
+    )
+
+
+@command()
+@_files_options
+@option("--plan", is_flag=True, help="Only show what would change.")
+@option(
+    "--prune",
+    is_flag=True,
+    help="Remove services, networks, secrets and configs that the file no longer has.",
+)
+@option(
+    "--no-build", is_flag=True, help="Do not build the images of `build:`; use those that exist."
+)
+@deploy_options
+@argument("stack", required=False)
+@pass_app
+def deploy(
+    app: App,
+    stack: str | None,
+    files: tuple[str, ...],
+    profiles: tuple[str, ...],
+    plan: bool,
+    prune: bool,
+    **options: Any,
+) -> None:
+    """Create the services, networks, secrets and configs of a Compose file, or update them.
+
+    swarmlet stack deploy -c compose.yaml shop
+    """
+    wanted, changes = survey(app, _read(stack, files, profiles), prune)
+    if plan:
+        show_changes(changes)
+        return
+    Deployment(app, wanted, changes, options).run()
+
+
+@command()
+@_files_options
+@option("--prune", is_flag=True, help="Show what --prune would remove, too.")
+@argument("stack", required=False)
+@pass_app
+def diff(
+    app: App, stack: str | None, files: tuple[str, ...], profiles: tuple[str, ...], prune: bool
+) -> None:
+    """Show what `stack deploy` would change. The exit code is 1 if there is anything.
+
+    swarmlet stack diff -c compose.yaml shop
+    """
+    if show_changes(survey(app, _read(stack, files, profiles), prune)[1]):
+        raise Failure("")
+
+
+@command()
+@_files_options
+@refused_flag("--skip-interpolation", reason="variables are part of the file; set them")
+def config(files: tuple[str, ...], profiles: tuple[str, ...]) -> None:
+    """Show the Compose files as one, with all variables filled in, or what is wrong with them.
+
+    swarmlet stack config -c compose.yaml -c production.yaml
+    """
+    from swarmlet.stack.yamltext import write_documents
+
+    findings = Findings()
+    project = _load(files, profiles, findings)
+    write_stack(project.name or "stack", project, findings)
+    _tell(findings)
+    document = escaped(plain(project.tree))  # so that it can be deployed
+    emit(write_documents(document).rstrip())
+
+
+def _read(name: str | None, files: tuple[str, ...], profiles: tuple[str, ...]) -> Stack:
+    findings = Findings()
+    project = _load(files, profiles, findings, name or "")
+    if not (name or project.name):
+        raise Misuse("the stack needs a name: give it last, or write `name:` in the file")
+    found = write_stack(name or "", project, findings)
+    _tell(findings)
+    return found
+
+
+def _load(
+    files: tuple[str, ...], profiles: tuple[str, ...], findings: Findings, name: str = ""
+) -> Project:
+    variables = {"COMPOSE_PROJECT_NAME": name} if name else {}
+    sources = Sources(_read_file, {**variables, **os.environ}, os.getcwd())
+    try:
+        return load(files or _find_files(), sources, findings, profiles)
+    except Unreadable as exc:
+        findings.add(exc.finding)
+        _tell(findings)
+        raise AssertionError("what cannot be read is refused") from exc
+
+
+def _find_files() -> tuple[str, ...]:
+    for name in NAMES:
+        if os.path.exists(name):
+            stem, dot, kind = name.rpartition(".")
+            other = f"{stem}.override{dot}{kind}"
+            return (name, other) if os.path.exists(other) else (name,)
+    raise Misuse(f"there is no {NAMES[0]} here; name the file with -c")
+
+
+def _read_file(path: str) -> bytes:
+    if path == STDIN:
+        return read_content(path)
+    with open(path, "rb") as file:
+        return file.read()
+
+
+def _tell(findings: Findings) -> None:
+    """Raises Failure if the file cannot be used."""
+    for remark in findings.remarks:
+        progress(f"{remark}")
+    if findings.refusals:
+        raise Failure("\n".join(map(str, findings.refusals)))

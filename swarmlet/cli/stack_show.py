@@ -1,0 +1,167 @@
+"""`swarmlet stack ls | ps | services | logs | rm`: stacks by Docker's label."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+
+from swarmlet.api.client import Refused
+from swarmlet.cli.app import App, Failure, emit
+from swarmlet.cli.base import (
+    filter_option,
+    filters_query,
+    for_each,
+    format_option,
+    no_trunc_option,
+    quiet_option,
+    tasks_options,
+)
+from swarmlet.cli.declare import argument, command, option, pass_app
+from swarmlet.cli.output import show
+from swarmlet.cli.service_logs import log_options, show_logs
+from swarmlet.cli.service_show import LS_COLUMNS, PS_COLUMNS, service_row, task_rows
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+#: As in swarmlet/stack/naming.py, which is not loaded for a look.
+NAMESPACE = "com.docker.stack.namespace"
+COLUMNS = (("NAME", "Name"), ("SERVICES", "Services"))
+
+
+def _services(app: App, stack: str, filters: Any = (), **query: Any) -> list[Any]:
+    """Raises Failure if the stack is not there."""
+    wanted = filters_query(filters) or {}
+    labels = [*wanted.pop("label", []), f"{NAMESPACE}={stack}"]
+    found: list[Any] = app.client.get("/services", filters={**wanted, "label": labels}, **query)
+    if not found and not filters:
+        raise Failure(f"there is no stack {stack}; `swarmlet stack ls` lists them")
+    return found
+
+
+@command()
+@format_option
+@pass_app
+def ls(app: App, format_: str) -> None:
+    """List stacks.
+
+    swarmlet stack ls
+    """
+    services = app.client.get("/services", filters={"label": [NAMESPACE]})
+    counts = Counter(service["Spec"]["Labels"][NAMESPACE] for service in services)
+    rows = [
+        {"Name": name, "Services": str(count), "Orchestrator": "Swarm"}
+        for name, count in sorted(counts.items())
+    ]
+    show(rows, COLUMNS, format_)
+
+
+@command()
+@filter_option
+@format_option
+@quiet_option
+@no_trunc_option
+@argument("stack")
+@pass_app
+def services(app: App, stack: str, filters: Any, format_: str, quiet: bool, no_trunc: bool) -> None:
+    """List the services of a stack.
+
+    swarmlet stack services shop
+    """
+    found = _services(app, stack, filters, status=True)
+    show([service_row(one, no_trunc) for one in found], LS_COLUMNS, format_, quiet=quiet)
+
+
+@command()
+@tasks_options
+@argument("stack")
+@pass_app
+def ps(
+    app: App,
+    stack: str,
+    filters: Any,
+    format_: str,
+    quiet: bool,
+    no_trunc: bool,
+    no_resolve: bool,
+) -> None:
+    """List the tasks of a stack, their nodes, and why a task does not run.
+
+    swarmlet stack ps shop
+    """
+    ids = [service["ID"] for service in _services(app, stack)]
+    tasks = app.client.get("/tasks", filters={**(filters_query(filters) or {}), "service": ids})
+    rows = task_rows(app, tasks, no_trunc=no_trunc, no_resolve=no_resolve)
+    show(rows, PS_COLUMNS, format_, quiet=quiet)
+
+
+@command()
+@log_options
+@argument("stack")
+@pass_app
+def logs(app: App, stack: str, **options: Any) -> None:
+    """Show the logs of all services of a stack.
+
+    swarmlet stack logs --follow shop
+    """
+
+    refused: list[Refused] = []
+
+    def show_one(service: Any) -> None:
+        path, template = f"/services/{service['ID']}/logs", service["Spec"]["TaskTemplate"]
+        try:
+            show_logs(App(app.host), path, template, **options)
+        except Refused as exc:
+            if not options["part"]:
+                raise
+            refused.append(exc)  # not every service has a container of that name
+
+    found = _services(app, stack)
+    if not options["follow"]:
+        for service in found:
+            show_one(service)
+        if len(refused) == len(found):
+            raise refused[0]
+        return
+    threads = [threading.Thread(target=show_one, args=(one,), daemon=True) for one in found]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+
+@command()
+@option("-d", "--detach", is_flag=True, help="Do not wait until all tasks have stopped.")
+@argument("stacks", metavar="STACK...", nargs=-1, required=True)
+@pass_app
+def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
+    """Remove stacks: their services, networks, secrets and configs. Volumes stay.
+
+    swarmlet stack rm shop
+    """
+
+    def remove(stack: str) -> None:
+        filters = {"label": [f"{NAMESPACE}={stack}"]}
+        found = {
+            kind: app.client.get(f"/{kind}s", filters=filters)
+            for kind in ("service", "secret", "config", "network")
+        }
+        if not any(found.values()):
+            raise Failure(f"there is no stack {stack}; `swarmlet stack ls` lists them")
+        for kind, rows in found.items():
+            for row in rows:
+                id_ = row.get("ID") or row["Id"]
+                app.client.delete(f"/{kind}s/{id_}")
+                emit(f"Removed {kind} {row['Spec']['Name'] if 'Spec' in row else row['Name']}")
+        if not detach:
+            _wait_for_end(app, {row["ID"] for row in found["service"]})
+
+    for_each(stacks, remove)
+
+
+def _wait_for_end(app: App, services: set[str]) -> None:
+    from swarmlet.cli.watching import watch_removal
+
+    for id_ in services:
+        watch_removal(app.client, id_, id_, quiet=True)

@@ -1,0 +1,208 @@
+"""What a stack is to have against what the swarm has: the changes, each with its lines. Pure.
+
+A spec and what the API shows of it differ in what a daemon completes. So both are read as the
+daemon reads them, and what is left is a difference.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import field, replace
+from typing import Any
+
+from swarmlet.api.convert.network import read_network_spec
+from swarmlet.api.convert.service import read_service_spec
+from swarmlet.fields.errors import SpecError
+from swarmlet.model import NAMESPACE
+from swarmlet.model.validation import check_service
+from swarmlet.quickclass import dataclass
+from swarmlet.stack.companions import all_containers, references
+from swarmlet.stack.compose import Stack
+from swarmlet.stack.naming import FIRST_NAME, is_same_image
+from swarmlet.stack.remainder import comparable
+
+Document = dict[str, Any]
+CREATE, UPDATE, REMOVE, KEEP = "create", "update", "remove", "keep"
+KINDS = ("network", "secret", "config", "service")
+SIGNS = {CREATE: "+", UPDATE: "~", REMOVE: "-", KEEP: "="}
+
+
+@dataclass(frozen=True)
+class Present:
+    """What the API lists, each by its name."""
+
+    network: Mapping[str, Document]
+    secret: Mapping[str, Document]
+    config: Mapping[str, Document]
+    service: Mapping[str, Document]
+
+    def of_stack(self, kind: str, stack: str) -> dict[str, Document]:
+        rows: Mapping[str, Document] = getattr(self, kind)
+        return {name: row for name, row in rows.items() if stack_of(row) == stack}
+
+
+@dataclass(frozen=True)
+class Change:
+    kind: str
+    name: str
+    verb: str
+    lines: Sequence[str] = field(default=())
+
+    def __str__(self) -> str:
+        return f"{SIGNS[self.verb]} {self.kind} {self.name}"
+
+
+def stack_of(row: Mapping[str, Any]) -> str:
+    labels = row.get("Spec", row).get("Labels") or {}
+    return str(labels.get(NAMESPACE, ""))
+
+
+def renamed(stack: Stack, kind: str, old: str, new: str) -> Stack:
+    """The stack with another name for a secret or config, also where services name it."""
+    files = dict(getattr(stack, f"{kind}s"))
+    document = files.pop(old)
+    files[new] = {**document, "Name": new, "Labels": {**document["Labels"], FIRST_NAME: old}}
+    services = copy.deepcopy(dict(stack.services))
+    field_ = f"{kind.capitalize()}Name"
+    for spec in services.values():
+        for one, reference in references(spec):
+            if one.lower() == kind and reference[field_] == old:
+                reference[field_] = new
+    if kind == "secret":
+        return replace(stack, services=services, secrets=files)
+    return replace(stack, services=services, configs=files)
+
+
+def find_changes(stack: Stack, present: Present, *, prune: bool) -> list[Change]:
+    """In the order in which they are to be made. Raises SpecError with the API's path."""
+    changes = []
+    for kind in KINDS:
+        there: Mapping[str, Document] = getattr(present, kind)
+        wanted: Mapping[str, Document] = getattr(stack, f"{kind}s")
+        for name, document in wanted.items():
+            if kind == "service":
+                _check(document, present)
+            if name not in there:
+                changes.append(Change(kind, name, CREATE))
+                continue
+            if kind in ("service", "network") and stack_of(there[name]) != stack_of(document):
+                whose = f"not of stack {stack.name}" if stack_of(document) else "of a stack"
+                reason = f"is there already, and {whose}; choose another name"
+                raise SpecError(f"{kind} {name}", reason)
+            lines = list(COMPARED[kind](document, there[name], present))
+            changes.append(Change(kind, name, UPDATE if lines else KEEP, lines))
+    if prune:
+        for kind in reversed(KINDS):
+            wanted = getattr(stack, f"{kind}s")
+            kept = {*wanted, *stack.external.get(kind, ())}
+            gone = sorted(set(present.of_stack(kind, stack.name)) - kept)
+            changes += [Change(kind, name, REMOVE) for name in gone]
+    return changes
+
+
+def _check(spec: Document, present: Present) -> None:
+    """What the daemon would refuse is refused before anything is made."""
+    try:
+        check_service(read_service_spec(named(spec, present)))
+    except SpecError as exc:
+        raise SpecError(f"service {spec['Name']}: {exc.path}", exc.reason) from None
+
+
+def service_update(wanted: Document, current: Document, *, resolves: bool) -> Document:
+    """*wanted*, with what a new deployment does not decide."""
+    spec = copy.deepcopy(wanted)
+    template, before = spec["TaskTemplate"], current["Spec"]["TaskTemplate"]
+    template["ForceUpdate"] = before.get("ForceUpdate", 0)
+    spec.setdefault("Swarmlet", {})  # without it the daemon keeps what the service had
+    if spec["Swarmlet"].get("Autoscale"):
+        spec["Mode"] = current["Spec"]["Mode"]  # the swarm has chosen it since
+    images = [one["Image"] for one in all_containers(current["Spec"])]
+    for container in all_containers(spec) if not resolves else ():
+        found = (image for image in images if is_same_image(container["Image"], image))
+        container["Image"] = next(found, container["Image"])
+    return spec
+
+
+def image_update(wanted: Document, current: Document) -> Document:
+    """The spec that a service has, with the images as *wanted* names them, to be resolved again.
+
+    For a service without a difference: its variables in another order would replace its tasks.
+    """
+    spec: Document = copy.deepcopy(current["Spec"])
+    for container, asked in zip(all_containers(spec), all_containers(wanted), strict=False):
+        container["Image"] = asked["Image"]
+    return spec
+
+
+def _compare_services(wanted: Document, current: Document, present: Present) -> Iterator[str]:
+    if wanted["Mode"].keys() != current["Spec"]["Mode"].keys():
+        name = wanted["Name"]
+        reason = f"a service keeps its mode; remove it first: `swarmlet service rm {name}`"
+        raise SpecError(f"service {name}: deploy.mode", reason)
+    old = comparable(named(current["Spec"], present))
+    new = comparable(named(service_update(wanted, current, resolves=False), present))
+    yield from differences(old, new)
+
+
+def named(spec: Document, present: Present) -> Document:
+    """The spec with names in place of ids, which nobody writes into a file."""
+    ids = {row["Id"]: name for name, row in present.network.items()}
+    spec = copy.deepcopy(spec)
+    for network in spec["TaskTemplate"].get("Networks") or ():
+        network["Target"] = ids.get(network["Target"], network["Target"])
+    for kind, reference in references(spec):
+        reference[f"{kind}ID"] = reference[f"{kind}Name"]
+    return spec
+
+
+def _compare_networks(wanted: Document, current: Document, _: Present) -> Iterator[str]:
+    """What the swarm has chosen itself, a subnet for example, does not count as a difference."""
+    new, options = read_network_spec(wanted), current.get("Options") or {}
+    pairs = {
+        "Internal": (current["Internal"], new.internal),
+        "Attachable": (current["Attachable"], new.attachable),
+        "Options": ({key: options.get(key) for key in new.options}, dict(new.options)),
+    }
+    if new.subnet:
+        configs = (current.get("IPAM") or {}).get("Config") or [{}]
+        pairs["Subnet"] = (configs[0].get("Subnet"), new.subnet)
+    for name, (before, after) in pairs.items():
+        yield from differences(before, after, name)
+
+
+def _compare_payloads(wanted: Document, current: Document, _: Present) -> Iterator[str]:
+    spec = current["Spec"]
+    yield from differences(spec.get("Labels") or {}, wanted["Labels"], "Labels")
+
+
+COMPARED = {
+    "network": _compare_networks,
+    "secret": _compare_payloads,
+    "config": _compare_payloads,
+    "service": _compare_services,
+}
+
+
+def differences(old: Any, new: Any, path: str = "") -> Iterator[str]:
+    """`Path: old -> new`, and of lists what is taken out and put in."""
+    if old == new:
+        return
+    if isinstance(old, Mapping) and isinstance(new, Mapping):
+        for key in dict.fromkeys((*old, *new)):
+            yield from differences(old.get(key), new.get(key), f"{path}.{key}" if path else key)
+    elif isinstance(old or [], list) and isinstance(new or [], list):
+        gone = [one for one in old or () if one not in (new or ())]
+        come = [one for one in new or () if one not in (old or ())]
+        yield from (f"{path}: - {_shown(one)}" for one in gone)
+        yield from (f"{path}: + {_shown(one)}" for one in come)
+        if not gone and not come:
+            yield f"{path}: in another order"
+    else:
+        yield f"{path}: {_shown(old)} -> {_shown(new)}"
+
+
+def _shown(value: Any) -> str:
+    if isinstance(value, Mapping):
+        return " ".join(f"{key}={_shown(one)}" for key, one in value.items())
+    return "(none)" if value in (None, "") else str(value)

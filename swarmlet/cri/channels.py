@@ -1,0 +1,134 @@
+"""Named streams over one connection: SPDY's, or the messages of a WebSocket."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Protocol, TypeAlias
+
+import trio
+
+from swarmlet.api.calls.exchange import RawStream
+from swarmlet.api.calls.websocket import WebSocketStream
+from swarmlet.cri.spdy import BadFrame, Data, Opened, Reset, Session
+
+#: Pieces of input that wait for the program.
+WAITING_MAX = 16
+#: For the client to open a stream that there is something for, and to leave when all is said.
+OPEN_SECONDS, LEAVE_SECONDS = 30.0, 5.0
+GONE = (trio.BrokenResourceError, trio.ClosedResourceError)
+
+#: A channel, what came on it, and whether that was the last.
+Piece: TypeAlias = tuple[str, bytes, bool]
+
+
+class Channels(Protocol):
+    async def receive(self) -> Piece: ...
+
+    async def send(self, name: str, data: bytes) -> None: ...
+
+
+class SpdyConnection:
+    """Streams that the client opens: *take* gets what happens to them, one after the other."""
+
+    def __init__(self, raw: RawStream) -> None:
+        self._raw = raw
+        self._session = Session()
+        self._sending = trio.Lock()
+
+    async def take(self, event: Opened | Data | Reset) -> None:
+        raise NotImplementedError
+
+    async def listen(self) -> None:
+        """Return when the client has gone."""
+        try:
+            while data := await self._raw.receive_some():
+                for event in self._session.feed(data):
+                    await self.take(event)
+                await self._flush()
+        except (*GONE, BadFrame):
+            pass
+
+    async def send_to(self, stream: int, data: bytes, *, is_last: bool = False) -> None:
+        self._session.send(stream, data, is_last=is_last)
+        await self._flush()
+
+    async def _flush(self) -> None:
+        async with self._sending:
+            if data := self._session.take_out():
+                await self._raw.send_all(data)
+
+
+class SpdyChannels(SpdyConnection):
+    """A stream is known by its header `streamtype`."""
+
+    def __init__(self, raw: RawStream) -> None:
+        super().__init__(raw)
+        self._names: dict[int, str] = {}
+        self._opened = trio.Event()
+        self._in, self._out = trio.open_memory_channel[Piece](WAITING_MAX)
+
+    async def run(self, serve: Callable[[], Awaitable[None]]) -> None:
+        """Carry the streams while *serve* runs, and end them."""
+        async with trio.open_nursery() as nursery:
+
+            async def listen() -> None:
+                await self.listen()
+                nursery.cancel_scope.cancel()  # the client has gone
+
+            nursery.start_soon(listen)
+            await serve()
+            for stream in tuple(self._names):
+                await self.send_to(stream, b"", is_last=True)
+            await trio.sleep(LEAVE_SECONDS)
+            nursery.cancel_scope.cancel()
+
+    async def take(self, event: Opened | Data | Reset) -> None:
+        if isinstance(event, Opened):
+            self._names[event.stream] = event.headers.get("streamtype", "")
+            self._opened.set()
+            self._opened = trio.Event()
+            return
+        name = self._names.get(event.stream, "")
+        if name in ("stdin", "resize"):
+            data, is_last = (event.data, event.is_last) if isinstance(event, Data) else (b"", True)
+            await self._in.send((name, data, is_last))
+
+    async def receive(self) -> Piece:
+        return await self._out.receive()
+
+    async def send(self, name: str, data: bytes) -> None:
+        """Send *data* on the stream of that name, once the client has opened it."""
+        with trio.move_on_after(OPEN_SECONDS):
+            while name not in self._names.values():
+                await self._opened.wait()
+            stream = next(number for number, known in self._names.items() if known == name)
+            await self.send_to(stream, data)
+
+
+class WebSocketChannels:
+    """The first byte of a message is the channel's number; in v5 255 closes the one behind it."""
+
+    NAMES = ("stdin", "stdout", "stderr", "error", "resize")
+    CLOSE = 255
+
+    def __init__(self, raw: RawStream) -> None:
+        self._stream = WebSocketStream(raw)
+
+    async def run(self, serve: Callable[[], Awaitable[None]]) -> None:
+        await self.send("stdout", b"")  # so that the client knows that it is connected
+        await serve()
+        await self._stream.send_eof()
+        with trio.move_on_after(LEAVE_SECONDS):
+            while await self._stream.receive_some():
+                pass
+
+    async def receive(self) -> Piece:
+        message = await self._stream.receive_some()
+        if not message:
+            raise trio.ClosedResourceError("the client has gone")
+        if message[0] == self.CLOSE:
+            return self.NAMES[message[1]] if len(message) > 1 else "", b"", True
+        return self.NAMES[message[0]] if message[0] < len(self.NAMES) else "", message[1:], False
+
+    async def send(self, name: str, data: bytes) -> None:
+        await self._stream.send_all(bytes([self.NAMES.index(name)]) + data)

@@ -1,0 +1,76 @@
+"""A command in a container, with its streams and its exit code."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+
+from swarmlet.api.asking import Daemon
+from swarmlet.api.calls.exchange import RawStream
+from swarmlet.docker.multiplexing import STDOUT, FrameReader
+from swarmlet.quickclass import dataclass
+
+Take = Callable[[int, bytes], Awaitable[None]]
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    container: str
+    words: tuple[str, ...]
+    terminal: bool = False
+    stdin: bool = False
+
+
+async def run_command(
+    daemon: Daemon,
+    command: Command,
+    take: Take,
+    feed: Callable[[RawStream, str], Awaitable[None]] | None = None,
+) -> int:
+    """Run *command*, whose output *take* gets, and return its exit code.
+
+    *feed* gets the stream for its input, and its id, which the size of a terminal is set by. If it
+    is cancelled the command is killed. Raises ClientError.
+    """
+    document = {
+        "Cmd": list(command.words),
+        "Tty": command.terminal,
+        "AttachStdin": command.stdin,
+        "AttachStdout": True,
+        "AttachStderr": not command.terminal,
+    }
+    made = await daemon.ask("POST", f"/containers/{command.container}/exec", document)
+    path = f"/exec/{made['Id']}"
+    stream = await daemon.upgrade(f"{path}/start", {"Tty": command.terminal})
+    try:
+        async with trio.open_nursery() as nursery:
+            if feed is not None:
+                nursery.start_soon(feed, stream, made["Id"])
+            await read_output(stream, take, terminal=command.terminal)
+            nursery.cancel_scope.cancel()
+        found = await daemon.ask("GET", f"{path}/json")
+    except trio.Cancelled:
+        with trio.CancelScope(shield=True), trio.move_on_after(5):
+            found = await daemon.ask("GET", f"{path}/json")
+            if found["Running"] and found["Pid"] > 1:
+                with suppress(ProcessLookupError):
+                    os.kill(found["Pid"], signal.SIGKILL)
+        raise
+    finally:
+        await trio.aclose_forcefully(stream)
+    return int(found["ExitCode"] or 0)
+
+
+async def read_output(stream: RawStream, take: Take, *, terminal: bool) -> None:
+    """Give *take* what comes, until the end."""
+    reader = FrameReader()
+    while data := await stream.receive_some():
+        if terminal:
+            await take(STDOUT, data)
+            continue
+        for kind, piece in reader.feed(data):
+            await take(kind, piece)

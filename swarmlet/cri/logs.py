@@ -1,0 +1,150 @@
+"""The logs of containers at the paths that a kubelet names, in the form that it reads.
+
+    2026-10-06T00:17:09.669794202Z stdout F a whole line
+    2026-10-06T00:17:09.669794203Z stderr P the beginning of one
+
+The daemon keeps a log of its own, which these are copied from; so nothing is lost while this
+program is restarted: it goes on behind the last line that it wrote.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from typing import Any
+
+import trio
+
+from swarmlet.api.asking import Daemon
+from swarmlet.api.calls.upstream import Broken
+from swarmlet.api.client import ClientError
+from swarmlet.cri.records import CONTAINER, KIND, is_whole, log_path
+from swarmlet.docker.multiplexing import STDERR, FrameReader, LogPlace
+
+logger = logging.getLogger(__name__)
+
+#: Of the file's end that is read for the time of its last line.
+TAIL_BYTES = 64 * 1024
+#: Seconds in which the rest of a log is written when its container is removed.
+REST_SECONDS = 10.0
+#: From one try to read a log to the next, at first and at most. It may end before its container.
+RETRY_FIRST, RETRY_LAST = 0.01, 1.0
+
+
+class Logs:
+    """Copies each log in a task of its own, in *nursery*."""
+
+    def __init__(self, daemon: Daemon, nursery: trio.Nursery) -> None:
+        self._daemon = daemon
+        self._nursery = nursery
+        self._copies: dict[str, _Copy] = {}
+
+    async def go_on(self) -> None:
+        """Copy the logs of all containers that run, after a restart. Raises ClientError."""
+        filters = {"label": [f"{KIND}={CONTAINER}"]}
+        for row in await self._daemon.ask("GET", "/containers/json", filters=filters):
+            if is_whole(row["Labels"]):
+                self.follow(row["Id"], log_path(row["Labels"]))
+
+    def follow(self, container: str, path: str) -> None:
+        if path and container not in self._copies:
+            self._copies[container] = copy = _Copy(path)
+            self._nursery.start_soon(self._copy, container, copy)
+
+    def reopen(self, container: str) -> None:
+        """The file was moved away: go on in a new one."""
+        if copy := self._copies.get(container):
+            copy.reopen()
+
+    async def finish(self, container: str) -> None:
+        """Return when the log of a container that has ended is copied."""
+        if copy := self._copies.get(container):
+            with trio.move_on_after(REST_SECONDS):
+                await copy.ended.wait()
+
+    async def _copy(self, container: str, copy: _Copy) -> None:
+        try:
+            pause = RETRY_FIRST
+            while True:
+                if await self._copy_once(container, copy):
+                    return
+                await trio.sleep(pause)
+                pause = min(2 * pause, RETRY_LAST)
+        except OSError as exc:
+            logger.error("log not written path=%s reason=%s", copy.path, exc)
+        finally:
+            copy.close()
+            copy.ended.set()
+            self._copies.pop(container, None)
+
+    async def _copy_once(self, container: str, copy: _Copy) -> bool:
+        """Return whether the container has ended, and all is written."""
+        copy.place.resume()
+        options: dict[str, Any] = {
+            "stdout": True,
+            "stderr": True,
+            "timestamps": True,
+            "follow": True,
+        }
+        since = copy.place.time or None
+        reader = FrameReader()
+        path = f"/containers/{container}/logs"
+        try:
+            found = await self._daemon.ask("GET", f"/containers/{container}/json")
+            terminal = found["Config"]["Tty"]
+            async with self._daemon.stream("GET", path, since=since, **options) as upstream:
+                rest = b""
+                while piece := await upstream.receive():
+                    if terminal:
+                        *lines, rest = (rest + piece).splitlines(keepends=True)
+                        if rest.endswith(b"\n"):
+                            lines, rest = [*lines, rest], b""
+                        copy.write([(1, line) for line in lines])
+                    else:
+                        copy.write(reader.feed(piece))
+                if rest:
+                    copy.write([(1, rest)])
+            found = await self._daemon.ask("GET", f"/containers/{container}/json")
+            return not found["State"]["Running"]
+        except ClientError as exc:
+            if getattr(exc, "status", 0) == 404:
+                return True
+            logger.warning("log waits container=%s reason=%s", container[:12], exc)
+        except Broken as exc:
+            logger.warning("log waits container=%s reason=%s", container[:12], exc)
+        return False
+
+
+class _Copy:
+    """The file of one container. Opened again when it was moved away."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        self.ended = trio.Event()
+        self.place = LogPlace()
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        self._file = open(path, "ab+", buffering=0)  # noqa: SIM115 (for as long as it runs)
+        size = self._file.seek(0, os.SEEK_END)
+        self._file.seek(max(0, size - TAIL_BYTES))
+        if size > TAIL_BYTES:
+            self._file.readline()  # the rest of a line, which does not begin with its time
+        for line in self._file.read().split(b"\n")[:-1]:
+            self.place.is_new(line.partition(b" ")[0].decode("ascii", "replace"))
+
+    def reopen(self) -> None:
+        self.close()
+        self._file = open(self.path, "ab", buffering=0)  # noqa: SIM115
+
+    def close(self) -> None:
+        self._file.close()
+
+    def write(self, lines: list[tuple[int, bytes]]) -> None:
+        written = []
+        for stream, line in lines:
+            moment, _, text = line.partition(b" ")
+            if self.place.is_new(moment.decode("ascii", "replace")):
+                name = b"stderr" if stream == STDERR else b"stdout"
+                tag = b"F" if text.endswith(b"\n") else b"P"
+                written.append(b"%b %b %b %b\n" % (moment, name, tag, text.rstrip(b"\n")))
+        if written:
+            self._file.write(b"".join(written))

@@ -1,0 +1,335 @@
+"""Pods and their containers as the daemon's containers, and back. Pure.
+
+The whole configuration that a client gave is kept in a label, as it came: what it has labels,
+annotations and names for is shown to it again as it was.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from typing import Any
+
+from google.protobuf.message import DecodeError
+
+from swarmlet.cri.messages import (
+    LOCALHOST,
+    MESSAGES,
+    NOT_READY,
+    PROPAGATIONS,
+    PROTOCOLS,
+    READY,
+    UNCONFINED,
+    Namespaced,
+    Running,
+)
+from swarmlet.cri.pause import IMAGE
+from swarmlet.fields.errors import SpecError
+
+#: What a container is: `sandbox` or `container`.
+KIND = "com.swarmlet.cri"
+SANDBOX, CONTAINER = "sandbox", "container"
+#: The pod of a container.
+POD = "com.swarmlet.cri.pod"
+#: The configuration, and for a container that of its pod's folder of logs.
+CONFIG, LOGS = "com.swarmlet.cri.config", "com.swarmlet.cri.logs"
+NANOSECONDS = 1_000_000_000
+#: Fields of LinuxContainerResources -> what Docker calls them.
+LIMITS = {
+    "cpu_period": "CpuPeriod",
+    "cpu_quota": "CpuQuota",
+    "cpu_shares": "CpuShares",
+    "memory_limit_in_bytes": "Memory",
+    "memory_swap_limit_in_bytes": "MemorySwap",
+    "oom_score_adj": "OomScoreAdj",
+    "cpuset_cpus": "CpusetCpus",
+    "cpuset_mems": "CpusetMems",
+}
+#: Where waits what a container writes faster than it is copied for the kubelet: 200 MB at most.
+LOG = {"Type": "local", "Config": {"max-size": "20m", "max-file": "10"}}
+#: The exit code of a container that could not be started, as containerd gives it.
+START_FAILED = 128
+
+
+def write_sandbox(config: Any) -> tuple[str, dict[str, Any]]:
+    """Return name and document of the container that keeps the namespaces of a pod.
+
+    Raises SpecError.
+    """
+    meta = _named(config.metadata)
+    security = config.linux.security_context
+    spaces = security.namespace_options
+    on_host = spaces.network == Namespaced.NODE
+    bindings = {}
+    for port in config.port_mappings:
+        if port.host_port and not on_host:
+            key = f"{port.container_port}/{PROTOCOLS[port.protocol]}"
+            bindings[key] = [{"HostIp": port.host_ip, "HostPort": str(port.host_port)}]
+    document = {
+        "Image": IMAGE,
+        "Labels": {KIND: SANDBOX, CONFIG: _pack(config)},
+        "ExposedPorts": {key: {} for key in bindings},
+        "HostConfig": {
+            "NetworkMode": "host" if on_host else "bridge",
+            "UsernsMode": _users_of(spaces),
+            "IpcMode": "host" if spaces.ipc == Namespaced.NODE else "shareable",
+            "PidMode": "host" if spaces.pid == Namespaced.NODE else "",
+            "PortBindings": bindings,
+            "Dns": list(config.dns_config.servers),
+            "DnsSearch": list(config.dns_config.searches),
+            "DnsOptions": list(config.dns_config.options),
+            "Sysctls": dict(config.linux.sysctls),
+            "CgroupParent": config.linux.cgroup_parent,
+            "LogConfig": {"Type": "none"},
+        },
+    }
+    if not on_host:
+        document["Hostname"] = config.hostname
+    return "_".join(("k8s_POD", meta.name, meta.namespace, meta.uid, str(meta.attempt))), document
+
+
+def _named(metadata: Any) -> Any:
+    if not metadata.name:
+        raise SpecError("config.metadata.name", "is missing")
+    return metadata
+
+
+def write_container(pod: str, config: Any, sandbox: Any) -> tuple[str, dict[str, Any]]:
+    """Return name and document of a container in *pod*, which *sandbox* configures.
+
+    Raises SpecError for what it must not silently lack.
+    """
+    meta, of_pod = _named(config.metadata), sandbox.metadata
+    security = config.linux.security_context
+    own = f"container:{pod}"
+    spaces = security.namespace_options
+    labels = {KIND: CONTAINER, POD: pod, CONFIG: _pack(config), LOGS: sandbox.log_directory}
+    host: dict[str, Any] = {
+        "NetworkMode": own,
+        "LogConfig": LOG,
+        "UsernsMode": _users_of(spaces),  # those that the pod's network belongs to
+        "IpcMode": "host" if spaces.ipc == Namespaced.NODE else own,
+        "PidMode": {
+            Namespaced.POD: own,
+            Namespaced.NODE: "host",
+            Namespaced.TARGET: f"container:{spaces.target_id}",
+        }.get(spaces.pid, ""),
+        "Mounts": [_write_mount(mount) for mount in config.mounts],
+        "Devices": [
+            {
+                "PathOnHost": device.host_path,
+                "PathInContainer": device.container_path,
+                "CgroupPermissions": device.permissions,
+            }
+            for device in config.devices
+        ],
+        "Privileged": security.privileged,
+        "ReadonlyRootfs": security.readonly_rootfs,
+        "CapAdd": list(security.capabilities.add_capabilities),
+        "CapDrop": list(security.capabilities.drop_capabilities),
+        "GroupAdd": [str(group) for group in security.supplemental_groups],
+        "SecurityOpt": list(_security_options(security)),
+        "CgroupParent": sandbox.linux.cgroup_parent,
+        **write_resources(config.linux.resources),
+    }
+    for name, paths in (
+        ("MaskedPaths", security.masked_paths),
+        ("ReadonlyPaths", security.readonly_paths),
+    ):
+        if paths and not security.privileged:
+            host[name] = list(paths)
+    document = {
+        "Image": config.image.image,
+        "Labels": labels,
+        "Entrypoint": list(config.command) or None,
+        "Cmd": list(config.args) or None,
+        "WorkingDir": config.working_dir,
+        "Env": [f"{pair.key}={pair.value}" for pair in config.envs],
+        "Tty": config.tty,
+        "OpenStdin": config.stdin,
+        "StdinOnce": config.stdin_once,
+        "User": _user_of(security),
+        "Healthcheck": {"Test": ["NONE"]},  # the kubelet has probes of its own
+        "HostConfig": host,
+    }
+    words = ("k8s", meta.name, of_pod.name, of_pod.namespace, of_pod.uid, str(meta.attempt))
+    return "_".join(words), document
+
+
+def write_resources(resources: Any) -> dict[str, Any]:
+    """Docker's limits: those that are given."""
+    return {name: value for field, name in LIMITS.items() if (value := getattr(resources, field))}
+
+
+def _users_of(spaces: Any) -> str:
+    """Which ids they are on the host the daemon chooses, in place of the kubelet."""
+    own = spaces.HasField("userns_options") and spaces.userns_options.mode == Namespaced.POD
+    return "private" if own else ""
+
+
+def _user_of(security: Any) -> str:
+    user: str = security.run_as_username
+    if security.HasField("run_as_user"):
+        user = str(security.run_as_user.value)
+    if security.HasField("run_as_group"):
+        user = f"{user or 0}:{security.run_as_group.value}"
+    return user
+
+
+def _security_options(security: Any) -> Iterable[str]:
+    if security.no_new_privs:
+        yield "no-new-privileges"
+    if security.privileged:
+        return
+    for name, profile in (("seccomp", security.seccomp), ("apparmor", security.apparmor)):
+        if profile.profile_type == UNCONFINED:
+            yield f"{name}=unconfined"
+        elif profile.profile_type == LOCALHOST:
+            yield f"{name}={profile.localhost_ref}"
+
+
+def _write_mount(mount: Any) -> dict[str, Any]:
+    if mount.image.image:
+        raise SpecError("volumes.image", "images as volumes are not built; copy its files instead")
+    return {
+        "Type": "bind",
+        "Source": mount.host_path,
+        "Target": mount.container_path,
+        "ReadOnly": mount.readonly,
+        "BindOptions": {"Propagation": PROPAGATIONS[mount.propagation], "CreateMountpoint": True},
+    }
+
+
+def _pack(config: Any) -> str:
+    return base64.b64encode(config.SerializeToString()).decode()
+
+
+def is_whole(labels: Mapping[str, str]) -> bool:
+    """Whether the labels are ours, and not written by hand."""
+    try:
+        config_of(labels)
+    except (KeyError, ValueError, DecodeError):
+        return False
+    return labels[KIND] == SANDBOX or POD in labels
+
+
+def config_of(labels: Mapping[str, str]) -> Any:
+    """Return the configuration of a pod, or of a container, from its labels."""
+    kind = "PodSandboxConfig" if labels[KIND] == SANDBOX else "ContainerConfig"
+    return MESSAGES[kind].FromString(base64.b64decode(labels[CONFIG], validate=True))
+
+
+# Back: what the daemon shows of its containers.
+
+
+def moment(text: str) -> int:
+    """Return the nanoseconds since 1970 of a time as Docker writes it; 0 for none."""
+    if not text or text.startswith("0001"):
+        return 0
+    whole, _, rest = text.rstrip("Z").partition(".")
+    seconds = int(datetime.fromisoformat(f"{whole}+00:00").timestamp())
+    return seconds * NANOSECONDS + int(rest.ljust(9, "0")[:9] or 0)
+
+
+def state_of(word: str, error: str = "") -> int:
+    """ContainerState of Docker's word. With an *error* it was to start, and will never."""
+    if word == "created":
+        return Running.EXITED if error else Running.CREATED
+    return Running.RUNNING if word in ("running", "paused", "restarting") else Running.EXITED
+
+
+def read_sandbox(row: Mapping[str, Any]) -> Any:
+    """PodSandbox, of a row of `/containers/json`."""
+    config = config_of(row["Labels"])
+    return MESSAGES["PodSandbox"](
+        id=row["Id"],
+        metadata=config.metadata,
+        state=READY if row["State"] == "running" else NOT_READY,
+        created_at=int(row["Created"] * NANOSECONDS),
+        labels=dict(config.labels),
+        annotations=dict(config.annotations),
+    )
+
+
+def read_sandbox_status(found: Mapping[str, Any]) -> Any:
+    """PodSandboxStatus, of what `inspect` shows."""
+    config = config_of(found["Config"]["Labels"])
+    networks = found["NetworkSettings"].get("Networks") or {}
+    addresses = [network.get("IPAddress") for network in networks.values()]
+    return MESSAGES["PodSandboxStatus"](
+        id=found["Id"],
+        metadata=config.metadata,
+        state=READY if found["State"]["Running"] else NOT_READY,
+        created_at=moment(found["Created"]),
+        network={"ip": next(filter(None, addresses), "")},
+        linux={"namespaces": {"options": config.linux.security_context.namespace_options}},
+        labels=dict(config.labels),
+        annotations=dict(config.annotations),
+    )
+
+
+def read_container(row: Mapping[str, Any], error: str = "") -> Any:
+    """Container, of a row of `/containers/json`, and of why it did not start."""
+    config = config_of(row["Labels"])
+    return MESSAGES["Container"](
+        id=row["Id"],
+        pod_sandbox_id=row["Labels"][POD],
+        metadata=config.metadata,
+        image=config.image,
+        image_ref=row["ImageID"],
+        image_id=row["ImageID"],
+        state=state_of(row["State"], error),
+        created_at=int(row["Created"] * NANOSECONDS),
+        labels=dict(config.labels),
+        annotations=dict(config.annotations),
+    )
+
+
+def read_container_status(found: Mapping[str, Any], image: Mapping[str, Any]) -> Any:
+    """ContainerStatus, of what `inspect` shows of it and of its image."""
+    labels, state = found["Config"]["Labels"], found["State"]
+    config = config_of(labels)
+    error = state.get("Error", "")
+    running = state_of(state["Status"], error)
+    exited = running == Running.EXITED
+    reason, code = "", state["ExitCode"] if exited else 0
+    if exited:
+        reason = "OOMKilled" if state["OOMKilled"] else "Error" if code else "Completed"
+    if exited and state["Status"] == "created":
+        reason, code = "StartError", START_FAILED
+    names, digests = image.get("RepoTags") or (), image.get("RepoDigests") or ()
+    return MESSAGES["ContainerStatus"](
+        id=found["Id"],
+        metadata=config.metadata,
+        state=running,
+        created_at=moment(found["Created"]),
+        started_at=moment(state["StartedAt"]),
+        finished_at=moment(state["FinishedAt"]) if exited else 0,
+        exit_code=code,
+        image={"image": next(iter(names), config.image.image)},
+        image_ref=next(iter(digests), found["Image"]),
+        image_id=found["Image"],
+        reason=reason,
+        message=error,
+        labels=dict(config.labels),
+        annotations=dict(config.annotations),
+        mounts=config.mounts,
+        log_path=log_path(labels),
+        resources={"linux": read_resources(found["HostConfig"], config.linux.resources)},
+    )
+
+
+def read_resources(host: Mapping[str, Any], given: Any) -> Any:
+    """LinuxContainerResources: as they were *given*, and changed since."""
+    resources = type(given)()
+    resources.CopyFrom(given)
+    for field, name in LIMITS.items():
+        setattr(resources, field, host.get(name) or type(getattr(given, field))())
+    return resources
+
+
+def log_path(labels: Mapping[str, str]) -> str:
+    """Where the client wants the log; "" for nowhere."""
+    folder, path = labels.get(LOGS, ""), config_of(labels).log_path
+    return f"{folder.rstrip('/')}/{path}" if folder and path else ""

@@ -1,0 +1,424 @@
+"""RuntimeService: pods, their containers, and commands in them."""
+
+from __future__ import annotations
+
+import logging
+import os
+import platform
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from swarmlet import VERSION
+from swarmlet.api.asking import Daemon
+from swarmlet.api.client import Refused
+from swarmlet.cri import records, usage
+from swarmlet.cri.commands import Command, run_command
+from swarmlet.cri.logs import Logs
+from swarmlet.cri.messages import MESSAGES, Running
+from swarmlet.cri.pause import CHANGES, IMAGE, rootfs
+from swarmlet.cri.records import CONTAINER, KIND, POD, SANDBOX
+from swarmlet.cri.streaming import Streaming
+from swarmlet.grpc.connection import Code, Status
+
+#: The longest wait for a container that is to stop, beyond the time that it was given.
+STOP_SECONDS = 30.0
+#: Of ExecSync's answer: the rest is thrown away, as the interface demands.
+OUTPUT_BYTES_MAX = 16 << 20
+
+#: proc_pid_oom_score_adj(5).
+OOM_SCORE_MIN = -1000
+
+logger = logging.getLogger(__name__)
+
+Handler = Callable[[Any], Awaitable[Any]]
+
+
+class Runtime:
+    def __init__(self, daemon: Daemon, logs: Logs, streaming: Streaming) -> None:
+        self._daemon = daemon
+        self._logs = logs
+        self._streaming = streaming
+        self._lowest_oom_score = find_lowest_oom_score()
+        self.handlers: dict[str, Handler] = {
+            "Version": self._version,
+            "Status": self._status,
+            "RuntimeConfig": self._runtime_config,
+            "UpdateRuntimeConfig": self._do_nothing("UpdateRuntimeConfigResponse"),
+            "RunPodSandbox": self._run_pod,
+            "StopPodSandbox": self._stop_pod,
+            "RemovePodSandbox": self._remove_pod,
+            "PodSandboxStatus": self._pod_status,
+            "ListPodSandbox": self._list_pods,
+            "CreateContainer": self._create,
+            "StartContainer": self._start,
+            "StopContainer": self._stop,
+            "RemoveContainer": self._remove,
+            "ListContainers": self._list_containers,
+            "ContainerStatus": self._container_status,
+            "UpdateContainerResources": self._update,
+            "ReopenContainerLog": self._reopen_log,
+            "ExecSync": self._exec_sync,
+            "Exec": self._streamed("exec", "ExecResponse"),
+            "Attach": self._streamed("attach", "AttachResponse"),
+            "PortForward": self._streamed("portforward", "PortForwardResponse"),
+            "ContainerStats": self._container_stats,
+            "ListContainerStats": self._list_container_stats,
+            "PodSandboxStats": self._pod_stats,
+            "ListPodSandboxStats": self._list_pod_stats,
+        }
+
+    # The runtime itself.
+
+    @staticmethod
+    def _do_nothing(answer: str) -> Handler:
+        async def handle(request: Any) -> Any:
+            return MESSAGES[answer]()
+
+        return handle
+
+    async def _version(self, request: Any) -> Any:
+        return MESSAGES["VersionResponse"](
+            version="0.1.0",  # of the kubelet's interface, as all runtimes say
+            runtime_name="swarmlet",
+            runtime_version=VERSION,
+            runtime_api_version="v1",
+        )
+
+    async def _status(self, request: Any) -> Any:
+        await self._daemon.ask("GET", "/version")
+        conditions = [{"type": kind, "status": True} for kind in ("RuntimeReady", "NetworkReady")]
+        return MESSAGES["StatusResponse"](
+            status={"conditions": conditions},
+            runtime_handlers=[{"features": {"user_namespaces": True}}],
+        )
+
+    async def _runtime_config(self, request: Any) -> Any:
+        cgroupfs = 1
+        return MESSAGES["RuntimeConfigResponse"](linux={"cgroup_driver": cgroupfs})
+
+    # Pods.
+
+    async def _run_pod(self, request: Any) -> Any:
+        if request.runtime_handler:
+            text = f"runtime handler {request.runtime_handler!r} is not known; leave it out"
+            raise Status(Code.INVALID_ARGUMENT, text)
+        name, document = records.write_sandbox(request.config)
+        try:
+            made = await self._daemon.ask("POST", "/containers/create", document, name=name)
+        except Refused as exc:
+            if exc.status != 404:
+                raise
+            await self._make_pause_image()
+            made = await self._daemon.ask("POST", "/containers/create", document, name=name)
+        try:
+            await self._daemon.ask("POST", f"/containers/{made['Id']}/start")
+        except BaseException:
+            with trio.CancelScope(shield=True):
+                await self._remove_one(made["Id"])
+            raise
+        if folder := request.config.log_directory:
+            os.makedirs(folder, mode=0o755, exist_ok=True)
+        return MESSAGES["RunPodSandboxResponse"](pod_sandbox_id=made["Id"])
+
+    async def _make_pause_image(self) -> None:
+        repository, _, tag = IMAGE.partition(":")
+        await self._daemon.send(
+            "/images/create",
+            rootfs(platform.machine()),
+            fromSrc="-",
+            repo=repository,
+            tag=tag,
+            changes=CHANGES,
+        )
+
+    async def _stop_pod(self, request: Any) -> Any:
+        pod = request.pod_sandbox_id
+        for row in await self._rows(CONTAINER, pod=pod):
+            if row["State"] == "running":
+                await self._stop_one(row["Id"], 10)
+        await self._stop_one(pod, 0)
+        return MESSAGES["StopPodSandboxResponse"]()
+
+    async def _remove_pod(self, request: Any) -> Any:
+        pod = request.pod_sandbox_id
+        for row in await self._rows(CONTAINER, pod=pod):
+            await self._remove_one(row["Id"])
+        await self._remove_one(pod)
+        return MESSAGES["RemovePodSandboxResponse"]()
+
+    async def _pod_status(self, request: Any) -> Any:
+        now = time.time_ns()  # what changes from now on is not missed by who follows events
+        id_ = (await self._inspect(request.pod_sandbox_id, SANDBOX))["Id"]
+        pod, containers = await self._state_of_pod(id_)
+        if pod is None:
+            raise _missing("pod", request.pod_sandbox_id)
+        return MESSAGES["PodSandboxStatusResponse"](
+            status=pod, containers_statuses=containers, timestamp=now
+        )
+
+    async def _list_pods(self, request: Any) -> Any:
+        wanted = request.filter
+        items = [records.read_sandbox(row) for row in await self._rows(SANDBOX)]
+        items = [item for item in items if _matches(item, wanted)]
+        return MESSAGES["ListPodSandboxResponse"](items=items)
+
+    # Containers.
+
+    async def _create(self, request: Any) -> Any:
+        pod = (await self._inspect(request.pod_sandbox_id, SANDBOX))["Id"]
+        sandbox = request.sandbox_config
+        name, document = records.write_container(pod, request.config, sandbox)
+        host = document["HostConfig"]
+        host["OomScoreAdj"] = max(host.get("OomScoreAdj", 0), self._lowest_oom_score)
+        made = await self._daemon.ask("POST", "/containers/create", document, name=name)
+        return MESSAGES["CreateContainerResponse"](container_id=made["Id"])
+
+    async def _start(self, request: Any) -> Any:
+        found = await self._inspect(request.container_id, CONTAINER)
+        await self._daemon.ask("POST", f"/containers/{found['Id']}/start")
+        self._logs.follow(found["Id"], records.log_path(found["Config"]["Labels"]))
+        return MESSAGES["StartContainerResponse"]()
+
+    async def _stop(self, request: Any) -> Any:
+        await self._stop_one(request.container_id, request.timeout)
+        return MESSAGES["StopContainerResponse"]()
+
+    async def _stop_one(self, id_: str, seconds: int) -> None:
+        with suppress_missing():
+            await self._daemon.ask(
+                "POST", f"/containers/{id_}/stop", t=seconds, seconds=seconds + STOP_SECONDS
+            )
+
+    async def _remove(self, request: Any) -> Any:
+        await self._remove_one(request.container_id)
+        return MESSAGES["RemoveContainerResponse"]()
+
+    async def _remove_one(self, id_: str) -> None:
+        await self._stop_one(id_, 0)
+        await self._logs.finish(id_)
+        with suppress_missing():
+            await self._daemon.ask("DELETE", f"/containers/{id_}", force=True, v=True)
+
+    async def _list_containers(self, request: Any) -> Any:
+        wanted = request.filter
+        found = [await self._read_container(row) for row in await self._rows(CONTAINER)]
+        found = [one for one in found if _matches(one, wanted)]
+        return MESSAGES["ListContainersResponse"](containers=found)
+
+    async def _read_container(self, row: Mapping[str, Any]) -> Any:
+        if row["State"] != "created":
+            return records.read_container(row)
+        try:
+            found = await self._inspect(row["Id"], CONTAINER)
+        except Status:  # removed a moment ago
+            return records.read_container(row)
+        return records.read_container(row, found["State"]["Error"])
+
+    async def _container_status(self, request: Any) -> Any:
+        found = await self._inspect(request.container_id, CONTAINER)
+        return MESSAGES["ContainerStatusResponse"](status=await self._read_status(found))
+
+    async def _read_status(self, found: Mapping[str, Any]) -> Any:
+        image: dict[str, Any] = {}
+        with suppress_missing():  # it may have been removed by force
+            image = await self._daemon.ask("GET", f"/images/{found['Image']}/json")
+        return records.read_container_status(found, image)
+
+    async def _update(self, request: Any) -> Any:
+        limits = records.write_resources(request.linux)
+        limits.pop("OomScoreAdj", None)  # is set at the start
+        await self._daemon.ask("POST", f"/containers/{request.container_id}/update", limits)
+        return MESSAGES["UpdateContainerResourcesResponse"]()
+
+    async def _reopen_log(self, request: Any) -> Any:
+        found = await self._inspect(request.container_id, CONTAINER)
+        if records.state_of(found["State"]["Status"]) != Running.RUNNING:
+            raise Status(Code.UNKNOWN, f"container {request.container_id} is not running")
+        self._logs.reopen(found["Id"])
+        return MESSAGES["ReopenContainerLogResponse"]()
+
+    # Commands.
+
+    async def _exec_sync(self, request: Any) -> Any:
+        output = {1: bytearray(), 2: bytearray()}
+
+        async def take(stream: int, data: bytes) -> None:
+            room = OUTPUT_BYTES_MAX - len(output[stream])
+            output[stream] += data[: max(0, room)]
+
+        command = Command(request.container_id, tuple(request.cmd))
+        with trio.move_on_after(request.timeout or float("inf")):
+            code = await run_command(self._daemon, command, take)
+            return MESSAGES["ExecSyncResponse"](
+                stdout=bytes(output[1]), stderr=bytes(output[2]), exit_code=code
+            )
+        text = f"the command did not end within {request.timeout} seconds, and was killed"
+        raise Status(Code.DEADLINE_EXCEEDED, text)
+
+    def _streamed(self, kind: str, answer: str) -> Handler:
+        async def handle(request: Any) -> Any:
+            id_ = request.pod_sandbox_id if kind == "portforward" else request.container_id
+            found = await self._inspect(id_, SANDBOX if kind == "portforward" else CONTAINER)
+            if not found["State"]["Running"]:
+                raise Status(Code.UNKNOWN, f"container {id_} is not running")
+            return MESSAGES[answer](url=self._streaming.offer(kind, found["Id"], request))
+
+        return handle
+
+    # What they use.
+
+    async def _container_stats(self, request: Any) -> Any:
+        rows = await self._rows(CONTAINER, sized=True)
+        rows = [row for row in rows if row["Id"] == request.container_id]
+        if not rows:
+            raise _missing("container", request.container_id)
+        return MESSAGES["ContainerStatsResponse"](stats=(await self._read_stats(rows))[0])
+
+    async def _list_container_stats(self, request: Any) -> Any:
+        rows = [
+            row
+            for row in await self._rows(CONTAINER, sized=True)
+            if row["State"] == "running" and _matches(records.read_container(row), request.filter)
+        ]
+        return MESSAGES["ListContainerStatsResponse"](stats=await self._read_stats(rows))
+
+    async def _read_stats(self, rows: list[dict[str, Any]]) -> list[Any]:
+        place = (await self._daemon.ask("GET", "/info"))["DockerRootDir"]
+        return [
+            usage.read_stats(row, await self._ask_stats(row), place, time.time_ns()) for row in rows
+        ]
+
+    async def _ask_stats(self, row: Mapping[str, Any]) -> dict[str, Any]:
+        query: dict[str, Any] = {"stream": False, "one-shot": True}
+        path = f"/containers/{row['Id']}/stats"
+        stats: dict[str, Any] = await self._daemon.ask("GET", path, **query)
+        return stats
+
+    async def _pod_stats(self, request: Any) -> Any:
+        for row in await self._rows(SANDBOX):
+            if row["Id"] == request.pod_sandbox_id:
+                return MESSAGES["PodSandboxStatsResponse"](stats=await self._stats_of_pod(row))
+        raise _missing("pod", request.pod_sandbox_id)
+
+    async def _list_pod_stats(self, request: Any) -> Any:
+        rows = [
+            row
+            for row in await self._rows(SANDBOX)
+            if row["State"] == "running" and _matches(records.read_sandbox(row), request.filter)
+        ]
+        return MESSAGES["ListPodSandboxStatsResponse"](
+            stats=[await self._stats_of_pod(row) for row in rows]
+        )
+
+    async def _stats_of_pod(self, row: Mapping[str, Any]) -> Any:
+        of_pod = await self._rows(CONTAINER, pod=row["Id"], sized=True)
+        of_pod = [one for one in of_pod if one["State"] == "running"]
+        place = (await self._daemon.ask("GET", "/info"))["DockerRootDir"]
+        own, *stats = [await self._ask_stats(one) for one in (row, *of_pod)]
+        now = time.time_ns()
+        containers = [
+            usage.read_stats(one, its, place, now) for one, its in zip(of_pod, stats, strict=True)
+        ]
+        return usage.read_pod_stats(row, containers, [own, *stats], now)
+
+    # The daemon's containers.
+
+    async def _rows(self, kind: str, *, pod: str = "", sized: bool = False) -> list[dict[str, Any]]:
+        labels = [f"{KIND}={kind}", *([f"{POD}={pod}"] if pod else [])]
+        rows: list[dict[str, Any]] = await self._daemon.ask(
+            "GET", "/containers/json", all=True, size=sized, filters={"label": labels}
+        )
+        return [row for row in rows if records.is_whole(row["Labels"])]
+
+    async def _inspect(self, id_: str, kind: str) -> dict[str, Any]:
+        """Raises Status if it is not there, or not one of ours."""
+        word = "pod" if kind == SANDBOX else "container"
+        if not id_:
+            raise Status(Code.INVALID_ARGUMENT, f"the id of the {word} is missing")
+        try:
+            found: dict[str, Any] = await self._daemon.ask("GET", f"/containers/{id_}/json")
+        except Refused as exc:
+            if exc.status != 404:
+                raise
+            raise _missing(word, id_) from None
+        labels = found["Config"].get("Labels") or {}
+        if labels.get(KIND) != kind or not records.is_whole(labels):
+            raise _missing(word, id_)
+        return found
+
+    async def events(self) -> AsyncGenerator[Any, None]:
+        """Yield ContainerEventResponse for each start, end and removal, for ever."""
+        kinds = {"create": 0, "start": 1, "die": 2, "destroy": 3}
+        async for event in self._daemon.lines("/events", filters={"type": ["container"]}):
+            id_, labels = event["Actor"]["ID"], event["Actor"]["Attributes"]
+            if event["Action"] in kinds and KIND in labels:
+                pod, containers = await self._state_of_pod(labels.get(POD, id_))
+                yield MESSAGES["ContainerEventResponse"](
+                    container_id=id_,
+                    container_event_type=kinds[event["Action"]],
+                    created_at=event["timeNano"],
+                    pod_sandbox_status=pod,
+                    containers_statuses=containers,
+                )
+
+    async def _state_of_pod(self, id_: str) -> tuple[Any, list[Any]]:
+        """PodSandboxStatus, None if it has gone, and the ContainerStatus of each container."""
+        found = []
+        for one, kind in (
+            (id_, SANDBOX),
+            *((row["Id"], CONTAINER) for row in await self._rows(CONTAINER, pod=id_)),
+        ):
+            try:
+                found.append(await self._inspect(one, kind))
+            except Status:
+                continue  # removed a moment ago
+        pods = [one for one in found if one["Id"] == id_]
+        statuses = [await self._read_status(one) for one in found if one["Id"] != id_]
+        return records.read_sandbox_status(pods[0]) if pods else None, statuses
+
+
+def find_lowest_oom_score() -> int:
+    """Return what containers may have here: without CAP_SYS_RESOURCE nobody can lower it.
+
+    A kubelet wants it for pods that have all that they ask for; they run without as well.
+    """
+    file = Path("/proc/self/oom_score_adj")
+    own = file.read_text()
+    try:
+        file.write_text(str(OOM_SCORE_MIN))
+        file.write_text(own)
+    except PermissionError:
+        logger.warning(
+            "no CAP_SYS_RESOURCE: pods have an oom_score_adj of at least %s", own.strip()
+        )
+        return int(own)
+    return OOM_SCORE_MIN
+
+
+def _missing(word: str, id_: str) -> Status:
+    return Status(Code.NOT_FOUND, f"there is no {word} {id_[:80]}")
+
+
+class suppress_missing(suppress):  # noqa: N801 (as contextlib's)
+    """Go on when the daemon says that a container is not there."""
+
+    def __exit__(self, kind: Any, exc: Any, trace: Any) -> bool:
+        return isinstance(exc, Refused) and exc.status == 404
+
+
+def _matches(found: Any, wanted: Any) -> bool:
+    """Whether a pod or a container passes a filter of the client."""
+    names = {field.name for field, _ in wanted.ListFields()}
+    if "id" in names and not found.id.startswith(wanted.id):
+        return False
+    if "state" in names and found.state != wanted.state.state:
+        return False
+    if "pod_sandbox_id" in names and found.pod_sandbox_id != wanted.pod_sandbox_id:
+        return False
+    labels = dict(found.labels)
+    return all(labels.get(key) == value for key, value in wanted.label_selector.items())

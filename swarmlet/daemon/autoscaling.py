@@ -1,0 +1,112 @@
+"""The leader's look at what tasks use, where services are scaled by it (manager/autoscaling.py)."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
+from typing import Any
+
+import trio
+
+from swarmlet.agent.entry import task_of
+from swarmlet.api.calls.upstream import Broken, fetch
+from swarmlet.boundary import Boundary
+from swarmlet.manager.autoscaling import Calm, Usage, needed
+from swarmlet.manager.errors import ControlError
+from swarmlet.manager.leadership import Leadership
+from swarmlet.model import NodeId, Replicated, Service, ServiceId, TaskId
+from swarmlet.state import Draft
+from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown
+
+logger = logging.getLogger(__name__)
+
+#: From one look to the next.
+LOOK_SECONDS = 15.0
+NODE_SECONDS = 5.0
+ANSWER_BYTES_MAX = 16 << 20
+#: Opens a stream of sl-api/1 to a node.
+Dial = Callable[[NodeId], Awaitable[trio.abc.Stream]]
+
+
+class Autoscaler:
+    """Of one term of leadership."""
+
+    def __init__(self, leadership: Leadership, dial: Dial, boundary: Boundary) -> None:
+        self._leadership = leadership
+        self._dial = dial
+        self._boundary = boundary
+        self._calm: dict[ServiceId, Calm] = {}
+        self._before: dict[str, tuple[float, int]] = {}  # by container: when, and its CPU time
+
+    async def run(self) -> None:
+        """Look every few seconds, until cancelled."""
+        while True:
+            await trio.sleep(LOOK_SECONDS)
+            services = self._leadership.store.state.services.values()
+            scaled = [one for one in services if one.spec.autoscale is not None]
+            if not scaled:
+                continue
+            try:
+                await self._look(scaled)
+            except (ChangeConflict, NotLeader, OutcomeUnknown) as exc:
+                logger.debug("services not scaled reason=%s", exc)
+            except Exception as exc:  # else this leader would end
+                self._boundary.explain("autoscaling", exc)
+
+    async def _look(self, services: Iterable[Service]) -> None:
+        view, tasks = self._leadership.view, {}
+        for service in services:
+            mine = (t for t in view.state.tasks.values() if t.service == service.id)
+            tasks[service.id] = [t for t in mine if t.outcome is None and view.is_ready(t)]
+        used: dict[TaskId, Usage] = {}
+        async with trio.open_nursery() as nursery:
+            for node in {task.node for found in tasks.values() for task in found}:
+                nursery.start_soon(self._ask, node, used)
+        for service in services:
+            found = [used[task.id] for task in tasks[service.id] if task.id in used]
+            await self._scale(service, found)
+
+    async def _ask(self, node: NodeId, used: dict[TaskId, Usage]) -> None:
+        """Learn what the tasks of *node* use; nothing if it does not answer."""
+        rows: list[dict[str, Any]] = []
+        with trio.move_on_after(NODE_SECONDS):
+            try:
+                stream = await self._dial(node)
+                _, rows = await fetch(stream, "/swarmlet/stats", bytes_max=ANSWER_BYTES_MAX)
+            except (ControlError, Broken, OSError) as exc:
+                logger.debug("no figures of a node node=%s reason=%s", node, exc)
+        now = time.monotonic()
+        for row in rows:
+            total = row["cpu_stats"]["cpu_usage"]["total_usage"]
+            memory = row["memory_stats"]
+            before = self._before.get(row["id"])
+            self._before[row["id"]] = now, total
+            if before is None:
+                continue  # of a look before there is nothing to count from
+            cpus = (total - before[1]) / max(now - before[0], 0.1)
+            kept = memory.get("usage", 0) - memory.get("stats", {}).get("inactive_file", 0)
+            task = task_of(row["id"])
+            known = used.get(task, Usage(0, 0))  # a task may have several containers
+            used[task] = Usage(known.nano_cpus + cpus, known.memory_bytes + kept)
+
+    async def _scale(self, service: Service, used: list[Usage]) -> None:
+        scale, mode = service.spec.autoscale, service.spec.mode
+        assert scale is not None
+        assert isinstance(mode, Replicated), "the validation lets no other mode in"
+        calm = self._calm.setdefault(service.id, Calm())
+        wanted = needed(scale, mode.replicas, used)
+        replicas = calm.settle(time.monotonic(), mode.replicas, wanted)
+        if replicas == mode.replicas:
+            return
+        async with self._leadership.writing:
+            state = self._leadership.store.state
+            current = state.services.get(service.id)
+            if current is None or current.version != service.version:
+                return
+            spec = replace(current.spec, mode=Replicated(replicas))
+            draft = Draft(state)
+            draft.put(replace(current, spec=spec, updated_at=self._leadership.now()))
+            await self._leadership.commit(draft)
+        logger.info("service scaled name=%s replicas=%d", service.spec.name, replicas)

@@ -1,0 +1,485 @@
+"""This host's place in a cluster: how it comes into one, lives there, and goes.
+
+A shell. It begins and ends Nodes: at the daemon's start, by init, join, restore and leave, and with
+another role. The daemon loads it when the first of these happens, and with it Raft, gossip and the
+manager, of which a host by itself needs nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from swarmlet.agent.entry import Entry, task_of
+from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone.volumes import Volumes
+from swarmlet.api.backend import (
+    InitRequest,
+    JoinRequest,
+    LocalState,
+    LocalStatus,
+    ManagerAddress,
+    TaskContainer,
+)
+from swarmlet.api.calls.http import Respond
+from swarmlet.boundary import Boundary
+from swarmlet.daemon.config import IDENTITY_FOLDER, RAFT_FOLDER, BadState, Membership, Settings
+from swarmlet.daemon.joining import (
+    end_tasks,
+    follow_settings,
+    forget_cluster,
+    join_cluster,
+)
+from swarmlet.daemon.node import Node
+from swarmlet.daemon.quorum import missing_quorum
+from swarmlet.daemon.removal import removed_text
+from swarmlet.daemon.sharing import NodeSharing
+from swarmlet.daemon.taskcontainers import containers_of
+from swarmlet.identity import (
+    Credentials,
+    DamagedIdentity,
+    Locked,
+    MistypedKey,
+    Vault,
+    parse_unlock_key,
+)
+from swarmlet.images.store import ImageStore
+from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable
+from swarmlet.model import ClusterId, NodeId, Role, TaskId
+from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.state import SCHEMA
+
+if TYPE_CHECKING:
+    from swarmlet.daemon.founding import Founding
+    from swarmlet.daemon.recovery import NodeRecovery
+    from swarmlet.manager.control import Control
+    from swarmlet.manager.leadership import Leadership
+    from swarmlet.manager.view import View
+
+logger = logging.getLogger(__name__)
+
+#: Seconds that init waits for its own vote and the first entries: for slow machines.
+FOUND_PATIENCE = 120.0
+#: Seconds that join waits for the first session; the node goes on trying after that.
+SESSION_PATIENCE = 15.0
+#: Seconds that a leaving node waits for the role that the swarm wants of it.
+ROLE_PATIENCE = 15.0
+#: Writes to the disk what a node begins with.
+Preparation = Callable[[], Awaitable[tuple[Membership, Credentials, "Founding | None"]]]
+#: Seconds in which a starting node hears of the others: until then it reports none as away.
+HEARING_SECONDS = 5.0
+#: How long a planned restart of the daemon is said to take.
+BACK_IN = 30.0
+
+
+class Belonging:
+    """The cluster's half of swarmlet.api.backend.LocalNode.
+
+    Args:
+        nursery: What the Node runs in.
+        begun: Is told of each Node that begins, with the event of its end.
+    """
+
+    def __init__(
+        self,
+        *,
+        settings: Settings,
+        boundary: Boundary,
+        images: ImageStore,
+        supervisor: Supervisor,
+        volumes: Volumes,
+        network: HostNetwork,
+        respond: Respond,
+        nursery: trio.Nursery,
+        begun: Callable[[Node, trio.Event], None],
+    ) -> None:
+        self.node: Node | None = None
+        self._settings = settings
+        self._boundary = boundary
+        self._images = images
+        self._supervisor = supervisor
+        self._volumes = volumes
+        self._network = network
+        self._respond = respond
+        self._nursery = nursery
+        self._begun = begun
+        self._vault = Vault(settings.state_dir / IDENTITY_FOLDER)
+        self._rng = random.SystemRandom()
+        self._node_since = 0.0
+        self._node_scope = trio.CancelScope()
+        self._node_gone = trio.Event()
+        self._changing = trio.Lock()  # one init, join or leave at a time
+        self._pending = False
+        self._error = ""
+
+    # Life.
+
+    async def resume(self) -> None:
+        """Be the node again that this host was, with no manager in reach if need be."""
+        try:
+            membership = Membership.load(self._settings.state_dir)
+            if membership is None:
+                # What an unfinished init or join left.
+                await forget_cluster(self._settings, self._vault)
+                return
+            credentials = self._vault.load()
+            if credentials is None:
+                raise BadState(
+                    f"the identity in {self._vault.folder} is gone: put a copy back, or run "
+                    "`swarmlet leave --force` and join again"
+                )
+            membership = await follow_settings(membership, self._settings)
+            await self._begin(membership, credentials, must_listen=False)
+        except (BadState, DamagedIdentity, Locked, OSError) as exc:
+            self._error = str(exc)
+            logger.error("node not started reason=%s", exc)
+
+    async def stop(self) -> None:
+        """Before the cancellation: say goodbye where it helps."""
+        if self.node is not None:
+            with trio.move_on_after(5.0):
+                await self.node.stop(back_in=BACK_IN)
+
+    async def _begin(
+        self,
+        membership: Membership,
+        credentials: Credentials,
+        founding: Founding | None = None,
+        *,
+        must_listen: bool = True,
+    ) -> Node:
+        node = Node(
+            settings=self._settings,
+            membership=membership,
+            vault=self._vault,
+            credentials=credentials,
+            supervisor=self._supervisor,
+            images=self._images,
+            volumes=self._volumes,
+            network=self._network,
+            boundary=self._boundary,
+            respond=self._respond,
+            rng=random.Random(self._rng.getrandbits(64)),
+        )
+        self._node_gone = trio.Event()
+        self.node, self._node_since = node, trio.current_time()
+        try:
+            await self._nursery.start(self._live, node, founding, must_listen)
+        except BaseException:
+            self.node = None
+            raise
+        node.on_role = self._role_changed
+        if node.credentials.role is not credentials.role:  # it has got another one meanwhile
+            self._role_changed()
+        self._error = ""
+        self._begun(node, self._node_gone)
+        logger.info("node started node=%s role=%s address=%s", node.id, node.role, node.address)
+        return node
+
+    async def _live(
+        self,
+        node: Node,
+        founding: Founding | None,
+        must_listen: bool,
+        *,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        try:
+            with trio.CancelScope() as self._node_scope:
+                await node.run(founding=founding, must_listen=must_listen, task_status=task_status)
+        finally:
+            node.close()
+            self._node_gone.set()
+
+    async def _end(self) -> None:
+        self._node_scope.cancel()
+        await self._node_gone.wait()
+        self.node = None
+
+    # What the API asks.
+
+    def status(self, of_host: LocalStatus) -> LocalStatus:
+        """Return *of_host* with what this host is in its cluster."""
+        node = self.node
+        if node is None:
+            state = LocalState.ERROR if self._error else LocalState.INACTIVE
+            if self._pending:
+                state = LocalState.PENDING
+            return replace(of_host, state=state, error=self._error)
+        fault = node.manager.fault if node.manager is not None else node.lock
+        takes_part = node.manager is not None and not fault
+        in_touch = node.agent.link.connected or takes_part
+        state = LocalState.ACTIVE if in_touch else LocalState.PENDING
+        return replace(
+            of_host,
+            state=LocalState.LOCKED if node.lock else state,
+            node_id=node.id,
+            cluster_id=ClusterId(node.cluster_id),
+            role=node.role,
+            is_leader=self.control is not None,
+            leader=node.leader,
+            managers=tuple(
+                ManagerAddress(
+                    node=m.node, address=m.address, port=m.port, name=node.name_of(m.node)
+                )
+                for m in node.managers()
+            ),
+            address=node.address,
+            error=fault
+            or removed_text(node.agent, node.id)
+            or missing_quorum(node.manager, node.gossip.alive)
+            or ("" if in_touch else node.agent.link.last_error),
+        )
+
+    @property
+    def leadership(self) -> Leadership | None:
+        term = self.node.manager.term if self.node is not None and self.node.manager else None
+        return term.leadership if term is not None else None
+
+    @property
+    def control(self) -> Control | None:
+        term = self.node.manager.term if self.node is not None and self.node.manager else None
+        return term.control if term is not None else None
+
+    @property
+    def last_known(self) -> tuple[View, str] | None:
+        node = self.node
+        if node is None or node.manager is None or node.manager.store.state.cluster is None:
+            return None
+        if trio.current_time() < self._node_since + HEARING_SECONDS:
+            return None
+        reason = missing_quorum(node.manager, node.gossip.alive)
+        if not reason:
+            return None
+        from swarmlet.manager.view import remember
+
+        return remember(node.manager.store.state, node.gossip.alive(), time.time()), reason
+
+    @property
+    def recovery(self) -> NodeRecovery:
+        from swarmlet.daemon.logkeys import keys_for_raft
+        from swarmlet.daemon.recovery import NodeRecovery
+
+        return NodeRecovery(
+            self.node,
+            folder=self._settings.state_dir / RAFT_FOLDER,
+            keys=lambda: keys_for_raft(self._vault),
+            restart=self._restart_node,
+        )
+
+    @property
+    def sharing(self) -> NodeSharing:
+        pinner = self.node.pinner if self.node is not None else None
+        return NodeSharing(self.node, pinner, self.leadership)
+
+    # The containers of tasks.
+
+    def task_containers(self) -> Mapping[TaskId, TaskContainer]:
+        if self.node is None:
+            return {}
+        tasks = self.node.agent.worker.tasks.values()
+        return {id_: found for entry in tasks for id_, found in self._containers_of(entry)}
+
+    def task_container(self, container: str) -> TaskContainer | None:
+        entry = self._entry_of(container)
+        found = self._containers_of(entry) if entry is not None else ()
+        return next((known for _, known in found if known.container == container), None)
+
+    def note_end_by_hand(self, container: str) -> None:
+        if (entry := self._entry_of(container)) is not None:
+            entry.ended_by_hand = container
+
+    def _entry_of(self, container: str) -> Entry | None:
+        return self.node.agent.worker.tasks.get(task_of(container)) if self.node else None
+
+    def _containers_of(self, entry: Entry) -> Iterator[tuple[TaskId, TaskContainer]]:
+        assert self.node is not None
+        return containers_of(entry, self.node.agent.find_network)
+
+    # Into a cluster and out of it.
+
+    async def init(self, request: InitRequest) -> NodeId:
+        """Make a new cluster with this node as its first manager."""
+        from swarmlet.daemon.founding import found_cluster
+
+        return await self._begin_alone(
+            "init", lambda: found_cluster(request, self._settings, self._vault)
+        )
+
+    async def backup(self, phrase: str) -> bytes:
+        """Return a backup of the swarm, as this manager has it, that *phrase* opens."""
+        node = self.node
+        if node is None or node.manager is None or node.manager.store.state.cluster is None:
+            raise Conflicting("only a manager of a swarm can make a backup of it")
+        from swarmlet.daemon.backup import write_backup
+
+        return await trio.to_thread.run_sync(
+            partial(
+                write_backup,
+                node.manager.store.state,
+                key=node.credentials.key,
+                node=node.id,
+                name=self._settings.host_name,
+                boot=node.journal.number("boot"),
+                schema=SCHEMA,
+                phrase=phrase,
+            )
+        )
+
+    async def restore(self, data: bytes, phrase: str, *, listen: str, advertise: str) -> NodeId:
+        """Become the manager that made the backup *data*, with the swarm's state as it was."""
+        from swarmlet.daemon.backup import read_backup_untrusted
+        from swarmlet.daemon.restoring import restore_cluster
+
+        read = partial(read_backup_untrusted, data, phrase, schema=SCHEMA)
+        backup = await trio.to_thread.run_sync(read)
+        restore = partial(restore_cluster, backup, listen=listen, advertise=advertise)
+        return await self._begin_alone(
+            "restore", lambda: restore(settings=self._settings, vault=self._vault)
+        )
+
+    async def _begin_alone(self, what: str, prepare: Preparation) -> NodeId:
+        """Begin as the only manager of what *prepare* lays down on the disk."""
+        async with self._changing:
+            self._refuse_second(what)
+            try:
+                node = await self._begin(*await prepare())
+                with trio.move_on_after(FOUND_PATIENCE) as patience:
+                    await node.agent.link.wait_connected()
+                if patience.cancelled_caught:
+                    raise Unavailable(
+                        f"the cluster did not come up within {FOUND_PATIENCE:g} s: look at the "
+                        "log of the daemon"
+                    )
+                await node.store_membership()
+            except BaseException:
+                with trio.CancelScope(shield=True):
+                    await self._give_up()
+                raise
+            logger.info("cluster begun cluster=%s node=%s", node.cluster_id, node.id)
+            return node.id
+
+    async def join(self, request: JoinRequest) -> NodeId:
+        """Make this host a node of the cluster whose token is given."""
+        async with self._changing:
+            self._refuse_second("join")
+            try:
+                self._pending = True
+                try:
+                    membership, credentials = await join_cluster(
+                        request, self._settings, self._vault
+                    )
+                finally:
+                    self._pending = False
+                node = await self._begin(membership, credentials)
+                with trio.move_on_after(SESSION_PATIENCE):
+                    await node.agent.link.wait_connected()
+            except BaseException:
+                with trio.CancelScope(shield=True):
+                    await self._give_up()
+                raise
+            logger.info("cluster joined cluster=%s node=%s", node.cluster_id, node.id)
+            return node.id
+
+    async def leave(self, *, force: bool) -> None:
+        """Take this host out of its cluster: its tasks end, and nothing of it stays here.
+
+        Returns when every container of a task has ended, however long that may take it.
+        """
+        was_in = self.node is not None or self._pending or bool(self._error)
+        if not force:
+            await self._wait_for_role()
+        async with self._changing:
+            node = self.node
+            if node is None and not self._error:
+                if was_in:
+                    return  # an earlier caller, which did not wait, has brought it out
+                raise Unavailable("this node is not part of a swarm")
+            if node is not None and node.role is Role.MANAGER and not force:
+                raise Unavailable(
+                    "this node is a manager: leaving takes its vote and its copy of the cluster's "
+                    "state away. Demote it first (`swarmlet node demote` on another manager), or "
+                    "leave with --force; if it is the last manager, the cluster ends with it"
+                )
+            if node is not None:
+                await node.leave()
+                await self._end()
+                await self._network.leave()
+            await end_tasks(self._supervisor)
+            self._error = ""
+            await forget_cluster(self._settings, self._vault)
+            logger.info("cluster left")
+
+    async def unlock(self, key: str) -> None:
+        """Open this manager's log with the unlock key, and take part again."""
+        if self.node is None or not self.node.lock:
+            raise Conflicting("this node is not locked")
+        try:
+            await trio.to_thread.run_sync(self._vault.unlock, parse_unlock_key(key))
+        except (MistypedKey, Locked) as exc:
+            raise BadRequest(str(exc)) from exc
+        await self._restart_node(lambda: None)
+        logger.info("manager unlocked")
+
+    def _refuse_second(self, what: str) -> None:
+        if self.node is not None:
+            raise Conflicting(
+                f"this node is part of a swarm already (as {self.node.role} of cluster "
+                f"{self.node.cluster_id}): run `swarmlet leave` before another {what}"
+            )
+        if self._error:
+            raise Conflicting(f"this node has state of a cluster that it cannot use: {self._error}")
+
+    async def _give_up(self) -> None:
+        if self.node is not None:
+            await self._end()
+        await self._network.leave()
+        await forget_cluster(self._settings, self._vault)
+
+    async def _restart_node(self, work: Callable[[], None]) -> None:
+        """End this node's life, do *work* on its disk, and begin another life. Tasks go on."""
+        async with self._changing:
+            node = self.node
+            if node is None:
+                raise Unavailable("this node is not part of a swarm")
+            membership, credentials = node.membership, node.credentials
+            await self._end()
+            try:
+                await trio.to_thread.run_sync(work)
+            finally:
+                await self._begin(membership, credentials, must_listen=False)
+
+    # Another role.
+
+    async def _wait_for_role(self) -> None:
+        """A manager that was demoted a moment ago is a worker soon."""
+        with trio.move_on_after(ROLE_PATIENCE):
+            while (node := self.node) is not None and node.manager is not None:
+                own = node.manager.store.state.nodes.get(node.id)
+                if own is None or own.spec.role is node.role:
+                    return
+                await self._node_gone.wait()
+                async with self._changing:
+                    pass  # the other life has begun
+
+    def _role_changed(self) -> None:
+        """The node has a certificate of another role: it begins another life in it."""
+        self._nursery.start_soon(self._change_role)
+
+    async def _change_role(self) -> None:
+        async with self._changing:
+            node = self.node
+            if node is None:
+                return
+            membership, credentials = node.membership, node.credentials
+            await node.stop(back_in=BACK_IN)
+            await self._end()
+            logger.info("role changed role=%s", credentials.role)
+            await self._begin(membership, credentials, must_listen=False)

@@ -1,0 +1,80 @@
+"""What this host's containers ask of the managers, to join networks of the swarm."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Any
+from urllib.parse import quote
+
+from swarmlet.agent.standalone.errors import NoSuch, Refused
+from swarmlet.agent.standalone.records import Attachment, SwarmNetwork
+from swarmlet.api.calls.exchange import ApiError
+from swarmlet.api.calls.http import Respond
+from swarmlet.daemon.asking import ask
+
+
+class SwarmNetworks:
+    """swarmlet.agent.standalone.overlays.Swarm of this host.
+
+    Args:
+        respond: This node's API, which has the leader answer.
+        is_in_swarm: Whether there is one.
+    """
+
+    def __init__(self, respond: Callable[[], Respond], is_in_swarm: Callable[[], bool]) -> None:
+        self._respond = respond
+        self._is_in_swarm = is_in_swarm
+
+    async def find_network(self, reference: str) -> Attachment:
+        if not self._is_in_swarm():
+            raise NoSuch("network", reference)
+        path = f"/networks/{quote(reference, safe='')}"
+        found = await self._ask(reference, "GET", path, query={"scope": "swarm"})
+        if not found["Attachable"]:
+            raise Refused(
+                f"network {found['Name']} not manually attachable: only tasks of services can join "
+                "it. Make one for containers, too, with `network create -d overlay --attachable`",
+                403,
+            )
+        subnet, *others = (c["Subnet"] for c in found["IPAM"]["Config"])
+        return Attachment(
+            network=found["Id"],
+            name=found["Name"],
+            swarm=SwarmNetwork(
+                subnet=subnet,
+                internal=found["Internal"],
+                subnet_ipv6=next((other for other in others if ":" in other), ""),
+                more_subnets=tuple(other for other in others if ":" not in other),
+            ),
+        )
+
+    async def join_network(
+        self, container: str, asked: Attachment, names: Collection[str]
+    ) -> tuple[str, str]:
+        if not self._is_in_swarm():
+            raise Refused(
+                f"network {asked.name} is of a swarm that this host has left: `network disconnect "
+                f"{asked.name} {container[:12]}` takes the container off it",
+                409,
+            )
+        body = {
+            "Network": asked.network,
+            "Names": list(names),
+            "Address": asked.asked_address,
+            "Mac": asked.asked_mac.lower().replace("-", ":"),
+        }
+        path = f"/swarmlet/endpoints/{container}"
+        given = await self._ask(asked.name, "PUT", path, body=body)
+        return given["Address"], given["Mac"]
+
+    async def leave_networks(self, endpoints: Collection[str]) -> None:
+        await self._ask("", "DELETE", "/swarmlet/endpoints", query={"id": list(endpoints)})
+
+    async def _ask(self, network: str, method: str, path: str, **more: Any) -> Any:
+        """Raises NoSuch for no such *network*, Refused."""
+        try:
+            return await ask(self._respond(), method, path, **more)
+        except ApiError as exc:
+            if exc.status == 404:
+                raise NoSuch("network", network) from exc
+            raise Refused(str(exc), exc.status) from exc

@@ -1,0 +1,51 @@
+"""Points in time as Docker's API carries them: RFC 3339 and seconds since 1970. Pure."""
+
+from __future__ import annotations
+
+import math
+from datetime import UTC, datetime
+from functools import lru_cache
+
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import INTEGER_MAX, NANOSECONDS, shown
+
+#: Seconds whose text is cached: hundreds of tasks change within a few seconds.
+SECONDS_KEPT = 1000
+
+
+def nanoseconds(seconds: float) -> int:
+    return min(round(seconds * NANOSECONDS), INTEGER_MAX)
+
+
+def timestamp(at: float) -> str:
+    """Return RFC 3339 with nanoseconds, as Go writes it; Go's zero time for 0."""
+    if at <= 0:
+        return "0001-01-01T00:00:00Z"
+    whole, fraction = divmod(round(at * 1_000_000), 1_000_000)
+    return f"{_second(whole)}.{fraction:06d}000Z"
+
+
+@lru_cache(SECONDS_KEPT)
+def _second(whole: int) -> str:
+    return f"{datetime.fromtimestamp(whole, UTC):%Y-%m-%dT%H:%M:%S}"
+
+
+def parse_timestamp(text: str, path: str) -> float:
+    """Read a since/until: seconds since 1970, with a fraction, or RFC 3339."""
+    try:
+        value = float(text)
+    except ValueError:
+        try:
+            moment = datetime.fromisoformat(text)
+        except ValueError:
+            raise _no_time(text, path) from None
+        if moment.tzinfo is None:
+            moment = moment.replace(tzinfo=UTC)
+        return moment.timestamp()
+    if not math.isfinite(value):
+        raise _no_time(text, path)
+    return value
+
+
+def _no_time(text: str, path: str) -> SpecError:
+    return SpecError(path, f"{shown(text)} is not a time, such as 2026-01-31T14:00 or 10m")

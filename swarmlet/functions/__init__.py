@@ -1,0 +1,25 @@
+"""Functions: services that are called over HTTP, have as many tasks as their calls need, or none.
+
+The problem. A function is used now and then, and should cost nothing in between; whoever calls it
+must not notice. People have OpenFaaS's tools for it, and its images.
+
+The life of a call
+    1. gateway.py gets `POST /function/resize`. It is a program of its own, `swarmlet function
+       serve`, and a client of the daemon beside it: the daemon is as small without functions.
+    2. calls.py knows the function's tasks, or asks the leader. If there is none it has one made,
+       and waits until it listens.
+    3. The daemon of the task's node connects the call to it (api/containers/connecting.py). No port
+       is published, and nobody waits until the load balancers know of the task.
+    4. scaling.py (pure) says from the calls at the same time how many tasks there should be.
+
+The life of an asynchronous call
+    queue.py has the managers keep it before the caller hears 202. Any gateway takes it, makes it,
+    tries again as retrying.py (pure) says, and sends the answer to the callback.
+
+What always holds
+    - A function is a service with a label (spec.py, pure); what is to be remembered is in its
+      labels and in the swarm's configs. A lost gateway costs the calls on their way, nothing else.
+    - Several gateways serve the same functions, one on each manager for instance.
+    - A function that never answers, ends or sends without end costs its callers their time limit,
+      and other functions nothing.
+"""

@@ -1,0 +1,198 @@
+"""/system of the gateway: functions, secrets and logs, by way of the daemon's API."""
+
+from __future__ import annotations
+
+import base64
+import json
+import time
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import unquote
+
+from swarmlet.api.asking import Daemon
+from swarmlet.api.calls.exchange import (
+    Answer,
+    ApiError,
+    Request,
+    Response,
+    Send,
+    Streamed,
+    json_response,
+)
+from swarmlet.api.client import Refused
+from swarmlet.docker.loglines import split_details
+from swarmlet.docker.multiplexing import FrameReader
+from swarmlet.fields.reader import Fields
+from swarmlet.functions.calls import Calls
+from swarmlet.functions.errors import CallFailed
+from swarmlet.functions.scaling import REPLICAS_MAX, USED, Used
+from swarmlet.functions.spec import (
+    FUNCTION,
+    NAMESPACE,
+    check_namespace,
+    read_function,
+    write_function,
+)
+
+TASK_ID = "com.docker.swarm.task.id"
+
+
+class Administration:
+    def __init__(self, daemon: Daemon, calls: Calls) -> None:
+        self._daemon = daemon
+        self._calls = calls
+
+    async def respond(self, request: Request, path: str) -> Answer:
+        """Raises ApiError, SpecError, CallFailed, ClientError."""
+        kind, _, name = path.partition("/")
+        name = unquote(name)
+        check_namespace(request.query.text("namespace"))
+        match request.method, kind:
+            case "GET", "functions":
+                return await self._list()
+            case "POST" | "PUT" as method, "functions":
+                return await self._deploy(await request.body.json(), is_update=method == "PUT")
+            case "DELETE", "functions":
+                fields = Fields(await request.body.json())
+                check_namespace(fields.text("namespace"))
+                return await self._remove(fields.text("functionName"))
+            case "GET", "function":
+                return json_response(await self._describe(name))
+            case "POST", "scale-function":
+                return await self._scale(name, Fields(await request.body.json()))
+            case "GET", "logs":
+                return await self._logs(request)
+            case _, "secrets":
+                return await self._secrets(request)
+        raise ApiError(404, f"page not found: {request.method} {request.path[:100]}")
+
+    async def _list(self) -> Answer:
+        await self._calls.check_manager()
+        services = await self._daemon.ask(
+            "GET", "/services", filters={"label": [FUNCTION]}, status=True
+        )
+        return json_response([self._write(service) for service in services])
+
+    def _write(self, service: Mapping[str, Any], available: int | None = None) -> dict[str, Any]:
+        known = self._calls.functions.get(service["Spec"]["Name"])
+        return write_function(service, known.invocations if known is not None else 0, available)
+
+    async def _describe(self, name: str) -> dict[str, Any]:
+        function = self._calls.function(name)
+        await self._calls.look(function)
+        return self._write(function.service, sum(p.runs for p in function.tasks.values()))
+
+    async def _deploy(self, document: Any, *, is_update: bool) -> Answer:
+        """POST makes a function or, as `faas-cli` expects, replaces it; PUT only replaces it."""
+        wanted = read_function(document, await self._ids("secrets"), await self._ids("networks"))
+        name = wanted["Name"]
+        try:
+            current = await self._daemon.ask("GET", f"/services/{name}")
+        except Refused as exc:
+            if exc.status != 404:
+                raise
+            if is_update:
+                raise CallFailed(404, f"there is no function {name}; deploy it first") from None
+            await self._daemon.ask("POST", "/services/create", wanted)
+            return Response(202)
+        labels = current["Spec"].get("Labels") or {}
+        if FUNCTION not in labels:
+            text = f"{name} is a service of the swarm that is not a function; take another name"
+            raise CallFailed(409, text)
+        if USED in labels:
+            wanted["Labels"][USED] = labels[USED]
+        version = current["Version"]["Index"]
+        path = f"/services/{current['ID']}/update"
+        await self._daemon.ask("POST", path, wanted, version=version)
+        return Response(200 if is_update else 202)
+
+    async def _ids(self, kind: str) -> dict[str, str]:
+        """The secrets, or networks, by name."""
+        found = await self._daemon.ask("GET", f"/{kind}")
+        key = "Id" if kind == "networks" else "ID"
+        return {(row.get("Spec") or row)["Name"]: row[key] for row in found}
+
+    async def _remove(self, name: str) -> Answer:
+        function = self._calls.function(name)
+        await self._calls.look(function)
+        await self._daemon.ask("DELETE", f"/services/{function.service['ID']}")
+        self._calls.functions.pop(name, None)
+        return Response(202)
+
+    async def _scale(self, name: str, fields: Fields) -> Answer:
+        replicas = fields.integer("replicas", least=0)
+        if replicas > REPLICAS_MAX:
+            raise ApiError(400, f"replicas: {replicas} is more than {REPLICAS_MAX}")
+        function = self._calls.function(name)
+        await self._calls.look(function)
+        function.used = Used(replicas, now := time.time(), now)
+        await self._calls.scale(function, replicas)
+        return Response(202)
+
+    # Secrets.
+
+    async def _secrets(self, request: Request) -> Answer:
+        if request.method == "GET":
+            names = sorted(await self._ids("secrets"))
+            return json_response([{"name": name, "namespace": NAMESPACE} for name in names])
+        fields = Fields(await request.body.json())
+        name = fields.text("name")
+        check_namespace(fields.text("namespace"))
+        match request.method:
+            case "POST":
+                raw = fields.text("rawValue")
+                data = raw or base64.b64encode(fields.text("value").encode()).decode()
+                await self._daemon.ask("POST", "/secrets/create", {"Name": name, "Data": data})
+                return Response(201)
+            case "DELETE":
+                known = await self._ids("secrets")
+                if name not in known:
+                    raise CallFailed(404, f"there is no secret {name[:60]!r}")
+                await self._daemon.ask("DELETE", f"/secrets/{known[name]}")
+                return Response(202)  # faas-cli takes no other
+        raise ApiError(
+            405, "a secret cannot be changed; create one with another name, and deploy with that"
+        )
+
+    # Logs.
+
+    async def _logs(self, request: Request) -> Answer:
+        """A JSON object for each line."""
+        query = request.query
+        name, instance = query.text("name"), query.text("instance")
+        await self._calls.look(self._calls.function(name))
+        tail = query.number("tail", 0)
+        options: dict[str, Any] = {
+            "stdout": True,
+            "stderr": True,
+            "timestamps": True,
+            "details": True,
+            "follow": query.text("follow").lower() in ("1", "t", "true"),
+            "tail": tail if tail > 0 else "all",
+            "since": query.text("since") or None,
+        }
+        opened = self._daemon.stream("GET", f"/services/{name}/logs", **options)
+        upstream = await opened.__aenter__()
+
+        async def produce(send: Send) -> None:
+            reader = FrameReader()
+            while piece := await upstream.receive():
+                lines = [_log_entry(name, line) for _, line in reader.feed(piece)]
+                lines = [line for line in lines if instance in ("", line["instance"])]
+                await send("".join(f"{json.dumps(line)}\n" for line in lines).encode())
+
+        async def close() -> None:
+            await opened.__aexit__(None, None, None)
+
+        return Streamed(200, produce, (("Content-Type", "application/x-ndjson"),), close)
+
+
+def _log_entry(name: str, line: bytes) -> dict[str, str]:
+    moment, details, text = split_details(line, timestamps=True)
+    return {
+        "name": name,
+        "namespace": NAMESPACE,
+        "instance": details.get(TASK_ID, ""),
+        "timestamp": moment,
+        "text": text.decode(errors="replace").rstrip("\n"),
+    }

@@ -1,0 +1,345 @@
+"""Calls on their way to a function's tasks, and how many tasks there are for them.
+
+What this gateway knows of a function is looked up again every few seconds while it is called, and
+when a task cannot be reached. A call that finds no task asks for one, and waits.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import logging
+import time
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import trio
+
+from swarmlet.api.asking import Daemon
+from swarmlet.api.calls.exchange import RawStream
+from swarmlet.api.calls.upstream import Upstream
+from swarmlet.api.client import ClientError, Refused
+from swarmlet.fields.errors import SpecError
+from swarmlet.functions.errors import CallFailed
+from swarmlet.functions.scaling import USED, Scaling, Used
+from swarmlet.functions.spec import FUNCTION, replicas_of
+from swarmlet.quickclass import dataclass
+
+logger = logging.getLogger(__name__)
+
+#: Where a function listens, as OpenFaaS has it.
+PORT = 8080
+#: Seconds for which a function's tasks are taken to be those that were there.
+FRESH_SECONDS = 2.0
+#: From one look at all functions to the next.
+LOOK_SECONDS = 5.0
+#: For a first task to come, with its image.
+START_SECONDS = 120.0
+#: From one look for a task that is on its way to the next: at first, and at most.
+STARTING_PAUSE, STARTING_PAUSE_MAX = 0.01, 1.0
+#: Seconds that a call waits before it asks whether the last task has failed.
+DOUBT_SECONDS = 0.5
+#: What the error of a task begins with whose place is empty until the swarm tries again.
+EMPTY_UNTIL = "tried again "
+#: For the program of a task that runs to listen.
+LISTEN_SECONDS = 30.0
+#: Connections that wait for a next call, and for how long: servers close theirs later.
+IDLE_MAX, IDLE_SECONDS = 32, 1.0
+#: To change a service that others change as well.
+TRIES = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """A task that can be called, or soon can."""
+
+    task: str
+    node: str
+    runs: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Connected:
+    """A connection to a task, and since when it waits for another call."""
+
+    task: str
+    stream: RawStream
+    upstream: Upstream
+    since: float = 0.0
+
+
+class Function:
+    """What this gateway knows of a function."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.service: dict[str, Any] = {}
+        self.scaling = Scaling()
+        self.tasks: dict[str, Place] = {}  # by id
+        self.calls: Counter[str] = Counter()  # on their way, by task; "" waits for one
+        self.idle: list[Connected] = []
+        self.invocations = 0
+        self.used = Used()
+        self.looked_at = -FRESH_SECONDS
+        self.changing = trio.Lock()
+
+    @property
+    def in_flight(self) -> int:
+        return self.calls.total()
+
+    def count(self, calls: int) -> None:
+        """There are so many *calls* now."""
+        self.used = self.scaling.used_by(calls, time.time(), self.used)
+
+
+class Calls:
+    """Reaches functions through *daemon*. A call may take *seconds* in all."""
+
+    def __init__(self, daemon: Daemon, seconds: float) -> None:
+        self._daemon = daemon
+        self.seconds = seconds
+        self.functions: dict[str, Function] = {}
+        self._more = trio.Event()
+
+    def function(self, name: str) -> Function:
+        return self.functions.setdefault(name, Function(name))
+
+    # One call.
+
+    @asynccontextmanager
+    async def reach(self, name: str) -> AsyncIterator[Upstream]:
+        """Within the block a task of the function can be asked. Raises CallFailed."""
+        function = self.function(name)
+        function.calls[""] += 1
+        task = ""
+        try:
+            connected = await self._connect(function)
+            task = connected.task
+            function.invocations += 1
+            try:
+                yield connected.upstream
+            finally:
+                await self._let_go(function, connected)
+        finally:
+            function.calls[task] -= 1
+            if not function.calls[task]:
+                del function.calls[task]
+            function.count(function.in_flight + 1)
+
+    async def _let_go(self, function: Function, connected: Connected) -> None:
+        """Keep the connection for the next call, if the function keeps it."""
+        if len(function.idle) < IDLE_MAX and connected.upstream.begin_again():
+            now = trio.current_time()
+            function.idle.append(dataclasses.replace(connected, since=now))
+        else:
+            await trio.aclose_forcefully(connected.stream)
+
+    async def _take_idle(self, function: Function) -> Connected | None:
+        """Return a connection that was just used, if there is one; close the older ones."""
+        fresh = trio.current_time() - IDLE_SECONDS
+        while function.idle:
+            connected = function.idle.pop()
+            runs = connected.task in function.tasks
+            if runs and connected.since > fresh and connected.stream.is_quiet:
+                return connected
+            await trio.aclose_forcefully(connected.stream)
+        return None
+
+    async def _connect(self, function: Function) -> Connected:
+        """Return a connection to a task, to which the call is counted then."""
+        refused: dict[str, float] = {}  # since when, by task
+        deadline = trio.current_time() + START_SECONDS
+        while True:
+            now = trio.current_time()
+            if now - function.looked_at >= FRESH_SECONDS:
+                await self.look(function)
+            if 0 < replicas_of(function.service) < function.scaling.needed(function.in_flight):
+                self._more.set()
+            calls = function.calls
+            if connected := await self._take_idle(function):
+                calls[connected.task] += 1
+                calls[""] -= 1
+                return connected
+            if not function.tasks:  # other calls change them: nothing waits from here to the choice
+                await self._wait_for_task(function, deadline)
+                continue
+            place = min(function.tasks.values(), key=lambda p: (p.task in refused, calls[p.task]))
+            if not place.runs and now - function.looked_at > STARTING_PAUSE:
+                # It may have gone meanwhile, and only one that is there is waited for.
+                await self._look_at_tasks(function)
+                if place.task not in function.tasks:
+                    continue
+                place = function.tasks[place.task]
+            calls[place.task] += 1
+            calls[""] -= 1
+            try:
+                stream = await self._daemon.upgrade(
+                    f"/swarmlet/containers/{place.task}/connect",
+                    node=place.node,
+                    port=PORT,
+                    wait=1 if place.task in refused or not place.runs else None,
+                )
+            except BaseException as exc:
+                calls[place.task] -= 1
+                calls[""] += 1
+                if not isinstance(exc, ClientError):
+                    raise
+                function.looked_at = -FRESH_SECONDS
+                since = refused.setdefault(place.task, now)
+                if place.runs and trio.current_time() - since >= LISTEN_SECONDS:
+                    text = f"function {function.name} cannot be reached: {exc}"
+                    raise CallFailed(502, text) from None
+                if trio.current_time() >= deadline:
+                    raise self._too_late(function) from None
+                continue
+            return Connected(place.task, stream, Upstream(stream))
+
+    async def _wait_for_task(self, function: Function, deadline: float) -> None:
+        """Have a first task made. Raises CallFailed with the reason when none can be."""
+        async with function.changing:
+            if not replicas_of(function.service):
+                function.count(1)
+                await self.scale(function, max(1, function.scaling.least))
+                await trio.sleep(STARTING_PAUSE)  # the leader has to place it first
+        reason = await self._look_at_tasks(function)
+        waited = START_SECONDS - (deadline - trio.current_time())
+        if not function.tasks and waited > DOUBT_SECONDS:
+            reason = reason or await self._last_failure(function)
+        if reason:
+            raise CallFailed(503, f"function {function.name} does not start: {reason}")
+        if waited >= START_SECONDS:
+            raise self._too_late(function)
+        if not function.tasks:
+            await trio.sleep(min(max(STARTING_PAUSE, waited / 10), STARTING_PAUSE_MAX))
+
+    def _too_late(self, function: Function) -> CallFailed:
+        text = f"function {function.name} has not started after {START_SECONDS:g} s"
+        return CallFailed(503, f"{text}; see `swarmlet service ps {function.name}`")
+
+    # What there is.
+
+    async def check_manager(self) -> None:
+        """Raises Refused on a worker, which knows the functions alone that have tasks there."""
+        await self._daemon.ask("GET", "/swarm")
+
+    async def look(self, function: Function) -> None:
+        """Learn the function's size, labels and tasks. Raises CallFailed."""
+        try:
+            service = await self._daemon.ask("GET", f"/services/{function.name}")
+        except Refused as exc:
+            if exc.status != 404:
+                raise
+            await self.check_manager()
+            service = {}
+        if FUNCTION not in ((service or {}).get("Spec", {}).get("Labels") or {}):
+            function.service = {}
+            self.functions.pop(function.name, None)
+            text = f"there is no function {function.name[:70]}; `swarmlet function ls` lists them"
+            raise CallFailed(404, text)
+        self._learn(function, service)
+        if replicas_of(service):
+            await self._look_at_tasks(function)
+        else:
+            function.tasks, function.looked_at = {}, trio.current_time()
+
+    def _learn(self, function: Function, service: dict[str, Any]) -> None:
+        function.service = service
+        labels = service["Spec"]["Labels"]
+        try:
+            function.scaling = Scaling.read(labels)
+        except SpecError as exc:  # by `service update`
+            logger.warning("label ignored function=%s: %s", function.name, exc)
+        function.used = function.used.and_told(Used.read(labels))
+
+    async def _look_at_tasks(self, function: Function) -> str:
+        """Learn where the tasks are. Return why there is none, if that is known."""
+        # One that ended and is started again later is wanted as `ready` meanwhile.
+        filters = {"service": [function.name], "desired-state": ["running", "ready"]}
+        found = await self._daemon.ask("GET", "/tasks", filters=filters)
+        function.tasks = {
+            task["ID"]: Place(task["ID"], task["NodeID"], task["Status"]["State"] == "running")
+            for task in found
+            if task.get("NodeID")
+            and task["DesiredState"] == "running"
+            and not task["Status"].get("Err")
+        }
+        function.looked_at = trio.current_time()
+        if function.tasks:
+            return ""
+        return next((task["Status"]["Err"] for task in found if task["Status"].get("Err")), "")
+
+    async def _last_failure(self, function: Function) -> str:
+        """Return why there is none while the swarm waits before it makes another."""
+        filters = {"service": [function.name], "desired-state": ["shutdown"]}
+        found = await self._daemon.ask("GET", "/tasks", filters=filters)
+        errors = (task["Status"].get("Err") or "" for task in found)
+        return next((error for error in errors if error.startswith(EMPTY_UNTIL)), "")
+
+    # How many there should be.
+
+    async def scale(self, function: Function, replicas: int) -> None:
+        """Change the number of tasks, and tell other gateways what is needed. Raises ClientError"""
+        service = copy.deepcopy(function.service)
+        for tries_left in reversed(range(TRIES)):
+            spec, labels = service["Spec"], service["Spec"]["Labels"]
+            spec["Mode"] = {"Replicated": {"Replicas": replicas}}
+            labels[USED] = function.used.write()
+            version = service["Version"]["Index"]
+            path = f"/services/{service['ID']}/update"
+            try:
+                await self._daemon.ask("POST", path, spec, version=version, queryRegistry=False)
+            except Refused as exc:
+                if not tries_left or "out of sequence" not in str(exc):
+                    raise
+                service = await self._daemon.ask("GET", f"/services/{function.name}")
+                continue
+            self._learn(function, service)
+            function.looked_at = -FRESH_SECONDS  # it has another version now
+            logger.info("function scaled name=%s replicas=%d", function.name, replicas)
+            return
+
+    async def keep_sizes(self) -> None:
+        """Give every function the tasks that it needs, until cancelled."""
+        while True:
+            try:
+                await self._adjust_all()
+            except ClientError as exc:
+                logger.warning("functions not looked at: %s", exc)
+            with trio.move_on_after(LOOK_SECONDS):
+                await self._more.wait()
+            self._more = trio.Event()
+
+    async def _adjust_all(self) -> None:
+        for service in await self._daemon.ask("GET", "/services", filters={"label": [FUNCTION]}):
+            name = service["Spec"]["Name"]
+            function = self.function(name)
+            try:
+                await self._close_idle(function)
+                self._learn(function, service)
+                await self._adjust(function)
+            except ClientError as exc:
+                logger.warning("function not scaled name=%s: %s", name, exc)
+            except Exception as exc:  # a bug, which stays with this function
+                logger.error("function not scaled name=%s", name, exc_info=exc)
+
+    async def _close_idle(self, function: Function) -> None:
+        """Close what waits for too long: a task that is to stop waits until nobody is connected."""
+        fresh = trio.current_time() - IDLE_SECONDS
+        old = [one for one in function.idle if one.since <= fresh]
+        function.idle = [one for one in function.idle if one.since > fresh]
+        for connected in old:
+            await trio.aclose_forcefully(connected.stream)
+
+    async def _adjust(self, function: Function) -> None:
+        now, replicas = time.time(), replicas_of(function.service)
+        told = Used.read(function.service["Spec"]["Labels"])
+        if not function.used.called:
+            function.used = Used(0, now, now)  # never called: it is idle from now on
+        if function.in_flight:
+            function.count(function.in_flight)
+        wanted = function.scaling.wanted(now, replicas, function.in_flight, function.used)
+        if wanted != replicas or function.scaling.is_news(function.used, told):
+            async with function.changing:
+                await self.scale(function, wanted)

@@ -1,0 +1,230 @@
+"""The addresses of the gateway: OpenFaaS's, as `faas-cli` and callers of functions use them.
+
+/system/…              functions, secrets, logs: for the operator
+/function/NAME         a call; what follows the name, and the query, are the function's
+/async-function/NAME   the same later: 202 at once, and the answer goes to X-Callback-Url
+/healthz               200 when the swarm can be asked
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import logging
+import platform
+import secrets
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from urllib.parse import unquote
+
+import trio
+
+from swarmlet import VERSION
+from swarmlet.api.asking import Daemon
+from swarmlet.api.calls.exchange import (
+    Answer,
+    ApiError,
+    Headers,
+    Request,
+    Response,
+    Send,
+    Streamed,
+    json_response,
+)
+from swarmlet.api.calls.listening import for_programs, serve_http
+from swarmlet.api.calls.upstream import Broken, Head, Upstream, end_to_end
+from swarmlet.api.client import ClientError, Refused
+from swarmlet.fields.errors import SpecError
+from swarmlet.functions.administration import Administration
+from swarmlet.functions.calls import Calls
+from swarmlet.functions.errors import CallFailed, why_failed
+from swarmlet.functions.queue import BODY_BYTES_MAX, Queue, Waiting
+from swarmlet.functions.spec import NAMESPACE
+from swarmlet.images.errors import ImageError
+from swarmlet.images.http import split_url
+
+logger = logging.getLogger(__name__)
+
+#: The user of --password-file, as OpenFaaS names it.
+USER = "admin"
+TEXT = (("Content-Type", "text/plain; charset=utf-8"),)
+
+
+class Gateway:
+    """Answers requests; *password* is for /system, "" for none."""
+
+    def __init__(self, daemon: Daemon, *, seconds: float, password: str = "") -> None:
+        self._daemon = daemon
+        self._password = password
+        self._calls = Calls(daemon, seconds)
+        self._queue = Queue(daemon, self._calls)
+        self._administration = Administration(daemon, self._calls)
+
+    async def run(
+        self,
+        host: str,
+        port: int,
+        *,
+        task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        """Serve until cancelled; started() returns the port. Raises OSError."""
+        async with trio.open_nursery() as nursery:
+            serve = partial(serve_http, host, port, self.respond)
+            task_status.started(await nursery.start(serve))
+            nursery.start_soon(self._calls.keep_sizes)
+            nursery.start_soon(self._queue.work)
+
+    async def respond(self, request: Request) -> Answer:
+        _, kind, *rest = request.path.split("/", 3)
+        try:
+            match kind:
+                case "function" | "async-function" if rest and rest[0]:
+                    name = _name_of(unquote(rest[0]))
+                    _, mark, query = request.target.partition("?")
+                    target = f"/{rest[1] if len(rest) > 1 else ''}{mark}{query}"
+                    make = self._call if kind == "function" else self._call_later
+                    return await make(request, name, target)
+                case "healthz":
+                    await self._calls.check_manager()
+                    return Response(200, b"OK", TEXT)
+                case "system":
+                    # Without a password it listens on this host alone, and answers no other name.
+                    answer = self._administer if self._password else for_programs(self._administer)
+                    return await answer(request)
+        except ApiError as exc:
+            return _refusal(exc.status, str(exc))
+        except SpecError as exc:
+            return _refusal(400, str(exc))
+        except CallFailed as exc:
+            return _refusal(exc.status, str(exc))
+        except Refused as exc:
+            return _refusal(exc.status, str(exc))
+        except ClientError as exc:
+            return _refusal(503, str(exc))
+        except Exception as exc:  # a bug, which one call may trigger, and others must not feel
+            logger.error("call failed path=%s", request.path, exc_info=exc)
+            return _refusal(500, f"{type(exc).__name__} in the gateway: see its log")
+        return _refusal(404, f"page not found: {request.path[:100]}")
+
+    # Functions.
+
+    async def _call(self, request: Request, name: str, target: str) -> Answer:
+        """Have the function answer; the answer goes on as it comes."""
+        id_ = request.headers.get("x-call-id") or secrets.token_hex(16)
+        began, deadline = time.time(), trio.current_time() + self._calls.seconds
+        reached = self._calls.reach(name)
+
+        async def close() -> None:
+            await reached.__aexit__(None, None, None)
+
+        with trio.move_on_at(deadline):
+            upstream = await reached.__aenter__()
+            try:
+                head = await upstream.request(
+                    request.method,
+                    target,
+                    headers=(
+                        *end_to_end(tuple(request.headers.items())),
+                        *_forwarding(request, id_),
+                    ),
+                    body=request.body,
+                    length=request.length,
+                )
+            except BaseException as exc:
+                with trio.CancelScope(shield=True):
+                    await close()
+                if isinstance(exc, Broken):
+                    return _refusal(*why_failed(name, exc))
+                raise
+            headers = (
+                *end_to_end(head.headers),
+                ("X-Call-Id", id_),
+                ("X-Start-Time", str(int(began * 1e9))),
+                ("X-Duration-Seconds", f"{time.time() - began:.6f}"),
+            )
+            return _relay(head, headers, upstream, name, deadline, close)
+        raise CallFailed(504, f"function {name} did not answer within {self._calls.seconds:g} s")
+
+    async def _call_later(self, request: Request, name: str, target: str) -> Answer:
+        if request.method != "POST":
+            raise ApiError(405, "an asynchronous call is a POST")
+        if callback := request.headers.get("x-callback-url", ""):
+            try:
+                split_url(callback)
+            except ImageError as exc:
+                raise ApiError(400, f"X-Callback-Url: {exc}") from None
+        await self._calls.look(self._calls.function(name))
+        body = await request.body.read(BODY_BYTES_MAX)
+        headers = end_to_end(tuple(request.headers.items()))
+        waiting = Waiting(name, "POST", target, headers, body, callback)
+        id_ = await self._queue.add(waiting)
+        return Response(202, b"", (("X-Call-Id", id_), *TEXT))
+
+    # The operator's.
+
+    async def _administer(self, request: Request) -> Answer:
+        if "origin" in request.headers:
+            raise ApiError(403, "web pages may call functions, and nothing else here")
+        if self._password and not self._is_operator(request):
+            challenge = ("WWW-Authenticate", 'Basic realm="Restricted"')
+            return Response(401, b"invalid credentials\n", (challenge, *TEXT))
+        path = request.path.removeprefix("/system/")
+        match request.method, path:
+            case "GET", "info":
+                version = {"release": VERSION, "sha": ""}
+                provider = {"provider": "swarmlet", "orchestration": "swarmlet", "version": version}
+                document = {"provider": provider, "version": version, "arch": platform.machine()}
+                return json_response(document)
+            case "GET", "namespaces":
+                return json_response([NAMESPACE])
+        return await self._administration.respond(request, path)
+
+    def _is_operator(self, request: Request) -> bool:
+        scheme, _, given = request.headers.get("authorization", "").partition(" ")
+        wanted = base64.b64encode(f"{USER}:{self._password}".encode())
+        return scheme.lower() == "basic" and hmac.compare_digest(given.encode("latin-1"), wanted)
+
+
+def _name_of(text: str) -> str:
+    """`resize`, and `resize.openfaas-fn`."""
+    name, _, namespace = text.partition(".")
+    if namespace not in ("", NAMESPACE):
+        raise CallFailed(404, f"there is no namespace {namespace[:60]!r}; leave it out")
+    return name
+
+
+def _forwarding(request: Request, id_: str) -> Headers:
+    """What a function learns of the call; a proxy before this gateway knows it better."""
+    told = (
+        ("X-Call-Id", id_),
+        ("X-Forwarded-For", request.address),
+        ("X-Forwarded-Host", request.headers.get("host", "")),
+    )
+    return tuple((name, value) for name, value in told if name.lower() not in request.headers)
+
+
+def _relay(
+    head: Head,
+    headers: Headers,
+    upstream: Upstream,
+    name: str,
+    deadline: float,
+    close: Callable[[], Awaitable[None]],
+) -> Answer:
+    async def produce(send: Send) -> None:
+        try:
+            with trio.fail_at(deadline):
+                while piece := await upstream.receive():
+                    await send(piece)
+        except Broken as exc:
+            raise ApiError(502, f"the answer of function {name} broke off: {exc}") from None
+        except trio.TooSlowError:
+            raise ApiError(504, f"the answer of function {name} took too long") from None
+
+    return Streamed(head.status, produce, headers, close)
+
+
+def _refusal(status: int, text: str) -> Response:
+    """Its text alone: `faas-cli` shows it as it is."""
+    return Response(status, f"{text}\n".encode(), TEXT)

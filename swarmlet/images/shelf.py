@@ -1,0 +1,241 @@
+"""What clients have pushed to this node's own registry: manifests of any kind, and their tags.
+
+Trio; the questions touch no disk. The blobs are those of the image store, so an image that is there
+costs nothing when it is pushed. A registry takes more than a node can run: images for other
+processors, charts, signatures. So these manifests are kept beside the catalog of images, in
+
+    registry.json    {"shop": {"2": {"digest": …, "size": …, "mediaType": …, "at": …, "swarm": …}}}
+
+A manifest that came without a tag stands there by its digest.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import field, replace
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from swarmlet.files.durable import write_atomically
+from swarmlet.images.blobs import Blobs, holding
+from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, write_document
+from swarmlet.images.errors import BadManifest, BlobNotFound, ImageError
+from swarmlet.images.manifest import DEPTH_MAX, FOREIGN_LAYER, Descriptor, read_descriptor
+from swarmlet.images.reference import Digest, Reference, digest_of, is_digest
+from swarmlet.images.transfer import Workers
+from swarmlet.quickclass import dataclass
+from swarmlet.waiting import Bell
+
+logger = logging.getLogger(__name__)
+
+TABLE = "registry.json"
+#: Manifests in all repositories together.
+ENTRIES_MAX = 8_000
+#: Seconds for which a manifest without a tag waits for the one that names it.
+UNTAGGED_AGE = 3600.0
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A manifest on the shelf, with the digests of all that it needs, its own included."""
+
+    target: Descriptor
+    at: int  # when it was pushed, in seconds since 1970
+    swarm: str = ""  # whose state has the tag; "" if it was pushed to this node alone
+    content: frozenset[Digest] = field(default_factory=frozenset)
+
+
+#: By repository and tag.
+Entries = Mapping[tuple[str, str], Entry]
+
+
+class Shelf:
+    def __init__(self, root: Path, blobs: Blobs, workers: Workers, changed: Bell) -> None:
+        self._changed = changed
+        self._path = root / TABLE
+        self._blobs = blobs
+        self._workers = workers
+        self._entries: Entries = {}
+        self.port = 0  #: of this node's registry on 127.0.0.1; 0 if it has none
+        self._changing = trio.Lock()
+
+    def load(self) -> None:
+        """Read the table from the disk. Sync."""
+        try:
+            self._entries = dict(_read_table(self._path.read_bytes(), self._blobs))
+        except FileNotFoundError:
+            self._entries = {}
+        except BadManifest as error:
+            logger.error("registry's table lost reason=%s", error)
+            self._path.replace(self._path.with_name(f"{TABLE}.damaged"))
+
+    # Asking.
+    def entries(self) -> Entries:
+        return self._entries
+
+    def repositories(self) -> set[str]:
+        return {repository for repository, tag in self._entries if not is_digest(tag)}
+
+    def tags(self, repository: str, *, beside: str = "") -> dict[str, Descriptor]:
+        """What the tags of *repository* mean here, but for those that the swarm *beside* has."""
+        return {
+            tag: entry.target
+            for (name, tag), entry in self._entries.items()
+            if name == repository and not is_digest(tag)
+            if not beside or entry.swarm != beside
+        }
+
+    def find(self, repository: str, tag: str) -> Entry | None:
+        return self._entries.get((repository, tag))
+
+    def tag_in(self, reference: Reference) -> str:
+        """Return "shop:2" for localhost:5000/shop:2; "" for a name of another registry."""
+        own = {f"localhost:{self.port}", f"127.0.0.1:{self.port}"} if self.port else set()
+        return f"{reference.repository}:{reference.tag}" if reference.registry in own else ""
+
+    def names(self, repository: str, tag: str) -> tuple[str, ...]:
+        """Return what users call a tag of this registry; nothing for a digest."""
+        return (
+            (f"localhost:{self.port}/{repository}:{tag}",)
+            if self.port and not is_digest(tag)
+            else ()
+        )
+
+    def blobs(self) -> set[Digest]:
+        """All that is needed here."""
+        return {digest for entry in self._entries.values() for digest in entry.content}
+
+    # Changing.
+    async def put(
+        self, repository: str, tag: str, data: bytes, media_type: str, swarm: str = ""
+    ) -> Descriptor:
+        """Keep the manifest *data* under *tag*, which may be its digest.
+
+        Raises:
+            BadManifest: It is not one.
+            BlobNotFound: Something that it names is not here.
+        """
+        digest = digest_of(data)
+        async with self._changing:
+            with holding(self._blobs) as hold:
+                for named in named_in(data):
+                    hold(named.digest)
+                hold(digest)
+                content = await self._workers.run(partial(_content_of, data, self._blobs))
+                await self._workers.run(partial(self._blobs.put, data))
+                target = Descriptor(digest, len(data), media_type)
+                entry = Entry(target, int(time.time()), swarm, frozenset({digest, *content}))
+                entries = dict(self._entries)
+                if (before := entries.get((repository, tag))) is not None:
+                    # It has lost its tag, and services may need it still: see collect().
+                    entries[repository, before.target.digest] = before
+                await self._commit({**entries, (repository, tag): entry})
+        return target
+
+    async def give(self, repository: str, tag: str, swarm: str) -> None:
+        """Remember that the state of *swarm* has the tag now."""
+        async with self._changing:
+            if (entry := self.find(repository, tag)) is not None:
+                changed = {(repository, tag): replace(entry, swarm=swarm)}
+                await self._commit({**self._entries, **changed})
+
+    async def remove(self, repository: str, tags: Collection[str]) -> None:
+        """Forget *tags*; what only they needed goes with the next collection."""
+        async with self._changing:
+            gone = {(repository, tag) for tag in tags}
+            if not gone.isdisjoint(self._entries):
+                await self._commit({k: e for k, e in self._entries.items() if k not in gone})
+
+    async def collect(
+        self, pins: Collection[Digest], swarm: str = "", current: Mapping[str, str] | None = None
+    ) -> None:
+        """Forget what no tag means any more, unless *pins* need it.
+
+        *current* says what the tags of *swarm* mean now ("shop:2").
+        """
+        oldest = time.time() - UNTAGGED_AGE
+
+        def stays(repository: str, tag: str, entry: Entry) -> bool:
+            if entry.at > oldest or not entry.content.isdisjoint(pins):
+                return True
+            if is_digest(tag):
+                return False
+            if current is None or entry.swarm != swarm:
+                return True
+            return current.get(f"{repository}:{tag}") == entry.target.digest
+
+        async with self._changing:
+            kept = {key: entry for key, entry in self._entries.items() if stays(*key, entry)}
+            if len(kept) < len(self._entries):
+                await self._commit(kept)
+
+    async def _commit(self, entries: Entries) -> None:
+        """Write *entries*, then believe them. The caller has the lock."""
+        if len(entries) > ENTRIES_MAX:
+            raise ImageError(
+                f"this node's registry is full with {ENTRIES_MAX} tags; delete some that are old"
+            )
+        await self._workers.run(partial(self._write, entries))
+        self._entries = entries
+        self._changed.ring()
+
+    def _write(self, entries: Entries) -> None:
+        self._blobs.sync_names()
+        document: dict[str, dict[str, object]] = {}
+        for (repository, tag), entry in entries.items():
+            document.setdefault(repository, {})[tag] = {
+                "digest": entry.target.digest,
+                "size": entry.target.size,
+                "mediaType": entry.target.media_type,
+                "at": entry.at,
+                "swarm": entry.swarm,
+            }
+        write_atomically(self._path, write_document(document))
+
+
+def _read_table(data: bytes, blobs: Blobs) -> Iterator[tuple[tuple[str, str], Entry]]:
+    for repository, tags in read_document(data, what="the registry's table").members().items():
+        for tag, item in tags.members().items():
+            target = read_descriptor(item)
+            try:
+                document = blobs.read(target.digest, DOCUMENT_BYTES_MAX)
+                content = _content_of(document, blobs)
+            except ImageError as error:
+                logger.warning("pushed image dropped %s:%s reason=%s", repository, tag, error)
+                continue
+            at, swarm = item["at"].integer(least=0), item["swarm"].text("")
+            yield (repository, tag), Entry(target, at, swarm, frozenset({target.digest, *content}))
+
+
+def _content_of(data: bytes, blobs: Blobs, depth: int = 0) -> set[Digest]:
+    """Return what the manifest *data* needs, to the last blob. Raises BlobNotFound."""
+    content: set[Digest] = set()
+    for named in named_in(data):
+        if blobs.size(named.digest) is None:
+            if "foreign" in named.media_type or named.media_type.startswith(FOREIGN_LAYER):
+                continue  # it is fetched from its maker
+            raise BlobNotFound(f"{named.digest} is not here; push it before its manifest")
+        content.add(named.digest)
+        if "manifest" in named.media_type or "index" in named.media_type:
+            if depth >= DEPTH_MAX:
+                raise BadManifest("indexes in indexes in indexes are not taken")
+            inner = blobs.read(named.digest, DOCUMENT_BYTES_MAX)
+            content |= _content_of(inner, blobs, depth + 1)
+    return content
+
+
+def named_in(data: bytes) -> list[Descriptor]:
+    """Return what a manifest or an index names, of whatever kind it is. Raises BadManifest."""
+    document = read_document(data, what="a manifest")
+    if document["schemaVersion"].integer(2) != 2:
+        raise BadManifest("the manifest is of Docker's schema 1; push with a newer client")
+    found = [document["config"]] if document["config"].is_given else []
+    for key in ("layers", "blobs", "manifests"):
+        found += document[key].items()
+    if not found:
+        raise BadManifest("it names no blobs: not a manifest")
+    return [replace(read_descriptor(item), annotations={}) for item in found]

@@ -1,0 +1,72 @@
+"""How large the layers of images are once they are unpacked: the size that Docker shows."""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Iterable
+
+from swarmlet.images.blobs import Blobs
+from swarmlet.images.catalog import ImageRecord
+from swarmlet.images.compression import GZIP_MAGIC
+from swarmlet.images.errors import BlobNotFound
+from swarmlet.images.layers import Layers
+from swarmlet.images.manifest import Descriptor
+from swarmlet.images.reference import Digest
+
+#: Bytes of the two empty blocks that each tar ends with.
+TAR_END = 1024
+
+
+class Sizes:
+    def __init__(self, blobs: Blobs, layers: Layers) -> None:
+        self._blobs = blobs
+        self._layers = layers
+        self._plain: dict[Digest, int] = {}  # what blobs said of themselves
+
+    def of(self, image: ImageRecord) -> dict[Digest, int]:
+        """Return the bytes of each layer of *image* by its chain id, bottom first.
+
+        Those of its files where it is unpacked, and else those of its tar but for the end.
+        """
+        found = {}
+        for chain_id, blob in zip(image.chain, image.manifest.layers, strict=False):
+            layer = self._layers.find(chain_id)
+            found[chain_id] = layer.size if layer is not None else self._plain_size(blob)
+        return found
+
+    def parts(self, image: ImageRecord) -> dict[Digest, int]:
+        """Return the bytes on the disk of each blob of *image*, and of each unpacked layer."""
+        parts = {
+            digest: self._blobs.size(digest) or 0 for digest in {b.digest for b in image.content}
+        }
+        for chain_id in image.chain:
+            if layer := self._layers.find(chain_id):
+                # The id of a first layer that came uncompressed is its blob's digest.
+                parts[chain_id] = parts.get(chain_id, 0) + layer.size
+        return parts
+
+    def total(self, blobs: Iterable[Digest], chain_ids: Iterable[Digest]) -> int:
+        """Return the bytes on the disk of *blobs* and of unpacked layers."""
+        layers = [self._layers.find(chain_id) for chain_id in chain_ids]
+        unpacked = sum(layer.size for layer in layers if layer)
+        return unpacked + sum(self._blobs.size(digest) or 0 for digest in blobs)
+
+    def _plain_size(self, blob: Descriptor) -> int:
+        if blob.digest not in self._plain:
+            if self._blobs.size(blob.digest) is None:
+                return blob.size
+            size = max(blob.size, self._read(blob.digest))
+            self._plain[blob.digest] = max(0, size - TAR_END)
+        return self._plain[blob.digest]
+
+    def _read(self, digest: Digest) -> int:
+        """A gzip stream ends with its plain size, modulo 4 GiB. 0 where nothing is said."""
+        try:
+            with self._blobs.open(digest) as file:
+                if os.pread(file.fileno(), 2, 0) != GZIP_MAGIC:
+                    return 0
+                file.seek(-4, os.SEEK_END)
+                return int(struct.unpack("<I", file.read(4))[0])
+        except (BlobNotFound, OSError, struct.error):
+            return 0

@@ -1,0 +1,50 @@
+"""What the store tells of its images, and of what it removed."""
+
+from __future__ import annotations
+
+from dataclasses import field
+
+from swarmlet.images.manifest import Platform
+from swarmlet.images.reference import Digest
+from swarmlet.quickclass import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class ImageSummary:
+    """A row of `image ls`: *size* is what it takes unpacked, *layers* the same by chain id.
+
+    *unpacked_size* is None before the first container of the image. *parts* is what lies on the
+    disk, by digest.
+    """
+
+    id: Digest
+    digest: Digest
+    references: tuple[str, ...]
+    size: int
+    unpacked_size: int | None
+    created_at: float
+    labels: dict[str, str]
+    platform: Platform
+    repositories: tuple[str, ...] = ()  # of all names, those that came with a digest as well
+    tagged_at: float = 0.0  # 0.0 if unknown
+    layers: dict[Digest, int] = field(default_factory=dict)
+    parts: dict[Digest, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Removal:
+    """What a removal did: names that went, ids of images that went, bytes that came free.
+
+    *owners* are the ids of the images that the names were of.
+    """
+
+    untagged: tuple[str, ...] = ()
+    deleted: tuple[Digest, ...] = ()
+    freed_bytes: int = 0
+    owners: dict[str, Digest] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class DiskUsage:
+    blob_bytes: int
+    layer_bytes: int

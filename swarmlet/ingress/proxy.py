@@ -1,0 +1,233 @@
+"""Hands requests to the services that have a route for them."""
+
+from __future__ import annotations
+
+import ipaddress
+import logging
+import random
+import signal
+import ssl
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import TypeAlias
+from urllib.parse import unquote
+
+import trio
+
+from swarmlet.api.asking import Daemon
+from swarmlet.api.calls.exchange import (
+    Answer,
+    ApiError,
+    Headers,
+    RawStream,
+    Request,
+    Response,
+    Send,
+    Streamed,
+    Upgraded,
+)
+from swarmlet.api.calls.listening import serve_http
+from swarmlet.api.calls.upstream import Broken, Head, Upstream, end_to_end
+from swarmlet.api.client import ClientError
+from swarmlet.fields.errors import SpecError
+from swarmlet.files.keys import load_pair
+from swarmlet.ingress.handshakes import Handshakes
+from swarmlet.ingress.routes import LABEL, Route, choose, read_routes
+from swarmlet.streams.splicing import splice
+from swarmlet.waiting import run_program
+
+logger = logging.getLogger(__name__)
+
+#: Seconds for which routes and tasks are taken to be those that were there.
+FRESH_SECONDS = 1.0
+#: Until a task has begun its answer.
+ANSWER_SECONDS = 300.0
+#: Tasks that are tried for one request.
+TRIES = 3
+HTTPS_PORT = 443
+#: Address and port, and TLS or none.
+Listening: TypeAlias = tuple[tuple[str, int], ssl.SSLContext | None]
+TEXT = (("Content-Type", "text/plain; charset=utf-8"),)
+
+
+class Ingress:
+    """*https_port*: where those are sent that ask without TLS for a host with a certificate."""
+
+    def __init__(self, daemon: Daemon, handshakes: Handshakes, https_port: int = 0) -> None:
+        self._daemon = daemon
+        self._handshakes = handshakes
+        self._https_port = https_port
+        self._routes: list[Route] = []
+        self._tasks: dict[str, list[str]] = {}  # of a service, those that run
+        self._looked_at = -FRESH_SECONDS
+        self._looking = trio.Lock()
+        self._refused: dict[str, str] = {}
+
+    async def respond(self, request: Request, *, scheme: str) -> Answer:
+        host = request.headers.get("host", "").rpartition(":")[0] or request.headers.get("host", "")
+        path = unquote(request.target.partition("?")[0])
+        try:
+            await self._look()
+            found = choose(self._routes, host.lower(), path)
+            if not found:
+                return _refusal(404, f"no service has a route for {host[:100]}{path[:100]}")
+            if (
+                scheme == "http"
+                and self._https_port
+                and self._handshakes.has_certificate(host.lower())
+                and not any(route.is_plain for route in found)
+            ):
+                port = f":{self._https_port}" if self._https_port != HTTPS_PORT else ""
+                there = f"https://{host}{port}{request.target}"
+                return Response(308, b"", (("Location", there),))
+            places = [(task, one.port) for one in found for task in self._tasks[one.service]]
+            random.shuffle(places)
+            upstream = await self._reach(places, found[0].service)
+        except ClientError as exc:
+            return _refusal(503, str(exc))
+        try:
+            with trio.fail_after(ANSWER_SECONDS):
+                head = await upstream.request(
+                    request.method,
+                    request.target,
+                    host=request.headers.get("host", ""),
+                    headers=_forwarded(request, host, scheme),
+                    body=request.body,
+                    length=request.length,
+                    upgrade=request.headers.get("upgrade", ""),
+                )
+        except BaseException as exc:
+            with trio.CancelScope(shield=True):
+                await upstream.aclose()
+            if isinstance(exc, Broken | trio.TooSlowError):
+                return _refusal(502, f"service {found[0].service} did not answer: {exc}")
+            raise
+        return _relay(head, upstream)
+
+    async def _reach(self, places: list[tuple[str, int]], service: str) -> Upstream:
+        """Connect to one of *places*. Raises ClientError."""
+        reason = "it has no running task"
+        for task, port in places[:TRIES]:
+            path = f"/swarmlet/containers/{task}/connect"
+            try:
+                return Upstream(await self._daemon.upgrade(path, port=port))
+            except ClientError as exc:
+                reason = str(exc)
+                self._looked_at = -FRESH_SECONDS
+        raise ClientError(f"service {service} cannot be reached: {reason}")
+
+    async def _look(self) -> None:
+        """Learn the routes and the tasks, if that was a while ago. Raises ClientError."""
+        async with self._looking:
+            if trio.current_time() - self._looked_at < FRESH_SECONDS:
+                return
+            routes: list[Route] = []
+            names = {}
+            for service in await self._daemon.ask("GET", "/services", filters={"label": [LABEL]}):
+                name, label = service["Spec"]["Name"], service["Spec"]["Labels"][LABEL]
+                names[service["ID"]] = name
+                try:
+                    routes += read_routes(name, label)
+                except SpecError as exc:
+                    if self._refused.get(name) != label:
+                        logger.warning("routes ignored service=%s: %s", name, exc)
+                    self._refused[name] = label
+            tasks: dict[str, list[str]] = {name: [] for name in names.values()}
+            filters = {"service": list(names), "desired-state": ["running"]}
+            for task in await self._daemon.ask("GET", "/tasks", filters=filters) if names else ():
+                if task["Status"]["State"] == "running":
+                    tasks[names[task["ServiceID"]]].append(task["ID"])
+            self._routes, self._tasks, self._looked_at = routes, tasks, trio.current_time()
+
+
+def _forwarded(request: Request, host: str, scheme: str) -> Headers:
+    """The request's headers, with who asked and for what."""
+    names = ("x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip")
+    kept = [(n, v) for n, v in end_to_end(tuple(request.headers.items())) if n not in names]
+    before = request.headers.get("x-forwarded-for", "")
+    return (
+        *kept,
+        ("X-Forwarded-For", ", ".join(filter(None, (before, request.address)))),
+        ("X-Forwarded-Host", host),
+        ("X-Forwarded-Proto", scheme),
+        ("X-Real-IP", request.address),
+    )
+
+
+def _relay(head: Head, upstream: Upstream) -> Answer:
+    headers = end_to_end(head.headers)
+    if head.is_upgraded:
+        protocol = next((v for n, v in head.headers if n.lower() == "upgrade"), "tcp")
+
+        async def join(client: RawStream) -> None:
+            await splice(client, upstream.raw())
+
+        return Upgraded(join, "", upstream.aclose, protocol, headers)
+
+    async def produce(send: Send) -> None:
+        try:
+            while piece := await upstream.receive():
+                await send(piece)
+        except Broken as exc:
+            raise ApiError(502, f"the answer broke off: {exc}") from None
+
+    return Streamed(head.status, produce, headers, upstream.aclose)
+
+
+def _refusal(status: int, text: str) -> Response:
+    return Response(status, f"{text}\n".encode(), TEXT)
+
+
+def run(host: str, listen: str, listen_tls: str, certificate: str, key: str) -> None:
+    """Serve with the daemon at *host*, until SIGTERM. Raises ClientError."""
+    handshakes = Handshakes()
+    if certificate:
+        try:
+            load_pair(handshakes.context, Path(certificate), Path(key or certificate))
+        except OSError as exc:
+            text = f"--tls-cert {certificate}: cannot be used: {exc.strerror or exc}"
+            raise ClientError(text) from None
+        handshakes.has_default = True
+    places: list[Listening] = [(_place(listen, "--listen"), None)] if listen else []
+    port = 0
+    if listen_tls:
+        places.append((_place(listen_tls, "--listen-tls"), handshakes.context))
+        port = places[-1][0][1]
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    daemon = Daemon(host)
+    follow = partial(handshakes.follow, daemon)
+    run_program(_serve, Ingress(daemon, handshakes, port), places, follow)
+
+
+def _place(text: str, flag: str) -> tuple[str, int]:
+    address, _, port = text.rpartition(":")
+    address = address.strip("[]")
+    try:
+        ipaddress.ip_address(address)
+        if not 0 <= int(port) < 65_536:
+            raise ValueError
+    except ValueError:
+        raise ClientError(f"{flag} {text}: is not ADDRESS:PORT, such as 0.0.0.0:80") from None
+    return address, int(port)
+
+
+async def _serve(
+    ingress: Ingress, places: list[Listening], follow: Callable[..., Awaitable[None]]
+) -> None:
+    async with trio.open_nursery() as nursery:
+        if any(context is not None for _, context in places):
+            await nursery.start(follow)
+        for (address, port), context in places:
+            scheme = "https" if context is not None else "http"
+            respond = partial(ingress.respond, scheme=scheme)
+            try:
+                actual = await nursery.start(serve_http, address, port, respond, context)
+            except OSError as exc:
+                text = f"{address}:{port} cannot be listened on: {exc.strerror}"
+                raise ClientError(text) from None
+            print(f"services with a route are served at {scheme}://{address}:{actual}", flush=True)
+        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+            async for _ in signals:
+                nursery.cancel_scope.cancel()
+                return

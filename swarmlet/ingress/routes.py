@@ -1,0 +1,82 @@
+"""Routes: `--label swarmlet.routes='shop.example.com 80, *.example.com/api 8080'`. Pure.
+
+Each is HOST/PATH PORT; without a host it is for all of them, and without a port it is 80. A path is
+the beginning of those that are meant, up to a slash, or with = in front the very one. With `http`
+behind the port it is served without TLS too, where the ingress has a certificate for the host.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from swarmlet.fields.errors import SpecError
+from swarmlet.quickclass import dataclass
+
+LABEL = "swarmlet.routes"
+_ROUTE = re.compile(
+    r"(?P<host>(?:\*\.)?[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|)"
+    r"(?P<exact>=?)(?P<path>/\S*|)(?:\s+(?P<port>\d{1,5}))?"
+    r"(?P<plain>\s+http)?"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Route:
+    service: str
+    host: str = ""  # "": any; "*.example.com": one label more
+    path: str = "/"
+    is_exact: bool = False
+    port: int = 80
+    is_plain: bool = False  # not sent on to HTTPS
+
+    def fits(self, host: str, path: str) -> bool:
+        if self.host.startswith("*."):
+            if host.partition(".")[2] != self.host[2:]:
+                return False
+        elif self.host not in ("", host):
+            return False
+        if self.is_exact:
+            return path == self.path
+        beginning = self.path.rstrip("/")
+        return path == beginning or path.startswith(f"{beginning}/")
+
+    @property
+    def rank(self) -> tuple[bool, bool, bool, int]:
+        """The greatest is meant, as with Kubernetes: the nearest host, then the longest path."""
+        return bool(self.host), not self.host.startswith("*."), self.is_exact, len(self.path)
+
+
+def read_routes(service: str, label: str) -> list[Route]:
+    """Raises SpecError."""
+    routes = []
+    for text in filter(None, (part.strip() for part in label.split(","))):
+        match = _ROUTE.fullmatch(text)
+        port = int(match["port"] or 80) if match is not None else 0
+        if match is None or not 0 < port < 65_536:
+            raise SpecError(
+                LABEL, f"{text[:80]!r} is not a route; write for example shop.example.com/api 8080"
+            )
+        routes.append(
+            Route(
+                service=service,
+                host=match["host"].lower(),
+                path=match["path"] or "/",
+                is_exact=bool(match["exact"]),
+                port=port,
+                is_plain=bool(match["plain"]),
+            )
+        )
+    return routes
+
+
+def write_route(host: str, path: str, port: int, *, is_exact: bool, is_plain: bool = False) -> str:
+    end = " http" if is_plain else ""
+    return f"{host}{'=' if is_exact else ''}{path or '/'} {port}{end}"
+
+
+def choose(routes: Iterable[Route], host: str, path: str) -> list[Route]:
+    """The routes that a request takes: several if services share one."""
+    fitting = [route for route in routes if route.fits(host, path)]
+    best = max((route.rank for route in fitting), default=None)
+    return [route for route in fitting if route.rank == best]

@@ -1,0 +1,108 @@
+"""Where OSV's records are: an export in a folder, or on a web server of the site.
+
+OSV gives out one archive for each ecosystem, `ECOSYSTEM/all.zip`
+(https://google.github.io/osv.dev/data). A folder may hold them unpacked, too.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import tempfile
+import zipfile
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from urllib.error import URLError
+from urllib.parse import quote
+from urllib.request import urlopen
+
+from swarmlet.inventory.ecosystems import ecosystem_of, names_of
+from swarmlet.inventory.packages import Contents
+
+WEB = ("http://", "https://")
+#: Seconds without a byte.
+PATIENCE = 30.0
+_NAME = re.compile(rb'"name"\s*:\s*"([^"\\]+)"')
+#: One that is written another way, such as "@babel\/core".
+_ESCAPED = re.compile(rb'"name"\s*:\s*"[^"\\]*\\')
+
+
+class ExportError(Exception):
+    """The records cannot be had; says what to do."""
+
+
+def read_for(place: str, contents: Contents) -> Iterator[Any]:
+    """Yield what *place* has about the packages of an image. Raises ExportError."""
+    # An image without packages needs no records, but a misspelt place should not look like a scan.
+    if not place.startswith(WEB) and not Path(place).is_dir():
+        raise ExportError(f"{place} is not a folder: it should hold the export of osv.dev")
+    ecosystems, names = set(), set()
+    for package in contents.packages:
+        if ecosystem := ecosystem_of(package, contents.distribution):
+            ecosystems.add(ecosystem.partition(":")[0])
+            names |= set(names_of(package))
+    yield from read_records(place, ecosystems, names)
+
+
+def read_records(place: str, ecosystems: Collection[str], names: Collection[str]) -> Iterator[Any]:
+    """Yield the records of *ecosystems* that speak of one of *names*. Raises ExportError.
+
+    Most records are not looked at any closer: there are hundreds of thousands.
+    """
+    wanted = {name.encode() for name in names}
+    for ecosystem in sorted(ecosystems):
+        for what, data in _documents(place, ecosystem):
+            if json.detect_encoding(data) != "utf-8":  # as Windows saves it
+                data = data.decode(json.detect_encoding(data), "replace").encode()
+            if wanted.isdisjoint(_NAME.findall(data)) and not _ESCAPED.search(data):
+                continue
+            try:
+                yield json.loads(data)
+            except ValueError as error:
+                raise ExportError(f"{what} is not a record of OSV's: {error}") from None
+
+
+def _documents(place: str, ecosystem: str) -> Iterator[tuple[str, bytes]]:
+    if place.startswith(WEB):
+        with _downloaded(f"{place.rstrip('/')}/{quote(ecosystem)}/all.zip") as file:
+            yield from _of_archive(file)
+        return
+    folder = Path(place, ecosystem)
+    if (archive := folder / "all.zip").exists():
+        yield from _of_archive(archive)
+        return
+    records = sorted(folder.glob("*.json"))
+    if not records:
+        raise ExportError(
+            f"{place} has no records for {ecosystem}: neither {ecosystem}/all.zip nor"
+            f" {ecosystem}/*.json is there; OSV gives them out at"
+            f" https://osv-vulnerabilities.storage.googleapis.com/{quote(ecosystem)}/all.zip"
+        )
+    for record in records:
+        yield str(record), record.read_bytes()
+
+
+def _of_archive(path: Path) -> Iterator[tuple[str, bytes]]:
+    try:
+        with zipfile.ZipFile(path) as archive:
+            for name in archive.namelist():
+                if name.endswith(".json"):
+                    yield f"{name} in {path}", archive.read(name)
+    except (OSError, zipfile.BadZipFile) as error:
+        raise ExportError(f"{path} cannot be read: {error}") from None
+
+
+@contextmanager
+def _downloaded(url: str) -> Iterator[Path]:
+    with tempfile.NamedTemporaryFile(suffix=".zip") as file:
+        try:
+            with urlopen(url, timeout=PATIENCE) as answer:
+                shutil.copyfileobj(answer, file)
+        except (URLError, OSError) as error:
+            reason = getattr(error, "reason", error)
+            raise ExportError(f"{url} cannot be fetched: {reason}") from None
+        file.flush()
+        yield Path(file.name)

@@ -1,0 +1,70 @@
+"""Containers run by hand on networks of the swarm: each has an endpoint there, as tasks have.
+
+Pure but for the chance that the allocator has. Each function fills a draft, or raises and changes
+nothing. A worker asks for its own containers, so what it says is checked here.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection
+
+from swarmlet.manager.allocator import Allocator
+from swarmlet.manager.encrypting import WHAT_TO_DO, can_join
+from swarmlet.manager.errors import Denied
+from swarmlet.manager.levels import reaches_all
+from swarmlet.manager.rows import find_row, is_away
+from swarmlet.model import ContainerEndpoint, Network, NetworkId, Node, NodeId, Table
+from swarmlet.state import ClusterState, Draft
+
+
+def put(
+    state: ClusterState, draft: Draft, asked: ContainerEndpoint, allocator: Allocator
+) -> ContainerEndpoint:
+    """Give the container its endpoint; one that it has it keeps, with the names of *asked*.
+
+    Raises:
+        NotFound, Denied: there is no such network, or it is for tasks alone.
+        SpecError, Exhausted: the address is taken, or none is free.
+    """
+    network: Network = find_row(state, Table.NETWORK, asked.endpoint.network)
+    if network.spec.ingress or not network.spec.attachable:
+        raise Denied(
+            f"network {network.spec.name} not manually attachable: only tasks of services can join "
+            "it. Make one for containers, too, with `network create -d overlay --attachable`"
+        )
+    node: Node = find_row(state, Table.NODE, asked.node)  # it may have been removed a moment ago
+    if not can_join(node, network):
+        raise Denied(f"network {network.spec.name} is encrypted, and this node: {WHAT_TO_DO}")
+    if not reaches_all(node, network):
+        raise Denied(
+            f"network {network.spec.name} has several subnets, of which this node's release knows "
+            "one: upgrade it first"
+        )
+    known: ContainerEndpoint | None = state.find(Table.CONTAINER_ENDPOINT, asked.id)
+    if known is not None and known.node != asked.node and not is_away(state, known.node):
+        raise Denied(f"container {asked.container[:12]} is one of another node")
+    if known is not None and asked.endpoint.address in ("", known.endpoint.address):
+        given = dataclasses.replace(asked, endpoint=known.endpoint, created_at=known.created_at)
+    else:
+        endpoint = allocator.endpoint_as_asked(network, asked.endpoint)
+        given = dataclasses.replace(asked, endpoint=endpoint)
+    draft.put(given)
+    return given
+
+
+def remove(state: ClusterState, draft: Draft, ids: Collection[str], node: NodeId) -> str:
+    """Remove those of *ids* that are there and *node*'s own, and return them."""
+    found = [state.find(Table.CONTAINER_ENDPOINT, id_) for id_ in ids]
+    own = [row for row in found if row is not None and row.node == node]
+    for row in own:
+        draft.delete(row)
+    return " ".join(row.id for row in own)
+
+
+def on_network(state: ClusterState, network: NetworkId) -> list[ContainerEndpoint]:
+    return [
+        row
+        for row in state.rows(Table.CONTAINER_ENDPOINT).values()
+        if row.endpoint.network == network
+    ]

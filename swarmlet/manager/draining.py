@@ -1,0 +1,69 @@
+"""Draining: a task is told to stop once no load balancer of any node sends to it any more.
+
+Pure. The leader takes a task that is to stop out of all load balancers first. Each agent
+says how far its own have followed what it was told, so the task's node hears of the stop as soon as
+all have, and no connection meets a program that has ended. A busy node is waited for, a hanging one
+is not.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+
+from swarmlet.manager.view import View
+from swarmlet.model import Desired, Task, TaskId
+
+#: Seconds that a task runs on at most, for load balancers that do not say that they have followed.
+HELD_SECONDS_MAX = 3.0
+
+
+@dataclass(slots=True)
+class Position:
+    """How far one agent has followed the state, in indexes of the log."""
+
+    told: int = 0  # it was told all that concerns it up to here
+    changed: int = 0  # the last index that brought it news
+    applied: int = 0  # what its load balancers follow; 0: not reported, or an older release
+
+    def has_passed(self, index: int) -> bool:
+        """Whether its load balancers are as the state was at *index*, or later."""
+        return self.told >= index and (self.changed < index or self.applied >= index)
+
+
+class Draining:
+    """Which tasks are to stop; True: no load balancer sends to them, False: some still may.
+
+    A task that is not named is told to stop at once, and waits by itself.
+    """
+
+    def __init__(self) -> None:
+        self.leaving: Mapping[TaskId, bool] = {}
+        self._since: dict[TaskId, float] = {}
+
+    @property
+    def is_waiting(self) -> bool:
+        return not all(self.leaving.values())
+
+    def step(self, view: View, agents: Collection[Position], now: float) -> None:
+        """Look at the tasks that are to stop, and at how far the *agents* are."""
+        tasks = [task for task in view.state.tasks.values() if _is_drained(view, task)]
+        self._since = {task.id: self._since.get(task.id, now) for task in tasks}
+        if not tasks or not all(agent.applied for agent in agents):
+            self.leaving = {}
+            return
+        self.leaving = {
+            task.id: all(agent.has_passed(task.version) for agent in agents)
+            for task in tasks
+            if now - self._since[task.id] < HELD_SECONDS_MAX
+        }
+
+
+def _is_drained(view: View, task: Task) -> bool:
+    """Whether *task* is to stop, and load balancers sent to it until now."""
+    if task.desired <= Desired.RUNNING or task.outcome is not None or not task.endpoints:
+        return False
+    if task.service not in view.state.services:
+        return False  # no client is to reach it any more
+    seen = view.observations.get(task.id)
+    return seen is not None and seen.ready

@@ -1,0 +1,89 @@
+"""Rows of the state as nodes are told of them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarmlet.model import (
+    ContainerEndpoint,
+    Network,
+    NetworkId,
+    Node,
+    PortConfig,
+    PublishMode,
+    Service,
+    ServiceId,
+    TaskId,
+)
+from swarmlet.model.validation import MTU_OPTION
+from swarmlet.session import EndpointView, NetworkView, NodeView, ServiceNetwork, ServiceView
+
+
+def node_view(node: Node) -> NodeView:
+    return NodeView(
+        id=node.id,
+        name=node.spec.name or node.facts.hostname,
+        address=node.facts.address,
+        port=node.facts.port,
+        ingress=node.ingress,
+        role=node.present_role,
+        underlay_mtu=node.facts.underlay_mtu,
+        tunnel_keys=node.facts.tunnel_keys,
+        detour_address=node.facts.detour_address,
+        detour_key=node.facts.detour_key,
+    )
+
+
+def network_view(network: Network) -> NetworkView:
+    return NetworkView(
+        id=network.id,
+        name=network.spec.name,
+        vni=network.vni,
+        subnet=network.subnet,
+        gateway=network.gateway,
+        ingress=network.spec.ingress,
+        internal=network.spec.internal,
+        mtu=int(network.spec.options.get(MTU_OPTION, 0)),
+        encrypted=network.spec.encrypted,
+        subnet_ipv6=network.subnet_ipv6,
+        multicast=network.spec.multicast,
+        more_subnets=tuple(one.subnet for one in network.spec.more),
+    )
+
+
+def container_endpoint_view(row: ContainerEndpoint) -> EndpointView:
+    return EndpointView(
+        task=TaskId(row.container),
+        service=ServiceId(""),
+        slot=0,
+        node=row.node,
+        network=row.endpoint.network,
+        address=row.endpoint.address,
+        mac=row.endpoint.mac,
+        ready=True,
+        names=row.names,
+    )
+
+
+def service_view(service: Service) -> ServiceView:
+    virtual = {v.network: v.address for v in service.virtual_addresses}
+    networks = tuple(
+        ServiceNetwork(
+            network=NetworkId(attachment.target),
+            address=virtual.get(NetworkId(attachment.target), ""),
+            aliases=attachment.aliases,
+        )
+        for attachment in service.spec.task.overlays
+    )
+    ports = of_mode(service.ports, PublishMode.INGRESS)
+    return ServiceView(
+        id=service.id,
+        name=service.spec.name,
+        networks=networks,
+        ports=ports,
+        inner=service.spec.endpoint.inner,
+    )
+
+
+def of_mode(ports: Iterable[PortConfig], mode: PublishMode) -> tuple[PortConfig, ...]:
+    return tuple(port for port in ports if port.mode is mode)

@@ -1,0 +1,60 @@
+"""One agent's session on the leader: its stream, and what it was told over it."""
+
+from __future__ import annotations
+
+from itertools import zip_longest
+from typing import Any
+
+import trio
+
+from swarmlet.manager.assignments import NOTHING, Assignments
+from swarmlet.manager.draining import Position
+from swarmlet.model import Cluster, NodeId
+from swarmlet.session import Assign, Item, in_pieces
+from swarmlet.transport import FrameStream
+
+
+class Session:
+    """One agent's stream, and what it was told over it. Owned by the task that serves it."""
+
+    def __init__(self, node: NodeId, stream: FrameStream) -> None:
+        self.node = node
+        self.stream = stream
+        self.scope = trio.CancelScope()
+        self.poked = trio.Event()
+        self.planned_ticks = 0
+        self.position = Position()
+        self._told = NOTHING
+        self._sequence = 0
+
+    def poke(self) -> None:
+        self.poked.set()
+
+    async def tell(self, assignments: Assignments, *, cluster: Cluster | None, index: int) -> None:
+        """Send what changed since it was last told; all of it the first time."""
+        full = self._sequence == 0
+        plan = assignments.of(self.node)
+        puts, removes = assignments.news(self._told, plan)
+        self._told = plan
+        if not puts and not removes and not full:
+            self.position.told = index
+            return
+        records = [Item(key.kind, key.id, body) for key, body in puts.items()]
+        put_pieces = in_pieces(records, lambda item: 64 + len(item.id) + len(item.body))
+        remove_pieces = in_pieces(removes, lambda key: 32 + len(key.id))
+        nothing: tuple[Any, ...] = ()
+        pieces = list(zip_longest(put_pieces, remove_pieces, fillvalue=nothing))
+        for number, (some, gone) in enumerate(pieces, 1):
+            self._sequence += 1
+            assign = Assign(
+                sequence=self._sequence,
+                epoch=cluster.epoch if cluster is not None else 0,
+                index=index,
+                full=full,
+                done=number == len(pieces),
+                puts=some,
+                removes=gone,
+                past_epochs=cluster.past_epochs if cluster is not None else (),
+            )
+            await self.stream.send(assign)
+        self.position.told = self.position.changed = index

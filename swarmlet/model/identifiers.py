@@ -1,0 +1,20 @@
+"""Ids of objects: 25 characters of base 36, as Docker's. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+
+from swarmlet.model import TaskId
+
+ID_CHARACTERS = 25
+ID_ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
+
+
+def row_id(container: str) -> TaskId:
+    """An id for the row of a task's earlier container: the same each time, and like any other."""
+    number = int.from_bytes(hashlib.sha256(container.encode()).digest(), "big")
+    characters = []
+    for _ in range(ID_CHARACTERS):
+        number, place = divmod(number, len(ID_ALPHABET))
+        characters.append(ID_ALPHABET[place])
+    return TaskId("".join(characters))

@@ -1,0 +1,63 @@
+"""Groups of cgroup v1 that a running container joins when it gets its first limit of their kind.
+
+At its start it joined those of the limits that it had then, and sees them in /sys/fs/cgroup.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from threading import Thread
+
+from swarmlet.runtime import syscalls as linux
+from swarmlet.runtime.controls import move_processes
+from swarmlet.runtime.host import Host
+
+FOLDER = "/sys/fs/cgroup"
+READ_ONLY = (
+    linux.MOUNT_ATTR_RDONLY
+    | linux.MOUNT_ATTR_NOSUID
+    | linux.MOUNT_ATTR_NODEV
+    | linux.MOUNT_ATTR_NOEXEC
+)
+
+
+def join(host: Host, pid: int, source: str, targets: Sequence[str]) -> None:
+    """Move all of the cgroup2 *source* into *targets*, and show them to its first process, *pid*.
+
+    Sync. A container that cannot be shown a group has its limits all the same. Raises OSError.
+    """
+    move_processes(source, targets)
+    names = {
+        ",".join(hierarchy.controllers): path
+        for path in targets
+        for hierarchy in host.hierarchies
+        if path.startswith(f"{hierarchy.path}/")
+    }
+    if names:
+        # A thread that has entered other mounts can do nothing else any more.
+        thread = Thread(target=_show, args=(pid, names), name="cgroups")
+        thread.start()
+        thread.join()
+
+
+def _show(pid: int, names: dict[str, str]) -> None:
+    with suppress(OSError):
+        own = os.stat("/proc/thread-self/ns/mnt")
+        mounts = os.open(f"/proc/{pid}/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
+        trees = {}
+        try:
+            if os.path.samestat(own, os.fstat(mounts)):
+                return
+            for name, path in names.items():
+                trees[name] = linux.open_tree(path, linux.OPEN_TREE_CLONE | linux.OPEN_TREE_CLOEXEC)
+                linux.mount_setattr(trees[name], "", attr_set=READ_ONLY)
+            linux.unshare(linux.CLONE_FS)
+            linux.setns(mounts, linux.CLONE_NEWNS)
+            for name, tree in trees.items():
+                os.mkdir(f"{FOLDER}/{name}", 0o755)
+                linux.move_mount(tree, f"{FOLDER}/{name}")
+        finally:
+            for fd in (mounts, *trees.values()):
+                os.close(fd)

@@ -1,0 +1,63 @@
+"""TLS for a log that is sent to a server.
+
+Imported when a container asks for it: its library takes two megabytes of the zygote.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+import ssl
+from collections.abc import Mapping
+
+
+class SecureSocket(ssl.SSLSocket):
+    """Raises BlockingIOError where it has to wait, as a socket without TLS does."""
+
+    def greet(self) -> int:
+        """Go on with the handshake; return the event that it waits for, 0 when it is done."""
+        try:
+            self.do_handshake()
+        except ssl.SSLWantReadError:
+            return select.EPOLLIN
+        except ssl.SSLWantWriteError:
+            return select.EPOLLOUT
+        return 0
+
+    def send(self, data: bytes, flags: int = 0) -> int:  # type: ignore[override]
+        try:
+            return super().send(data, flags)
+        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            raise BlockingIOError from None
+
+
+class Security:
+    """How connections to one server are secured.
+
+    *options* name files: `ca`, `certificate`, `key`. `name` is the server's, for its certificate,
+    and `unverified` accepts any. Raises OSError for a file that cannot be used.
+    """
+
+    def __init__(self, options: Mapping[str, str]) -> None:
+        self._name = options["name"]
+        for name in {"ca", "certificate", "key"} & set(options):
+            try:
+                open(options[name]).close()
+            except OSError as failure:  # ssl would not say which file it is
+                text = f"the log driver cannot read {options[name]}: {failure.strerror}"
+                raise OSError(failure.errno, text) from None
+        self._context = ssl.create_default_context(cafile=options.get("ca"))
+        self._context.sslsocket_class = SecureSocket
+        if "unverified" in options:
+            self._context.check_hostname = False
+            self._context.verify_mode = ssl.CERT_NONE
+        if "certificate" in options:
+            self._context.load_cert_chain(options["certificate"], options.get("key"))
+
+    def wrap(self, connected: socket.socket) -> SecureSocket:
+        """Return *connected*, which does not block, with TLS: `greet` comes next."""
+        made = self._context.wrap_socket(
+            connected, server_hostname=self._name, do_handshake_on_connect=False
+        )
+        assert isinstance(made, SecureSocket)
+        return made

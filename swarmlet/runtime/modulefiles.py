@@ -1,0 +1,103 @@
+"""WebAssembly modules as files: where they are, and what they were compiled to.
+
+The same for both engines: the package (wasm.py) and the program (wasmprogram.py). Stdlib only.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import sys
+from contextlib import suppress
+
+from swarmlet.runtime.launcher import LaunchError
+from swarmlet.runtime.subpath import part_of
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+#: What a module begins with, and what a component does.
+MODULE, COMPONENT = b"\0asm", b"\0asm\x0d\0\1\0"
+MODULE_BYTES_MAX = 1 << 30
+#: Compiled modules that a host keeps; the one that was used longest ago goes first.
+KEPT_MAX = 100
+#: A user and a group that own nothing.
+NOBODY = 65534
+#: What a module imports that has a port.
+ACCEPT = "sock_accept"
+#: What a component for the command line exports, and one that answers HTTP requests.
+RUN, HANDLER = "wasi:cli/run@", "wasi:http/incoming-handler@"
+#: Where a server listens, unless its environment has PORT: as by `wasmtime serve`.
+PORT = "8080"
+LIBRARY = "the module is a library: it has neither a function `_start` nor `wasi:cli/run`"
+
+
+def package() -> str:
+    """Return how the package is installed that is the engine."""
+    return f"`{sys.executable} -m pip install 'swarmlet[wasm]'`"
+
+
+def look(layers: Sequence[str], paths: Sequence[str]) -> bytes:
+    """Return the file at the first of *paths* in *layers*, the uppermost first; b"" if none is."""
+    for path in paths:
+        for layer in layers:
+            with suppress(OSError), part_of(layer, path.lstrip("/")) as found:
+                # What is not a file marks one that this layer took away.
+                return _read(found) if stat.S_ISREG(os.stat(found).st_mode) else b""
+    return b""
+
+
+def find(paths: Sequence[str]) -> tuple[str, bytes]:
+    """Return the first of *paths* that there is in the container, and its module.
+
+    Raises LaunchError.
+    """
+    for path in paths:
+        try:
+            data = _read(path)
+        except FileNotFoundError:
+            continue
+        if not data.startswith(MODULE):
+            raise LaunchError(errno.ENOEXEC, f"{path} is not a WebAssembly module", path)
+        return path, data
+    raise LaunchError(errno.ENOENT, f'module "{paths[0]}" not found in the image', paths[0])
+
+
+def _read(path: str) -> bytes:
+    with open(path, "rb") as file:
+        data = file.read(MODULE_BYTES_MAX + 1)
+    if len(data) > MODULE_BYTES_MAX:
+        raise LaunchError(errno.EFBIG, "a module may not have more than 1 GiB", path)
+    return data
+
+
+def keep(path: str, compiled: bytes) -> None:
+    """Write what a module was *compiled* to, and forget those that were not used for long."""
+    folder = os.path.dirname(path)
+    os.makedirs(folder, 0o700, exist_ok=True)
+    new = f"{path}.{os.getpid()}"
+    with open(new, "wb") as file:
+        os.fchmod(file.fileno(), 0o644)  # the folder is closed; a container's user gets the file
+        file.write(compiled)
+    os.replace(new, path)
+    with os.scandir(folder) as entries:
+        files = sorted(entries, key=lambda entry: entry.stat().st_mtime, reverse=True)
+    for entry in files[KEPT_MAX:]:
+        os.unlink(entry.path)
+
+
+def refusal(what: str, reason: object) -> LaunchError:
+    """Return the failure for a module that cannot be *what*: *reason* may have several lines."""
+    text = " ".join(str(reason).split())
+    return LaunchError(errno.ENOEXEC, f"the module cannot be {what}: {text}")
+
+
+def refusal_of_compiler(status: int, said: bytes) -> LaunchError:
+    """Return the failure of a compiler that ended with *status* (waitpid) and *said* why."""
+    if os.WIFSIGNALED(status):
+        text = f"signal {os.WTERMSIG(status)} ended the compiler; is the memory limit too low?"
+    else:
+        text = said.decode(errors="replace")
+    return refusal("compiled", text)

@@ -1,0 +1,24 @@
+"""Files that people have, as what the API takes: Compose files and manifests of Kubernetes.
+
+The life of one file
+    1. yamltext.py makes a tree of it, in which each value knows its line (tree.py).
+    2. variables.py puts in the values of variables, schema.py holds it against the Compose
+       Specification's own schema, and longforms.py writes short forms as long ones.
+    3. loading.py does that for each file that is named, included or extended, and merging.py
+       makes one of them.
+    4. compose.py writes networks, secrets, configs and services from it (services.py,
+       container.py), in the words of Docker's API and with Docker's labels (naming.py).
+    5. cli/stack.py compares that with what the swarm has, and sends the difference.
+
+Manifests share yamltext.py and tree.py: manifests.py sorts the objects and writes services, whose
+tasks pods.py makes.
+
+The way back: exporting.py writes a Compose file of what runs, and kubeexporting.py manifests, with
+an annotation for what they cannot say (remainder.py).
+
+What always holds
+    - Pure: files are read by a function that the caller gives. The daemon imports none of this.
+    - Nothing is dropped in silence. What cannot be kept is a finding with file, line, path and what
+      to write in its place (unsupported.py); all findings come at once.
+    - For a file that `docker stack deploy` takes, the services are the same as Docker's.
+"""

@@ -1,0 +1,74 @@
+"""Services whose tasks have several containers, as the API takes them: Spec.Swarmlet. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from swarmlet.stack.tree import Spot
+
+SERVICE, CONTAINER = "service:", "container:"
+#: Keys by which a service of a Compose file shares what another one has.
+SHARED = {"ipc": "ipc", "pid": "pid"}
+Document = dict[str, Any]
+
+
+def all_containers(spec: Mapping[str, Any]) -> list[Document]:
+    """The ContainerSpec of each container of a service's tasks; the first is their own."""
+    others = (spec.get("Swarmlet") or {}).get("Containers") or ()
+    return [spec["TaskTemplate"]["ContainerSpec"], *(one["ContainerSpec"] for one in others)]
+
+
+def references(spec: Document) -> Iterator[tuple[str, Document]]:
+    """The secrets and configs that the containers of a service have as files, with their kind."""
+    for container in all_containers(spec):
+        for kind in ("Secret", "Config"):
+            for reference in container.get(f"{kind}s") or ():
+                yield kind, reference
+
+
+def as_companion(name: str, task: Document, own: Document) -> Document:
+    """What would be a service itself, with *task* and its Spec.Swarmlet, as one of these."""
+    resources = task.get("Resources") or {}
+    return {
+        "Name": name,
+        "ContainerSpec": task["ContainerSpec"],
+        **{key: value for key, value in resources.items() if key in ("Limits", "Reservations")},
+        **own,
+    }
+
+
+def partner_of(spot: Spot, services: Spot) -> str:
+    """The service of a Compose file whose network the one at *spot* shares; "" if it has its own.
+
+    `network_mode: service:vpn`, also of one that shares that of a third.
+    """
+    seen: list[str] = []
+    while True:
+        mode = spot.at("network_mode")
+        kind, _, name = mode.text().partition(":")
+        if f"{kind}:" == CONTAINER:
+            named = {one.at("container_name").text(): short for short, one in services.entries()}
+            name = named.get(name, name)
+        elif f"{kind}:" != SERVICE:
+            return seen[-1] if seen else ""
+        if not services.at(name) or name in seen:
+            there = ", ".join(services.value or ())
+            mode.refuse(f"there is no other service {name!r} in the file; there are {there}")
+            return ""
+        seen.append(name)
+        spot = services.at(name)
+
+
+def join(spec: Document, name: str, companion: Document, spot: Spot) -> None:
+    """Let the tasks of *spec* have the service *companion*, which the file has at *spot*, too."""
+    for key in ("ports", "networks"):
+        if spot.at(key):
+            mode = spot.at("network_mode").text()
+            spot.at(key).refuse(f"belongs to {mode}, whose network this is; write it there")
+    own = spec.setdefault("Swarmlet", {})
+    written = as_companion(name, companion["TaskTemplate"], companion.get("Swarmlet") or {})
+    restart = companion["TaskTemplate"].get("RestartPolicy", {}).get("Condition", "any")
+    own.setdefault("Containers", []).append({**written, "Restart": restart})
+    shared = {value for key, value in SHARED.items() if spot.at(key).text().startswith(SERVICE)}
+    own["Shares"] = sorted(shared | set(own.get("Shares") or ()))

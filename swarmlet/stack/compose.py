@@ -1,0 +1,378 @@
+"""A Compose file as all that a swarm has to have for it: networks, secrets, configs, services.
+
+Pure but for the files that *sources* reads.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import field, replace
+from typing import Any
+
+from swarmlet.cli.parsing import parse_env_file
+from swarmlet.files.textfiles import decode
+from swarmlet.quickclass import dataclass
+from swarmlet.stack.companions import all_containers, join, partner_of
+from swarmlet.stack.container import encode
+from swarmlet.stack.loading import Project, Sources, load
+from swarmlet.stack.naming import DEFAULT, is_external, labelled, real_name
+from swarmlet.stack.remainder import NOT_OURS, SECTION, read_remainder, with_remainder
+from swarmlet.stack.services import write_service
+from swarmlet.stack.tree import Findings, Map, Place, Spot, text_of
+from swarmlet.stack.unsupported import REFUSED_SECTIONS
+from swarmlet.stack.variables import read_variables
+
+Document = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Stack:
+    """What the API takes, each by its name in the swarm."""
+
+    name: str
+    services: Mapping[str, Document] = field(default_factory=dict)
+    networks: Mapping[str, Document] = field(default_factory=dict)
+    secrets: Mapping[str, Document] = field(default_factory=dict)
+    configs: Mapping[str, Document] = field(default_factory=dict)
+    #: kind -> what must be there already: network, secret, config
+    external: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    #: service -> what `swarmlet build` is to make for it
+    builds: Mapping[str, Document] = field(default_factory=dict)
+    #: service -> the services that it waits for, each with a condition of depends_on
+    waits: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    #: services with folders that lie beside the file, and so on one host
+    bound: Sequence[str] = ()
+
+
+def read_stack(
+    name: str,
+    paths: Sequence[str],
+    sources: Sources,
+    findings: Findings,
+    profiles: Collection[str] = (),
+) -> Stack:
+    """*name* may be "" if the file has one. Raises Unreadable."""
+    return write_stack(name, load(paths, sources, findings, profiles), findings)
+
+
+def read_text(name: str, text: str, findings: Findings) -> Stack:
+    """Of a file that names no others. Raises Unreadable."""
+
+    def read(path: str) -> bytes:
+        if path != "compose.yaml":
+            raise FileNotFoundError(2, "No such file or directory")
+        return text.encode()
+
+    return read_stack(name, ["compose.yaml"], Sources(read), findings)
+
+
+def write_stack(name: str, project: Project, findings: Findings) -> Stack:
+    root = Spot(project.tree, findings, (), project.tree.place)
+    name = name or project.name
+    for section, advice in REFUSED_SECTIONS.items():
+        if root.at(section):
+            root.at(section).refuse(advice)
+    for short, spot in root.at("services").entries():
+        if short.startswith("x-") and not (spot.at("image") or spot.at("build")):
+            del root.at("services").value[short]  # not a service: it only holds an anchor
+    _make_jobs(root.at("services"))
+    services, builds, waits = {}, {}, {}
+    used: dict[str, None] = {}
+    partners: dict[str, str] = {}  # service -> the one in whose tasks it lives
+    for short, spot in root.at("services").entries():
+        if partner := partner_of(spot, root.at("services")):
+            partners[short] = partner
+        variables = _environment(spot, project.sources)
+        if spot.at("label_file"):
+            spot.value["labels"] = _labels(spot, project.sources)
+        spec = write_service(name, short, spot, root, variables)
+        services[spec["Name"]] = spec
+        if spot.at("build"):
+            builds[spec["Name"]] = _build(spot, spec, project.sources)
+        waits[spec["Name"]] = _waits(name, spot, root.at("services"))
+        if not spot.at("network_mode") or spot.at("network_mode").text() in ("bridge", "default"):
+            used |= dict.fromkeys(spot.at("networks").value or [DEFAULT])
+    for short, partner in partners.items():
+        full, other = f"{name}_{short}", f"{name}_{partner}"
+        join(services[other], short, services.pop(full), root.at("services", short))
+        waits[other] |= waits.pop(full)
+        for known in waits.values():
+            if full in known:
+                known.setdefault(other, known.pop(full))
+    for full, known in waits.items():
+        known.pop(full, None)  # a companion waits for the one that it lives with
+    for _, spot in root.at("services").entries():
+        _add_links(spot, name, services)
+    if not services and not findings.refusals:
+        root.refuse("has no services; write them below `services:`")
+    _check_order(waits, root.at("services"), name)
+    bound = [full for full, spec in services.items() if _binds(spec, project)]
+    stack = _with_remainders(Stack(name, services, builds=builds, waits=waits, bound=bound), root)
+    tasks = [spec["TaskTemplate"] for spec in stack.services.values()]
+    targets = {one["Target"] for task in tasks for one in task.get("Networks") or ()}
+    external: dict[str, list[str]] = {"network": [], "secret": [], "config": []}
+    networks: dict[str, Document] = {}
+    for short in used:
+        spot = root.at("networks").at(short)
+        real = real_name(name, short, spot)
+        if real not in targets:
+            continue
+        if is_external(spot):
+            external["network"].append(real)
+        else:
+            networks[real] = _network(name, real, spot)
+    files: dict[str, dict[str, Document]] = {"secret": {}, "config": {}}
+    for kind, found in files.items():
+        for short, spot in root.at(f"{kind}s").entries():
+            real = real_name(name, short, spot)
+            if is_external(spot):
+                external[kind].append(real)
+            else:
+                found[real] = _payload(name, real, spot, project.sources)
+    secrets, configs = files["secret"], files["config"]
+    return replace(stack, networks=networks, secrets=secrets, configs=configs, external=external)
+
+
+def _with_remainders(stack: Stack, root: Spot) -> Stack:
+    """With what an export has noted of its services, which may be their names too."""
+    section = root.at(SECTION)
+    if not isinstance(section.value, Map):
+        if section:
+            section.refuse(NOT_OURS)
+        return stack
+    notes = (read_remainder(spot, stack.name) for _, spot in section.entries())
+    noted = {one.service: one for one in notes if one is not None}
+    specs = {
+        full: with_remainder(spec, noted[full]) if full in noted else spec
+        for full, spec in stack.services.items()
+    }
+    names = {full: spec["Name"] for full, spec in specs.items()}
+    return Stack(
+        stack.name,
+        {names[full]: spec for full, spec in specs.items()},
+        builds={names.get(full, full): build for full, build in stack.builds.items()},
+        waits={
+            names[full]: {names.get(other, other): how for other, how in others.items()}
+            for full, others in stack.waits.items()
+        },
+        bound=[full for full in stack.bound if full not in noted],
+    )
+
+
+def _binds(spec: Document, project: Project) -> bool:
+    """Whether a service mounts what is beside the file, and does not say itself where it runs."""
+    if spec["TaskTemplate"]["Placement"].get("Constraints"):
+        return False
+    mounts = (mount for one in all_containers(spec) for mount in one.get("Mounts") or ())
+    sources = [mount["Source"] for mount in mounts if mount["Type"] == "bind"]
+    folder = f"{project.folder.rstrip('/')}/"
+    return any(
+        source in project.mounted or (len(folder) > 1 and f"{source}/".startswith(folder))
+        for source in sources
+    )
+
+
+def _make_jobs(services: Spot) -> None:
+    """What another service waits for until it has ended well runs once, and not for ever."""
+    for name, spot in services.entries():
+        for short, one in spot.at("depends_on").entries():
+            other = services.at(short)
+            if one.at("condition").text() != "service_completed_successfully" or not other:
+                continue
+            if not other.at("deploy", "mode"):
+                deploy = other.value.setdefault("deploy", Map(place=other.place))
+                deploy.put("mode", "replicated-job", other.place)
+                other.remark(f"runs once, as a job, for {name} waits until it has ended")
+
+
+def _environment(spot: Spot, sources: Sources) -> dict[str, str | None]:
+    """env_file, and `environment` over it; a name alone has the value that it has here."""
+    found: dict[str, str | None] = {}
+    for one in spot.at("env_file").each():
+        path = one.at("path").text()
+        try:
+            text = decode(sources.read(path))
+            if one.at("format").text() == "raw":
+                pairs = parse_env_file(text.split("\n"), dict(sources.variables))
+                found |= dict(pair.split("=", 1) for pair in pairs)
+            else:
+                found |= read_variables(text, sources.variables)
+        except OSError as exc:
+            if one.at("required").flag(True):
+                one.refuse(f"{path}: {exc.strerror}")
+        except ValueError as exc:
+            one.refuse(f"{path}: {exc}")
+    for key, value in (spot.at("environment").value or {}).items():
+        found[key] = sources.variables.get(key) if value is None else text_of(value)
+    return found
+
+
+def _labels(spot: Spot, sources: Sources) -> dict[str, str]:
+    """label_file, and `labels` over it."""
+    found: dict[str, str] = {}
+    for one in spot.at("label_file").each():
+        try:
+            found |= read_variables(decode(sources.read(one.text())), {})
+        except OSError as exc:
+            one.refuse(f"{one.text()}: {exc.strerror}")
+        except ValueError as exc:
+            one.refuse(f"{one.text()}: {exc}")
+    return {**found, **spot.at("labels").pairs()}
+
+
+def _add_links(spot: Spot, stack: str, services: Mapping[str, Document]) -> None:
+    """`links: [db:database]`: the other service gets the name, in all its networks."""
+    for link in spot.at("links").each():
+        target, _, alias = link.text().partition(":")
+        if (spec := services.get(f"{stack}_{target}")) is None:
+            link.refuse(f"there is no service {target!r} in the file")
+        elif alias and alias != target:
+            for network in spec["TaskTemplate"]["Networks"]:
+                network.setdefault("Aliases", []).append(alias)
+
+
+def _waits(stack: str, spot: Spot, services: Spot) -> dict[str, str]:
+    found = {}
+    for short, one in spot.at("depends_on").entries():
+        if services.at(short).value is None:
+            if one.at("required").flag(True):
+                there = ", ".join(services.value or ())
+                one.refuse(f"there is no service {short!r}; there are {there}")
+            continue
+        found[f"{stack}_{short}"] = one.at("condition").text("service_started")
+    return found
+
+
+def _check_order(waits: Mapping[str, Mapping[str, str]], services: Spot, stack: str) -> None:
+    try:
+        in_order(waits)
+    except ValueError as exc:
+        services.at(str(exc).removeprefix(f"{stack}_")).refuse(
+            "waits for itself by depends_on; take one of them out"
+        )
+
+
+def in_order(waits: Mapping[str, Mapping[str, str]]) -> list[str]:
+    """The services, each after those that it waits for. Raises ValueError: the name in a circle."""
+    done: list[str] = []
+    left = list(waits)
+    while left:
+        ready = [name for name in left if all(other in done for other in waits[name])]
+        if not ready:
+            raise ValueError(left[0])
+        done += ready
+        left = [name for name in left if name not in ready]
+    return done
+
+
+def _network(stack: str, name: str, spot: Spot) -> Document:
+    if (driver := spot.at("driver")).text() in ("macvlan", "ipvlan"):
+        driver.refuse("services are on overlays; leave it out, or write network_mode: host")
+    written: Document = {
+        "Name": name,
+        "Driver": spot.at("driver").text("overlay"),
+        "Labels": labelled(stack, spot.at("labels").pairs()),
+        "Options": spot.at("driver_opts").pairs(),
+        "Internal": spot.at("internal").flag(),
+        "Attachable": spot.at("attachable").flag(),
+        "EnableIPv6": spot.at("enable_ipv6").flag(),
+    }
+    has_ipv4 = spot.at("enable_ipv4").flag(True)
+    if written["Driver"] == "bridge":
+        # What a file for one host says, where a swarm has the same between hosts.
+        written["Driver"] = "overlay"
+    if not (has_ipv4 or written["EnableIPv6"]):
+        spot.at("enable_ipv4").refuse("a network without IPv4 needs enable_ipv6: true")
+    ipam = spot.at("ipam")
+    if ipam:
+        configs = [
+            {
+                "Subnet": one.at("subnet").text(),
+                "Gateway": one.at("gateway").text(),
+                "IPRange": one.at("ip_range").text(),
+                "AuxiliaryAddresses": one.at("aux_addresses").pairs(),
+            }
+            for one in ipam.at("config").each()
+        ]
+        written["IPAM"] = {
+            "Driver": ipam.at("driver").text("default"),
+            "Config": [{key: value for key, value in c.items() if value} for c in configs],
+        }
+    found = {key: value for key, value in written.items() if value}
+    return found if has_ipv4 else {**found, "EnableIPv4": False}
+
+
+def _payload(stack: str, name: str, spot: Spot, sources: Sources) -> Document:
+    """A secret or a config, with its content."""
+    for key in ("driver", "driver_opts"):
+        if spot.at(key):
+            spot.at(key).refuse("the cluster keeps them itself; leave it out")
+    written: Document = {"Name": name, "Labels": labelled(stack, spot.at("labels").pairs())}
+    if spot.at("template_driver"):
+        written["Templating"] = {"Name": spot.at("template_driver").text()}
+    given = [key for key in ("file", "environment", "content") if spot.at(key).is_given]
+    if len(given) != 1:
+        spot.refuse("needs one of file, environment and content, or external: true")
+        return written
+    one = spot.at(given[0])
+    data = one.text().encode()
+    if given == ["environment"]:
+        if one.text() not in sources.variables:
+            one.refuse(f"the variable {one.text()} is not set")
+        data = sources.variables.get(one.text(), "").encode(errors="surrogateescape")
+    elif given == ["file"]:
+        try:
+            data = sources.read(one.text())
+        except OSError as exc:
+            one.refuse(f"{one.text()}: {exc.strerror}")
+    return {**written, "Data": encode(data)}
+
+
+def _build(spot: Spot, spec: Document, sources: Sources) -> Document:
+    """The options of `swarmlet build`."""
+    build = spot.at("build")
+    advice = {
+        "isolation": "exists on Windows only",
+        "privileged": "write RUN --security=insecure for the step that needs it",
+        "entitlements": "write `swarmlet build --allow` by hand for such an image",
+    }
+    for key, text in advice.items():
+        if build.at(key) and build.at(key).value is not False:
+            build.at(key).refuse(text)
+    arguments = {
+        key: sources.variables.get(key) if value is None else text_of(value)
+        for key, value in (build.at("args").value or {}).items()
+    }
+    context, dockerfile = build.at("context").text(), build.at("dockerfile").text()
+    if dockerfile and context.startswith("/"):  # of a URL it is a path in the repository
+        dockerfile = posixpath.join(context, dockerfile)
+    return {
+        "context": context,
+        "dockerfile": dockerfile,
+        "inline": build.at("dockerfile_inline").text(),
+        "names": [spec["TaskTemplate"]["ContainerSpec"]["Image"], *build.at("tags").texts()],
+        "target": build.at("target").text(),
+        "arguments": [f"{key}={value}" for key, value in arguments.items() if value is not None],
+        "labels": [f"{key}={value}" for key, value in build.at("labels").pairs().items()],
+        "hosts": build.at("extra_hosts").texts(),
+        "network": build.at("network").text(),
+        "shm_size": build.at("shm_size").text(),
+        "no_cache": build.at("no_cache").flag(),
+        "stages": build.at("no_cache_filter").texts(),
+        "pull": build.at("pull").flag(),
+        "platform": ",".join(build.at("platforms").texts()),
+        "contexts": [f"{k}={v}" for k, v in build.at("additional_contexts").pairs().items()],
+        "caches": build.at("cache_from").texts(),
+        "targets": build.at("cache_to").texts(),
+        "secrets": [_build_secret(one, spot) for one in build.at("secrets").each()],
+        "agents": [text_of(one) for one in build.at("ssh").texts()],
+    }
+
+
+def _build_secret(one: Spot, _: Spot) -> str:
+    source = one.at("source").text()
+    return f"id={one.at('target').text(source)},src={source}"
+
+
+__all__ = ["Findings", "Map", "Place", "Sources", "Stack", "in_order", "read_stack", "write_stack"]

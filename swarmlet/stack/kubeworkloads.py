@@ -1,0 +1,508 @@
+"""A service as a workload of Kubernetes with its Services: the opposite of manifests.py. Pure.
+
+What Kubernetes would refuse is left out; kubeexporting.py keeps it in an annotation.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from swarmlet.cli.parsing import NANOSECONDS
+from swarmlet.ingress.routes import LABEL, read_routes
+from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
+from swarmlet.model.specs import ACCESS, ALL, ORDINAL, OUTSIDE
+from swarmlet.numerals import is_number
+from swarmlet.stack.companions import all_containers
+from swarmlet.stack.exporting import GRACE, given
+from swarmlet.stack.ingresses import REDIRECT
+from swarmlet.stack.kubefiles import Files
+from swarmlet.stack.naming import IMAGE, NO_IMAGE, SELECTED, asked_image, dns_label
+from swarmlet.stack.nodeaffinity import kubernetes_label, write_constraints
+from swarmlet.stack.pods import FIELDS, PROPAGATION, PULLS, RESTARTS
+from swarmlet.stack.probes import LIVENESS, PROBES, write_probe
+
+Document = dict[str, Any]
+#: What a label's value may be; a longer text is an annotation.
+VALUE = re.compile(r"([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?\Z")
+#: And its key.
+KEY = re.compile(r"([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?(?=.)" + VALUE.pattern)
+#: The end of the name of a volume that each task has for itself.
+SLOT = "-{{.Task.Slot}}"
+HOSTNAME = "kubernetes.io/hostname"
+#: For how long an update watches a new task, if nothing else is said.
+MONITOR = 5 * NANOSECONDS
+#: Kubernetes wants a size, which no volume has here.
+CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+
+
+class Writer:
+    def __init__(self, stack: str, files: Files) -> None:
+        self._stack = stack
+        self._files = files
+        self.claims: set[str] = set()
+
+    def short(self, name: str) -> str:
+        return name.removeprefix(f"{self._stack}_")
+
+    def name_of(self, name: str) -> str:
+        """What Kubernetes takes as the name of a service or volume."""
+        return dns_label(self.short(name))
+
+    def manifest(self, version: str, kind: str, name: str, **more: Any) -> Document:
+        meta: Document = {"name": name}
+        if self._stack != "default":
+            meta["namespace"] = dns_label(self._stack)
+        return {"apiVersion": version, "kind": kind, "metadata": meta, **more}
+
+    def workload(self, spec: Document) -> Iterator[Document]:
+        """The workload, and what makes it known to others."""
+        name = self.name_of(spec["Name"])
+        if spec["TaskTemplate"]["ContainerSpec"]["Image"] == NO_IMAGE:
+            yield from self._names_outside(spec)
+            return
+        template = self._template(name, spec)
+        services = list(self._services(name, spec, template["metadata"]["labels"]))
+        ((mode, counts),) = spec["Mode"].items()
+        labels = {k: v for k, v in spec["Labels"].items() if k not in (NAMESPACE, IMAGE, LABEL)}
+        if mode.endswith("Job"):
+            again = spec["TaskTemplate"]["RestartPolicy"]
+            limit = 0 if again.get("Condition") == "none" else again.get("MaxAttempts", 6)
+            body = {
+                "completions": counts.get("TotalCompletions", 1),
+                "parallelism": counts.get("MaxConcurrent", 1),
+                "backoffLimit": limit,
+                "template": template,
+            }
+            schedule = (spec.get("Swarmlet") or {}).get("Schedule")
+            if schedule:
+                body = {**_schedule(schedule), "jobTemplate": {"spec": body}}
+            made = self.manifest("batch/v1", "CronJob" if schedule else "Job", name, spec=body)
+        else:
+            body = {"selector": {"matchLabels": template["metadata"]["labels"]}}
+            update = spec.get("UpdateConfig") or {}
+            kind = "Deployment" if mode == "Replicated" else "DaemonSet"
+            body |= {"replicas": counts.get("Replicas", 1)} if mode == "Replicated" else {}
+            if mode == "Replicated" and template["spec"].get("hostname") == f"{name}-{ORDINAL}":
+                kind = "StatefulSet"
+                body |= _stateful(name, template["spec"], services)
+            elif mode == "Replicated":
+                body["strategy"] = _strategy(update)
+            elif update.get("Parallelism", 1) > 1:
+                most = {"maxUnavailable": update["Parallelism"]}
+                body["updateStrategy"] = {"type": "RollingUpdate", "rollingUpdate": most}
+            seconds = update.get("Monitor", MONITOR) // NANOSECONDS
+            body |= {} if seconds == MONITOR // NANOSECONDS else {"minReadySeconds": seconds}
+            made = self.manifest("apps/v1", kind, name, spec={**body, "template": template})
+        made["metadata"] |= _marked(labels)
+        yield made
+        if scale := (spec.get("Swarmlet") or {}).get("Autoscale"):
+            body = _autoscale(made["kind"], name, scale)
+            yield self.manifest("autoscaling/v2", "HorizontalPodAutoscaler", name, spec=body)
+        yield from services
+
+    def _names_outside(self, spec: Document) -> Iterator[Document]:
+        for network in spec["TaskTemplate"].get("Networks") or ():
+            for name, _, outside in (a.partition(OUTSIDE) for a in network.get("Aliases") or ()):
+                if outside and "." not in name:
+                    body = {"type": "ExternalName", "externalName": outside}
+                    yield self.manifest("v1", "Service", name, spec=body)
+
+    def _template(self, name: str, spec: Document) -> Document:
+        task, own = spec["TaskTemplate"], spec.get("Swarmlet") or {}
+        first, *others = all_containers(spec)
+        volumes: dict[str, Document] = {}
+        known_as = (first.get("Labels") or {}).get(CONTAINER_NAME, name)
+        containers = [self._container(known_as, first, task.get("Resources") or {}, own, volumes)]
+        containers[0]["image"] = asked_image(spec)
+        before = []
+        for companion, container in zip(own.get("Containers") or (), others, strict=True):
+            made = self._container(companion["Name"], container, companion, companion, volumes)
+            if not companion.get("Init"):
+                containers.append(made)
+                continue
+            lives_on = companion.get("Restart", "any") == "any"
+            if lives_on:
+                before.append({**made, "restartPolicy": "Always"})
+            else:
+                never = ("lifecycle", LIVENESS, *PROBES.values())
+                before.append({key: value for key, value in made.items() if key not in never})
+        labels = {
+            key: value
+            for key, value in (first.get("Labels") or {}).items()
+            if key not in (NAMESPACE, CONTAINER_NAME, TEMPLATED)
+        }
+        marked = _marked(labels)
+        marked.setdefault("labels", {SELECTED: name})  # a Deployment needs one
+        ports = {p["TargetPort"]: p["Protocol"] for p in spec["EndpointSpec"].get("Ports") or ()}
+        ports |= {one["Target"]: one["Protocol"] for one in own.get("InnerPorts") or ()}
+        outside = {
+            port["TargetPort"]: port.get("PublishedPort")
+            for port in spec["EndpointSpec"].get("Ports") or ()
+            if port.get("PublishMode") == "host"
+        }
+        containers[0]["ports"] = [
+            given(
+                {
+                    "containerPort": port,
+                    "hostPort": outside.get(port),
+                    "protocol": protocol.upper().replace("TCP", ""),
+                }
+            )
+            for port, protocol in ports.items()
+        ]
+        condition = (task.get("RestartPolicy") or {}).get("Condition", "any")
+        if not any(mode.endswith("Job") for mode in spec["Mode"]):
+            condition = "any"
+        hostname = first.get("Hostname", "")
+        is_numbered = hostname == f"{name}-{ORDINAL}" and "Replicated" in spec["Mode"]
+        dns = first.get("DNSConfig") or {}
+        labels_of = [
+            (mount.get("VolumeOptions") or {}).get("Labels") or {}
+            for container in (first, *others)
+            for mount in container.get("Mounts") or ()
+        ]
+        group = min({one.get(ACCESS, ALL) for one in labels_of} - {ALL, "0"}, default="")
+        grace = first.get("StopGracePeriod", GRACE) // NANOSECONDS
+        pod = {
+            "initContainers": before,
+            "containers": [given(one) for one in containers],
+            "restartPolicy": {v: k for k, v in RESTARTS.items()}[condition],
+            "hostname": hostname if is_numbered or hostname == dns_label(hostname) else "",
+            "hostNetwork": any(n["Target"] == "host" for n in task.get("Networks") or ()),
+            "hostPID": own.get("Pid") == "host",
+            "hostIPC": own.get("Ipc") == "host",
+            "shareProcessNamespace": "pid" in (own.get("Shares") or ()),
+            "hostAliases": [
+                {"ip": address, "hostnames": names}
+                for address, *names in (line.split() for line in first.get("Hosts") or ())
+            ],
+            "dnsConfig": given(
+                {
+                    "nameservers": dns.get("Nameservers"),
+                    "searches": dns.get("Search"),
+                    "options": [
+                        dict(zip(("name", "value"), option.split(":", 1), strict=False))
+                        for option in dns.get("Options") or ()
+                    ],
+                }
+            ),
+            "securityContext": given(
+                {
+                    "fsGroup": int(group) if group else None,
+                    "supplementalGroups": [
+                        int(one)
+                        for one in first.get("Groups") or ()
+                        if is_number(one) and one != group
+                    ],
+                    "sysctls": [
+                        {"name": key, "value": value}
+                        for key, value in (first.get("Sysctls") or {}).items()
+                    ],
+                }
+            ),
+            **_placement(task.get("Placement") or {}, marked["labels"]),
+            "volumes": list(volumes.values()),
+        }
+        return {"metadata": marked, "spec": {**given(pod), "terminationGracePeriodSeconds": grace}}
+
+    def _container(
+        self,
+        name: str,
+        container: Document,
+        resources: Document,
+        own: Document,
+        volumes: dict[str, Document],
+    ) -> Document:
+        user, _, group = container.get("User", "").partition(":")
+        privileges = container.get("Privileges") or {}
+        seccomp = (privileges.get("Seccomp") or {}).get("Mode") == "unconfined"
+        capabilities = {
+            word: [one.removeprefix("CAP_") for one in container.get(field) or ()]
+            for word, field in (("add", "CapabilityAdd"), ("drop", "CapabilityDrop"))
+        }
+        context = {
+            "runAsUser": int(user) if is_number(user) else None,
+            "runAsGroup": int(group) if is_number(group) else None,
+            "readOnlyRootFilesystem": container.get("ReadOnly"),
+            "capabilities": given(capabilities),
+            "seccompProfile": {"type": "Unconfined"} if seccomp else None,
+        }
+        is_mighty = own.get("Privileged") or "SYS_ADMIN" in capabilities["add"]
+        if privileges.get("NoNewPrivileges", True) and not is_mighty:
+            context["allowPrivilegeEscalation"] = False
+        templates = (entry.partition("=")[::2] for entry in container.get("Env") or ())
+        known = {value: f"$({key})" for key, value in templates if value in FIELDS.values()}
+        if TEMPLATED not in (container.get("Labels") or {}):
+            known = {}
+        written = {
+            "name": dns_label(name),
+            "image": container["Image"].partition("@")[0],
+            "imagePullPolicy": {v: k for k, v in PULLS.items()}.get(own.get("PullPolicy", "")),
+            "command": [_argument(text, known) for text in container.get("Command") or ()],
+            "args": [_argument(text, known) for text in container.get("Args") or ()],
+            "workingDir": container.get("Dir"),
+            "env": [_variable(entry) for entry in container.get("Env") or ()],
+            "tty": container.get("TTY"),
+            "stdin": container.get("OpenStdin"),
+            "resources": given(
+                {
+                    "limits": _amounts(resources.get("Limits") or {}) | _devices(own),
+                    "requests": _amounts(resources.get("Reservations") or {}),
+                }
+            ),
+            "lifecycle": {
+                word: {"exec": {"command": own[field][0]["Command"]}}
+                for word, field in (("postStart", "PostStart"), ("preStop", "PreStop"))
+                if own.get(field)
+            },
+            LIVENESS: write_probe(container.get("Healthcheck") or {}),
+            **{word: write_probe(own.get(key) or {}) for key, word in PROBES.items()},
+            "volumeMounts": [
+                *(self._mount(one, volumes) for one in container.get("Mounts") or ()),
+                *(_node(one, volumes) for one in own.get("Devices") or () if one[0] == "/"),
+                *(
+                    self._files.mount(one, "Config", volumes)
+                    for one in container.get("Configs") or ()
+                ),
+                *(
+                    self._files.mount(one, "Secret", volumes)
+                    for one in container.get("Secrets") or ()
+                ),
+            ],
+        }
+        if own.get("Privileged"):
+            context["privileged"] = True
+        # False says something here, of given() nothing.
+        context = {k: v for k, v in context.items() if v not in (None, {}) and (v or v == 0)} | (
+            {"allowPrivilegeEscalation": False} if "allowPrivilegeEscalation" in context else {}
+        )
+        return {**given(written), **({"securityContext": context} if context else {})}
+
+    def _mount(self, mount: Document, volumes: dict[str, Document]) -> Document:
+        source, options = mount.get("Source", ""), mount.get("VolumeOptions") or {}
+        size = (mount.get("TmpfsOptions") or {}).get("SizeBytes")
+        driver = (options.get("DriverConfig") or {}).get("Options") or {}
+        words = dict(word.partition("=")[::2] for word in driver.get("o", "").split(","))
+        kind: Document
+        if mount["Type"] == "bind":
+            kind = {"hostPath": {"path": source}}
+            if (mount.get("BindOptions") or {}).get("CreateMountpoint"):
+                kind["hostPath"]["type"] = "DirectoryOrCreate"
+        elif mount["Type"] == "tmpfs":
+            empty = {"medium": "Memory", **({"sizeLimit": str(size)} if size else {})}
+            kind = {"emptyDir": empty}
+        elif not source or source.startswith("{{.Task.ID}}-"):
+            memory = given({"medium": "Memory", "sizeLimit": words.get("size")})
+            kind = {"emptyDir": memory if driver.get("type") == "tmpfs" else {}}
+        elif driver.get("type") == "nfs" and words.get("addr"):
+            kind = {"nfs": {"server": words["addr"], "path": driver.get("device", "").lstrip(":")}}
+        else:
+            claim, slot, _ = source.partition(SLOT)
+            claim = self.name_of(claim) + slot
+            self.claims.add(claim)
+            kind = {"persistentVolumeClaim": {"claimName": claim}}
+        known = source.removeprefix("{{.Task.ID}}-") or mount["Target"]
+        name = self.name_of(known)
+        volumes[name] = {"name": name, **kind}
+        written = {"name": name, "mountPath": mount["Target"], "readOnly": mount.get("ReadOnly")}
+        ways = {theirs: ours for ours, theirs in PROPAGATION.items()}
+        way = (mount.get("BindOptions") or {}).get("Propagation", "")
+        written["mountPropagation"] = ways.get(way)
+        return given({**written, "subPath": options.get("Subpath")})
+
+    def _services(self, name: str, spec: Document, labels: Document) -> Iterator[Document]:
+        own = spec.get("Swarmlet") or {}
+        aliases: list[str] = []
+        for network in spec["TaskTemplate"].get("Networks") or ():
+            aliases += network.get("Aliases") or ()
+        inner = {one["Target"]: one["Port"] for one in own.get("InnerPorts") or ()}
+        published = [
+            port
+            for port in spec["EndpointSpec"].get("Ports") or ()
+            if port.get("PublishMode") != "host"
+        ]
+        ports: dict[tuple[int, str], Document] = {}
+        for one in own.get("InnerPorts") or ():
+            said = {"port": one["Port"], "targetPort": one["Target"]}
+            ports[one["Target"], one["Protocol"]] = {**said, "protocol": one["Protocol"].upper()}
+        balances = any(inner.get(p["TargetPort"]) == p.get("PublishedPort") for p in published)
+        for one in published:
+            target, protocol = one["TargetPort"], one["Protocol"]
+            number, outer = inner.get(target, target), one.get("PublishedPort", 0)
+            said = {"port": outer if balances else number, "targetPort": target}
+            said |= {} if balances or not outer else {"nodePort": outer}
+            ports[target, protocol] = given({**said, "protocol": protocol.upper()})
+        routes = read_routes(name, spec["Labels"].get(LABEL, ""))
+        for route in routes:
+            ports.setdefault((route.port, "tcp"), {"port": route.port, "targetPort": route.port})
+        listed = [
+            {"name": f"port-{one['port']}", **one} if len(ports) > 1 else one
+            for one in ports.values()
+        ]
+        tasks = f"{OUTSIDE}tasks.{spec['Name']}"
+        headless = {alias.removesuffix(tasks) for alias in aliases if alias.endswith(tasks)}
+        aliases = [alias.removesuffix(tasks) for alias in aliases if ORDINAL not in alias]
+        names = [one for one in aliases if f"{one}.{self._stack}" in aliases]
+        names = names or ([name] if listed else [])
+        kind = "LoadBalancer" if balances else "NodePort" if published else ""
+        for alias in names:
+            body = {"type": kind, "selector": labels, "ports": listed}
+            if spec["EndpointSpec"].get("Mode") == "dnsrr" or alias in headless:
+                body |= {"type": "", "clusterIP": "None"}
+            else:
+                kind = ""  # the others are names alone
+            if not body["type"]:
+                body["ports"] = [given({**one, "nodePort": 0}) for one in listed]
+            yield self.manifest("v1", "Service", alias, spec=given(body))
+        if routes:
+            numbers = {one["targetPort"]: one["port"] for one in listed}
+            for is_plain in sorted({one.is_plain for one in routes}):
+                rules = [
+                    _rule(one, names[0], numbers[one.port])
+                    for one in routes
+                    if one.is_plain == is_plain
+                ]
+                known_as = f"{name}-http" if is_plain else name
+                version = "networking.k8s.io/v1"
+                made = self.manifest(version, "Ingress", known_as, spec={"rules": rules})
+                made["metadata"] |= {"annotations": {REDIRECT: "false"}} if is_plain else {}
+                yield made
+
+
+def _stateful(name: str, pod: Document, services: Sequence[Document]) -> Document:
+    """Take out of *pod* what a StatefulSet says for it: the host name, and each task's claims."""
+    del pod["hostname"]
+    suffix, claims = f"-{name}{SLOT}", {}
+    for volume in list(pod.get("volumes", ())):
+        claim = volume.get("persistentVolumeClaim", {}).get("claimName", "")
+        if claim.endswith(suffix):
+            claims[volume["name"]] = claim.removesuffix(suffix)
+            pod["volumes"].remove(volume)
+    for container in (*pod["containers"], *pod.get("initContainers", ())):
+        for mount in container.get("volumeMounts", ()):
+            mount["name"] = claims.get(mount["name"], mount["name"])
+    headless = (one["metadata"]["name"] for one in services if "clusterIP" in one["spec"])
+    templates = [{"metadata": {"name": claim}, "spec": CLAIM} for claim in claims.values()]
+    return given({"serviceName": next(headless, name), "volumeClaimTemplates": templates})
+
+
+def _rule(route: Any, service: str, port: int) -> Document:
+    backend = {"service": {"name": service, "port": {"number": port}}}
+    kind = "Exact" if route.is_exact else "Prefix"
+    paths = [{"path": route.path, "pathType": kind, "backend": backend}]
+    return given({"host": route.host, "http": {"paths": paths}})
+
+
+def _marked(labels: Mapping[str, str]) -> Document:
+    """Labels, and as annotations those whose values are too much for one."""
+    labels = {key: value for key, value in labels.items() if KEY.match(key)}
+    short = {key: value for key, value in labels.items() if VALUE.match(value)}
+    return given(
+        {"labels": short, "annotations": {k: v for k, v in labels.items() if k not in short}}
+    )
+
+
+def _strategy(update: Document) -> Document:
+    count, order = update.get("Parallelism", 1), update.get("Order", "stop-first")
+    if not count:
+        return {"type": "Recreate"}
+    surge, away = (count, 0) if order == "start-first" else (0, count)
+    return {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": away}}
+
+
+def _schedule(schedule: Document) -> Document:
+    kept = schedule.get("History", 0)
+    limits = {"successfulJobsHistoryLimit": kept, "failedJobsHistoryLimit": 0} if kept else {}
+    return limits | given(
+        {
+            "schedule": schedule["Cron"],
+            "timeZone": schedule.get("TimeZone"),
+            "concurrencyPolicy": schedule.get("Overlap", "").capitalize(),
+            "suspend": schedule.get("Suspended"),
+            "startingDeadlineSeconds": schedule.get("Deadline", 0) // NANOSECONDS,
+        }
+    )
+
+
+def _autoscale(kind: str, name: str, scale: Document) -> Document:
+    amounts = _amounts(scale)
+    return {
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": kind, "name": name},
+        "minReplicas": scale["Min"],
+        "maxReplicas": scale["Max"],
+        "metrics": [
+            {
+                "type": "Resource",
+                "resource": {
+                    "name": key,
+                    "target": {"type": "AverageValue", "averageValue": value},
+                },
+            }
+            for key, value in amounts.items()
+        ],
+    }
+
+
+def _dollars(text: str) -> str:
+    return text.replace("$", "$$")
+
+
+def _argument(text: str, known: Mapping[str, str]) -> str:
+    """*known* are variables by the templates that they stand for, if there are templates in it."""
+    text = _dollars(text)
+    for template, variable in known.items():
+        text = text.replace(template, variable)
+    return text.replace('{{"{{"}}', "{{") if known else text
+
+
+def _variable(entry: str) -> Document:
+    name, _, value = entry.partition("=")
+    for path, template in FIELDS.items():
+        if value == template:
+            return {"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}
+    return {"name": name, "value": _dollars(value.replace('{{"{{"}}', "{{"))}
+
+
+def _amounts(amounts: Document) -> Document:
+    cpus, memory = amounts.get("NanoCPUs", 0), amounts.get("MemoryBytes", 0)
+    found = {"cpu": f"{cpus / 1e6:g}m" if cpus else "", "memory": str(memory) if memory else ""}
+    if memory and memory % (1 << 20) == 0:
+        found["memory"] = f"{memory >> 20}Mi"
+    return given(found)
+
+
+def _node(device: str, volumes: dict[str, Document]) -> Document:
+    """The volumeMount of `/dev/ttyUSB0:/dev/modem:rwm`; its volume is put into *volumes*."""
+    path, *more = device.split(":")
+    name = dns_label(path)
+    volumes[name] = {"name": name, "hostPath": {"path": path, "type": "CharDevice"}}
+    return {"name": name, "mountPath": more[0] if more and more[0][:1] == "/" else path}
+
+
+def _devices(own: Document) -> Document:
+    parts = (one.rpartition(":") for one in own.get("Devices") or () if one[0] != "/")
+    return {kind: int(count) for kind, _, count in parts if "/" in kind and is_number(count)}
+
+
+def _placement(placement: Document, labels: Document) -> Document:
+    selector, terms = write_constraints(placement.get("Constraints") or ())
+    affinity: Document = {}
+    when = "requiredDuringSchedulingIgnoredDuringExecution"
+    if terms:
+        affinity["nodeAffinity"] = {when: {"nodeSelectorTerms": terms}}
+    if placement.get("MaxReplicas") == 1:
+        term = {"topologyKey": HOSTNAME, "labelSelector": {"matchLabels": labels}}
+        affinity["podAntiAffinity"] = {when: [term]}
+    preferences = placement.get("Preferences") or ()
+    spread = [
+        {
+            "maxSkew": 1,
+            "topologyKey": kubernetes_label(label),
+            "whenUnsatisfiable": "ScheduleAnyway",
+            "labelSelector": {"matchLabels": labels},
+        }
+        for label in (one["Spread"]["SpreadDescriptor"] for one in preferences)
+    ]
+    return {"nodeSelector": selector, "affinity": affinity, "topologySpreadConstraints": spread}

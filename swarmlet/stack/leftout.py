@@ -1,0 +1,101 @@
+"""What manifests have and the swarm does not: named, unless it says what is so anyway.
+
+Pure. `kubectl get -o yaml` writes each default, so a list of all would hide the few that matter.
+"""
+
+from __future__ import annotations
+
+import difflib
+import re
+
+from swarmlet.stack.tree import Map, Spot, text_of, unread
+
+#: Kinds that tell a cluster of Kubernetes about itself, or that are not built.
+KINDS = {
+    "PodDisruptionBudget": "is not built; an update replaces a few tasks at a time",
+    "StorageClass": "is not needed; a claim is a folder of the node, or its PersistentVolume",
+    "IngressClass": "is not needed: `swarmlet ingress serve` takes them all",
+    "NetworkPolicy": "is not built; services of other namespaces are in other networks",
+    **dict.fromkeys(
+        ("ServiceAccount", "Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"),
+        "has no meaning here: containers have no accounts in the swarm",
+    ),
+}
+#: What a server adds to an object, and what the one that takes it again passes over.
+SERVER = (
+    "status",
+    "creationTimestamp",
+    "resourceVersion",
+    "uid",
+    "generation",
+    "managedFields",
+    "ownerReferences",
+    "selfLink",
+    "finalizers",
+    "clusterIP",
+    "clusterIPs",
+    "ipFamilies",
+    "healthCheckNodePort",
+    "serviceAccount",
+    "automountServiceAccountToken",
+)
+#: Labels and annotations that it adds.
+SERVER_MARKS = (
+    "kubectl.kubernetes.io/last-applied-configuration",
+    "deployment.kubernetes.io/revision",
+    "deprecated.daemonset.template.generation",
+    "batch.kubernetes.io/",
+    "controller-uid",
+    "job-name",
+    "pv.kubernetes.io/",
+    "volume.kubernetes.io/",
+)
+#: Defaults of Kubernetes, which say what is so here, too.
+USUAL = {
+    "allocateLoadBalancerNodePorts": "true",
+    "apiVersion": "v1",
+    "completionMode": "NonIndexed",
+    "dnsPolicy": "ClusterFirst",
+    "enableServiceLinks": "true",
+    "externalTrafficPolicy": "Cluster",
+    "internalTrafficPolicy": "Cluster",
+    "ipFamilyPolicy": "SingleStack",
+    "kind": "PersistentVolumeClaim",
+    "maxSkew": "1",
+    "partition": "0",
+    "podManagementPolicy": "OrderedReady",
+    "podReplacementPolicy": "TerminatingOrFailed",
+    "preemptionPolicy": "PreemptLowerPriority",
+    "progressDeadlineSeconds": "600",
+    "revisionHistoryLimit": "10",
+    "schedulerName": "default-scheduler",
+    "sessionAffinity": "None",
+    "successThreshold": "1",
+    "terminationMessagePath": "/dev/termination-log",
+    "terminationMessagePolicy": "File",
+    "volumeMode": "Filesystem",
+    "whenDeleted": "Retain",
+    "whenScaled": "Retain",
+    "whenUnsatisfiable": "ScheduleAnyway",
+}
+MISSPELT = 0.8
+
+
+def tell_left_out(spot: Spot) -> None:
+    """Remark on what nobody has read of the object at *spot*, and refuse what is misspelt."""
+    for one, known in unread(spot):
+        key = str(one.path[-1])
+        if key in SERVER or _is_usual(key, one):
+            continue
+        close = difflib.get_close_matches(key, map(str, known), 1, MISSPELT)
+        # protocol and protocols, or hostPID and hostIPC, are two things.
+        if close and re.sub("[A-Z]", "", key) != re.sub("[A-Z]", "", close[0]):
+            one.refuse(f"is not known; do you mean {close[0]}?")
+        else:
+            one.remark("has no meaning here")
+
+
+def _is_usual(key: str, spot: Spot) -> bool:
+    if isinstance(spot.value, Map):
+        return all(_is_usual(str(name), spot.at(str(name))) for name in spot.value)
+    return USUAL.get(key) == text_of(spot.value)

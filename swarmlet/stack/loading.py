@@ -1,0 +1,226 @@
+"""The files of a stack as one tree: `-c` several times, `include`, `extends`, `.env`, profiles.
+
+Pure but for *read*, which is given: it returns the content of a path, or raises an OSError.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import field, replace
+from typing import Any
+
+from swarmlet.files.textfiles import decode
+from swarmlet.quickclass import dataclass
+from swarmlet.stack.longforms import Folder, lengthen
+from swarmlet.stack.merging import merge
+from swarmlet.stack.schema import check
+from swarmlet.stack.tree import (
+    Finding,
+    Findings,
+    Map,
+    Place,
+    Spot,
+    Unreadable,
+    path_text,
+    plain,
+    text_of,
+)
+from swarmlet.stack.variables import interpolate, read_variables
+from swarmlet.stack.yamltext import read_yaml
+
+SECTIONS = ("services", "networks", "volumes", "secrets", "configs")
+#: Files that one stack may be made of: more include each other.
+FILES_MAX = 200
+
+
+@dataclass(frozen=True)
+class Sources:
+    """What the reader may see of the machine. *variables* are those of the process."""
+
+    read: Callable[[str], bytes]
+    variables: Mapping[str, str] = field(default_factory=dict)
+    #: where the paths on the command line begin
+    directory: str = "/"
+
+    def join(self, folder: str, *env_files: str, wanted: bool) -> Sources:
+        """Add the variables of files; those of the process take precedence. Raises Unreadable.
+
+        Without *wanted*, a file may be missing.
+        """
+        found: dict[str, str] = {}
+        for name in env_files:
+            path = posixpath.join(folder, name)
+            try:
+                found |= read_variables(decode(self.read(path)), {**found, **self.variables})
+            except OSError as exc:
+                if wanted:
+                    raise Unreadable(Place(path, 0), exc.strerror or "cannot be read") from None
+            except ValueError as exc:
+                raise Unreadable(Place(path, 0), str(exc)) from None
+        return replace(self, variables={**found, **self.variables})
+
+
+@dataclass(frozen=True)
+class Project:
+    """All that was read: long forms, absolute paths, values for variables."""
+
+    tree: Map
+    sources: Sources
+    folder: str = "/"  # of the first file
+    mounted: Collection[str] = ()  # what services mount by a relative path, or by one with ~
+
+    @property
+    def name(self) -> str:
+        return text_of(self.tree.get("name"))
+
+
+def load(
+    paths: Sequence[str], sources: Sources, findings: Findings, profiles: Collection[str] = ()
+) -> Project:
+    """Read the files, the later ones over the earlier. Raises Unreadable."""
+    folder = posixpath.join(sources.directory, posixpath.dirname(paths[0]))
+    sources = sources.join(folder, ".env", wanted=False)
+    loader = _Loader(findings)
+    tree = loader.load(paths, folder, sources)
+    chosen = set(profiles) or set(sources.variables.get("COMPOSE_PROFILES", "").split(","))
+    return Project(_with_profiles(tree, chosen, findings), sources, folder, loader.mounted)
+
+
+class _Loader:
+    def __init__(self, findings: Findings) -> None:
+        self._findings = findings
+        self._count = 0
+        self.mounted: set[str] = set()
+
+    def load(
+        self, paths: Iterable[str], folder: str, sources: Sources, within: tuple[str, ...] = ()
+    ) -> Map:
+        merged: Map | None = None
+        for path in paths:
+            tree = self._read(path, folder, sources)
+            included = self._include(tree, folder, sources, (*within, path))
+            tree = self._extend(tree, path, folder, sources)
+            for section in SECTIONS:
+                if section in included:
+                    self._import(tree, section, included[section])
+            merged = tree if merged is None else merge(merged, tree)
+        assert merged is not None
+        return merged
+
+    def _folder(self, path: str, sources: Sources) -> Folder:
+        return Folder(path, sources.variables.get("HOME", ""), self.mounted)
+
+    def _read(self, path: str, folder: str, sources: Sources) -> Map:
+        """One file by itself: checked, and in long forms."""
+        self._count += 1
+        if self._count > FILES_MAX:
+            raise Unreadable(Place(path, 0), f"is one of more than {FILES_MAX} files; give fewer")
+        try:
+            tree = read_yaml(sources.read(path), path)
+        except OSError as exc:
+            raise Unreadable(Place(path, 0), exc.strerror or "cannot be read") from None
+        if not isinstance(tree, Map):
+            raise Unreadable(Place(path, 1), "must be a map that begins with `services:`")
+        # Findings of this file alone tell whether its values have the forms that follow relies on.
+        own = Findings()
+        tree = interpolate(tree, sources.variables, own)
+        is_whole = not own.refusals
+        if not (check(tree, own) and is_whole):
+            for finding in own.refusals[:-1]:
+                self._findings.add(finding)
+            raise _refused(own.refusals[-1])
+        tree = lengthen(tree, self._folder(folder, sources), own)
+        for finding in own.found:
+            self._findings.add(finding)
+        return tree
+
+    def _include(self, tree: Map, folder: str, sources: Sources, within: tuple[str, ...]) -> Map:
+        found = Map()
+        for spot in Spot(tree, self._findings).at("include").each():
+            entry = spot.value if isinstance(spot.value, Map) else Map({"path": spot.value})
+            paths = [posixpath.join(folder, path) for path in _texts(entry.get("path"))]
+            if not paths:
+                raise Unreadable(spot.place, "names no path", path_text(spot.path))
+            if paths[0] in within:
+                raise Unreadable(spot.place, f"{paths[0]} includes itself", path_text(spot.path))
+            own = posixpath.dirname(paths[0])
+            if entry.get("project_directory"):
+                own = posixpath.join(folder, text_of(entry["project_directory"]))
+            env_files = [posixpath.join(folder, path) for path in _texts(entry.get("env_file"))]
+            theirs = sources.join(own, *(env_files or [".env"]), wanted=bool(env_files))
+            included = self.load(paths, own, theirs, within)
+            for section in SECTIONS:
+                if section in included:
+                    self._import(found, section, included[section])
+        tree.pop("include", None)
+        return found
+
+    def _import(self, tree: Map, section: str, included: Map) -> None:
+        """What is included cannot be changed by the way: two things of a name are a mistake."""
+        if tree.get(section) is None:
+            tree.put(section, Map(place=included.place), included.place)
+        own = tree[section]
+        for name, value in included.items():
+            if name in own and plain(own[name]) != plain(value):
+                place = own.place_of(name)
+                text = f"{included.place_of(name)} has another one of this name, and is included"
+                self._findings.add(Finding(place, f"{section}.{name}", text))
+            own.put(name, value, included.place_of(name))
+
+    def _extend(self, tree: Map, path: str, folder: str, sources: Sources) -> Map:
+        services = tree.get("services")
+        if isinstance(services, Map):
+            for name in list(services):
+                made = self._extended(services, name, path, sources, ())
+                services.put(name, made, services.place_of(name))
+        return tree
+
+    def _extended(
+        self, services: Map, name: str, path: str, sources: Sources, within: tuple[Any, ...]
+    ) -> Map:
+        service: Map = services[name]
+        if "extends" not in service:
+            return service
+        spot = Spot(service, self._findings, ("services", name)).at("extends")
+        if (path, name) in within:
+            raise Unreadable(spot.place, "extends itself", path_text(spot.path))
+        base_path, base_name = spot.at("file").text(path), spot.at("service").text()
+        if base_path != path:
+            other = self._read(base_path, posixpath.dirname(base_path), sources)
+            services = other.get("services") or Map()
+        if base_name not in services:
+            known = ", ".join(services)
+            text = f"there is no service {base_name!r} in {base_path}; there are {known}"
+            raise Unreadable(spot.place, text, path_text(spot.path))
+        base = self._extended(services, base_name, base_path, sources, (*within, (path, name)))
+        made = merge(base, service, ("services", name))
+        assert isinstance(made, Map)
+        made.pop("extends", None)
+        return made
+
+
+def _texts(value: Any) -> list[str]:
+    return [text_of(one) for one in (value if isinstance(value, list) else [value]) if one]
+
+
+def _refused(finding: Finding) -> Unreadable:
+    error = Unreadable(finding.place, finding.text)
+    error.finding = finding
+    return error
+
+
+def _with_profiles(tree: Map, chosen: Collection[str], findings: Findings) -> Map:
+    """Without the services that are for other profiles."""
+    services = tree.get("services")
+    if not isinstance(services, Map):
+        return tree
+    for name in list(services):
+        # One that is "" is chosen where none is asked for, as Compose has it.
+        profiles = {text_of(one) for one in services[name].get("profiles") or ()}
+        if profiles and not profiles & set(chosen) and "*" not in chosen:
+            spot = Spot(services, findings, ("services",), services.place).at(name)
+            wanted = " or ".join(sorted(profiles - {""}))
+            spot.remark(f"is left out: it is for the profile {wanted} (--profile)")
+            del services[name]
+    return tree

@@ -1,0 +1,564 @@
+"""Kubernetes manifests as stacks: one for each namespace. Pure.
+
+A workload (Deployment, StatefulSet, DaemonSet, ReplicaSet, Job, Pod) becomes a service. What
+Kubernetes calls a Service has no counterpart: it gives the services whose pods it selects its names
+in their network, and publishes their ports. ConfigMaps and Secrets become files and variables.
+
+Fields that were not read in the end have no meaning here, and are reported: tree.py's unread().
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from decimal import Decimal
+from typing import Any
+
+from swarmlet.cli.parsing import NANOSECONDS
+from swarmlet.model import NAMESPACE
+from swarmlet.model.specs import ORDINAL, OUTSIDE
+from swarmlet.numerals import is_number
+from swarmlet.stack.companions import all_containers, references
+from swarmlet.stack.compose import Stack
+from swarmlet.stack.ingresses import Backend, add_routes, certificate_in
+from swarmlet.stack.leftout import KINDS, SERVER, SERVER_MARKS, tell_left_out
+from swarmlet.stack.naming import DEFAULT, IMAGE, NO_IMAGE, SELECTED, labelled, scoped
+from swarmlet.stack.payloads import Earlier, Known
+from swarmlet.stack.pods import Document, quantity, write_task
+from swarmlet.stack.remainder import (
+    ANNOTATION,
+    Remainder,
+    read_remainder,
+    stack_behind,
+    with_remainder,
+)
+from swarmlet.stack.tree import Findings, Items, Map, Place, Spot
+
+WORKLOADS = (
+    "Deployment",
+    "StatefulSet",
+    "DaemonSet",
+    "ReplicaSet",
+    "ReplicationController",  # a ReplicaSet of old
+    "Job",
+    "CronJob",
+    "Pod",
+)
+#: Kinds that say something of workloads.
+OTHERS = (
+    "Service",
+    "Ingress",
+    "HorizontalPodAutoscaler",
+    "ConfigMap",
+    "PersistentVolume",
+    "Secret",
+)
+#: Kinds that need nothing but to be read.
+PLAIN = ("Namespace", "PersistentVolumeClaim")
+#: Helm's mark of what runs at some times only, and the time of `helm test`.
+HOOK, TEST = "helm.sh/hook", "test"
+OUTSIDE_NAME = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\Z")
+
+
+def read_manifests(
+    documents: Iterable[Any],
+    findings: Findings,
+    namespace: str = DEFAULT,
+    earlier: Earlier | None = None,
+) -> list[Stack]:
+    """*namespace* is that of what names none, *earlier* what the swarm has of other manifests."""
+    findings.checks_shapes = True
+    found = [Manifest(spot, namespace) for spot in _each(documents, findings)]
+    notes = ((m.namespace, m.annotations.get(ANNOTATION, "")) for m in found)
+    behind = {at: stack for at, text in notes if (stack := stack_behind(text, at))}
+    for one in found:  # a stack may have a name that a namespace may not
+        one.namespace = behind.get(one.namespace, one.namespace)
+    remainders = [(m.namespace, said) for m in found if (said := m.remainder()) is not None]
+    known = Known(
+        {
+            kind: {(m.namespace, m.name): _data(m) for m in found if m.kind == kind}
+            for kind in ("ConfigMap", "Secret")
+        },
+        earlier or Earlier(),
+        volumes=_bind(found),
+        placed={
+            (kind, at, name): file
+            for at, one in remainders
+            for (kind, name), file in one.files.items()
+        },
+    )
+    services: dict[str, dict[str, Document]] = {}
+    pods: list[tuple[Manifest, Document, Mapping[str, str], Mapping[str, int]]] = []
+    for one in found:
+        if one.kind in WORKLOADS and not one.is_test:
+            spec, template = _workload(one, known)
+            services.setdefault(one.namespace, {})[spec["Name"]] = spec
+            labels = template.at("metadata", "labels").pairs()
+            pods.append((one, spec, labels, _ports(template, spec)))
+    backends: dict[str, dict[str, Backend]] = {}
+    for one in found:
+        if one.kind == "Service":
+            if one.spot.at("spec", "type").text() == "ExternalName":
+                _stand_for(one, services.setdefault(one.namespace, {}))
+                continue
+            mine = [pod[1:] for pod in pods if pod[0].namespace == one.namespace]
+            backends.setdefault(one.namespace, {})[one.name] = _service(one, mine)
+    for one in found:
+        if (
+            one.kind == "Service"
+            and one.is_headless
+            and one.name in backends.get(one.namespace, {})
+        ):
+            for spec in backends[one.namespace][one.name].specs:
+                _name_tasks(one, spec)
+    certificates: dict[str, dict[str, tuple[str, ...]]] = {}
+    for one in found:
+        if one.kind == "Secret":
+            certificate = certificate_in(one.spot, known.data["Secret"][one.namespace, one.name])
+            if certificate is not None:
+                known.keep_certificate(one.namespace, one.name, certificate[0])
+                certificates.setdefault(one.namespace, {})[one.name] = certificate[1]
+    for one in found:
+        if one.kind == "Ingress":
+            own, hosts = backends.get(one.namespace, {}), certificates.get(one.namespace, {})
+            add_routes(one.spot, one.labels, own, hosts)
+    for one in found:
+        if one.kind == "HorizontalPodAutoscaler":
+            _autoscale(one, services.get(one.namespace, {}))
+    for one in found:
+        _tell_left_out(one)
+    known.keep_all()
+    for at, remainder in remainders:
+        specs = services.get(at, {})
+        if remainder.service in specs:
+            spec = with_remainder(specs.pop(remainder.service), remainder)
+            specs[spec["Name"]] = spec
+    names = [*services, *(m.namespace for m in found if m.kind in ("ConfigMap", "Secret"))]
+    stacks = [
+        _stack(name, services.get(name, {}), known, [one for at, one in remainders if at == name])
+        for name in dict.fromkeys(names)
+    ]
+    if not stacks and not findings.refusals:
+        place = found[0].spot.place if found else Place("", 0)
+        Spot(None, findings, (), place).refuse(f"has nothing that runs: {', '.join(WORKLOADS)}")
+    return stacks
+
+
+def _stack(
+    name: str, specs: Mapping[str, Document], known: Known, remainders: Iterable[Remainder]
+) -> Stack:
+    """The services of a namespace with what they need: made with them, or there already."""
+    files = {
+        kind: {full: one for full, one in used.items() if one["Labels"][NAMESPACE] == name}
+        for kind, used in known.used.items()
+    }
+    usual = scoped(name, DEFAULT)
+    described = {usual: {"Name": usual, "Driver": "overlay", "Labels": labelled(name, {})}}
+    for remainder in remainders:
+        described |= remainder.networks
+    attached = [one for spec in specs.values() for one in spec["TaskTemplate"].get("Networks", ())]
+    targets = dict.fromkeys(one["Target"] for one in attached)
+    networks = {target: described[target] for target in targets if target in described}
+    external = {
+        "network": [target for target in targets if target not in networks],
+        "secret": [one for one in known.kept if one.startswith(f"{name}_")],
+        "config": [],
+    }
+    for kind, reference in (one for spec in specs.values() for one in references(spec)):
+        if (full := reference[f"{kind}Name"]) not in (*files[kind], *external[kind.lower()]):
+            external[kind.lower()].append(full)
+    waits: dict[str, dict[str, str]] = {full: {} for full in specs}
+    return Stack(name, specs, networks, files["Secret"], files["Config"], external, waits=waits)
+
+
+class Manifest:
+    """One object. Its findings begin with its kind and name."""
+
+    def __init__(self, spot: Spot, namespace: str) -> None:
+        self.kind = spot.at("kind").text()
+        spot.at("apiVersion")
+        self.name = spot.at("metadata", "name").text()
+        self.namespace = spot.at("metadata", "namespace").text(namespace)
+        path = (f"{self.kind}/{self.name}",)
+        self.spot = Spot(spot.value, spot.findings, path, spot.place)
+        for key in ("apiVersion", "kind", *SERVER):
+            self.spot.at(key)
+        for key in ("name", "namespace", "labels", "annotations", *SERVER):
+            self.spot.at("metadata", key)
+        if self.kind and not self.name:
+            spot.refuse("has no metadata.name")
+
+    @property
+    def annotations(self) -> dict[str, str]:
+        return self.spot.at("metadata", "annotations").pairs()
+
+    def remainder(self) -> Remainder | None:
+        annotations = self.spot.at("metadata", "annotations")
+        if ANNOTATION not in annotations.pairs():
+            return None
+        # With the others, so that none of them counts as not read.
+        spots = {key: annotations.at(key) for key in annotations.pairs()}
+        return read_remainder(spots[ANNOTATION], self.namespace)
+
+    @property
+    def is_test(self) -> bool:
+        return TEST in self.annotations.get(HOOK, "").split(",")
+
+    @property
+    def is_headless(self) -> bool:
+        return self.spot.at("spec", "clusterIP").text() == "None"
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """Annotations too, for programs read both."""
+        found = {**self.annotations, **self.spot.at("metadata", "labels").pairs()}
+        marks = (*SERVER_MARKS, ANNOTATION)
+        return {key: value for key, value in found.items() if not key.startswith(marks)}
+
+
+def _each(documents: Iterable[Any], findings: Findings) -> Iterator[Spot]:
+    """The objects, also of lists."""
+    for document in documents:
+        spot = Spot(document, findings, (), getattr(document, "place", Place("", 0)))
+        if not isinstance(document, Map) or not spot.at("kind"):
+            spot.refuse("is not a manifest of Kubernetes: it has no kind")
+        elif isinstance(document.get("items"), Items) and str(document["kind"]).endswith("List"):
+            yield from _each(document["items"], findings)
+        else:
+            yield spot
+
+
+def _data(one: Manifest) -> dict[str, bytes]:
+    """The content of a ConfigMap or Secret, by the names of its files."""
+    found = {}
+    for key, is_coded in (
+        ("stringData", False),
+        ("binaryData", True),
+        ("data", one.kind == "Secret"),
+    ):
+        for name, text in one.spot.at(key).pairs().items():
+            try:
+                coded = "".join(text.split())
+                found[name] = base64.b64decode(coded, validate=True) if is_coded else text.encode()
+            except binascii.Error:
+                one.spot.at(key, name).refuse("is not base64; write the text into stringData")
+    for key in ("type", "immutable"):
+        one.spot.at(key)
+    return found
+
+
+def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
+    """The service, and the template of its pods."""
+    spot = one.spot.at("spec")
+    schedule = _schedule(spot) if one.kind == "CronJob" else {}
+    if one.kind == "CronJob":
+        spot = spot.at("jobTemplate", "spec")
+    template = one.spot if one.kind == "Pod" else spot.at("template")
+    spot.at("selector")
+    if one.kind == "StatefulSet":
+        _claim(one, spot, template)
+    task, own = write_task(one.namespace, template, known)
+    image = task["ContainerSpec"]["Image"]
+    for container in all_containers({"TaskTemplate": task, "Swarmlet": own}):
+        labels = {k: v for k, v in container.get("Labels", {}).items() if k != SELECTED}
+        container["Labels"] = labelled(one.namespace, labels)
+    if one.kind == "StatefulSet":  # each task has a name for good
+        for container in all_containers({"TaskTemplate": task, "Swarmlet": own}):
+            container.setdefault("Hostname", f"{one.name}-{ORDINAL}")
+    full = scoped(one.namespace, one.name)
+    if "Networks" not in task:
+        aliases = [one.name]
+        task["Networks"] = [{"Target": scoped(one.namespace, DEFAULT), "Aliases": aliases}]
+    spec: Document = {
+        "Name": full,
+        "Labels": {**labelled(one.namespace, one.labels), IMAGE: image},
+        "TaskTemplate": task,
+        "EndpointSpec": {"Mode": "vip", "Ports": []},
+        **_mode(one, spot, task, own),
+    }
+    own |= schedule
+    if seconds := spot.at("minReadySeconds").number():
+        spec.setdefault("UpdateConfig", {})["Monitor"] = seconds * NANOSECONDS
+    return {**spec, **({"Swarmlet": own} if own else {})}, template
+
+
+def _schedule(spot: Spot) -> Document:
+    """When a CronJob runs. The time zone may stand in front, as old files have it."""
+    text, zone = spot.at("schedule").text(), spot.at("timeZone").text()
+    if (found := re.match(r"(?:CRON_)?TZ=(\S+)\s+", text)) is not None:
+        text, zone = text[found.end() :], zone or found[1]
+    kept = [
+        spot.at(f"{how}JobsHistoryLimit").number(usual)
+        for how, usual in (("successful", 3), ("failed", 1))
+    ]
+    schedule = {
+        "Cron": text,
+        "TimeZone": zone,
+        "Overlap": spot.at("concurrencyPolicy").text("Allow").lower(),
+        "Suspended": spot.at("suspend").flag(),
+        "Deadline": spot.at("startingDeadlineSeconds").number() * NANOSECONDS,
+        "History": 0 if kept == [3, 1] else sum(kept),
+    }
+    if not text:
+        spot.refuse("has no schedule; write for example schedule: '0 3 * * *'")
+    return {"Schedule": {key: value for key, value in schedule.items() if value}}
+
+
+def _bind(found: Iterable[Manifest]) -> dict[tuple[str, str], Spot]:
+    """The PersistentVolume of each claim that has one: by name, or the first of its class."""
+    free = {one.name: one.spot.at("spec") for one in found if one.kind == "PersistentVolume"}
+    for spot in free.values():
+        for key in ("capacity", "accessModes", "volumeMode", "persistentVolumeReclaimPolicy"):
+            spot.at(key)
+        spot.at("storageClassName"), spot.at("claimRef")
+    bound = {}
+    for claim in (one for one in found if one.kind == "PersistentVolumeClaim"):
+        asked, kind = claim.spot.at("spec", "volumeName").text(), "storageClassName"
+        for name, spot in free.items():
+            owner = spot.at("claimRef", "name").text()
+            wanted = claim.spot.at("spec", kind).text()
+            is_like = not asked and not owner and wanted and wanted == spot.at(kind).text()
+            if name == asked or owner == claim.name or is_like:
+                bound[claim.namespace, claim.name] = free.pop(name)
+                break
+    return bound
+
+
+def _claim(one: Manifest, spot: Spot, template: Spot) -> None:
+    """Each task has a volume of its own: its name has the number of the task."""
+    pod = template.at("spec").value
+    if not isinstance(pod, Map):
+        return
+    volumes = Items((one.value for one in template.at("spec", "volumes").each()), template.place)
+    for claim in spot.at("volumeClaimTemplates").each():
+        for key in ("accessModes", "resources", "volumeMode"):
+            claim.at("spec", key)
+        name = claim.at("metadata", "name").text()
+        source = Map({"claimName": f"{name}-{one.name}-{{{{.Task.Slot}}}}"}, claim.place)
+        volumes.add(Map({"name": name, "persistentVolumeClaim": source}, claim.place), claim.place)
+    pod.put("volumes", volumes, template.place)
+    spot.at("serviceName")
+
+
+def _mode(one: Manifest, spot: Spot, task: Document, own: Document) -> Document:
+    if one.kind == "DaemonSet":
+        most = spot.at("updateStrategy", "rollingUpdate", "maxUnavailable")
+        spot.at("updateStrategy", "type")
+        count = most.number(1) if is_number(most.text()) else 1
+        update = {"Parallelism": max(count, 1), "Order": "stop-first"}
+        return {"Mode": {"Global": {}}, "UpdateConfig": update}
+    if one.kind in ("Job", "CronJob"):
+        total = spot.at("completions").number(1)
+        counts = {
+            "TotalCompletions": total,
+            "MaxConcurrent": min(spot.at("parallelism").number(1), total),
+        }
+        attempts = spot.at("backoffLimit").number(6)
+        again = {"Condition": "on-failure", "MaxAttempts": attempts}
+        task["RestartPolicy"] = again if attempts else {"Condition": "none"}
+        for other in own.get("Containers") or ():
+            if not other.get("Init"):
+                other["Restart"] = "on-failure"
+        return {"Mode": {"ReplicatedJob": counts}}
+    if one.kind == "Pod":
+        return {"Mode": {"Replicated": {"Replicas": 1}}}
+    replicas = spot.at("replicas").number(1)
+    mode = {"Mode": {"Replicated": {"Replicas": replicas}}}
+    if one.kind == "StatefulSet":
+        if spot.at("updateStrategy", "type").text() == "OnDelete":
+            spot.at("updateStrategy", "type").remark("tasks are replaced at once, one by one")
+        return {**mode, "UpdateConfig": {"Parallelism": 1, "Order": "stop-first"}}
+    strategy = spot.at("strategy")
+    if strategy.at("type").text() == "Recreate":
+        return {**mode, "UpdateConfig": {"Parallelism": 0, "Order": "stop-first"}}
+    rolling = strategy.at("rollingUpdate")
+    surge = _part(rolling.at("maxSurge"), replicas, up=True)
+    away = _part(rolling.at("maxUnavailable"), replicas, up=False)
+    order = "start-first" if surge else "stop-first"
+    return {**mode, "UpdateConfig": {"Parallelism": max(surge or away, 1), "Order": order}}
+
+
+def _part(spot: Spot, count: int, *, up: bool) -> int:
+    """A number, or a percentage of *count*; a quarter by default."""
+    text = spot.text("25%")
+    if not text.endswith("%"):
+        return spot.number()
+    hundredths = spot.read(lambda text: int(text.rstrip("%")), 25) * count
+    return -(-hundredths // 100) if up else hundredths // 100
+
+
+def _ports(template: Spot, spec: Document) -> dict[str, int]:
+    """Ports of the container by name; those that the node is to open are published."""
+    found = {}
+    pod = template.at("spec")
+    for container in (*pod.at("containers").each(), *pod.at("initContainers").each()):
+        for port in container.at("ports").each():
+            number, protocol = port.at("containerPort").number(), _protocol(port)
+            found[port.at("name").text(str(number))] = number
+            if host := port.at("hostPort").number():
+                _publish(spec, host, number, protocol, "host")
+    return found
+
+
+def _protocol(port: Spot) -> str:
+    return port.at("protocol").text("TCP").lower()
+
+
+def _publish(spec: Document, published: int, target: int, protocol: str, mode: str) -> None:
+    port = {"Protocol": protocol, "TargetPort": target, "PublishMode": mode}
+    spec["EndpointSpec"]["Ports"].append(
+        {**port, **({"PublishedPort": published} if published else {})}
+    )
+
+
+def _service(
+    one: Manifest, pods: Iterable[tuple[Document, Mapping[str, str], Mapping[str, int]]]
+) -> Backend:
+    """Give its names and ports to the services whose pods it selects."""
+    known: dict[str, int] = {}
+    spot = one.spot.at("spec")
+    kind, selector = spot.at("type").text("ClusterIP"), spot.at("selector").pairs()
+    chosen = [pod for pod in pods if selector and selector.items() <= pod[1].items()]
+    if not chosen:
+        spot.at("selector").remark("selects no pod in these files, and so it has no effect")
+        spot.at("ports")
+    names = _names_of(one)
+    for spec, _, ports in chosen:
+        hostname = spec["TaskTemplate"]["ContainerSpec"].get("Hostname", "")
+        own = [f"{hostname}.{name}" for name in names] if ORDINAL in hostname else []
+        for network in spec["TaskTemplate"]["Networks"]:
+            if "Aliases" in network:
+                network["Aliases"] = list(dict.fromkeys([*network["Aliases"], *names, *own]))
+        for port in spot.at("ports").each():
+            number, target = port.at("port").number(), port.at("targetPort")
+            wanted = target.text(str(number))
+            if not is_number(wanted) and wanted not in ports:
+                if not any(wanted in known_as for _, _, known_as in chosen):
+                    target.refuse(f"no port of the pod has the name {wanted!r}")
+                continue  # it is a port of others that are selected, too
+            inner = ports.get(wanted, int(wanted) if is_number(wanted) else 0)
+            known |= dict.fromkeys((str(number), port.at("name").text(str(number))), inner)
+            if kind == "LoadBalancer":
+                port.at("nodePort")
+                _publish(spec, number, inner, _protocol(port), "ingress")
+            elif kind == "NodePort":
+                _publish(spec, port.at("nodePort").number(), inner, _protocol(port), "ingress")
+            if _protocol(port) and inner != number and not one.is_headless:
+                _translate(port, spec, number, inner)
+    return Backend(tuple(pod[0] for pod in chosen), known)
+
+
+def _name_tasks(one: Manifest, spec: Document) -> None:
+    """Have the names of a headless Service give the addresses of the tasks of *spec*.
+
+    When all Services have been read: another one may need the virtual address beside them.
+    """
+    if not (spec["EndpointSpec"]["Ports"] or spec.get("Swarmlet", {}).get("InnerPorts")):
+        spec["EndpointSpec"]["Mode"] = "dnsrr"
+        return
+    names, tasks = _names_of(one), f"{OUTSIDE}tasks.{spec['Name']}"
+    for network in spec["TaskTemplate"]["Networks"]:
+        if "Aliases" in network:
+            network["Aliases"] = [a + tasks if a in names else a for a in network["Aliases"]]
+
+
+def _stand_for(one: Manifest, services: dict[str, Document]) -> None:
+    """Give a name of the world outside another one in the namespace.
+
+    That is a service without tasks, so it comes, changes and goes without touching others.
+    """
+    spot = one.spot.at("spec")
+    spot.at("ports"), spot.at("sessionAffinity")
+    outside = spot.at("externalName")
+    target = outside.text().rstrip(".")
+    if not OUTSIDE_NAME.match(target) or target.rpartition(".")[2].isdecimal():
+        outside.refuse(f"{target!r} is not a name in DNS, such as db.example.com")
+        return
+    full = scoped(one.namespace, one.name)
+    aliases = [f"{name}{OUTSIDE}{target}" for name in _names_of(one)]
+    if full in services:  # it needs another name, which a Compose file would make an alias
+        full, aliases = f"{full}-outside", [*aliases, f"{one.name}-outside"]
+    network = {"Target": scoped(one.namespace, DEFAULT), "Aliases": aliases}
+    spec: Document = {
+        "Name": full,
+        "Labels": {**labelled(one.namespace, one.labels), IMAGE: NO_IMAGE},
+        "TaskTemplate": {
+            "ContainerSpec": {"Image": NO_IMAGE, "Labels": labelled(one.namespace, {})},
+            "Networks": [network],
+        },
+        "EndpointSpec": {"Mode": "dnsrr"},
+        "Mode": {"Replicated": {"Replicas": 0}},
+    }
+    services[spec["Name"]] = spec
+
+
+def _names_of(one: Manifest) -> list[str]:
+    """The names of a Service, as programs of Kubernetes ask for it."""
+    domain = f"{one.name}.{one.namespace}"
+    return [one.name, domain, f"{domain}.svc", f"{domain}.svc.cluster.local"]
+
+
+def _autoscale(one: Manifest, services: Mapping[str, Document]) -> None:
+    """Let the swarm choose the number of tasks of the workload that is named."""
+    spot = one.spot.at("spec")
+    target = spot.at("scaleTargetRef")
+    target.at("apiVersion"), target.at("kind")
+    spec = services.get(scoped(one.namespace, target.at("name").text()))
+    if spec is None or "Replicated" not in spec["Mode"]:
+        target.at("name").refuse("there is no such Deployment or StatefulSet in these files")
+        return
+    scale = {"Min": spot.at("minReplicas").number(1), "Max": spot.at("maxReplicas").number()}
+    old = spot.at("targetCPUUtilizationPercentage")
+    if old:
+        scale["NanoCPUs"] = _part_of(old, spec, "NanoCPUs")
+    for metric in spot.at("metrics").each():
+        resource = metric.at("resource")
+        field = {"cpu": "NanoCPUs", "memory": "MemoryBytes"}.get(resource.at("name").text())
+        metric.at("type")
+        if field is None:
+            metric.remark("is not measured here; there are cpu and memory")
+            continue
+        wanted = resource.at("target")
+        wanted.at("type")
+        if (value := wanted.at("averageValue")).is_given:
+            unit = NANOSECONDS if field == "NanoCPUs" else 1
+            scale[field] = int(value.read(quantity, Decimal(0)) * unit)
+        else:
+            scale[field] = _part_of(wanted.at("averageUtilization"), spec, field)
+    spec.setdefault("Swarmlet", {})["Autoscale"] = scale
+    replicas = spec["Mode"]["Replicated"].get("Replicas", 1)
+    spec["Mode"] = {"Replicated": {"Replicas": min(max(replicas, scale["Min"]), scale["Max"])}}
+
+
+def _part_of(spot: Spot, spec: Document, field: str) -> int:
+    """Percent of what the containers request."""
+    others = (spec.get("Swarmlet") or {}).get("Containers") or ()
+    parts = (spec["TaskTemplate"].get("Resources") or {}, *others)
+    total = sum((part.get("Reservations") or {}).get(field, 0) for part in parts)
+    if not total:
+        spot.refuse("is a part of what the containers request, and they request nothing")
+    return total * spot.number(80) // 100
+
+
+def _translate(port: Spot, spec: Document, number: int, inner: int) -> None:
+    """Let clients in the swarm connect to *number* where the container listens at *inner*."""
+    ports = spec.setdefault("Swarmlet", {}).setdefault("InnerPorts", [])
+    written = {"Port": number, "Target": inner, "Protocol": _protocol(port)}
+    others = [one for one in ports if (one["Port"], one["Protocol"]) == (number, _protocol(port))]
+    if not others:
+        ports.append(written)
+    elif written not in others:
+        port.remark(f"is port {others[0]['Target']} of the container already, by another Service")
+
+
+def _tell_left_out(one: Manifest) -> None:
+    if one.is_test:
+        one.spot.remark("is a test of the chart, and does not run")
+    elif one.kind in KINDS:
+        one.spot.remark(KINDS[one.kind])
+    elif one.kind in (*WORKLOADS, *OTHERS):
+        tell_left_out(one.spot)
+    elif one.kind not in PLAIN:
+        one.spot.remark("this kind is not known here")

@@ -1,0 +1,96 @@
+"""How the things of a stack are called and known: by Docker's labels, so that its client sees them.
+
+Pure.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from swarmlet.model import NAMESPACE
+from swarmlet.numerals import is_number
+from swarmlet.stack.tree import Spot
+
+Document = dict[str, Any]
+IMAGE = "com.docker.stack.image"
+#: Of a secret or config that has taken the place of one with another content: the name in the file.
+#: What runs keeps the one that it has, so each content has a name of its own.
+FIRST_NAME = "swarmlet.stack.name"
+#: A label of exported pods that have no other, by which Kubernetes finds them.
+SELECTED = "swarmlet.service"
+#: What a service without tasks runs, which only has names for others.
+NO_IMAGE = "scratch:latest"
+#: The network of services that name none.
+DEFAULT = "default"
+
+
+def scoped(stack: str, name: str) -> str:
+    return f"{stack}_{name}"
+
+
+def dns_label(text: str) -> str:
+    """What Kubernetes takes as a name."""
+    return re.sub("[^a-z0-9]+", "-", text.lower())[:63].strip("-") or "root"
+
+
+def tagged(image: str) -> str:
+    """The tag that a name without one means, as Docker's client writes it."""
+    name = image.rpartition("/")[2]
+    return image if ":" in name or "@" in name else f"{image}:latest"
+
+
+def is_same_image(wanted: str, current: str) -> bool:
+    """Whether *current* is *wanted*, perhaps with the digest that the swarm found for it."""
+    return current == wanted or tagged(current.partition("@")[0]) == tagged(wanted)
+
+
+def asked_image(spec: Document) -> str:
+    """The image of a service, with a digest only if its file had one."""
+    image: str = spec["TaskTemplate"]["ContainerSpec"]["Image"]
+    asked = spec["Labels"].get(IMAGE, "")
+    return asked if asked and is_same_image(tagged(asked), image) else image.partition("@")[0]
+
+
+def real_name(stack: str, name: str, spot: Spot) -> str:
+    """What the swarm calls a network, volume, secret or config that the file calls *name*."""
+    if given := spot.at("name").text():
+        return given
+    external = spot.at("external").value
+    if isinstance(external, str) and external not in ("true", "false"):
+        return external
+    return name if is_external(spot) else scoped(stack, name)
+
+
+def is_external(spot: Spot) -> bool:
+    external = spot.at("external")
+    if isinstance(external.value, str) and external.value not in ("true", "false"):
+        return True  # its name, in the form of old
+    return external.flag()
+
+
+def labelled(stack: str, labels: Mapping[str, str]) -> dict[str, str]:
+    return {**labels, NAMESPACE: stack}
+
+
+def latest(rows: Mapping[str, Document], name: str) -> Document | None:
+    """Of the secrets or configs that the file has called *name*, the one that came last."""
+    found = [row for row in rows.values() if first_name(row) == name]
+    return max(found, key=lambda row: _generation(row["Spec"]["Name"], name), default=None)
+
+
+def next_name(row: Document, name: str) -> str:
+    """`shop_page.2` after `shop_page`."""
+    return f"{name}.{_generation(row['Spec']['Name'], name) + 1}"
+
+
+def first_name(row: Document) -> str:
+    """What the file has called a secret or config."""
+    spec = row["Spec"]
+    return str((spec.get("Labels") or {}).get(FIRST_NAME, spec["Name"]))
+
+
+def _generation(full: str, name: str) -> int:
+    number = full.removeprefix(f"{name}.")
+    return int(number) if number != full and is_number(number) else 1

@@ -1,0 +1,147 @@
+"""ConfigMaps and Secrets of Kubernetes, as the swarm keeps them for what comes later. Pure.
+
+A file that a container has is a config or a secret of its own. Besides, a ConfigMap is kept as a
+whole, as one config: another manifest may name it next week, also for variables. Of a Secret each
+key is kept, used or not. What is in those nobody can read back.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import field
+from typing import Any
+
+from swarmlet.model import CERTIFICATE, NAMESPACE
+from swarmlet.quickclass import dataclass
+from swarmlet.stack.container import encode
+from swarmlet.stack.naming import labelled, scoped
+from swarmlet.stack.tree import Spot
+
+#: The label of a config that is a whole ConfigMap, and that of what is one key: NAME/KEY.
+CONFIG_MAP, FILE = "swarmlet.kubernetes.configmap", "swarmlet.kubernetes.file"
+#: The largest config or secret (manager/payloads.py).
+KEPT_BYTES_MAX = 500 * 1024
+#: Namespace and name of an object.
+Key = tuple[str, str]
+
+
+@dataclass(frozen=True)
+class Earlier:
+    """What earlier manifests have left in the swarm."""
+
+    config_maps: Mapping[Key, Mapping[str, bytes]] = field(default_factory=dict)
+    #: the name of the swarm's secret for each key
+    secrets: Mapping[Key, Mapping[str, str]] = field(default_factory=dict)
+
+
+def read_earlier(configs: Iterable[Any], secrets: Iterable[Any]) -> Earlier:
+    """From the rows of the API, the newest last."""
+    maps: dict[Key, dict[str, bytes]] = {}
+    names: dict[Key, dict[str, str]] = {}
+    for row in configs:
+        labels = row["Spec"].get("Labels") or {}
+        if CONFIG_MAP in labels:
+            content = json.loads(base64.b64decode(row["Spec"]["Data"]))
+            data = {name: base64.b64decode(text) for name, text in content.items()}
+            maps[labels.get(NAMESPACE, ""), labels[CONFIG_MAP]] = data
+    for row in secrets:
+        labels = row["Spec"].get("Labels") or {}
+        name, _, key = labels.get(FILE, "").partition("/")
+        if key:
+            names.setdefault((labels.get(NAMESPACE, ""), name), {})[key] = row["Spec"]["Name"]
+    return Earlier(maps, names)
+
+
+@dataclass(frozen=True)
+class Known:
+    """What the files say besides workloads, and what the swarm has of earlier ones."""
+
+    #: kind (ConfigMap, Secret) -> content by file name
+    data: Mapping[str, Mapping[Key, Mapping[str, bytes]]]
+    earlier: Earlier
+    #: configs and secrets to be made, by kind and full name
+    used: dict[str, dict[str, dict[str, Any]]] = field(
+        default_factory=lambda: {"Secret": {}, "Config": {}}
+    )
+    #: what PersistentVolumeClaims stand for, if a PersistentVolume says it
+    volumes: Mapping[Key, Spot] = field(default_factory=dict)
+    #: names of secrets that are there and stay
+    kept: dict[str, None] = field(default_factory=dict)
+    #: kind, namespace, name -> the config or secret of the swarm that it stands for (remainder.py)
+    placed: Mapping[tuple[str, str, str], Mapping[str, Any]] = field(default_factory=dict)
+
+    def find(self, kind: str, namespace: str, spot: Spot, name: str) -> Mapping[str, bytes]:
+        key = namespace, name
+        found = self.data[kind].get(key)
+        if found is None and kind == "ConfigMap":
+            found = self.earlier.config_maps.get(key)
+        if found is None and kind == "Secret" and key in self.earlier.secrets:
+            spot.refuse(
+                f"Secret {name!r} is in the swarm, where nobody can read it: apply it with "
+                "what has it as a variable, or mount it as a file"
+            )
+        elif found is None and not spot.at("optional").flag():
+            spot.refuse(f"there is no {kind} {name!r}, neither in these files nor in the swarm")
+        return found or {}
+
+    def files(self, kind: str, namespace: str, spot: Spot, name: str) -> dict[str, str]:
+        """The swarm's names of the files of a ConfigMap or Secret, by their own."""
+        key = namespace, name
+        if (placed := self.placed.get((kind, *key))) is not None:
+            data = self.data[kind].get(key, {}).get(name)
+            if data is not None and ("Labels" in placed or kind == "Secret"):
+                document = {"Labels": labelled(namespace, {}), **placed, "Data": encode(data)}
+                self.used["Secret" if kind == "Secret" else "Config"][placed["Name"]] = document
+            return {name: placed["Name"]}
+        if kind == "Secret" and key not in self.data[kind] and key in self.earlier.secrets:
+            found = dict(self.earlier.secrets[key])
+            self.kept.update(dict.fromkeys(found.values()))
+            return found
+        return {
+            file: self.keep(kind, namespace, name, file, data)
+            for file, data in self.find(kind, namespace, spot, name).items()
+        }
+
+    def keep_template(self, namespace: str, text: str) -> str:
+        """Have a config that each task fills in, and return its name."""
+        name = f"about-{hashlib.sha256(text.encode()).hexdigest()[:12]}"
+        full = self.keep("ConfigMap", namespace, name, "text", text.encode())
+        self.used["Config"][full]["Templating"] = {"Name": "golang"}
+        return full
+
+    def keep(self, kind: str, namespace: str, name: str, file: str, data: bytes) -> str:
+        """Have a file in the swarm, and return its name there."""
+        safe = "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "-" for c in file)
+        full = scoped(namespace, f"{name}-{safe}")
+        labels = labelled(namespace, {FILE: f"{name}/{file}"})
+        # The swarm keeps no empty file, and charts have some: to programs an empty line is as good.
+        document = {"Name": full, "Labels": labels, "Data": encode(data or b"\n")}
+        self.used["Secret" if kind == "Secret" else "Config"][full] = document
+        return full
+
+    def keep_certificate(self, namespace: str, name: str, pem: bytes) -> None:
+        """Have one in the swarm for `swarmlet ingress serve`."""
+        full = scoped(namespace, f"{name}-tls.pem")
+        labels = labelled(namespace, {CERTIFICATE: ""})
+        self.used["Secret"][full] = {"Name": full, "Labels": labels, "Data": encode(pem)}
+
+    def keep_all(self) -> None:
+        """Have all of the files' objects in the swarm, for manifests to come."""
+        for (namespace, name), data in self.data["ConfigMap"].items():
+            content = json.dumps({key: encode(text) for key, text in sorted(data.items())})
+            if ("ConfigMap", namespace, name) in self.placed:
+                continue
+            if len(content) > KEPT_BYTES_MAX:
+                continue  # it has to be in the files of all that use it
+            full = scoped(namespace, name)
+            labels = labelled(namespace, {CONFIG_MAP: name})
+            document = {"Name": full, "Labels": labels, "Data": encode(content.encode())}
+            self.used["Config"][full] = document
+        for (namespace, name), data in self.data["Secret"].items():
+            for file, text in data.items():
+                is_placed = ("Secret", namespace, name) in self.placed
+                if 0 < len(text) <= KEPT_BYTES_MAX and not is_placed:
+                    self.keep("Secret", namespace, name, file, text)

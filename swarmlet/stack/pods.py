@@ -1,0 +1,528 @@
+"""A Pod of Kubernetes as a TaskTemplate of the API. Pure."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping
+from decimal import Decimal, InvalidOperation
+from typing import Any
+
+from swarmlet.cli.parsing import NANOSECONDS
+from swarmlet.model import ACCESS, ALL, CONTAINER_NAME, TEMPLATED
+from swarmlet.stack.companions import as_companion
+from swarmlet.stack.naming import labelled, scoped
+from swarmlet.stack.nodeaffinity import node_label, read_constraints
+from swarmlet.stack.payloads import Known
+from swarmlet.stack.probes import LIVENESS, PROBES, read_probe
+from swarmlet.stack.tree import Spot
+
+Document = dict[str, Any]
+QUANTITY = re.compile(r"([0-9.]+(?:[eE][0-9]+)?)(m|k|[KMGTPE]i?)?\Z")
+UNITS = {"m": Decimal("0.001"), "k": Decimal(1000)}
+UNITS |= {letter: Decimal(1000) ** power for power, letter in enumerate("KMGTPE", 1)}
+UNITS |= {f"{letter}i": Decimal(1024) ** power for power, letter in enumerate("KMGTPE", 1)}
+RESTARTS = {"Always": "any", "OnFailure": "on-failure", "Never": "none"}
+PULLS = {"Always": "always", "IfNotPresent": "missing", "Never": "never"}
+#: fieldRef: what a task can know of itself, as templates.
+FIELDS = {
+    "metadata.name": "{{.Task.Name}}",
+    "metadata.uid": "{{.Task.ID}}",
+    "spec.nodeName": "{{.Node.Hostname}}",
+    "status.podIP": "{{.Task.Address}}",
+    "status.hostIP": "{{.Node.Address}}",
+}
+FILE_MODE = 0o644
+#: Types of a hostPath that are devices, and where a pod finds the account that it has not got here.
+NODES = ("CharDevice", "BlockDevice")
+TOKENS = "/var/run/secrets/kubernetes.io/serviceaccount"
+PROPAGATION = {"HostToContainer": "rslave", "Bidirectional": "rshared"}
+
+
+def quantity(text: str) -> Decimal:
+    """`500m`, `128Mi`, `1.5`."""
+    found = QUANTITY.match(text)
+    try:
+        if found is not None:
+            return Decimal(found[1]) * UNITS.get(found[2] or "", Decimal(1))
+    except InvalidOperation:
+        pass
+    raise ValueError(f"{text!r} is not a quantity; write for example 500m, 2 or 128Mi")
+
+
+def write_task(namespace: str, spot: Spot, known: Known) -> tuple[Document, Document]:
+    """The TaskTemplate of the pod template at *spot*, and what goes into Spec.Swarmlet.
+
+    The first container is the task's own, and the others are its companions.
+    """
+    pod = spot.at("spec")
+    pod.at("ephemeralContainers"), pod.at("tolerations")  # there is nothing to tolerate
+    if pod.at("imagePullSecrets"):
+        pod.at("imagePullSecrets").remark("write `swarmlet login`, and --with-registry-auth here")
+    containers = list(pod.at("containers").each())
+    if not containers:
+        pod.at("containers").refuse("is missing; write what to run")
+        return {"ContainerSpec": {"Image": ""}}, {}
+    meta = spot.at("metadata")
+    labels = meta.at("labels").pairs()
+    marks = {
+        f"metadata.{kind}['{key}']": _literal(value)
+        for kind in ("labels", "annotations")
+        for key, value in meta.at(kind).pairs().items()
+    }
+    marks["spec.serviceAccountName"] = pod.at("serviceAccountName").text("default")
+    policy = pod.at("restartPolicy").text("Always")
+    condition = RESTARTS.get(policy, "any")
+    parts: list[tuple[Document, Document]] = []
+    first = list(pod.at("initContainers").each())
+    for one in (*containers, *first):
+        container = _container(namespace, one, pod, known, marks)
+        container["Labels"] |= {**meta.at("annotations").pairs(), **labels}
+        resources = {
+            "Limits": _resources(one.at("resources", "limits")),
+            "Reservations": _resources(one.at("resources", "requests")),
+        }
+        written = {key: v for key, v in container.items() if v not in ("", [], {}, None)}
+        pull = one.at("imagePullPolicy").text()
+        usual = "Always" if container["Image"].endswith(":latest") else "IfNotPresent"
+        is_said = pull in PULLS and pull != usual  # the usual one means what no policy does
+        own: Document = {"PullPolicy": PULLS[pull]} if is_said else {}
+        own |= _hooks(one.at("lifecycle"))
+        own |= {key: check for key, word in PROBES.items() if (check := read_probe(one, word))}
+        own |= _devices(one, pod)
+        own |= {"Privileged": True} if one.at("securityContext", "privileged").flag() else {}
+        own |= {key: "host" for key in ("Pid", "Ipc") if pod.at(f"host{key.upper()}").flag()}
+        if one in first:
+            lives_on = one.at("restartPolicy").text() == "Always"
+            own |= {"Init": True, **({} if lives_on else {"Restart": "on-failure"})}
+        elif one is not containers[0] and condition != "any":
+            own["Restart"] = condition
+        resources = {key: value for key, value in resources.items() if value}
+        parts.append(({"ContainerSpec": written, "Resources": resources}, own))
+    (task, own), *others = parts
+    task |= {"RestartPolicy": {"Condition": condition}, "Placement": _placement(pod, labels)}
+    if pod.at("hostNetwork").flag():
+        task["Networks"] = [{"Target": "host"}]
+    if others:
+        names = [one.at("name").text() for one in (*containers[1:], *first)]
+        found = [as_companion(name, *part) for name, part in zip(names, others, strict=True)]
+        # In the order in which they are started.
+        own["Containers"] = [*found[len(containers) - 1 :], *found[: len(containers) - 1]]
+    if others:
+        labels = task["ContainerSpec"].setdefault("Labels", {})
+        labels[CONTAINER_NAME] = containers[0].at("name").text()
+    if len(containers) > 1:
+        shares = pod.at("shareProcessNamespace").flag()
+        kinds = ["ipc", *(["pid"] if shares else [])]
+        own["Shares"] = [kind for kind in kinds if kind.capitalize() not in own]  # not the host's
+    return task, own
+
+
+def _hooks(spot: Spot) -> Document:
+    found: Document = {}
+    for key, field in (("postStart", "PostStart"), ("preStop", "PreStop")):
+        hook = spot.at(key)
+        if command := hook.at("exec", "command").texts():
+            found[field] = [{"Command": command}]
+        elif seconds := hook.at("sleep", "seconds").number():
+            found[field] = [{"Command": ["sleep", str(seconds)]}]
+        elif hook:
+            hook.remark("cannot be asked from inside the container: write exec with a command")
+    return found
+
+
+def _container(
+    namespace: str, one: Spot, pod: Spot, known: Known, marks: Mapping[str, str]
+) -> Document:
+    """*marks* are the labels and annotations of the pod, as fieldRef names them."""
+    one.at("name").text()
+    image = one.at("image").text()
+    if not image:
+        one.refuse("has no image")
+    env = _environment(namespace, one, known, marks)
+
+    command, args = one.at("command").texts(), one.at("args").texts()
+    plain = {name: value for name, value in env.items() if "{{" not in value}
+    # What a task alone knows of itself, as its address, is a template.
+    is_templated = any(_expand(t, plain) != _expand(t, env) for t in (*command, *args))
+
+    def expanded(texts: list[str]) -> list[str]:
+        return [_expand(_literal(text) if is_templated else text, env) for text in texts]
+
+    own, shared = one.at("securityContext"), pod.at("securityContext")
+    user = _user(own, shared)
+    for context in (own, shared):
+        if context.at("runAsNonRoot").flag() and user.partition(":")[0] in ("", "0"):
+            context.at("runAsNonRoot").remark("is not checked; write runAsUser")
+    hosts = [
+        f"{alias.at('ip').text()} {name}"
+        for alias in pod.at("hostAliases").each()
+        for name in alias.at("hostnames").texts()
+    ]
+    escalates = own.at("allowPrivilegeEscalation").flag(True)
+    written: Document = {
+        "Image": image if re.search(r"[:@][^/]*\Z", image) else f"{image}:latest",
+        "Command": expanded(command),
+        "Args": expanded(args),
+        "Labels": {TEMPLATED: ""} if is_templated else {},
+        "Dir": one.at("workingDir").text(),
+        "Env": [f"{name}={value}" for name, value in env.items()],
+        "Hostname": pod.at("hostname").text(),
+        "TTY": one.at("tty").flag() or None,
+        "OpenStdin": one.at("stdin").flag() or None,
+        "ReadOnly": own.at("readOnlyRootFilesystem").flag() or None,
+        "User": user,
+        "Groups": shared.at("supplementalGroups").texts() + shared.at("fsGroup").texts(),
+        "Hosts": hosts,
+        "Sysctls": {s.at("name").text(): s.at("value").text() for s in shared.at("sysctls").each()},
+        "CapabilityAdd": _capabilities(own.at("capabilities", "add")),
+        "CapabilityDrop": _capabilities(own.at("capabilities", "drop")),
+        "Privileges": {"NoNewPrivileges": not escalates, **_seccomp(own, shared)},
+        "Healthcheck": read_probe(one, LIVENESS),
+        "StopGracePeriod": pod.at("terminationGracePeriodSeconds").number(30) * NANOSECONDS,
+        **_files(namespace, one, pod, known, marks),
+    }
+    dns = pod.at("dnsConfig")
+    if dns:
+        options = [
+            ":".join(filter(None, (o.at("name").text(), o.at("value").text())))
+            for o in dns.at("options").each()
+        ]
+        servers, search = dns.at("nameservers").texts(), dns.at("searches").texts()
+        written["DNSConfig"] = {"Nameservers": servers, "Search": search, "Options": options}
+    return written
+
+
+def _user(own: Spot, shared: Spot) -> str:
+    user, group = (
+        own.at(key).text() or shared.at(key).text() for key in ("runAsUser", "runAsGroup")
+    )
+    return f"{user or 0}:{group}" if group else user
+
+
+def _seccomp(own: Spot, shared: Spot) -> Document:
+    """RuntimeDefault is what every task has."""
+    for profile in (own.at("seccompProfile"), shared.at("seccompProfile")):
+        match profile.at("type").text():
+            case "Unconfined":
+                return {"Seccomp": {"Mode": "unconfined"}}
+            case "Localhost":
+                profile.refuse("profiles of a node are not read; write RuntimeDefault")
+    return {}
+
+
+def _capabilities(spot: Spot) -> list[str]:
+    return sorted(
+        name if name == "ALL" or name[:4] == "CAP_" else f"CAP_{name}"
+        for name in (text.upper() for text in spot.texts())
+    )
+
+
+def _environment(
+    namespace: str, one: Spot, known: Known, marks: Mapping[str, str]
+) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for source in one.at("envFrom").each():
+        prefix = source.at("prefix").text()
+        for key, kind in (("configMapRef", "ConfigMap"), ("secretRef", "Secret")):
+            if reference := source.at(key):
+                data = known.find(kind, namespace, reference, reference.at("name").text())
+                # Kubernetes passes over the binaryData of a ConfigMap.
+                data = {k: v for k, v in data.items() if kind == "Secret" or _is_text(v)}
+                texts = {k: _text(v, reference) for k, v in data.items()}
+                found |= {f"{prefix}{k}": text for k, text in texts.items()}
+    for variable in one.at("env").each():
+        name, source = variable.at("name").text(), variable.at("valueFrom")
+        if not source:
+            found[name] = _expand(_literal(variable.at("value").text()), found)
+            continue
+        for key, kind in (("configMapKeyRef", "ConfigMap"), ("secretKeyRef", "Secret")):
+            if reference := source.at(key):
+                data = known.find(kind, namespace, reference, reference.at("name").text())
+                wanted = reference.at("key").text()
+                if wanted in data:
+                    found[name] = _text(data[wanted], reference)
+                elif data and not reference.at("optional").flag():
+                    reference.at("key").refuse(f"{wanted!r} is not in it; there are {list(data)}")
+        if path := source.at("fieldRef", "fieldPath"):
+            own = {"metadata.namespace": namespace, **FIELDS, **marks}
+            if path.text() not in own:
+                path.refuse(f"{path.text()!r} is not known to a task; there are {', '.join(own)}")
+            found[name] = own.get(path.text(), "")
+        if amount := source.at("resourceFieldRef"):
+            found[name] = _amount(amount, one)
+            if not found[name]:
+                del found[name]
+    return found
+
+
+def _amount(spot: Spot, one: Spot) -> str:
+    """A limit or request of the container, rounded up to units of the divisor; "" for no limit."""
+    kind, _, resource = spot.at("resource").text().partition(".")
+    given = one.at("resources", kind, resource) or one.at("resources", "limits", resource)
+    divisor = spot.at("divisor").read(quantity, Decimal(1)) or Decimal(1)
+    if not given and kind == "limits":
+        # Kubernetes says what the node has. Programs find that out themselves: GOMAXPROCS is one.
+        spot.remark(f"the container has no {kind}.{resource}, so the variable is not set")
+        return ""
+    return str(math.ceil(given.read(quantity, Decimal(0)) / divisor))
+
+
+def _is_text(data: bytes) -> bool:
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        return False
+    return True
+
+
+def _text(data: bytes, spot: Spot) -> str:
+    if _is_text(data):
+        return _literal(data.decode())
+    spot.refuse("is not text, as variables are; mount it as a file")
+    return ""
+
+
+def _literal(text: str) -> str:
+    """What is a template to the swarm, and text to Kubernetes."""
+    return text.replace("{{", '{{"{{"}}')
+
+
+def _expand(text: str, env: Mapping[str, str]) -> str:
+    """$(NAME) of what is known; $$ is a dollar."""
+    return re.sub(
+        r"\$\$|\$\(([-._a-zA-Z0-9]+)\)",
+        lambda m: "$" if m[0] == "$$" else env.get(m[1], m[0]),
+        text,
+    )
+
+
+def _devices(one: Spot, pod: Spot) -> Document:
+    """`nvidia.com/gpu: 1`, a device that no other task has; and nodes of /dev that are mounted."""
+    spot = one.at("resources")
+    nodes = {v.at("name").text(): v for v in pod.at("volumes").each() if _is_node(v)}
+    mounted = [
+        f"{nodes[name].at('hostPath', 'path').text()}:{mount.at('mountPath').text()}:rwm"
+        for mount in one.at("volumeMounts").each()
+        if (name := mount.at("name").text()) in nodes
+    ]
+    kinds = [key for key in spot.at("limits").pairs() if "/" in key]
+    found = [*mounted, *(f"{kind}:{spot.at('limits', kind).number()}" for kind in kinds)]
+    for kind in kinds:
+        spot.at("requests", kind)  # the same, or Kubernetes would refuse it
+    return {"Devices": found} if found else {}
+
+
+def _resources(spot: Spot) -> Document:
+    found = {
+        "NanoCPUs": int(spot.at("cpu").read(quantity, Decimal(0)) * NANOSECONDS),
+        "MemoryBytes": int(spot.at("memory").read(quantity, Decimal(0))),
+    }
+    return {key: value for key, value in found.items() if value}
+
+
+def _placement(pod: Spot, labels: Mapping[str, str]) -> Document:
+    placement: Document = {}
+    affinity = pod.at("affinity")
+    required = affinity.at("nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution")
+    constraints = read_constraints(pod.at("nodeSelector").pairs(), required)
+    wishes = affinity.at("nodeAffinity", "preferredDuringSchedulingIgnoredDuringExecution")
+    if wishes:
+        wishes.remark("is not kept: only what is required of a node is")
+    anti, when = affinity.at("podAntiAffinity"), "DuringSchedulingIgnoredDuringExecution"
+    hard = [*anti.at(f"required{when}").each()]
+    soft = [one.at("podAffinityTerm") for one in anti.at(f"preferred{when}").each()]
+    soft += [*pod.at("topologySpreadConstraints").each()]
+    apart = [_topology(one, labels) for one in hard]
+    if any("hostname" in key for key in apart):
+        placement["MaxReplicas"] = 1
+    soft_keys = [_topology(one, labels) for one in soft]
+    # Tasks are spread over hosts anyway.
+    spread = [key for key in dict.fromkeys(soft_keys) if key and "hostname" not in key]
+    if spread:
+        placement["Preferences"] = [
+            {"Spread": {"SpreadDescriptor": node_label(key)}} for key in spread
+        ]
+    return {**({"Constraints": constraints} if constraints else {}), **placement}
+
+
+def _topology(term: Spot, labels: Mapping[str, str]) -> str:
+    """What the tasks are to differ in; "" if *term* is about the pods of others."""
+    selector = term.at("labelSelector")
+    wanted = selector.at("matchLabels").pairs()
+    for rule in selector.at("matchExpressions").each():
+        values = rule.at("values").texts()
+        key, operator = rule.at("key").text(), rule.at("operator").text()
+        wanted[key] = labels.get(key, "") if labels.get(key) in values else operator
+    if selector and not wanted.items() <= labels.items():
+        selector.remark("is about other pods; here only tasks of one service are kept apart")
+        return ""
+    return term.at("topologyKey").text()
+
+
+def _files(
+    namespace: str, one: Spot, pod: Spot, known: Known, marks: Mapping[str, str]
+) -> Document:
+    """Mounts, and files that are secrets and configs."""
+    written: dict[str, list[Any]] = {"Mounts": [], "Secrets": [], "Configs": []}
+    volumes = {volume.at("name").text(): volume for volume in pod.at("volumes").each()}
+    for mount in one.at("volumeMounts").each():
+        name = mount.at("name").text()
+        if mount.at("mountPath").text().startswith(TOKENS) or _is_node(volumes.get(name)):
+            mount.at("readOnly")
+            continue
+        if name not in volumes:
+            there = ", ".join(volumes) or "none"
+            mount.refuse(f"there is no volume {name!r} in the pod; there are {there}")
+            continue
+        volume = volumes[name]
+        sources = [volume, *volume.at("projected", "sources").each()]
+        mode = volume.at("projected", "defaultMode").number(FILE_MODE)
+        found = [_payload_files(namespace, mount, one, known, marks, mode) for one in sources]
+        if None not in found:
+            mount.at("readOnly")  # as these are anyway
+        files = [file for some in found if some is not None for file in some]
+        if not files and None not in found:  # its folder is there all the same
+            written["Mounts"].append({"Type": "tmpfs", "Target": mount.at("mountPath").text()})
+        for kind, reference in files:
+            if group := pod.at("securityContext", "fsGroup").text():  # which may read them all
+                reference["File"] |= {"GID": group, "Mode": reference["File"]["Mode"] | 0o440}
+            written[f"{kind}s"].append(reference)
+        if all(some is None for some in found):
+            claim = volume.at("persistentVolumeClaim", "claimName").text()
+            known_as = known.volumes.get((namespace, claim), volume)
+            written["Mounts"].append(_mount(namespace, mount, known_as, pod, claim or name))
+    return written
+
+
+def _is_node(volume: Spot | None) -> bool:
+    """Whether *volume* is a device of the node, which a mount alone would not let it use."""
+    return volume is not None and volume.at("hostPath", "type").text() in NODES
+
+
+def _about(
+    namespace: str, mount: Spot, source: Spot, known: Known, marks: Mapping[str, str], usual: int
+) -> list[tuple[str, Document]]:
+    """The files of a downwardAPI: what a pod is told of itself."""
+    files = []
+    mode = source.at("defaultMode").number(usual)
+    for item in source.at("items").each():
+        path = item.at("fieldRef", "fieldPath")
+        beginning = f"{path.text()}['"
+        lines = [
+            f'{key.removeprefix(beginning)[:-2]}="{value}"'
+            for key, value in marks.items()
+            if key.startswith(beginning)
+        ]
+        own = {"metadata.namespace": namespace, **FIELDS, **marks}
+        own |= dict.fromkeys(("metadata.labels", "metadata.annotations"), "")
+        if path.text() not in own:
+            path.refuse(f"{path.text()!r} is not known to a task; there are {', '.join(own)}")
+            continue
+        if file := _file(mount, item.at("path").text(), item.at("mode").number(mode)):
+            name = known.keep_template(namespace, "\n".join(lines) or own[path.text()])
+            files.append(("Config", {"File": file, "ConfigName": name}))
+    return files
+
+
+def _file(mount: Spot, path: str, mode: int) -> Document | None:
+    """Where the file at *path* in a volume is in the container; None if it is not mounted."""
+    folder, part = mount.at("mountPath").text().rstrip("/"), mount.at("subPath").text().strip("/")
+    if part and not f"{path}/".startswith(f"{part}/"):
+        return None
+    target = f"{folder}{path.removeprefix(part)}" if part else f"{folder}/{path}"
+    return {"Name": target, "UID": "0", "GID": "0", "Mode": mode}
+
+
+def _payload_files(
+    namespace: str, mount: Spot, source: Spot, known: Known, marks: Mapping[str, str], usual: int
+) -> list[tuple[str, Document]] | None:
+    """The files of a ConfigMap, a Secret or a downwardAPI; None if *source* is something else.
+
+    *usual* is their mode where it names none.
+    """
+    if (about := source.at("downwardAPI")).is_given:
+        return _about(namespace, mount, about, known, marks, usual)
+    for key, kind, name_key in (
+        ("configMap", "Config", "name"),
+        ("secret", "Secret", "secretName"),
+    ):
+        volume = source.at(key)
+        if not volume.is_given:
+            continue
+        name = volume.at(name_key).text() or volume.at("name").text()
+        names = known.files(key[0].upper() + key[1:], namespace, volume, name)
+        items = {i.at("key").text(): i.at("path").text() for i in volume.at("items").each()}
+        mode = volume.at("defaultMode").number(usual)
+        modes = {i.at("key").text(): i.at("mode").number(mode) for i in volume.at("items").each()}
+        files = []
+        for file, path in (items or {one: one for one in names}).items():
+            if (reference := _file(mount, path, modes.get(file, mode))) and file in names:
+                files.append((kind, {"File": reference, f"{kind}Name": names[file]}))
+        return files
+    return None
+
+
+def _is_shared(pod: Spot, volume: str) -> bool:
+    """Whether it is mounted at several places of the pod."""
+    containers = [*pod.at("containers").each(), *pod.at("initContainers").each()]
+    users = [[m.at("name").text() for m in one.at("volumeMounts").each()] for one in containers]
+    return sum(volume in names for names in users) > 1
+
+
+def _driven(namespace: str, options: Document, labels: Mapping[str, str]) -> Document:
+    """VolumeOptions of one that is made with *options*, and so belongs to the stack."""
+    driver = {"Name": "local", "Options": options}
+    return {"Labels": labelled(namespace, labels), "DriverConfig": driver}
+
+
+def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> Document:
+    """*volume* is one of the pod, or a PersistentVolume, which has the same fields."""
+    written: Document = {"Type": "volume", "Target": mount.at("mountPath").text()}
+    if mount.at("readOnly").flag():
+        written["ReadOnly"] = True
+    part = mount.at("subPath").text()
+    if (claim := volume.at("persistentVolumeClaim")).is_given:
+        written["Source"] = scoped(namespace, claim.at("claimName").text())
+        group = pod.at("securityContext", "fsGroup").text()
+        labels = {ACCESS: group or "0"} if group or part else {}
+        wanted = {"Subpath": part, "Labels": labels}
+        written["VolumeOptions"] = {key: value for key, value in wanted.items() if value}
+    elif (path := volume.at("hostPath")).is_given or (path := volume.at("local")).is_given:
+        source = path.at("path").text().rstrip("/") or "/"
+        written |= {"Type": "bind", "Source": f"{source}/{part}" if part else source}
+        options: Document = {}
+        if path.at("type").text() == "DirectoryOrCreate":
+            options["CreateMountpoint"] = True
+        if (way := mount.at("mountPropagation").text()) in PROPAGATION:
+            options["Propagation"] = PROPAGATION[way]
+        written |= {"BindOptions": options} if options else {}
+    elif (empty := volume.at("emptyDir")).is_given or (empty := volume.at("ephemeral")).is_given:
+        empty.at("volumeClaimTemplate")
+        in_memory = empty.at("medium").text() == "Memory"
+        size = int(empty.at("sizeLimit").read(quantity, Decimal(0))) if in_memory else 0
+        if _is_shared(pod, volume.at("name").text()) or not in_memory:
+            # With the id of the task in front it is the task's alone, and goes with it.
+            written["Source"] = f"{{{{.Task.ID}}}}-{volume.at('name').text()}"
+            written["VolumeOptions"] = {"NoCopy": True, "Labels": {ACCESS: ALL}}
+            written["VolumeOptions"] |= {"Subpath": part} if part else {}
+            if in_memory:
+                options = {"type": "tmpfs", "device": "tmpfs", "o": f"size={size}" if size else ""}
+                options = {key: value for key, value in options.items() if value}
+                written["VolumeOptions"] |= _driven(namespace, options, {ACCESS: ALL})
+        elif in_memory:
+            written |= {"Type": "tmpfs", "TmpfsOptions": {"SizeBytes": size} if size else {}}
+    elif (share := volume.at("nfs")).is_given:
+        options = {
+            "type": "nfs",
+            "o": f"addr={share.at('server').text()}",
+            "device": f":{share.at('path').text()}",
+        }
+        written["Source"] = scoped(namespace, name)
+        written["VolumeOptions"] = _driven(namespace, options, {})
+    else:
+        volume.refuse(
+            "this kind is not built; there are configMap, secret, persistentVolumeClaim, emptyDir, "
+            "hostPath, nfs and projected"
+        )
+    return written

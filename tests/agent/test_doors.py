@@ -1,0 +1,31 @@
+"""When a task is sent connections: as soon as its program listens where others come to."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarmlet.agent.doors import PATIENCE, PATIENCE_WITH_SOME, doors_of
+from swarmlet.model import PortConfig, Protocol
+
+WEB, ADMIN = PortConfig(target=80, published=8080), PortConfig(target=81, published=8081)
+LOGS = PortConfig(target=514, published=514, protocol=Protocol.UDP)
+
+
+@pytest.mark.parametrize(
+    ("published", "exposed", "listening", "seconds"),
+    [
+        ([WEB], ["443/tcp"], {80}, 0.0),
+        ([WEB], [], {81}, PATIENCE),  # on another port than is published
+        ([WEB, ADMIN], [], {80, 81}, 0.0),
+        ([WEB, ADMIN], [], {80}, PATIENCE_WITH_SOME),
+        ([], ["80/tcp", "443"], {443}, 0.0),
+        ([], ["80/tcp"], set(), PATIENCE_WITH_SOME),
+        ([LOGS], ["514/udp", "strange/tcp"], set(), 0.0),
+    ],
+)
+def test_a_task_is_open_from_then_on(
+    published: list[PortConfig], exposed: list[str], listening: set[int], seconds: float
+) -> None:
+    doors = doors_of(published, exposed)
+    assert doors.are_open(listening, seconds)
+    assert not seconds or not doors.are_open(listening, seconds - 0.1)

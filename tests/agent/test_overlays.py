@@ -1,0 +1,146 @@
+"""Containers run by hand on networks of the swarm: what the managers know is brought up to date."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Any
+
+import trio
+import trio.testing
+
+from swarmlet.agent.assignment import Assignment, load
+from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.errors import NoSuch, Refused
+from swarmlet.agent.standalone.lifecycle import Stage
+from swarmlet.agent.standalone.overlays import Overlays
+from swarmlet.agent.standalone.records import (
+    Attachment,
+    ContainerConfig,
+    ContainerRecord,
+    SwarmNetwork,
+)
+from swarmlet.agent.standalone.table import Table
+from swarmlet.codec import pack
+from swarmlet.model import NetworkId, NodeId, ServiceId, TaskId, endpoint_id
+from swarmlet.session import EndpointView, ItemKey, Kind
+from swarmlet.waiting import Bell
+
+DB, SHOP, MAC = "d" * 64, "shop1", "02:00:00:00:00:09"
+ENDPOINT = endpoint_id(DB, SHOP)
+
+
+class Host:
+    """What a node is told, and the managers who tell it."""
+
+    def __init__(self) -> None:
+        self.node = NodeId("a")
+        self.assignment = Assignment()
+        self.bell = Bell()
+        self.refusals: list[Exception] = []
+        self.asked: list[str] = []
+
+    @property
+    def wished(self) -> int:
+        return self.bell.rung
+
+    async def wait_wished(self, beyond: int) -> None:
+        await self.bell.wait_beyond(beyond)
+
+    async def wait_open(self) -> None:
+        await self.bell.wait_beyond(0)
+
+    async def wait_endpoint(self, id_: str, mac: str) -> None:
+        assert (id_, mac) == (ENDPOINT, MAC)
+
+    def tell(self, *endpoints: str) -> None:
+        view = EndpointView(
+            task=TaskId(DB),
+            service=ServiceId(""),
+            slot=0,
+            node=self.node,
+            network=NetworkId(SHOP),
+            address="10.128.0.9",
+            mac=MAC,
+            ready=True,
+            names=("db", DB[:12]),
+        )
+        items = {ItemKey(Kind.ENDPOINT, id_): pack(view) for id_ in endpoints}
+        self.assignment = replace(load(1, 1, items), remembered=False)
+        self.bell.ring()
+
+    async def find_network(self, reference: str) -> Attachment:
+        raise NoSuch("network", reference)
+
+    async def join_network(
+        self, container: str, asked: Attachment, names: Collection[str]
+    ) -> tuple[str, str]:
+        self.asked.append(f"join {asked.asked_address} {' '.join(names)}")
+        if self.refusals:
+            raise self.refusals.pop()
+        self.tell(ENDPOINT)
+        return asked.asked_address, asked.asked_mac
+
+    async def leave_networks(self, endpoints: Collection[str]) -> None:
+        self.asked.append(f"leave {' '.join(endpoints)}")
+        self.tell()
+
+
+def on_shop(host: Host, *, up: bool) -> tuple[Overlays, Table]:
+    attachment = Attachment(
+        network=SHOP,
+        name="shop",
+        address="10.128.0.9",
+        mac=MAC,
+        swarm=SwarmNetwork(subnet="10.128.0.0/24"),
+    )
+    config = ContainerConfig(image="busybox", network="shop", attachments=(attachment,))
+    record = ContainerRecord(id=DB, name="db", created_at=0.0, config=config, image="", image_id="")
+    container = Container(record, lambda _: None, Stage.RUNNING if up else Stage.RESTING)
+    container.is_up = up
+    table = Table({DB: container})
+    network: Any = host
+    return Overlays(network, table, host), table
+
+
+async def test_what_nobody_needs_is_given_back(autojump_clock: trio.testing.MockClock) -> None:
+    host = Host()
+    host.tell(ENDPOINT)
+    overlays, _ = on_shop(host, up=False)
+    with trio.move_on_after(60):
+        await overlays.run()
+    assert host.asked == [f"leave {ENDPOINT}"]
+
+
+async def test_a_container_that_the_managers_forgot_gets_its_address_back(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    host = Host()
+    host.refusals = [Refused("no leader", 503)]
+    overlays, _ = on_shop(host, up=True)
+    with trio.move_on_after(60):
+        await overlays.run()
+    assert host.asked == [f"join 10.128.0.9 db {DB[:12]}"] * 2
+
+
+async def test_a_network_that_is_gone_is_asked_for_once(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    host = Host()
+    host.refusals = [NoSuch("network", "shop")]
+    overlays, _ = on_shop(host, up=True)
+    with trio.move_on_after(60):
+        await overlays.run()
+    assert len(host.asked) == 1
+
+
+async def test_a_container_waits_until_its_host_knows_its_swarm_again(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    host = Host()
+    overlays, table = on_shop(host, up=False)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(overlays.join, table[DB].record)
+        await trio.sleep(1)
+        host.tell(ENDPOINT)  # from its disk: no manager need be in reach
+    assert host.asked == []

@@ -1,0 +1,95 @@
+"""Blobs from node to node, over real connections."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+import trio
+
+from swarmlet.agent.imaging import PeerSource, serve_blob
+from swarmlet.images.errors import BlobNotFound
+from swarmlet.images.manifest import OCI_LAYER, Descriptor
+from swarmlet.images.reference import digest_of
+from swarmlet.images.store import ImageStore
+from swarmlet.model import NodeId
+from swarmlet.session import BlobAnswer, BlobRequest, NodeView
+from swarmlet.transport import Framed, FrameStream, Protocol
+from tests.identity.makers import Cluster
+from tests.transport.makers import manager_of, serving, worker_of
+
+DATA = os.urandom(3_000_001)
+BLOB = Descriptor(digest_of(DATA), len(DATA), OCI_LAYER)
+
+
+async def pieces(data: bytes) -> AsyncIterator[bytes]:
+    yield data
+
+
+@pytest.mark.parametrize("with_threads", [True, False])
+async def test_blob_goes_on_where_it_broke_off(
+    tmp_path: Path, with_threads: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = Cluster()
+    server, client = manager_of(cluster), worker_of(cluster)
+    there, here = ImageStore(tmp_path / "there"), ImageStore(tmp_path / "here")
+    for store in (there, here):
+        await store.open()
+    await there.ingest(BLOB.digest, BLOB.size, pieces(DATA))
+    (tmp_path / "here/ingest" / BLOB.digest[7:]).write_bytes(DATA[:1_000_000])
+    offsets = []
+    if not with_threads:  # all of them have a blob to wait for
+        monkeypatch.setattr("swarmlet.images.transfer.Workers.can_pour", False)
+
+    async def serve(stream: FrameStream) -> None:
+        request = await stream.receive()
+        assert isinstance(request, BlobRequest)
+        offsets.append(request.offset)
+        await serve_blob(there, stream, request)
+
+    async with serving(server, {Protocol.SYNC: Framed(serve)}) as address:
+
+        async def dial(node: NodeView) -> FrameStream:
+            return await client.transport.connect(address, Protocol.SYNC)
+
+        source = PeerSource(NodeView(id=NodeId(server.id), name="there", address="", port=0), dial)
+        await here.fetch_blob(BLOB, [source])
+        assert offsets == [1_000_000]
+        async with here.open_blob(BLOB.digest) as stream:
+            assert b"".join([piece async for piece in stream.chunks]) == DATA
+        # One that was damaged there since does not get in.
+        new = ImageStore(tmp_path / "new")
+        await new.open()
+        (tmp_path / "there/blobs/sha256" / BLOB.digest[7:]).write_bytes(bytes(len(DATA)))
+        with pytest.raises(BlobNotFound):
+            await new.fetch_blob(BLOB, [source])
+        assert not new.has(BLOB.digest)
+
+
+async def test_transfer_in_a_thread_ends_when_it_is_given_up(tmp_path: Path) -> None:
+    cluster = Cluster()
+    server, client = manager_of(cluster), worker_of(cluster)
+    here = ImageStore(tmp_path)
+    await here.open()
+    begun = trio.Event()
+
+    async def serve(stream: FrameStream) -> None:
+        await stream.receive()
+        await stream.send(BlobAnswer(BLOB.size))
+        await stream.send_bodies([DATA[:100_000]])
+        begun.set()
+        await trio.sleep_forever()
+
+    async with serving(server, {Protocol.SYNC: Framed(serve)}) as address:
+
+        async def dial(node: NodeView) -> FrameStream:
+            return await client.transport.connect(address, Protocol.SYNC)
+
+        source = PeerSource(NodeView(id=NodeId(server.id), name="there", address="", port=0), dial)
+        with trio.fail_after(60):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(here.fetch_blob, BLOB, [source])
+                await begun.wait()
+                nursery.cancel_scope.cancel()

@@ -1,0 +1,91 @@
+"""Health checks by HTTPS and gRPC, against servers on this host's loopback."""
+
+from __future__ import annotations
+
+import os
+import random
+import ssl
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+import pytest
+import trio
+
+from swarmlet.agent.healthcheck import address_of
+from swarmlet.agent.urlchecks import ask_url
+from swarmlet.files.keys import load_text
+from swarmlet.grpc.connection import Call, Code, Connection, Status
+from tests.ingress.pairs import pair
+from tests.seeds import fresh
+
+pytestmark = pytest.mark.level4  # it enters a network namespace, if only its own
+
+Server = Callable[[trio.SocketStream], Awaitable[None]]
+
+
+async def asked(server: Server, url: str) -> tuple[int, str]:
+    async def serve(stream: trio.SocketStream) -> None:
+        with suppress(trio.BrokenResourceError):
+            await server(stream)
+
+    with trio.fail_after(60):
+        async with trio.open_nursery() as nursery:
+            (listener,) = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
+            address = address_of(("CMD-SHELL", url.format(listener.socket.getsockname()[1])))
+            assert address is not None
+            found = await ask_url(os.getpid(), address)
+            nursery.cancel_scope.cancel()
+    return found
+
+
+async def secure(stream: trio.SocketStream) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    load_text(context, b"".join(pair("a.example")).decode())
+    secured = trio.SSLStream(stream, context, server_side=True)
+    is_known = (await secured.receive_some()).startswith(b"GET /ok ")
+    await secured.send_all(b"HTTP/1.1 200 OK\r\n" if is_known else b"HTTP/1.1 404 No\r\n")
+
+
+async def says(answer: bytes, stream: trio.SocketStream) -> None:
+    await stream.receive_some()
+    await stream.send_all(answer)
+    await stream.send_eof()
+    async for _ in stream:
+        pass
+
+
+async def health(stream: trio.SocketStream) -> None:
+    async def check(call: Call) -> None:
+        assert call.path == "/grpc.health.v1.Health/Check"
+        known = {b"\n\0": b"\x08\x01", b"\n\4a.Db": b"\x08\x02"}
+        if (answer := known.get(await call.receive() or b"")) is None:
+            raise Status(Code.NOT_FOUND, "unknown service")
+        await call.send(answer)
+
+    await Connection(stream, is_client=False).serve(check)
+
+
+async def test_https_is_asked_whoever_has_signed_the_certificate() -> None:
+    assert await asked(secure, "https://:{}/ok") == (0, "HTTP/1.1 200 OK")
+    assert await asked(secure, "https://:{}/") == (1, "HTTP/1.1 404 No")
+    for answer in (b"HTTP/1.1 200 OK\r\n", b""):
+        code, output = await asked(partial(says, answer), "https://:{}/")
+        assert code == 1
+        assert "TLS has failed" in output or output == "the answer is not HTTP"
+
+
+async def test_grpc_is_asked_for_the_server_or_one_service() -> None:
+    assert await asked(health, "grpc://:{}") == (0, "SERVING")
+    assert await asked(health, "grpc://:{}/a.Db") == (1, "NOT_SERVING")
+    unknown = "the server has no health status for the service 'a.No'"
+    assert await asked(health, "grpc://:{}/a.No") == (1, unknown)
+    plain = partial(says, b"HTTP/1.1 200 OK\r\n\r\n")
+    assert await asked(plain, "grpc://:{}") == (1, "the answer is not gRPC")
+
+
+async def test_no_frames_make_a_check_more_than_fail() -> None:
+    rng = random.Random(fresh("frames")[0])
+    for _ in range(50):
+        noise = bytes(rng.choice(b"\0\0\0\0\3\4\10\xff") for _ in range(rng.randrange(60)))
+        assert (await asked(partial(says, noise), "grpc://:{}"))[0] == 1

@@ -1,0 +1,175 @@
+"""The node's registry, asked by skopeo and by our own client through lines that break."""
+
+from __future__ import annotations
+
+import json
+import random
+import subprocess
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+import trio
+
+from swarmlet.api.calls.exchange import Answer, Request
+from swarmlet.api.calls.listening import serve_tcp
+from swarmlet.api.distribution.mirroring import Mirror
+from swarmlet.api.distribution.repositories import Repository
+from swarmlet.api.distribution.serving import Registry
+from swarmlet.images.errors import RegistryError
+from swarmlet.images.manifest import OCI_INDEX, Descriptor, Platform
+from swarmlet.images.pushing import push
+from swarmlet.images.reference import digest_of, parse_reference
+from swarmlet.images.registry import pull
+from swarmlet.images.store import ImageStore
+from tests.images.making import make_image, make_index, oci_archive, stream, tar_of
+from tests.images.registries import Fault, faulty_proxy
+
+pytestmark = pytest.mark.level5
+
+NOISE = random.Random(1).randbytes(3_000_000)
+IMAGE = make_image(tar_of(("a", b"1")), tar_of(("noise", NOISE)))
+ARM = make_image(tar_of(("a", b"arm")), architecture="arm64")
+INDEX = make_index((ARM, "arm64/v8"), (IMAGE, "amd64"))
+
+
+class Alone:
+    """A node in no swarm: its shelf knows all tags."""
+
+    swarm = ""
+
+    def __init__(self, store: ImageStore) -> None:
+        self._shelf = store.shelf
+
+    async def names(self) -> list[str]:
+        return sorted(self._shelf.repositories())
+
+    async def find(self, name: str) -> Repository:
+        return Repository(self._shelf.tags(name))
+
+    async def put(self, name: str, tag: str, target: Descriptor) -> None: ...
+
+    async def remove(self, name: str, tags: Collection[str]) -> None: ...
+
+
+async def new_store(folder: Path) -> ImageStore:
+    store = ImageStore(folder, platform=Platform("linux", "amd64"))
+    await store.open()
+    return store
+
+
+@asynccontextmanager
+async def served(store: ImageStore, log: list[str] | None = None) -> AsyncIterator[int]:
+    registry = Registry(store, Alone(store))
+
+    async def respond(request: Request) -> Answer:
+        if log is not None:
+            log.append(f"{request.method} {request.path} {request.headers.get('content-range')}")
+        return await registry.respond(request)
+
+    async with trio.open_nursery() as nursery:
+        yield await nursery.start(serve_tcp, "127.0.0.1", 0, None, respond)
+        nursery.cancel_scope.cancel()
+
+
+async def skopeo(*words: str) -> str:
+    run = partial(subprocess.run, ["skopeo", *words], capture_output=True, text=True)
+    done = await trio.to_thread.run_sync(run)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+async def test_images_of_other_processors_are_kept_and_given_back(tmp_path: Path) -> None:
+    store = await new_store(tmp_path / "images")
+    archive = tmp_path / "both.tar"
+    archive.write_bytes(oci_archive(INDEX, media_type=OCI_INDEX))
+    async with served(store) as port:
+        place = f"docker://127.0.0.1:{port}/team/both"
+        plain = ("--src-tls-verify=false", "--dest-tls-verify=false")
+        await skopeo("copy", "--all", *plain, f"oci-archive:{archive}", f"{place}:1")
+        await skopeo("copy", "--all", *plain, f"{place}:1", f"{place}:2")
+        raw = await skopeo("inspect", "--raw", "--tls-verify=false", f"{place}:2")
+        platforms = [entry["platform"]["architecture"] for entry in json.loads(raw)["manifests"]]
+        assert platforms == ["arm64", "amd64"]
+        back = f"dir:{tmp_path}/back"
+        await skopeo("--override-arch", "arm64", "copy", *plain, f"{place}:2", back)
+        # Nothing of it is an image of this node, and a collection leaves it all.
+        assert store.images() == ()
+        await store.shelf.collect(())
+        await store.collect(())
+        again = await new_store(tmp_path / "images")
+        assert again.shelf.entries() == store.shelf.entries()
+        await skopeo("delete", "--tls-verify=false", f"{place}:2")
+        assert await Alone(store).names() == []
+
+
+async def test_upload_that_breaks_off_goes_on_where_it_stopped(tmp_path: Path) -> None:
+    source, target = await new_store(tmp_path / "source"), await new_store(tmp_path / "target")
+    (found,) = await source.load(stream(oci_archive(IMAGE), 100_000))
+    log: list[str] = []
+    faults = [Fault(answer=b"no TLS"), *[Fault(cut_up_after=1_000_000)] * 3]
+    async with served(target, log) as port, faulty_proxy(port, faults) as broken:
+        name = parse_reference(f"127.0.0.1:{broken}/team/broken:1")
+        await source.tag(found, str(name))
+        pushed = await push(source, name, rng=random.Random(1))
+        assert not faults
+        resumed = [line for line in log if line.startswith("PATCH") and not line.endswith("None")]
+        assert resumed, log
+        third = await new_store(tmp_path / "third")
+        assert (await pull(third, name)).digest == pushed.digest
+
+
+async def test_manifest_without_its_blobs_is_refused(tmp_path: Path) -> None:
+    store = await new_store(tmp_path / "images")
+    async with served(store) as port:
+        stream_ = await trio.open_tcp_stream("127.0.0.1", port)
+        async with stream_:
+            head = (
+                f"PUT /v2/shop/manifests/1 HTTP/1.1\r\nHost: localhost:{port}\r\n"
+                f"Content-Length: {len(IMAGE.manifest)}\r\nConnection: close\r\n\r\n"
+            )
+            await stream_.send_all(head.encode() + IMAGE.manifest)
+            answer = b"".join([part async for part in stream_]).decode()
+    assert " 404 " in answer.partition("\r\n")[0]
+    assert "MANIFEST_BLOB_UNKNOWN" in answer
+    assert store.shelf.entries() == {}
+
+
+async def test_images_of_the_outside_are_read_once_for_other_engines(tmp_path: Path) -> None:
+    outside, here = await new_store(tmp_path / "outside"), await new_store(tmp_path / "here")
+    await outside.load(stream(oci_archive(IMAGE, "team/app:1")))
+    log: list[str] = []
+    asked: list[str] = []
+
+    async def bring(name: str) -> bool:
+        asked.append(name)
+        return False
+
+    async with trio.open_nursery() as nursery:
+        port = await nursery.start(serve_tcp, "127.0.0.2", 0, None, Mirror(here, bring).respond)
+        name = f"127.0.0.2:{port}/team/app"
+        async with served(outside, log) as far:
+            home = f"127.0.0.1:{far}"
+            await outside.tag(IMAGE.digest, f"{home}/team/app:1")
+            await push(outside, parse_reference(f"{home}/team/app:1"))
+            address = f"http://127.0.0.2:{port}/v2/team/app/manifests/1?ns={home}"
+            log.clear()
+            for _ in range(2):
+                found = await trio.to_thread.run_sync(lambda: urlopen(address).read())
+                assert digest_of(found) == IMAGE.digest
+            blobs = [line for line in log if "/blobs/" in line]
+            assert len(blobs) == len(set(blobs)) == 3
+            assert asked == [f"{home}/team/app@{IMAGE.digest}"]
+        # Also while the registry is away, and all that the manifest names.
+        found = await trio.to_thread.run_sync(lambda: urlopen(address).read())
+        assert digest_of(found) == IMAGE.digest
+        client = await new_store(tmp_path / "client")
+        pinned = parse_reference(f"{name}@{IMAGE.digest}")
+        assert (await pull(client, pinned)).digest == IMAGE.digest
+        await here.tag(IMAGE.digest, f"{name}:2")
+        with pytest.raises(RegistryError, match="405"):
+            await push(here, parse_reference(f"{name}:2"))
+        nursery.cancel_scope.cancel()

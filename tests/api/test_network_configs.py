@@ -1,0 +1,42 @@
+"""`network create --config-only`, and networks that are made with such settings."""
+
+from __future__ import annotations
+
+from tests.api.serving import Api
+
+
+async def test_a_network_takes_the_settings_that_were_made_before(api: Api) -> None:
+    pool = {"Subnet": "10.91.0.0/24", "Gateway": "10.91.0.9"}
+    settings = {"Name": "lan", "ConfigOnly": True, "IPAM": {"Config": [pool]}, "Internal": True}
+    assert (await api.call("POST", "/networks/create", settings)).status == 201
+    taken = await api.call("POST", "/networks/create", {"Name": "lan", "Driver": "bridge"})
+    assert (taken.status, "lan already exists" in taken.message) == (409, True)
+    shown = (await api.call("GET", "/networks/lan")).json
+    assert (shown["ConfigOnly"], shown["Driver"], shown["IPAM"]["Config"]) == (True, "null", [pool])
+
+    asked = {"Name": "shop", "Driver": "bridge", "ConfigFrom": {"Network": "lan"}}
+    refused = await api.call("POST", "/networks/create", {**asked, "Options": {"a": "b"}})
+    assert (refused.status, "give none of them" in refused.message) == (400, True)
+    refused = await api.call("POST", "/networks/create", {**asked, "Scope": "swarm"})
+    assert (refused.status, "make one on each node" in refused.message) == (400, True)
+    refused = await api.call("POST", "/networks/create", {**asked, "ConfigFrom": {"Network": "x"}})
+    assert (refused.status, refused.message) == (404, "configuration network x not found")
+    assert (await api.call("POST", "/networks/create", asked)).status == 201
+    made = (await api.call("GET", "/networks/shop")).json
+    assert (made["ConfigFrom"], made["Internal"]) == ({"Network": "lan"}, True)
+    assert made["Attachable"] is False
+    assert made["IPAM"]["Config"] == [pool]
+    rows = (await api.call("GET", "/networks")).json
+    assert {"lan", "shop"} <= {row["Name"] for row in rows}
+
+    refused = await api.call("DELETE", "/networks/lan")
+    assert (refused.status, "in use by shop" in refused.message) == (403, True)
+    assert (await api.call("DELETE", "/networks/shop")).status == 204
+    assert (await api.call("DELETE", "/networks/lan")).status == 204
+    assert (await api.call("GET", "/networks/lan")).status == 404
+
+
+async def test_a_network_is_shown_as_attachable_if_that_was_asked(api: Api) -> None:
+    asked = {"Name": "shop", "Driver": "bridge", "Attachable": True}
+    assert (await api.call("POST", "/networks/create", asked)).status == 201
+    assert (await api.call("GET", "/networks/shop")).json["Attachable"] is True

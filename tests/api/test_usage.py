@@ -1,0 +1,38 @@
+"""What containers use, as clients are told."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import pytest
+import trio
+import trio.testing
+
+from swarmlet.runtime.statistics import ContainerStats
+from tests.api.fake import H1
+from tests.api.serving import Api
+
+
+@pytest.mark.parametrize("query", ["stream=1", "stream=0", "stream=0&one-shot=1"])
+async def test_the_head_comes_with_the_first_figures(
+    query: str, api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`docker stats` shows "--" in place of those that come more than two seconds after it."""
+    supervisor, read = api.fake.nodes[H1].supervisor, trio.Event()
+
+    async def stats(_: Iterable[str]) -> list[ContainerStats]:
+        await read.wait()
+        return []
+
+    monkeypatch.setattr(supervisor, "stats", stats, raising=False)
+    client, state = api.connect(), supervisor.add("task", "web.1.task")
+    target = f"/containers/{state.id}/stats?{query}"
+    await client.send_all(f"GET {target} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+    await trio.testing.wait_all_tasks_blocked()
+    with trio.move_on_after(0.05):
+        pytest.fail(f"before there are figures: {await client.receive_some()!r}")
+    read.set()
+    told = b""
+    while b'"cpu_stats"' not in told:
+        told += await client.receive_some()
+    assert told.startswith(b"HTTP/1.1 200")

@@ -1,0 +1,115 @@
+"""What a Dockerfile takes from elsewhere: contexts with names, and images for other platforms."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from swarmlet.build import bases
+from swarmlet.build.bases import can_run
+from swarmlet.build.errors import BuildError
+from swarmlet.build.layouts import FolderStore
+from swarmlet.build.plan import platform_arguments
+from swarmlet.images.manifest import Descriptor, Platform, read_platform
+from swarmlet.images.reference import parse_reference
+from tests.build.yard import Yard
+
+HERE, ARM = Platform("linux", "amd64"), Platform("linux", "arm64")
+
+
+@pytest.mark.level4
+async def test_named_contexts_stand_for_images_and_stages(yard: Yard, tmp_path: Path) -> None:
+    (tmp_path / "lib/in").mkdir(parents=True)
+    for name in ("a", "b.log", "in/c"):
+        (tmp_path / "lib" / name).write_text(f"{name}\n")
+    (tmp_path / "lib/.dockerignore").write_text("*.log\n")
+    text = (
+        "FROM nowhere AS tools\nRUN false\n"
+        "FROM base\nCOPY --from=lib a /x\nCOPY --from=tools a /y\n"
+        "RUN --mount=from=lib,target=/m ls /m && cat /m/in/c\n"
+    )
+    folder = f"local:{tmp_path}/lib"
+    contexts = {"lib": folder, "tools": folder, "base": "docker-image://busybox"}
+    image = await yard.build(text, contexts=contexts)
+    assert await yard.files(image) == {"x": "a\n", "y": "a\n"}
+    assert yard.said == "a\nin\nin/c\n"
+    await yard.build(text, contexts=contexts)
+    assert all(step.startswith("FROM") for step in yard.done)
+    (tmp_path / "lib/a").write_text("new\n")
+    image = await yard.build(text, contexts=contexts)
+    assert (await yard.files(image))["x"] == "new\n"
+    # A folder as the base is all that is in it.
+    image = await yard.build("FROM lib\nCOPY --from=lib a /z\n", contexts=contexts)
+    assert len(image.manifest.layers) == 2
+    with pytest.raises(BuildError, match="none is not a folder"):
+        await yard.build("FROM lib\n", contexts={"lib": f"local:{tmp_path}/none"})
+
+
+@pytest.mark.level4
+async def test_context_in_an_oci_layout_is_an_image(yard: Yard, tmp_path: Path) -> None:
+    image = await yard.build("FROM busybox\nRUN echo 1 > /one\n")
+    store = FolderStore(str(tmp_path / "layout"))
+    for blob in image.content:
+        async with yard.images.open_blob(blob.digest) as stream:
+            await store.put(blob, stream.chunks)
+    await store.name(Descriptor(image.digest, 0, image.target.media_type), "v1")
+    await yard.images.remove(image.id)
+    contexts = {"base": f"oci-layout://{tmp_path}/layout:v1"}
+    await yard.build("FROM base\nRUN cat /one\n", contexts=contexts)
+    assert yard.said == "1\n"
+
+
+CROSS = """FROM --platform=$BUILDPLATFORM busybox AS compiler
+ARG TARGETARCH
+RUN echo $TARGETARCH > /program
+FROM scratch
+COPY --from=compiler /program /
+"""
+
+
+@pytest.mark.level4
+async def test_images_for_other_platforms_are_copied_together(yard: Yard) -> None:
+    name = parse_reference("cross:1")
+    image = await yard.build(CROSS, platforms=(ARM,))
+    assert image.config.platform == ARM
+    await yard.images.remove(image.id)
+    with pytest.raises(BuildError, match=r":9:1: this node .* cannot run programs for"):
+        await yard.build(f"{CROSS}\nFROM scratch\nCOPY a /\nRUN a\n", {"a": ""}, platforms=(ARM,))
+    both = await yard.build(CROSS, platforms=(HERE, ARM), names=(name,), no_cache=True)
+    assert both.target.media_type.endswith("index.v1+json")
+    assert both.config.platform == HERE
+    assert both.references == ("cross:1",)
+    found = await yard.images.fetch_for(ARM, both.digest)
+    assert found.config.platform == ARM
+    # What it is made of is in no list.
+    assert {one.references for one in yard.images.images()} == {("busybox:latest",), ("cross:1",)}
+    # The local image is for one platform only; what is made of it is for the one that is asked for.
+    image = await yard.build("FROM busybox\nCOPY a /a\n", {"a": ""}, platforms=(ARM,))
+    assert image.config.platform == ARM
+
+
+def test_platforms_as_people_write_them() -> None:
+    pi = Platform("linux", "arm64", "v8")
+    for text in ("linux", "linux/arm64", "arm64", "linux/arm64/v8", "aarch64"):
+        assert read_platform(text, pi) == pi
+    assert platform_arguments(HERE, pi)["BUILDPLATFORM"] == "linux/arm64"
+    assert read_platform("linux/arm64/v8", HERE) == ARM
+    assert read_platform("linux/arm64", HERE) == ARM
+    assert read_platform("linux/arm", HERE) == Platform("linux", "arm", "v7")
+    for text in ("windows/amd64", "linux/arm/v7/x", "linux/z80"):
+        with pytest.raises(ValueError, match=text):
+            read_platform(text, HERE)
+
+
+def test_emulators_count_if_containers_can_use_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(bases, "EMULATORS", tmp_path)
+    assert can_run(HERE, Platform("linux", "386"))
+    assert not can_run(HERE, ARM)
+    said = "enabled\ninterpreter /usr/bin/qemu-aarch64-static\nflags: {}\noffset 0\n"
+    (tmp_path / "qemu-aarch64").write_text(said.format("OC"))
+    assert not can_run(HERE, ARM)
+    (tmp_path / "qemu-aarch64").write_text(said.format("OCF"))
+    assert can_run(HERE, ARM)

@@ -1,0 +1,59 @@
+#!/bin/sh
+# What people type at docker's command line, whatever its version: see test_clients.py.
+set -eux
+docker=$1
+cd "$HOME"
+d() { "$docker" "$@"; }
+# Between the look and the change of one command the swarm may have noted how an update goes.
+again() { until "$docker" "$@" 2>said; do cat said; grep -q 'out of sequence' said || exit 1; done; }
+is() { [ "$1" = "$2" ] || { echo "$1 is not $2"; exit 1; }; }
+
+d version
+d info >/dev/null
+is "$(d run --rm busybox echo hello)" hello
+is "$(echo typed | d run --rm -i busybox cat)" typed
+d run --rm busybox sh -c 'exit 3' || is $? 3
+d network create yard
+d volume create data
+d run -d --name web --network yard -p 8080:80 -v data:/data --restart unless-stopped busybox httpd -f -h /etc
+d exec web sh -c 'echo kept > /data/file'
+is "$(d exec -e A=b -w /tmp web sh -c 'echo $A; pwd' | tr '\n' ' ')" 'b /tmp '
+until d exec web wget -q -O /dev/null http://127.0.0.1/hostname; do sleep 0.1; done
+is "$(d run --rm --network yard busybox wget -q -O - http://web/hostname)" "$(d ps -q)"
+d logs --tail 5 web
+d top web
+d stats --no-stream web
+is "$(d port web 80)" 0.0.0.0:8080
+d cp web:/data/file copied && is "$(cat copied)" kept
+d cp copied web:/tmp/
+d diff web | grep -q '/tmp/copied'
+d commit web web:1
+d tag web:1 web:2
+d save web:1 web:2 | d load
+d history web:1
+d images --filter reference='web:*' -q | grep -q .
+printf 'FROM busybox\nRUN echo built > /file\nCMD cat /file\n' | DOCKER_BUILDKIT=0 "$docker" build -t built -
+is "$(d run --rm built)" built
+d update --memory 64m --memory-swap 64m web
+d pause web && d unpause web && d restart -t 0 web && d rename web site
+d stop -t 0 site && d wait site && d start site && d kill site
+d inspect -f '{{.State.Status}} {{json .HostConfig.PortBindings}}' site
+d events --since 10m --until "$(date +%s)" --filter container=site >/dev/null
+d rm -v site && d rmi web:1 web:2 built && d network rm yard && d volume rm data
+d system df && d system prune -f
+
+d swarm init --advertise-addr eth0
+printf s3cret | d secret create token -
+d network create -d overlay shop
+d service create --name web --no-resolve-image --network shop --secret token --replicas 2 --publish 8080:80 busybox httpd -f -h /run/secrets
+d service ls && d service ps web
+again service update --detach --no-resolve-image --env-add A=b --update-delay 0s web
+again service scale --detach web=1
+d service logs web
+d service inspect --pretty web
+d node ls && again node update --label-add a=b "$(hostname)"
+printf 'version: "3.7"\nservices:\n  box:\n    image: busybox\n    command: sleep 1000\n    stop_grace_period: 0s\n' > stack.yml
+d stack deploy --resolve-image never -c stack.yml st
+d stack ps st && d stack services st && d stack rm st
+d service rm web
+d swarm leave --force

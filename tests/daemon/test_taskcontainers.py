@@ -1,0 +1,47 @@
+"""What the API shows of a task's containers."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from swarmlet.agent.container import TASK_NAME
+from swarmlet.agent.entry import Entry
+from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.daemon.taskcontainers import containers_of
+from swarmlet.model import (
+    ContainerTemplate,
+    Desired,
+    End,
+    NodeId,
+    ServiceId,
+    TaskId,
+    TaskTemplate,
+)
+from swarmlet.session import TaskAssignment
+
+TASK = TaskAssignment(
+    id=TaskId("0123456789abcdef"),
+    service=ServiceId("0000000000service"),
+    service_name="web",
+    slot=1,
+    spec_version=1,
+    desired=Desired.RUNNING,
+    template=TaskTemplate(container=ContainerTemplate(image="busybox")),
+    node=NodeId("node"),
+)
+
+
+def test_a_task_keeps_its_name_while_it_stops_after_its_service_was_removed() -> None:
+    entry = Entry(
+        TASK.id,
+        TASK,
+        container=f"{TASK.id}.1",
+        config=ContainerConfig(image="", labels={TASK_NAME: TASK.name}),
+        ends=(End(attempt=0, at=0.0, container=f"{TASK.id}.0"),),
+    )
+    names = [one.name for _, one in containers_of(entry, lambda _: None)]
+    assert names[-1] == f"web.1.{TASK.id}"
+    assert len(names) == 2
+    # The leader says so: the service, and its name with it, is gone.
+    entry.task = replace(TASK, service_name=TASK.service, desired=Desired.SHUTDOWN)
+    assert [one.name for _, one in containers_of(entry, lambda _: None)] == names

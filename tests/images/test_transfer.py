@@ -1,0 +1,40 @@
+"""Blobs on their way into a store."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from swarmlet.images.blobs import BLOCK_BYTES, BlobWriter
+from swarmlet.images.manifest import Platform
+from swarmlet.images.store import ImageStore
+from tests.images.making import digest_of
+
+PATIENCE = 30.0
+
+
+async def test_a_block_is_written_while_the_next_one_comes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = ImageStore(tmp_path, platform=Platform("linux", "amd64"))
+    await store.open()
+    blocks = [bytes([number]) * BLOCK_BYTES for number in range(2)]
+    is_next_asked_for = threading.Event()
+    plain_write = BlobWriter.write
+
+    def write(writer: BlobWriter, data: bytes) -> None:
+        assert is_next_asked_for.wait(PATIENCE), "the source waits for the disk"
+        plain_write(writer, data)
+
+    async def chunks() -> AsyncIterator[bytes]:
+        yield blocks[0]
+        is_next_asked_for.set()
+        yield blocks[1]
+
+    monkeypatch.setattr(BlobWriter, "write", write)
+    blob = b"".join(blocks)
+    await store.ingest(digest_of(blob), len(blob), chunks())
+    assert store.has(digest_of(blob))

@@ -1,0 +1,112 @@
+"""Containers run by hand on networks of the swarm: an address each, told to every node there."""
+
+from __future__ import annotations
+
+import dataclasses
+
+import pytest
+
+from swarmlet.fields.errors import SpecError
+from swarmlet.manager import containerendpoints, networks
+from swarmlet.manager.allocator import Allocator
+from swarmlet.manager.errors import Conflicting, Denied
+from swarmlet.model import (
+    ContainerEndpoint,
+    Endpoint,
+    Network,
+    NodeId,
+    NodeState,
+    Table,
+    endpoint_id,
+)
+from swarmlet.session import EndpointView, ItemKey, Kind
+from swarmlet.state import Draft
+from tests.manager.test_assignments import told
+from tests.manager.world import World
+
+DB, CACHE = "d" * 64, "c" * 64
+
+
+def with_shop(*, attachable: bool = True) -> tuple[World, Network]:
+    world = World(3)
+    shop = world.add_network("shop")
+    spec = dataclasses.replace(shop.spec, attachable=attachable)
+    world.write(dataclasses.replace(shop, spec=spec))
+    return world, shop
+
+
+def join(
+    world: World, network: Network, container: str, node: str, *, address: str = ""
+) -> ContainerEndpoint:
+    asked = ContainerEndpoint(
+        id=endpoint_id(container, network.id),
+        container=container,
+        node=NodeId(node),
+        endpoint=Endpoint(network=network.id, address=address),
+        names=("db", container[:12]),
+    )
+    draft = Draft(world.state)
+    given = containerendpoints.put(
+        world.state, draft, asked, Allocator(world.state, world.rng, world.hosts)
+    )
+    assert world.commit(draft.change())
+    return given
+
+
+def test_only_the_nodes_of_the_network_are_told_of_it() -> None:
+    world, shop = with_shop()
+    db = join(world, shop, DB, "n1")
+    key = ItemKey(Kind.ENDPOINT, db.id)
+    assert key not in told(world, "n2")
+    join(world, shop, CACHE, "n2")
+    for node in ("n1", "n2"):
+        view = told(world, node)[key]
+        assert isinstance(view, EndpointView)
+        assert (view.address, view.names, view.node) == (db.endpoint.address, db.names, "n1")
+    assert key not in told(world, "n3")
+
+
+def test_an_address_is_given_once_and_kept() -> None:
+    world, shop = with_shop()
+    first = join(world, shop, DB, "n1", address="10.128.0.9").endpoint
+    assert first.address == "10.128.0.9"
+    assert join(world, shop, DB, "n1").endpoint == first
+    for taken in ("10.128.0.9", shop.gateway, "10.128.0.255", "10.9.0.1"):
+        with pytest.raises(SpecError):
+            join(world, shop, CACHE, "n2", address=taken)
+    assert join(world, shop, CACHE, "n2").endpoint.address != first.address
+
+
+def test_a_node_speaks_for_its_own_containers_on_attachable_networks() -> None:
+    world, shop = with_shop()
+    db = join(world, shop, DB, "n1")
+    with pytest.raises(Denied, match="of another node"):
+        join(world, shop, DB, "n2")
+    draft = Draft(world.state)
+    assert containerendpoints.remove(world.state, draft, [db.id], NodeId("n2")) == ""
+    assert containerendpoints.remove(world.state, draft, [db.id], NodeId("n1")) == db.id
+    world, closed = with_shop(attachable=False)
+    with pytest.raises(Denied, match="not manually attachable"):
+        join(world, closed, DB, "n1")
+
+
+def test_a_network_waits_for_its_containers_but_not_for_a_lost_host() -> None:
+    world, shop = with_shop()
+    join(world, shop, DB, "n1")
+    with pytest.raises(Conflicting, match=r"active endpoints \(db on n1\)"):
+        networks.remove(world.state, Draft(world.state), shop.id)
+    world.write(dataclasses.replace(world.state.nodes[NodeId("n1")], state=NodeState.DOWN))
+    draft = Draft(world.state)
+    networks.remove(world.state, draft, shop.id)
+    assert world.commit(draft.change())
+    assert not world.state.rows(Table.CONTAINER_ENDPOINT)
+
+
+def test_the_containers_of_a_removed_node_are_forgotten() -> None:
+    world, shop = with_shop()
+    join(world, shop, DB, "n1")
+    draft = Draft(world.state)
+    draft.delete(world.state.nodes[NodeId("n1")])
+    assert world.commit(draft.change())
+    world.tick(2)
+    assert not world.state.rows(Table.CONTAINER_ENDPOINT)

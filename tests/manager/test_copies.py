@@ -1,0 +1,59 @@
+"""Which nodes keep an image for others."""
+
+from __future__ import annotations
+
+import dataclasses
+
+from swarmlet.manager.copies import find_keepers
+from swarmlet.model import (
+    Availability,
+    Cluster,
+    ClusterId,
+    ClusterSpec,
+    Node,
+    NodeFacts,
+    NodeId,
+    NodeSpec,
+    NodeState,
+    Role,
+    Table,
+)
+from swarmlet.state import ClusterState, Rows
+
+IMAGES = {"sha256:a": "shop:1"}
+
+
+def state_of(*nodes: Node, copies: int = 2) -> ClusterState:
+    cluster = Cluster(id=ClusterId("c"), spec=ClusterSpec(image_copies=copies))
+    tables: dict[Table, Rows] = {
+        Table.CLUSTER: {"c": cluster},
+        Table.NODE: {node.id: node for node in nodes},
+    }
+    return ClusterState(tables=tables)
+
+
+def node(id_: str, architecture: str = "x86_64") -> Node:
+    facts = NodeFacts(hostname=id_, architecture=architecture)
+    spec = NodeSpec(role=Role.WORKER)
+    return Node(id=NodeId(id_), spec=spec, facts=facts, state=NodeState.READY)
+
+
+def test_copies_go_to_nodes_that_can_run_them_and_stay() -> None:
+    away = dataclasses.replace(node("away"), state=NodeState.DOWN)
+    spec = NodeSpec(role=Role.WORKER, availability=Availability.DRAIN)
+    drained = dataclasses.replace(node("drained"), spec=spec)
+    nodes = [node("h1"), node("arm", "aarch64"), away, drained, node("h2"), node("h3")]
+    held = {"sha256:a": frozenset({NodeId("h1")})}
+    (keeper,) = find_keepers(state_of(*nodes), IMAGES, held)
+    assert keeper in ("h2", "h3")
+    assert find_keepers(state_of(*nodes[::-1]), IMAGES, held) == {keeper: ["sha256:a"]}
+    assert len(find_keepers(state_of(*nodes, copies=5), IMAGES, held)) == 2
+
+
+def test_nothing_is_asked_for_that_is_there_or_nowhere() -> None:
+    nodes = [node("h1"), node("h2"), node("h3")]
+    both = {"sha256:a": frozenset({NodeId("h1"), NodeId("h2")})}
+    assert find_keepers(state_of(*nodes), IMAGES, both) == {}
+    assert find_keepers(state_of(*nodes), IMAGES, {}) == {}
+    one = {"sha256:a": frozenset({NodeId("h1")})}
+    assert find_keepers(state_of(*nodes, copies=1), IMAGES, one) == {}

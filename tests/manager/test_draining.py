@@ -1,0 +1,60 @@
+"""A task hears that it is to stop when no load balancer sends to it any more."""
+
+from __future__ import annotations
+
+from swarmlet.codec import unpack_untrusted
+from swarmlet.manager.assignments import Assignments
+from swarmlet.manager.draining import HELD_SECONDS_MAX, Draining, Position
+from swarmlet.model import Desired, Task
+from swarmlet.session import ItemKey, Kind, TaskAssignment
+from tests.manager.world import World, on_network, service_spec
+
+
+def leaving() -> tuple[World, Task]:
+    """A world in which a task is to stop that was ready; its agent knows nothing of it yet."""
+    world = World(3)
+    shop = world.add_network("shop")
+    service = world.add_service(on_network(service_spec(replicas=2), shop))
+    world.tick(8)
+    before = {task.id: task for task in world.running(service)}
+    world.update(service, on_network(service_spec(replicas=1), shop))
+    world.look()
+    (task,) = (
+        t for t in world.state.tasks.values() if t.id in before and t.desired > Desired.RUNNING
+    )
+    return world, task
+
+
+def told(world: World, task: Task, draining: Draining) -> TaskAssignment:
+    plan = Assignments(world.view, {}, leaving=draining.leaving).of(task.node)
+    return unpack_untrusted(TaskAssignment, plan.own[ItemKey(Kind.TASK, task.id)])
+
+
+def test_it_waits_for_the_slowest_load_balancer() -> None:
+    world, task = leaving()
+    draining, version = Draining(), task.version
+    quick = Position(told=version, changed=version, applied=version)
+    slow = Position(told=version, changed=version, applied=version - 1)
+    unconcerned = Position(told=version + 5, changed=1, applied=1)
+    draining.step(world.view, [quick, slow, unconcerned], 0.0)
+    assert draining.is_waiting
+    assert told(world, task, draining).desired is Desired.RUNNING
+    slow.applied = version
+    draining.step(world.view, [quick, slow, unconcerned], 1.0)
+    assert not draining.is_waiting
+    assert told(world, task, draining).desired is Desired.REMOVE
+    assert told(world, task, draining).drained
+
+
+def test_it_does_not_wait_for_one_that_hangs_or_never_says() -> None:
+    world, task = leaving()
+    draining, version = Draining(), task.version
+    hangs = Position(told=version, changed=version, applied=1)
+    draining.step(world.view, [hangs], 0.0)
+    assert told(world, task, draining).desired is Desired.RUNNING
+    draining.step(world.view, [hangs], HELD_SECONDS_MAX)
+    assert told(world, task, draining).desired is Desired.REMOVE
+    assert not told(world, task, draining).drained, "so its node waits for a moment"
+    older = Position(told=version, changed=version)
+    draining.step(world.view, [older], 0.0)
+    assert told(world, task, draining).desired is Desired.REMOVE

@@ -1,0 +1,58 @@
+"""Encrypted networks: nodes that cannot encrypt are told of none, and get none of their tasks."""
+
+from __future__ import annotations
+
+import dataclasses
+
+import pytest
+
+from swarmlet.manager.encrypting import NEW, may_yet_encrypt, refuse_plain_nodes
+from swarmlet.manager.errors import Conflicting
+from swarmlet.model import Network, NodeId
+from swarmlet.session import ItemKey, Kind
+from tests.manager.test_assignments import told
+from tests.manager.world import World, on_network, service_spec
+
+
+def with_vault(*able: str) -> tuple[World, Network]:
+    """A cluster where some nodes can encrypt."""
+    world = World(3)
+    vault = world.add_network("vault")
+    spec = dataclasses.replace(vault.spec, options={"encrypted": ""})
+    nodes = [
+        dataclasses.replace(
+            node, facts=dataclasses.replace(node.facts, tunnel_keys=(f"0:{'k' * 43}=",))
+        )
+        for node in world.state.nodes.values()
+        if node.id in able
+    ]
+    vault = dataclasses.replace(vault, spec=spec)
+    world.write(vault, *nodes)
+    return world, vault
+
+
+def test_its_tasks_go_where_there_is_wireguard() -> None:
+    world, vault = with_vault("n2")
+    web = world.add_service(on_network(service_spec(replicas=3), vault))
+    world.tick(5)
+    assert set(world.nodes_of(web)) == {"n2"}
+    key = ItemKey(Kind.NETWORK, vault.id)
+    assert key in told(world, "n2")
+    node = world.state.nodes[NodeId("n2")]
+    world.write(dataclasses.replace(node, facts=dataclasses.replace(node.facts, tunnel_keys=())))
+    assert key not in told(world, "n2"), "rather cut off than in plain text"
+
+
+def test_it_is_refused_with_what_to_install() -> None:
+    world, _ = with_vault("n1", "n2")
+    with pytest.raises(Conflicting, match=r"node n3 .*apt-get install wireguard-go"):
+        refuse_plain_nodes(world.state)
+    refuse_plain_nodes(with_vault("n1", "n2", "n3")[0].state)
+
+
+def test_a_node_that_has_just_joined_is_waited_for() -> None:
+    world, _ = with_vault("n1", "n2")
+    joined_at = world.state.nodes[NodeId("n3")].created_at
+    assert may_yet_encrypt(world.state, joined_at + 1)
+    assert not may_yet_encrypt(world.state, joined_at + NEW)
+    assert not may_yet_encrypt(with_vault("n1", "n2", "n3")[0].state, joined_at + 1)

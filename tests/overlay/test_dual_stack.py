@@ -1,0 +1,159 @@
+"""Networks between hosts with IPv6 beside IPv4: addresses, virtual IPs, the way out. Level 4."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from ipaddress import IPv4Network, IPv6Network
+from pathlib import Path
+
+import pytest
+import trio
+
+from overlay import netns
+from overlay.naming import Naming
+from overlay.topology import Network, NetworkId, Topology, VirtualIp
+from tests.overlay.lab import (
+    PATIENCE,
+    Host,
+    Lab,
+    Task,
+    laboratory,
+    reconciling,
+    run_in,
+    topology_of,
+)
+
+pytestmark = pytest.mark.level4
+
+SIX = IPv6Network("fd00:20::/64")
+GATEWAY = IPv6Network("fd00:30::/64")
+DUAL = Network(
+    id=NetworkId("dual"),
+    name="dual",
+    vni=5003,
+    subnet=IPv4Network("10.4.0.0/24"),
+    subnet_ipv6=SIX,
+)
+TASKS = [Task("one", 0, (DUAL,), 11), Task("two", 1, (DUAL,), 12)]
+VIRTUAL = VirtualIp(network=DUAL.id, address=SIX[100], backends=(SIX[12],))
+PORT = 9000
+#: The client outside, and the first host toward it: documentation addresses, as the world's.
+WORLD = IPv6Network("2001:db8::/64")
+
+
+def wanted(lab: Lab, host: Host, *virtual: VirtualIp) -> Topology:
+    topology = topology_of(lab, host, TASKS, virtual_ips=virtual, gateway_ipv6=GATEWAY)
+    beside = [replace(e, address=SIX[int(e.address) & 0xFF]) for e in topology.endpoints]
+    sandboxes = []
+    for sandbox in topology.sandboxes:
+        assert sandbox.gateway is not None
+        place = int(sandbox.gateway.address) & 0xFF
+        attachments = (
+            replace(a, address_ipv6=SIX[int(a.address) & 0xFF]) for a in sandbox.attachments
+        )
+        gateway = replace(sandbox.gateway, address_ipv6=GATEWAY[place])
+        sandboxes.append(replace(sandbox, attachments=tuple(attachments), gateway=gateway))
+    return replace(topology, endpoints=(*topology.endpoints, *beside), sandboxes=tuple(sandboxes))
+
+
+def socket_in(
+    namespace: Path, kind: socket.SocketKind = socket.SOCK_DGRAM
+) -> trio.socket.SocketType:
+    made = netns.run_in_netns(namespace, lambda: socket.socket(socket.AF_INET6, kind))
+    return trio.socket.from_stdlib_socket(made)
+
+
+@asynccontextmanager
+async def answering(namespace: Path) -> AsyncIterator[None]:
+    """Tell each client at PORT who it is, by TCP and by UDP."""
+
+    async def stream() -> None:
+        while True:
+            connection, client = await tcp.accept()
+            with connection:
+                await connection.send(client[0].encode())
+
+    async def datagrams() -> None:
+        while True:
+            _, client = await udp.recvfrom(10)
+            await udp.sendto(client[0].encode(), client)
+
+    with socket_in(namespace, socket.SOCK_STREAM) as tcp, socket_in(namespace) as udp:
+        tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        await tcp.bind(("::", PORT))
+        tcp.listen()
+        await udp.bind(("::", PORT))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(stream)
+            nursery.start_soon(datagrams)
+            yield
+            nursery.cancel_scope.cancel()
+
+
+async def ask(namespace: Path, address: object, kind: socket.SocketKind) -> str:
+    """Return what the server says. Raises OSError."""
+    with trio.fail_after(PATIENCE), socket_in(namespace, kind) as client:
+        await client.connect((str(address), PORT))
+        if kind == socket.SOCK_DGRAM:
+            await client.send(b"?")
+        return (await client.recv(100)).decode()
+
+
+KINDS = socket.SOCK_STREAM, socket.SOCK_DGRAM
+
+
+async def test_tasks_on_two_hosts_reach_each_other_by_ipv6(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=2) as lab:
+        async with reconciling(*lab.hosts):
+            one, two = (lab.hosts[n].sandbox(task.name) for n, task in enumerate(TASKS))
+            for host in lab.hosts:
+                await host.reconciler.converge(wanted(lab, host))
+            async with answering(two):
+                assert [await ask(one, SIX[12], kind) for kind in KINDS] == [str(SIX[11])] * 2
+            # What the kernel has is what was asked for: another look changes nothing.
+            assert [await host.reconciler.heal() for host in lab.hosts] == [0, 0]
+
+            # A virtual IP refuses as long as nothing is behind it, and then leads there at once.
+            for host in lab.hosts:
+                await host.reconciler.converge(wanted(lab, host, replace(VIRTUAL, backends=())))
+            for kind in KINDS:
+                with pytest.raises(ConnectionRefusedError):
+                    await ask(one, VIRTUAL.address, kind)
+            for host in lab.hosts:
+                await host.reconciler.converge(wanted(lab, host, VIRTUAL))
+            async with answering(two):
+                answers = [await ask(one, VIRTUAL.address, kind) for kind in KINDS]
+                assert answers == [str(SIX[11])] * 2
+            assert [await host.reconciler.heal() for host in lab.hosts] == [0, 0]
+
+
+async def test_tasks_go_out_by_ipv6_under_the_address_of_their_host(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=2) as lab:
+        host = lab.hosts[0]
+        own, client = WORLD[1], WORLD[2]
+        for namespace, card, address in (host.namespace, "eth1", own), (lab.client, "eth0", client):
+            conf = f"net.ipv6.conf.{card}"
+            run_in(namespace, "sysctl", "-qw", f"{conf}.disable_ipv6=0", f"{conf}.accept_ra=1")
+            run_in(namespace, "ip", "address", "add", f"{address}/64", "dev", card, "nodad")
+        topology = wanted(lab, host)
+        listening = host.namespace, "sysctl", "-n", "net.ipv6.conf.eth1.accept_ra"
+        async with reconciling(host):
+            await host.reconciler.converge(topology)
+            async with answering(lab.client):
+                assert [await ask(host.sandbox("one"), client, k) for k in KINDS] == [str(own)] * 2
+            assert run_in(*listening) == "2\n", "a host that forwards hears routers only so"
+            assert await host.reconciler.heal() == 0
+            # Nobody outside reaches a task but by a published port.
+            to_gateway = ("ip", "route", "add", str(GATEWAY), "via", str(own))
+            run_in(lab.client, *to_gateway)
+            async with answering(host.sandbox("one")):
+                with pytest.raises((trio.TooSlowError, OSError)):
+                    with trio.fail_after(1):
+                        await ask(lab.client, GATEWAY[11], socket.SOCK_STREAM)
+        await host.reconciler.remove_all()
+        assert run_in(*listening) == "1\n"
+        assert run_in(host.namespace, "sysctl", "-n", "net.ipv6.conf.all.forwarding") == "0\n"
+        assert Naming().table not in run_in(host.namespace, "nft", "list", "tables")

@@ -1,0 +1,168 @@
+"""Containers on the wire of one of the host's interfaces. Level 4, and a look at the resources.
+
+The kernel may lack ipvlan: `scripts/vm tests/overlay/test_lan.py` has all.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_network
+from pathlib import Path
+
+import pytest
+
+from overlay.desired import desired
+from overlay.naming import Naming
+from overlay.resources import HOST, LinkSettings, Route, Sublink
+from overlay.sublinks import knows
+from overlay.topology import Network, NetworkId, Topology
+from tests.overlay.lab import (
+    OUTSIDE,
+    answering,
+    ask_tcp,
+    laboratory,
+    reconciling,
+    rest,
+    run_in,
+)
+from tests.overlay.test_local import YARD, box, topology
+
+LAN = Network(
+    id=NetworkId("lan"),
+    name="lan",
+    vni=0,
+    subnet=OUTSIDE,
+    parent="eth1",
+    router=OUTSIDE[100],
+)
+#: The LAN's router sends to the host what is for it.
+BEHIND = replace(
+    LAN, subnet=IPv4Network("192.168.78.0/24"), router=IPv4Network("192.168.78.0/24")[1]
+)
+WAYS = [
+    LAN,
+    replace(LAN, wire="ipvlan", mode="l2"),
+    replace(BEHIND, wire="ipvlan", mode="l3"),
+    replace(BEHIND, wire="ipvlan", mode="l3s"),
+]
+
+
+def test_what_is_routed_by_the_host_needs_no_router() -> None:
+    with_ipv6 = replace(
+        WAYS[2], subnet_ipv6=IPv6Network("fd00:78::/64"), router_ipv6=IPv6Address("fd00:78::1")
+    )
+    a = box("a", with_ipv6, 11)
+    (attachment,) = a.attachments
+    a = replace(a, attachments=(replace(attachment, address_ipv6=IPv6Address("fd00:78::b")),))
+
+    def asked(network: Network) -> Topology:
+        return replace(topology(None, 0), networks=(network,), sandboxes=(a,))
+
+    def found(network: Network) -> set[object]:
+        return {
+            r
+            for r in desired(asked(network), Naming("swl"), 1500)
+            if r.namespace != HOST and isinstance(r, Sublink | Route)
+        }
+
+    default, default_6 = ip_network("0.0.0.0/0"), ip_network("::/0")
+    assert found(with_ipv6) == {
+        Sublink("a", "eth0", "eth1", "ipvlan", "l3"),
+        Route("a", 254, default, ip_network("0.0.0.0")[0], "eth0"),
+        Route("a", 254, default_6, ip_network("::")[0], "eth0"),
+    }
+    assert with_ipv6.router_ipv6
+    assert BEHIND.router
+    assert found(replace(with_ipv6, mode="l2")) == {
+        Sublink("a", "eth0", "eth1", "ipvlan", "l2"),
+        Route("a", 254, default, BEHIND.router, "eth0"),
+        Route("a", 254, default_6, with_ipv6.router_ipv6, "eth0"),
+    }
+    macs = [
+        r.mac
+        for r in desired(asked(with_ipv6), Naming("swl"), 1500)
+        if isinstance(r, LinkSettings) and (r.namespace, r.name) == ("a", "eth0")
+    ]
+    assert macs == [""], "it is the parent's"
+
+
+def needs(kind: str) -> pytest.MarkDecorator:
+    reason = f"this kernel has no {kind}: see scripts/vm"
+    return pytest.mark.skipif(not knows(kind), reason=reason)
+
+
+@pytest.mark.level4
+@needs("vlan")
+async def test_a_vlan_is_made_while_a_box_is_on_it(tmp_path: Path) -> None:
+    tagged = IPv4Network("192.168.79.0/24")
+    lan = replace(LAN, subnet=tagged, parent="eth1.50", vlan=50, router=tagged[1])
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        card = "ip link add link eth0 name eth0.50 type vlan id 50 && ip link set eth0.50 up"
+        run_in(lab.client, "sh", "-c", f"{card} && ip address add {tagged[1]}/24 dev eth0.50")
+        async with reconciling(host):
+            none = replace(topology(lab, 0), networks=(YARD,))
+            asked = replace(none, networks=(YARD, lan), sandboxes=(box("a", lan, 11),))
+            await host.reconciler.converge(asked)
+            async with answering(host.sandbox("a"), "a", 80):
+                assert await ask_tcp(lab.client, tagged[11], 80) == f"a {tagged[1]}"
+            assert "vlan protocol 802.1Q id 50" in run_in(
+                host.namespace, "ip", "-d", "link", "show", "eth1.50"
+            )
+            assert await host.reconciler.heal() == 0
+            await host.reconciler.converge(none)
+            assert "eth1.50" not in run_in(host.namespace, "ip", "link")
+            # One that the host has by itself is used, and left alone.
+            own = ("ip", "link", "add", "link", "eth1", "name", "eth1.50", "type", "vlan")
+            run_in(host.namespace, *own, "id", "50")
+            run_in(host.namespace, "ip", "link", "set", "eth1.50", "up")
+            await host.reconciler.converge(asked)
+            assert await host.reconciler.heal() == 0
+            async with answering(host.sandbox("a"), "a", 80):
+                run_in(lab.client, "ip", "neighbour", "flush", "all")
+                assert await ask_tcp(lab.client, tagged[11], 80) == f"a {tagged[1]}"
+            await host.reconciler.converge(none)
+            assert "eth1.50" in run_in(host.namespace, "ip", "link")
+
+
+@pytest.mark.level4
+@pytest.mark.parametrize(
+    "lan",
+    [pytest.param(lan, id=f"{lan.wire}-{lan.mode}", marks=needs(lan.wire)) for lan in WAYS],
+)
+async def test_a_box_on_the_lan_is_there_beside_its_host(tmp_path: Path, lan: Network) -> None:
+    one, two = lan.subnet[11], lan.subnet[12]
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        if lan.subnet != OUTSIDE:
+            run_in(lab.client, "ip", "route", "add", str(lan.subnet), "via", str(OUTSIDE[1]))
+        async with reconciling(host):
+            none = replace(topology(lab, 0), networks=(YARD, lan))
+            asked = replace(none, sandboxes=(box("a", lan, 11),))
+            await host.reconciler.converge(asked)
+            async with answering(host.sandbox("a"), "a", 80):
+                assert await ask_tcp(lab.client, one, 80) == f"a {OUTSIDE[100]}"
+            made = run_in(host.sandbox("a"), "ip", "-d", "link", "show", "eth0")
+            assert f"{lan.wire} " in made
+            assert f"mode {lan.mode}" in made
+            assert "default" in run_in(host.sandbox("a"), "ip", "route")
+            more = replace(asked, sandboxes=(*asked.sandboxes, box("b", lan, 12)))
+            await host.reconciler.converge(more)
+            assert run_in(host.sandbox("a"), "ip", "-d", "link", "show", "eth0") == made
+            async with answering(host.sandbox("b"), "b", 80):
+                assert await ask_tcp(host.sandbox("a"), two, 80) == f"b {one}"
+            assert await host.reconciler.heal() == 0
+            # A card that is pulled out holds up nothing else, and is used again when it is back.
+            run_in(host.namespace, "ip", "link", "del", "eth1")
+            await host.reconciler.heal()
+            await host.reconciler.converge(
+                replace(more, sandboxes=(*more.sandboxes, box("c", YARD, 13)))
+            )
+            await rest(host)
+            lab.plug(host.namespace, "eth1", "outside", f"{OUTSIDE[1]}/24", 1500)
+            assert await host.reconciler.heal()
+            run_in(lab.client, "ip", "neighbour", "flush", "all")  # the new card has another MAC
+            async with answering(host.sandbox("a"), "a", 80):
+                assert await ask_tcp(lab.client, one, 80) == f"a {OUTSIDE[100]}"
+            await host.reconciler.converge(none)
+            assert not host.sandbox("a").exists()

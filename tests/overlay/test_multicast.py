@@ -1,0 +1,73 @@
+"""Multicast between hosts, on networks that are to have it. Level 4."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import ExitStack
+from dataclasses import replace
+from ipaddress import IPv4Network
+from pathlib import Path
+
+import pytest
+import trio
+
+from overlay import netns
+from overlay.topology import Network, NetworkId
+from tests.overlay.lab import PATIENCE, Task, laboratory, reconciling, topology_of
+
+pytestmark = pytest.mark.level4
+
+GROUP, PORT = "239.1.2.3", 9000
+LOUD = Network(
+    id=NetworkId("loud"), name="loud", vni=5004, subnet=IPv4Network("10.5.0.0/24"), multicast=True
+)
+QUIET = replace(LOUD, id=NetworkId("quiet"), name="quiet", vni=5005, multicast=False)
+
+
+def listener(namespace: Path) -> socket.socket:
+    """A member of the group, on the interface that its routes say."""
+
+    def open_socket() -> socket.socket:
+        sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        sock.bind(("", PORT))
+        member = socket.inet_aton(GROUP) + bytes(4)
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, member)
+        return sock
+
+    return netns.run_in_netns(namespace, open_socket)
+
+
+async def heard(network: Network, directory: Path) -> set[str]:
+    """Which tasks, on three hosts, hear what the first one says to the group."""
+    tasks = [Task(f"t{number}", number, (network,), 11 + number) for number in range(3)]
+    found = set()
+    with laboratory(directory, hosts=3) as lab, ExitStack() as stack:
+        async with reconciling(*lab.hosts):
+            for host in lab.hosts:
+                await host.reconciler.converge(topology_of(lab, host, tasks))
+            places = [host.sandbox(task.name) for host, task in zip(lab.hosts, tasks, strict=True)]
+            members = [stack.enter_context(listener(place)) for place in places[1:]]
+            speaker = stack.enter_context(
+                netns.run_in_netns(
+                    places[0], lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+                )
+            )
+            speaker.sendto(b"who is there?", (GROUP, PORT))
+            for task, member in zip(tasks[1:], members, strict=True):
+                with trio.move_on_after(PATIENCE if network.multicast else 0.2):
+                    await trio.socket.from_stdlib_socket(member).recv(100)
+                    found.add(task.name)
+            assert [await host.reconciler.heal() for host in lab.hosts] == [0, 0, 0]
+            # A host that has nothing there any more gets no copies.
+            left = topology_of(lab, lab.hosts[0], tasks[:2])
+            await lab.hosts[0].reconciler.converge(left)
+            assert await lab.hosts[0].reconciler.heal() == 0
+    return found
+
+
+async def test_a_group_reaches_all_hosts_of_a_network_that_asks_for_it(tmp_path: Path) -> None:
+    assert await heard(LOUD, tmp_path) == {"t1", "t2"}
+
+
+async def test_on_others_it_stays_on_its_host(tmp_path: Path) -> None:
+    assert await heard(QUIET, tmp_path) == set()

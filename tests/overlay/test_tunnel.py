@@ -1,0 +1,215 @@
+"""Encrypted networks: what their tasks say leaves a host encrypted, or not at all. Level 4."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from base64 import b64encode
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
+from ipaddress import IPv4Network, ip_address
+from pathlib import Path
+
+import pytest
+import trio
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from overlay import netns
+from overlay.modules import has_module
+from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
+from overlay.topology import Network, NetworkId, Topology
+from overlay.tunnel import MISSING, Device, Peer, Tunnel
+from tests.overlay.lab import (
+    PATIENCE,
+    Host,
+    Lab,
+    Task,
+    answering,
+    ask_udp,
+    laboratory,
+    reconciling,
+    run_in,
+    socket_in,
+    topology_of,
+)
+
+pytestmark = pytest.mark.level4
+
+VAULT = Network(
+    id=NetworkId("vault"), name="vault", vni=5002, subnet=IPv4Network("10.3.0.0/24"), encrypted=True
+)
+ONE, TWO = Task("one", 0, (VAULT,), 11), Task("two", 1, (VAULT,), 12)
+PORT = 7948
+#: It is in each datagram of the test, and in the answers.
+SECRET = "the-word-that-nobody-may-see"
+
+
+@dataclass
+class Member:
+    """A host with its devices: two keys, of which it uses some, the first to send with."""
+
+    host: Host
+    name: str = field(default_factory=lambda: f"wg{secrets.token_hex(4)}")
+    keys: list[X25519PrivateKey] = field(
+        default_factory=lambda: [X25519PrivateKey.generate(), X25519PrivateKey.generate()]
+    )
+    used: tuple[int, ...] = (0,)
+
+    def peer(self, number: int) -> Peer:
+        return Peer(
+            key=b64encode(self.keys[number].public_key().public_bytes_raw()).decode(),
+            endpoint=str(self.host.address),
+            port=PORT + number,
+            address=str(tunnel_address(self.host.address, number)),
+        )
+
+    def tunnel(self, *peers: Peer) -> Tunnel:
+        return Tunnel(
+            namespace=str(self.host.run_dir / "netns" / TUNNEL_NAMESPACE),
+            devices=tuple(
+                Device(
+                    link=f"{self.name}{number}",
+                    private_key=b64encode(self.keys[number].private_bytes_raw()).decode(),
+                    port=PORT + number,
+                    address=str(tunnel_address(self.host.address, number)),
+                )
+                for number in self.used
+            ),
+            gone=tuple(f"{self.name}{number}" for number in (0, 1) if number not in self.used),
+            mtu_bytes=1420,
+            peers=peers,
+        )
+
+    def lose(self, number: int) -> None:
+        """End the program that encrypts, or remove the kernel's device."""
+        link, namespace = f"{self.name}{number}", self.host.run_dir / "netns" / TUNNEL_NAMESPACE
+        found = subprocess.run(["pgrep", "-f", f"foreground {link}$"], capture_output=True)
+        if found.returncode:
+            run_in(namespace, "ip", "link", "del", link)
+        else:
+            os.kill(int(found.stdout), signal.SIGKILL)
+
+    async def make(self, *peers: Peer, refused: str = "") -> None:
+        command = [f"--net={self.host.namespace}", sys.executable, "-m", "overlay.tunnel"]
+        text = self.tunnel(*peers).to_json()
+        done = await trio.run_process(
+            ["nsenter", *command], stdin=text.encode(), capture_stderr=True, check=False
+        )
+        assert bool(done.returncode) is bool(refused), done.stderr.decode()
+        assert refused in done.stderr.decode()
+
+    def topology(self, lab: Lab, other: Host, number: int) -> Topology:
+        """What the host is told: the *other* uses its key of that *number*."""
+        tunnels = {other.address: tunnel_address(other.address, number)}
+        return topology_of(lab, self.host, [ONE, TWO], tunnels=tunnels)
+
+
+@contextmanager
+def watching(host: Host) -> Iterator[socket.socket]:
+    """What crosses the host's underlay, either way."""
+
+    def listen() -> socket.socket:
+        sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 22)
+        sock.bind(("eth0", 0))
+        return sock
+
+    with netns.run_in_netns(host.namespace, listen) as sock:
+        yield sock
+
+
+def frames(sock: socket.socket) -> list[bytes]:
+    sock.setblocking(False)
+    found = []
+    while True:
+        try:
+            found.append(sock.recv(1 << 16))
+        except BlockingIOError:
+            return found
+
+
+@asynccontextmanager
+async def asking(namespace: Path, address: object) -> AsyncIterator[list[int]]:
+    """Ask the server at *address* every few milliseconds; yields what was not answered, at last."""
+    client = trio.socket.from_stdlib_socket(socket_in(namespace, socket.SOCK_DGRAM))
+    lost: list[int] = []
+    ends = trio.Event()
+
+    async def ask(*, task_status: trio.TaskStatus[None]) -> None:
+        number = 0
+        while not ends.is_set():
+            await client.send(SECRET.encode())
+            number += 1
+            with trio.move_on_after(PATIENCE) as patience:
+                await client.recv(1000)
+            if patience.cancelled_caught:
+                lost.append(number)
+            task_status.started() if number == 1 else None
+            await trio.sleep(0.002)
+
+    with client:
+        await client.connect((str(address), 80))
+        async with trio.open_nursery() as nursery:
+            await nursery.start(ask)
+            yield lost
+            ends.set()
+
+
+@pytest.mark.skipif(not (has_module("wireguard") or shutil.which("wireguard-go")), reason=MISSING)
+async def test_no_word_of_an_encrypted_network_leaves_in_plain_text(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=2) as lab:
+        first, second = (Member(host) for host in lab.hosts)
+        other = TWO.address(VAULT)
+        with watching(first.host) as one_wire, watching(second.host) as other_wire:
+            async with reconciling(*lab.hosts):
+                for member, peer in ((first, second), (second, first)):
+                    await member.host.reconciler.converge(member.topology(lab, peer.host, 0))
+                one, two = first.host.sandbox("one"), second.host.sandbox("two")
+                async with answering(two, SECRET, 80):
+                    with pytest.raises((trio.TooSlowError, OSError)):
+                        await ask_udp(one, other, 80, seconds=0.3)  # there is no device yet
+                    with socket_in(first.host.namespace, socket.SOCK_DGRAM) as program:
+                        program.bind(("", PORT))
+                        await first.make(second.peer(0), refused=f"port {PORT}, for")
+                    await first.make(second.peer(0))
+                    with pytest.raises((trio.TooSlowError, OSError)):
+                        await ask_udp(one, other, 80, seconds=0.3)  # the other end has none
+                    await second.make(first.peer(0))
+                    assert SECRET in await ask_udp(one, other, 80)
+
+                    # Both hosts change their keys while tasks talk: nothing is lost.
+                    async with asking(one, other) as lost:
+                        for used in ((0, 1), (1, 0), (1,)):
+                            first.used = second.used = used
+                            for member, peer in ((first, second), (second, first)):
+                                await member.make(*map(peer.peer, sorted(used)))
+                                told = member.topology(lab, peer.host, used[0])
+                                await member.host.reconciler.converge(told)
+                    assert lost == []
+
+                    # The device is lost, and comes back.
+                    second.lose(1)
+                    with pytest.raises((trio.TooSlowError, OSError)):
+                        await ask_udp(one, other, 80, seconds=0.3)
+                    await second.make(first.peer(1))
+                    assert SECRET in await ask_udp(one, other, 80)
+            seen = [*frames(one_wire), *frames(other_wire)]
+    assert sum(
+        frame[23:24] == b"\x11" and frame[36:38] == PORT.to_bytes(2, "big") for frame in seen
+    )
+    assert not any(SECRET.encode() in frame for frame in seen)
+    assert not any(frame[36:38] == (4789).to_bytes(2, "big") for frame in seen)
+
+
+@pytest.mark.parametrize("host", ["10.0.0.5", "192.168.1.1", "100.64.0.9", "1.2.3.4", "fd00::5"])
+def test_each_host_has_two_addresses_in_the_tunnel(host: str) -> None:
+    inner = {tunnel_address(ip_address(host), number) for number in (0, 1)}
+    assert len(inner) == 2
+    assert ip_address(host).version == 6 or ip_address(host) in inner
+    assert not any(a.is_multicast or a.is_loopback or a.packed[0] == 0 for a in inner)

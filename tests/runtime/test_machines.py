@@ -1,0 +1,241 @@
+"""A container that is a virtual machine: QEMU's command, both ends of its port, and one whole."""
+
+from __future__ import annotations
+
+import errno
+import gzip
+import lzma
+import os
+import secrets
+import stat
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import trio
+
+from swarmlet.agent.standalone.errors import NOT_EXECUTABLE, NOT_FOUND, command_failure
+from swarmlet.fields.errors import SpecError
+from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.host import Host
+from swarmlet.runtime.machines import boot, guest, keeper, planning
+from swarmlet.runtime.machines.steps import RunMachine
+from swarmlet.runtime.others import programs
+from swarmlet.runtime.spec import (
+    ContainerSpec,
+    Device,
+    File,
+    Mount,
+    Namespaces,
+    Process,
+    Resources,
+    Root,
+    User,
+)
+from swarmlet.runtime.values import changed
+from tests.runtime.lab import BUSYBOX, Lab, output, wait_for_output
+
+BOOT = planning.Boot("/usr/bin/qemu-system-x86_64", "/state/machines/1", "rdinit=/python", True)
+SPEC = ContainerSpec(process=Process(args=("true",)), root=Root(layers=("/layer",)))
+#: A kernel package unpacked by hand, for a host that has none of its own.
+KERNEL = Path(__file__).parents[2] / "build/machines/kernel"
+#: Both ends of a machine's port on this host: `sh` writes, and 20 execs come and go.
+ENDS = """
+import os, socket, sys
+from swarmlet.runtime.host import Host
+from swarmlet.runtime.machines import guest, keeper, planning
+from swarmlet.runtime.spec import Process
+
+def plan(command):
+    return planning.inner_plan(Process(args=("sh", "-c", command)), Host())
+
+keeper.SOCKET = sys.argv[1]
+ours, theirs = socket.socketpair()
+if os.fork() == 0:
+    ours.close()
+    try:
+        guest.Guest(theirs.fileno()).serve()
+    except ConnectionError:
+        os._exit(0)
+theirs.close()
+monitor, _ = socket.socketpair()
+output, _output = os.pipe()
+
+def started():
+    if os.fork() == 0:
+        for number in range(20):
+            assert keeper.ask(plan(f"exit {number}"), lambda: None) == number
+        keeper.ask(plan("echo exec; kill -USR1 $(cat $0)".replace("$0", sys.argv[1] + ".pid")), str)
+        os._exit(0)
+
+command = f"echo $$ > {sys.argv[1]}.pid; trap 'exit 9' USR1; seq 100000"
+command += "; while :; do sleep 0.1; done"
+keeper_ = keeper.Keeper(ours.fileno(), monitor.fileno(), output, "")
+setup = {"address": "", "gateway": "", "steps": []}
+sys.exit(keeper._serve(keeper_, setup, plan(command), started))
+"""
+
+
+def test_what_qemu_is_told() -> None:
+    limits = Resources(memory_bytes=512 << 20, cpu_quota_us=150_000)
+    spec = changed(SPEC, resources=limits)
+    last = planning.launch(spec, planning.surrounding(spec, BOOT), Host(), None, BOOT)[-1]
+    assert isinstance(last, RunMachine)
+    told = " ".join(last.qemu)
+    assert "-accel tcg" in told
+    assert f"-m {512 - planning.QEMU_MEMORY} -smp 2" in told
+    processor = changed(BOOT, emulated=False)
+    assert "-accel kvm -cpu host" in " ".join(planning.qemu(processor, 512, 1))
+    around = planning.surrounding(changed(SPEC, resolv_conf="nameserver 127.0.0.11\n"), processor)
+    assert (around.devices, around.resolv_conf) == ((planning.KVM,), "nameserver 192.0.0.2\n")
+
+
+@pytest.mark.parametrize(
+    ("fields", "path"),
+    [
+        ({"namespaces": Namespaces(pid="host")}, "namespaces.pid"),
+        ({"namespaces": Namespaces(network="host")}, "namespaces.network"),
+        ({"namespaces": Namespaces(user="private")}, "namespaces.user"),
+        ({"devices": (Device(path="/dev/x", type="c"),)}, "devices"),
+    ],
+)
+def test_what_a_machine_cannot_have(fields: dict[str, object], path: str) -> None:
+    with pytest.raises(SpecError) as refused:
+        planning.check(changed(SPEC, **fields))
+    assert refused.value.path == path
+
+
+def test_what_is_missing_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    if os.uname().machine == "x86_64":
+        with pytest.raises(SpecError, match="install the package qemu-system-x86"):
+            programs.find_qemu(emulated=True)
+    with pytest.raises(SpecError, match="no kernel that can use virtio and 9p; install one"):
+        boot.find_kernel([tmp_path])
+
+
+def test_modules_of_the_kernel_are_unpacked(tmp_path: Path) -> None:
+    data = bytes(range(256)) * 100
+    zstandard = pytest.importorskip("zstandard")  # newer Pythons have one of their own
+    # As `zstd` writes from a pipe: the size is not in the frame.
+    writer = zstandard.ZstdCompressor().compressobj()
+    zst = writer.compress(data) + writer.flush()
+    packed = {"ko": data, "ko.gz": gzip.compress(data), "ko.xz": lzma.compress(data), "ko.zst": zst}
+    for suffix, content in packed.items():
+        file = tmp_path / f"9p.{suffix}"
+        file.write_bytes(content)
+        assert boot.unpacked(file) == data
+
+
+def test_an_archive_is_one_to_other_programs(tmp_path: Path) -> None:
+    entries = [
+        boot.Entry("/a/b/file", stat.S_IFREG | 0o640, b"text"),
+        boot.Entry("/a/link", stat.S_IFLNK | 0o777, b"b/file"),
+    ]
+    command = [str(BUSYBOX), "cpio", "-id"]
+    subprocess.run(command, input=boot.archive(entries), cwd=tmp_path, check=True)
+    assert (tmp_path / "a/link").read_text() == "text"
+    assert stat.S_IMODE((tmp_path / "a/b/file").stat().st_mode) == 0o640
+
+
+def test_ports_that_others_can_reach(tmp_path: Path) -> None:
+    lines = [
+        "0: 00000000:0050 00000000:0000 0A",
+        "1: 0100007F:0051 00000000:0000 0A",
+        "2: 00000000:0052 01010101:0052 01",
+    ]
+    (tmp_path / "tcp").write_text("\n".join(["header", *lines]))
+    (tmp_path / "udp").write_text("header\n0: 00000000:0035 0:0 07\n1: 00000000:C000 0:0 07")
+    assert guest.listened(str(tmp_path)) == {"tcp:80", "udp:53"}
+
+
+def test_a_machine_has_no_words_for_the_monitor() -> None:
+    said = b"tcp:80 udp:53 tcp:1;quit quit tcp:81\nquit tcp: \xff:1 tcp:+5"
+    assert keeper.ports_in(said) == {"tcp:80", "udp:53", "tcp:81"}
+
+
+@pytest.mark.level4
+def test_both_ends_of_the_port(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", ENDS, str(tmp_path / "keeper")]
+    done = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60
+    )
+    assert done.returncode == 9, done.stderr
+    lines = done.stdout.splitlines()
+    assert "exec" in lines
+    assert [line for line in lines if line != "exec"] == [str(n) for n in range(1, 100001)]
+
+
+@pytest.fixture
+def networks() -> Iterator[tuple[str, str]]:
+    """Two network namespaces with a cable between them: 10.9.0.1 and 10.9.0.2."""
+    names = [f"vm{secrets.token_hex(3)}" for _ in range(2)]
+
+    def ip(words: str) -> None:
+        subprocess.run(["ip", *words.split()], check=True)
+
+    try:
+        for name in names:
+            ip(f"netns add {name}")
+        ip(f"-n {names[0]} link add eth0 type veth peer name eth0 netns {names[1]}")
+        for index, name in enumerate(names, 1):
+            ip(f"-n {name} address add 10.9.0.{index}/24 dev eth0")
+            ip(f"-n {name} link set eth0 up")
+            ip(f"-n {name} link set lo up")
+        yield names[0], names[1]
+    finally:
+        for name in names:
+            subprocess.run(["ip", "netns", "delete", name], check=False)
+
+
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [("unable to find user anna", NOT_EXECUTABLE), ('command "no" not found', NOT_FOUND)],
+)
+def test_what_a_machine_misses_is_not_always_the_command(text: str, code: int) -> None:
+    said, found = command_failure(RuntimeFailure("c", text, "execute", errno.ENOENT))
+    assert (found, "executable file" in said) == (code, code == NOT_FOUND)
+
+
+@pytest.mark.level6
+async def test_a_machine_is_a_container(lab: Lab, networks: tuple[str, str]) -> None:
+    """Boots a kernel by emulation: half a minute. CI has no such kernel."""
+    state = lab.state_dir / "machines"
+    state.mkdir(parents=True)
+    (state / "kernel").symlink_to(KERNEL)
+    try:
+        boot.find_kernel([state / "kernel", Path("/")])
+    except SpecError:
+        pytest.skip(f"unpack a package linux-image-… with `dpkg -x` into {KERNEL}, and run depmod")
+    command = """trap 'echo bye; exit 9' TERM; cat /run/secret; touch /data/made
+        nc -l -p 80 -e echo served & echo ready; while :; do sleep 0.1; done"""
+    inside, outside = networks
+    spec = lab.spec(
+        *("sh", "-c", command),
+        runtime="vm-emulated",
+        files=(File(path="/run/secret", content=b"secret\n"),),
+        mounts=(Mount(target="/data", source=str(lab.base / "data"), type="volume"),),
+        namespaces=Namespaces(network=f"/run/netns/{inside}"),
+        resources=Resources(memory_bytes=300 << 20),
+    )
+    async with lab.supervisor() as supervisor:
+        await supervisor.create("c", spec, start=True)
+        await wait_for_output(supervisor, "c", "ready")
+        assert (lab.base / "data/made").exists()
+        asked = ["ip", "netns", "exec", outside, "busybox", "nc", "10.9.0.1", "80"]
+        with trio.fail_after(60):
+            while True:  # it is open for others a moment after the machine listens
+                said = await trio.run_process(asked, capture_stdout=True, check=False)
+                if said.stdout:
+                    break
+        assert said.stdout == b"served\n"
+        process = lab.spec("sh", "-c", "id -un; uname -r; exit 3", user=User(user="app")).process
+        session = await supervisor.exec("c", process)
+        assert session.stdout is not None
+        assert (await session.wait()).code == 3
+        assert (await session.stdout.receive_some()).splitlines()[0] == b"app"
+        assert (await supervisor.stop("c", grace=30)).code == 9
+        assert await output(supervisor, "c") == "secret\nready\nbye\n"
+        await supervisor.remove("c")

@@ -1,0 +1,147 @@
+"""What a bundle's container sees of files: its root, mounts and devices, on the real kernel."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from typing import Any
+
+import pytest
+
+from tests.runtime.bundles import IDS, Bench, document
+
+pytestmark = pytest.mark.level4
+
+
+def test_a_read_only_dev_has_its_devices(bench: Bench) -> None:
+    made = document("sh", "-c", "test -c /dev/null && ls /dev/pts >/dev/null && touch /dev/x", "x")
+    (dev,) = (mount for mount in made["mounts"] if mount["destination"] == "/dev")
+    dev["options"].append("ro")
+    done = bench.call("run", "-b", str(bench.bundle(made)), "c", code=1)
+    assert "touch: /dev/x: Read-only file system" in done.stderr
+
+
+def test_the_root_may_be_a_link(bench: Bench) -> None:
+    (bench.base / "linked").symlink_to(bench.rootfs)
+    made = document("echo", "here")
+    made["root"]["path"] = str(bench.base / "linked")
+    assert bench.call("run", "-b", str(bench.bundle(made)), "c").stdout == "here\n"
+
+
+def test_a_link_of_the_image_leads_no_mount_out_of_it(bench: Bench) -> None:
+    outside = bench.base / "outside"
+    outside.mkdir()
+    source = bench.base / "source"
+    source.mkdir()
+    (source / "file").touch()
+    (bench.rootfs / "link").symlink_to(outside)
+    made = document("ls", str(outside))
+    made["mounts"].append(
+        {"destination": "/link", "type": "bind", "source": str(source), "options": ["rbind", "ro"]}
+    )
+    folder = bench.bundle(made)
+    assert bench.call("run", "-b", str(folder), "c").stdout == "file\n"
+    assert os.listdir(outside) == []
+
+
+def test_binds_have_the_options_of_the_document(bench: Bench) -> None:
+    made = document("grep", " /etc/", "/proc/self/mountinfo")
+    for option in ("noatime", "strictatime", "nodev"):
+        mount = {"destination": f"/etc/{option}", "source": "/etc", "options": ["bind", option]}
+        made["mounts"].append(mount)
+    lines = bench.call("run", "-b", str(bench.bundle(made)), "c").stdout.splitlines()
+    options = [line.split()[5] for line in lines]
+    assert ["noatime" in found for found in options] == [True, False, False]
+    assert ["relatime" in found for found in options] == [False, False, True]
+    assert ["nodev" in found for found in options] == [False, False, True]
+
+
+def test_what_is_mounted_below_a_bind_has_options_of_its_own(bench: Bench) -> None:
+    """`ro` is for the mount alone, `rro` for all of them, as in runc."""
+    source = bench.base / "source"
+    (source / "below").mkdir(parents=True)
+    subprocess.run(["mount", "-t", "tmpfs", "none", str(source / "below")], check=True)
+    try:
+        made = document("grep", " /bound", "/proc/self/mountinfo")
+        wanted = {
+            "ro": (["ro"], ["rw"]),
+            "rro": (["ro"], ["ro"]),
+            "rnosuid,rnodev,rnoexec": (["nosuid", "nodev", "noexec"],) * 2,
+            "nosymfollow": (["nosymfollow"], []),
+        }
+        for index, options in enumerate(wanted):
+            mount = {"destination": f"/bound{index}", "source": str(source)}
+            made["mounts"].append({**mount, "options": ["rbind", *options.split(",")]})
+        lines = bench.call("run", "-b", str(bench.bundle(made)), "c").stdout.splitlines()
+    finally:
+        subprocess.run(["umount", str(source / "below")], check=True)
+    found = {line.split()[4]: line.split()[5].split(",") for line in lines}
+    for index, (top, below) in enumerate(wanted.values()):
+        assert set(top) <= set(found[f"/bound{index}"]), found
+        assert set(below) <= set(found[f"/bound{index}/below"]), found
+
+
+@pytest.mark.parametrize("users", [False, True], ids=["the host's users", "its own"])
+def test_a_fifo_among_the_devices(bench: Bench, users: bool) -> None:
+    made = document("sh", "-c", "stat -c '%F %a %u' /dev/pipe; echo x > /dev/pipe & cat /dev/pipe")
+    made["linux"]["devices"] = [{"path": "/dev/pipe", "type": "p", "fileMode": 0o666, "uid": 5}]
+    if users:
+        made["linux"] |= {"uidMappings": IDS, "gidMappings": IDS}
+        made["linux"]["namespaces"].append({"type": "user"})
+    assert bench.call("run", "-b", str(bench.bundle(made)), "c").stdout == "fifo 666 5\nx\n"
+
+
+def test_mapped_mounts_show_other_owners(bench: Bench) -> None:
+    (bench.base / "kept").mkdir()
+    source = f"{bench.base}/kept"
+    mount: dict[str, Any] = {"destination": "/kept", "source": source, "options": ["bind", "idmap"]}
+    made = document("stat", "-c", "%u:%g", "/kept")
+    made["mounts"].append(mount)
+    said = bench.call("run", "-b", str(bench.bundle(made)), "c", code=1).stderr
+    assert "to map owners, uidMappings and gidMappings are needed" in said
+    # With maps of its own, and with those of the container's users.
+    mount |= {"uidMappings": IDS, "gidMappings": IDS, "options": ["rbind", "ridmap"]}
+    assert bench.call("run", "-b", str(bench.bundle(made)), "c").stdout == "100000:100000\n"
+    del mount["uidMappings"], mount["gidMappings"]
+    made["linux"]["namespaces"].append({"type": "user"})
+    made["linux"] |= {"uidMappings": IDS, "gidMappings": IDS}
+    assert bench.call("run", "-b", str(bench.bundle(made)), "c").stdout == "0:0\n"
+
+
+def test_what_is_kept_from_the_engine_is_copied_up(bench: Bench) -> None:
+    (bench.rootfs / "data").mkdir()
+    (bench.rootfs / "data/file").write_text("before\n")
+    made = document("sh", "-c", "cat /data/file; echo x > /data/new; stat -c %a /data")
+    made["mounts"].insert(
+        0, {"destination": "/data", "type": "tmpfs", "options": ["tmpcopyup", "nosuid"]}
+    )
+    folder = bench.bundle(made)
+    assert bench.call("run", "-b", str(folder), "c").stdout == "before\n755\n"
+    assert os.listdir(bench.rootfs / "data") == ["file"]
+
+
+def test_the_images_null_device_unmasks_nothing(bench: Bench) -> None:
+    """What is masked shows /dev/null, which is the image's where nothing is mounted on /dev."""
+    made = document("cat", "/proc/keys")
+    made["mounts"] = [mount for mount in made["mounts"] if "/dev" not in mount["destination"]]
+    (bench.rootfs / "dev/null").symlink_to("/proc/keys")
+    said = bench.call("run", "-b", str(bench.bundle(made)), "c", code=1)
+    assert "/dev/null of the image is not the null device: mount a tmpfs on /dev" in said.stderr
+    assert said.stdout == ""
+    (bench.rootfs / "dev/null").unlink()
+    assert bench.call("run", "-b", str(bench.bundle(made)), "c").stdout == ""
+
+
+def test_mounts_of_the_host_and_shared_ones(bench: Bench) -> None:
+    made = document(
+        "sh", "-c", "cat /layered/a /layered/b; grep -c ' /b .* shared:' $0", "/proc/self/mountinfo"
+    )
+    for name in ("a", "b", "upper", "work"):
+        (bench.base / name).mkdir()
+        (bench.base / name / name).write_text(f"{name}\n")
+    layers = f"lowerdir={bench.base}/a:{bench.base}/b"
+    made["mounts"] += [
+        {"destination": "/layered", "type": "overlay", "source": "overlay", "options": [layers]},
+        {"destination": "/b", "source": f"{bench.base}/b", "options": ["bind", "rshared"]},
+    ]
+    assert bench.call("run", "-b", str(bench.bundle(made)), "c").stdout == "a\nb\n1\n"

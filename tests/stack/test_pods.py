@@ -1,0 +1,111 @@
+"""What a pod says of its containers' probes and files, and values of the wrong shape."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from swarmlet.api.convert.service import read_service_spec, write_service_spec
+from swarmlet.model import Healthcheck
+from swarmlet.stack.companions import references
+from tests.stack.test_manifests import one, read, workload
+
+
+@pytest.mark.parametrize(
+    ("probe", "field", "asked"),
+    [
+        (
+            "readinessProbe: {httpGet: {path: /ready, port: web}}",
+            "ReadyCheck",
+            "http://:8080/ready",
+        ),
+        ("livenessProbe: {httpGet: {port: 80}}", "Healthcheck", "http://:80/"),
+        ("startupProbe: {tcpSocket: {port: 5432}}", "StartCheck", "tcp://:5432"),
+    ],
+)
+def test_a_probe_asks_as_a_health_check_does(probe: str, field: str, asked: str) -> None:
+    ports = "ports: [{name: web, containerPort: 8080}]"
+    spec = one(
+        workload(
+            container=f"""
+                {ports}
+                {probe}
+                """
+        )
+    )
+    checks = {**spec["TaskTemplate"]["ContainerSpec"], **spec.get("Swarmlet", {})}
+    found = {key: check["Test"] for key, check in checks.items() if key.lower().endswith("check")}
+    assert found == {field: ["CMD-SHELL", asked]}
+
+
+def test_docker_s_client_keeps_the_checks_that_it_does_not_know() -> None:
+    spec = one(workload(container="readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 2}"))
+    first = read_service_spec(spec)
+    assert first.task.container.ready_check == Healthcheck(
+        test=("CMD-SHELL", "tcp://:80"), interval=2, timeout=1, retries=3
+    )
+    sent = write_service_spec(first)
+    del sent["Swarmlet"]
+    assert read_service_spec(sent, first) == first
+
+
+@pytest.mark.parametrize(
+    ("text", "wanted"),
+    [
+        (workload(pod="containers: {name: web}"), "containers: is a map, and has to be a list"),
+        (workload(container="env: [A=1]"), "env[0]: is a single value, and has to be a map"),
+        (workload(container="image: [a]"), "image: is a list, and has to be a single value"),
+        (workload(container="args: [{a: b}]"), "args[0]: is a map, and has to be a single"),
+        (workload(container="resources: {limits: 5}"), "limits: is a single value, and has to"),
+        ("{kind: ConfigMap, metadata: {name: c}, data: {a: {b: c}}}", "data.a: is a map, and"),
+    ],
+)
+def test_a_value_of_the_wrong_shape_is_refused_by_its_path(text: str, wanted: str) -> None:
+    assert wanted in " ".join(read(text)[1])
+
+
+def test_no_value_at_any_place_crashes_the_reader() -> None:
+    def places(value: Any) -> Iterator[tuple[Any, Any]]:
+        if isinstance(value, dict | list):
+            for key in value if isinstance(value, dict) else range(len(value)):
+                yield value, key
+                yield from places(value[key])
+
+    documents = list(yaml.safe_load_all((Path(__file__).parent / "kubectl/shop.yaml").read_text()))
+    for document in documents:
+        for parent, key in places(document):
+            right = parent[key]
+            for wrong in (5, [1], {"a": 1}):
+                parent[key] = wrong
+                stacks, said = read(json.dumps(document))
+                assert stacks or said, (key, wrong)
+            parent[key] = right
+
+
+def test_a_part_of_a_volume_of_files_is_mounted_alone() -> None:
+    container = """
+        volumeMounts:
+        - {name: about, mountPath: /etc/pod, subPath: name}
+        - {name: c, mountPath: /etc/app, subPath: deep}
+        """
+    pod = """
+        volumes:
+        - name: about
+          downwardAPI:
+            items:
+            - {path: name, mode: 256, fieldRef: {fieldPath: metadata.name}}
+            - {path: uid, fieldRef: {fieldPath: metadata.uid}}
+        - {name: c, configMap: {name: c, items: [{key: a, path: deep/a}, {key: b, path: deeper}]}}
+        """
+    data = "{kind: ConfigMap, metadata: {name: c}, data: {a: x, b: z}}"
+    spec = one(workload(container=container, pod=pod) + data)
+    files = [one["File"] for _, one in references(spec)]
+    assert [(one["Name"], one["Mode"]) for one in files] == [
+        ("/etc/pod", 0o400),
+        ("/etc/app/a", 0o644),
+    ]

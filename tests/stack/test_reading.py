@@ -1,0 +1,266 @@
+"""Compose files: merging, variables, other files, and YAML as people save it."""
+
+from __future__ import annotations
+
+import base64
+
+import pytest
+
+from tests.stack.reading import container, read
+
+WEB = "services:\n  web:\n    image: nginx\n    environment:\n      A: yes\n"
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        WEB.encode(),
+        WEB.replace("\n", "\r\n").encode(),
+        b"\xef\xbb\xbf" + WEB.encode(),
+        WEB.encode("utf-16"),
+        WEB.encode("utf-16-le"),
+        b'{"services": {"web": {"image": "nginx", "environment": ["A=yes"]}}}',
+    ],
+    ids=["as it is", "CRLF", "BOM", "UTF-16", "UTF-16 without mark", "JSON"],
+)
+def test_a_file_is_read_however_it_was_saved(data: bytes) -> None:
+    stack, said = read(data)
+    assert said == []
+    assert container(stack)["Env"] == ["A=yes"]
+
+
+def test_plain_words_are_what_was_typed() -> None:
+    """As YAML of old these would be 1.1, True, 1342 and 493."""
+    stack, said = read(
+        "services: {web: {image: a, environment: {VERSION: 1.10, ON: on, MODE: 0755, OCT: 0o10},"
+        " ports: [22:22], read_only: yes, configs: [{source: c, target: /c, mode: 0440}]}}\n"
+        "configs: {c: {content: hello}}"
+    )
+    assert said == []
+    assert container(stack)["Env"] == ["MODE=0755", "OCT=0o10", "ON=on", "VERSION=1.10"]
+    assert container(stack)["ReadOnly"] is True
+    assert container(stack)["Configs"][0]["File"]["Mode"] == 0o440
+    port = stack.services["shop_web"]["EndpointSpec"]["Ports"][0]
+    assert (port["PublishedPort"], port["TargetPort"]) == (22, 22)
+
+
+@pytest.mark.parametrize(
+    ("text", "wanted"),
+    {
+        "$A-${A}": "1-1",
+        "${NONE:-b}${NONE-c}": "bc",
+        "${EMPTY:-b}${EMPTY-c}": "b",
+        "${A:+x}${NONE:+y}${EMPTY+z}": "xz",
+        "${NONE:-${A}-${NONE:-2}}": "1-2",
+        "${A:?why}": "1",
+        "$$A$${A}": "$A${A}",
+        "cost: 5$$": "cost: 5$",
+    }.items(),
+)
+def test_variables_have_all_the_forms_of_the_specification(text: str, wanted: str) -> None:
+    stack, said = read(
+        f"services: {{web: {{image: a, environment: ['X={text}']}}}}",
+        variables={"A": "1", "EMPTY": ""},
+    )
+    assert said == []
+    assert container(stack)["Env"] == [f"X={wanted}"]
+
+
+def test_files_of_variables() -> None:
+    env = """
+# comment
+export NAME=shop # not this
+QUOTED="a\\n$NAME"
+SINGLE='$NAME'
+LINES="one
+two"
+HERE
+"""
+    files = {
+        ".env": "TAG=1.27\nHERE=no\n",
+        "web.env": env,
+        "raw.env": 'RAW="kept"\n',
+        "compose.yaml": "services: {web: {image: 'nginx:$TAG', env_file: [web.env, {path: raw.env,"
+        " format: raw}, {path: none.env, required: false}], environment: [NAME=mine]}}",
+    }
+    stack, said = read(files, variables={"HERE": "yes"})
+    assert said == []
+    assert container(stack)["Image"] == "nginx:1.27"
+    assert container(stack)["Env"] == [
+        "HERE=yes",
+        "LINES=one\ntwo",
+        "NAME=mine",
+        "QUOTED=a\nshop",
+        'RAW="kept"',
+        "SINGLE=$NAME",
+    ]
+
+
+def test_later_files_add_to_the_earlier_ones_and_may_replace() -> None:
+    files = {
+        "a.yaml": "services: {web: {image: a, command: one, ports: ['80:80', '81:81'],"
+        " environment: {A: 1, B: 1}, volumes: ['/old:/data'], dns: [1.1.1.1], init: true}}",
+        "b.yaml": "services: {web: {command: two, ports: !override ['82:82'], init: !reset null,"
+        " environment: [B=2], volumes: ['/new:/data', '/more:/more'], dns: [9.9.9.9]}}",
+    }
+    stack, said = read(files, "a.yaml", "b.yaml")
+    assert said == []
+    made = container(stack)
+    assert made["Args"] == ["two"]
+    assert made["Env"] == ["A=1", "B=2"]
+    assert [mount["Source"] for mount in made["Mounts"]] == ["/new", "/more"]
+    assert made["DNSConfig"]["Nameservers"] == ["1.1.1.1", "9.9.9.9"]
+    assert "Init" not in made
+    ports = stack.services["shop_web"]["EndpointSpec"]["Ports"]
+    assert [port["PublishedPort"] for port in ports] == [82]
+
+
+def test_other_files_are_extended_and_included_from_their_own_folders() -> None:
+    files = {
+        "compose.yaml": "include: [db/compose.yaml]\nservices: {web: {extends: {file:"
+        " common/base.yaml, service: base}, environment: {B: 2}}}",
+        "common/base.yaml": "services: {base: {extends: root, volumes: ['./x:/x']}, root: {image:"
+        " nginx, environment: {A: 1}}}",
+        "db/compose.yaml": "services: {db: {image: 'db:$TAG', volumes: ['./data:/data']}}",
+        "db/.env": "TAG=5",
+    }
+    stack, said = read(files)
+    assert said == []
+    assert container(stack)["Image"] == "nginx:latest"
+    assert container(stack)["Env"] == ["A=1", "B=2"]
+    assert container(stack)["Mounts"][0]["Source"] == "/common/x"
+    assert container(stack, "db")["Image"] == "db:5"
+    assert container(stack, "db")["Mounts"][0]["Source"] == "/db/data"
+
+
+def test_a_name_may_begin_as_an_extension_does() -> None:
+    first = """{services: {x-usual: &usual {tty: true},
+                           x-ray: {<<: *usual, image: a, networks: [x-net], configs: [x-c]}},
+                networks: {x-net: {}}, configs: {x-c: {content: a}}}"""
+    stack, said = read({"a": first, "b": "services: {x-ray: {user: b}}"}, "a", "b")
+    assert said == []
+    names = [*stack.services, *stack.networks, *stack.configs]
+    assert names == ["shop_x-ray", "shop_x-net", "shop_x-c"]
+    assert container(stack, "x-ray").items() >= {"TTY": True, "User": "b"}.items()
+
+
+def test_profiles_choose_services() -> None:
+    text = "services: {web: {image: a}, debug: {image: b, profiles: [dev]}}"
+    stack, said = read(text)
+    assert list(stack.services) == ["shop_web"]
+    assert "--profile" in said[0]
+    assert len(read(text, profiles=("dev",))[0].services) == 2
+
+
+def test_secrets_and_configs_have_content_from_all_places() -> None:
+    files: dict[str, str | bytes] = {
+        "a": b"\x00file",
+        "compose.yaml": "services: {web: {image: a, secrets: [one]}}\n"
+        "secrets: {one: {file: a}, two: {environment: TOKEN}}\nconfigs: {three: {content: text}}",
+    }
+    stack, said = read(files, variables={"TOKEN": "t"})
+    assert said == []
+    data = {**stack.secrets, **stack.configs}
+    assert {name: base64.b64decode(one["Data"]) for name, one in data.items()} == {
+        "shop_one": b"\x00file",
+        "shop_two": b"t",
+        "shop_three": b"text",
+    }
+
+
+def test_what_docker_knows_on_one_host_only_is_kept_where_a_swarm_can() -> None:
+    stack, said = read(
+        "services: {web: {image: a, mem_limit: 64m, memswap_limit: 96m, cpus: 0.5, pids_limit: 9,"
+        " group_add: [audio], network_mode: host, pull_policy: always, userns_mode: host,"
+        " tmpfs: '/run:size=1m,mode=755', shm_size: 2m, scale: 3, runtime: crun,"
+        " security_opt: [no-new-privileges, 'apparmor=mine'], platform: linux/arm64,"
+        " restart: on-failure, hostname: mail, domainname: a.example}}"
+    )
+    assert said == []
+    spec = stack.services["shop_web"]
+    task, made = spec["TaskTemplate"], container(stack)
+    assert task["Resources"] == {
+        "Limits": {"MemoryBytes": 64 << 20, "NanoCPUs": 500_000_000, "Pids": 9},
+        "SwapBytes": 32 << 20,
+    }
+    assert task["Networks"] == [{"Target": "host"}]
+    assert task["Placement"]["Platforms"] == [{"OS": "linux", "Architecture": "arm64"}]
+    assert task["RestartPolicy"] == {"Condition": "on-failure"}
+    assert spec["Mode"] == {"Replicated": {"Replicas": 3}}
+    assert spec["Swarmlet"] == {
+        "PullPolicy": "always",
+        "Userns": "host",
+        "Runtime": "crun",
+        "ShmSize": 2 << 20,
+        "AppArmor": "mine",
+    }
+    assert made["Groups"] == ["audio"]
+    assert made["Hostname"] == "mail.a.example"
+    assert made["Privileges"] == {"NoNewPrivileges": True}
+    assert [(m["Target"], m["TmpfsOptions"]) for m in made["Mounts"]] == [
+        ("/run", {"SizeBytes": 1 << 20, "Mode": 0o755}),
+    ]
+
+
+def test_a_service_may_ask_for_what_is_the_nodes() -> None:
+    stack, said = read(
+        "services: {web: {image: a, privileged: true, pid: host, gpus: all, profiles: ['', b]},"
+        " ai: {image: a, deploy: {resources: {reservations: {devices: [{driver: nvidia, count: 2,"
+        " capabilities: [gpu]}]}}}}}"
+    )
+    assert said == []
+    own = {"Privileged": True, "Pid": "host", "Devices": ["gpu=all"]}
+    assert stack.services["shop_web"]["Swarmlet"] == own
+    ai = stack.services["shop_ai"]["Swarmlet"]
+    assert ai == {"Devices": ["nvidia.com/gpu=0", "nvidia.com/gpu=1"]}
+    stack, said = read("services: {web: {image: a, runtime: nvidia, gpus: all}}")
+    assert said == []
+    assert container(stack)["Env"] == ["NVIDIA_VISIBLE_DEVICES=all"], "what that runtime reads"
+
+
+def test_services_with_folders_beside_the_file_are_named() -> None:
+    text = (
+        "services: {a: {image: a, volumes: ['./x:/x']}, b: {image: a, volumes: ['/y:/y']},"
+        " c: {image: a, volumes: ['./x:/x'], deploy: {placement: {constraints: [node.id==x]}}"
+        "}, d: {image: a, volumes: [v:/x]}, e: {image: a, volumes: ['../x:/x']}}\nvolumes: {v: {}}"
+    )
+    stack, said = read({"home/compose.yaml": text}, "home/compose.yaml")
+    assert said == []
+    assert list(stack.bound) == ["shop_a", "shop_e"]
+
+
+def test_devices_and_hooks_are_kept() -> None:
+    stack, said = read(
+        "services: {web: {image: a, devices: ['/dev/a', {source: /dev/b, target: /dev/c,"
+        " permissions: r}], pre_stop: [{command: leave now, user: '5', environment: {A: 1}}]}}"
+    )
+    assert said == []
+    assert stack.services["shop_web"]["Swarmlet"] == {
+        "Devices": ["/dev/a:/dev/a:rwm", "/dev/b:/dev/c:r"],
+        "PreStop": [{"Command": ["leave", "now"], "User": "5", "Env": ["A=1"]}],
+    }
+
+
+def test_a_service_in_the_network_of_another_lives_in_its_tasks() -> None:
+    stack, said = read(
+        "services: {vpn: {image: a, ports: ['80:80']}, web: {image: b, network_mode: 'service:vpn',"
+        " ipc: 'service:vpn', depends_on: [vpn, db], mem_limit: 64m}, db: {image: c}}"
+    )
+    assert said == []
+    assert sorted(stack.services) == ["shop_db", "shop_vpn"]
+    assert stack.waits == {"shop_vpn": {"shop_db": "service_started"}, "shop_db": {}}
+    own = stack.services["shop_vpn"]["Swarmlet"]
+    (web,) = own["Containers"]
+    assert (web["Name"], web["ContainerSpec"]["Image"]) == ("web", "b:latest")
+    assert web["Limits"] == {"MemoryBytes": 64 << 20}
+    assert own["Shares"] == ["ipc"]
+
+
+def test_what_another_service_waits_for_is_a_job() -> None:
+    stack, said = read(
+        "services: {web: {image: a, depends_on: {init: {condition: service_completed_successfully}"
+        "}}, init: {image: b}}"
+    )
+    assert stack.services["shop_init"]["Mode"] == {"ReplicatedJob": {}}
+    assert stack.waits["shop_web"] == {"shop_init": "service_completed_successfully"}
+    assert "as a job" in said[0]

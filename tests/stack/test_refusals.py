@@ -1,0 +1,78 @@
+"""What is wrong with a file is said with its line, its path and what to write in its place."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.stack.reading import read
+
+#: what stands in the file -> what is said of it
+SAID = {
+    "services: {web: {image: x, prots: []}}": "compose.yaml:1: services.web.prots: "
+    "is not known; do you mean ports?",
+    "srvices: {}": "compose.yaml:1: srvices: is not known; do you mean services?",
+    "services:\n\tweb: {}": "compose.yaml:2: is indented with a tab; YAML takes blanks only",
+    "services:\u00a0{}\n": "compose.yaml:1: must be a map that begins with `services:`",
+    "name: a\nservices:\u00a0\n  web: {}": "compose.yaml:2: has a no-break "
+    "space, which looks like a blank; write a blank instead",
+    "```yaml\nname: a": "compose.yaml:1: is a line of Markdown; take it out",
+    "a: b: c": "compose.yaml:1: has a colon too many; check the indentation, and put a text "
+    "with ': ' in quotes",
+    "name: a\nservices: {}\nname: b": "compose.yaml:3: 'name' stands here and on line 1",
+    "x-a: &a [*a]": "compose.yaml:1: contains itself by an alias",
+    "- web": "compose.yaml:1: must be a map that begins with `services:`",
+    "services: {web: {image: a, ports: 80}}": "compose.yaml:1: services.web.ports: "
+    "must be a list, not '80'",
+    "services: {web: {image: a, ports: ['80:x']}}": "compose.yaml:1: services.web.ports[0]: "
+    "'x' is not a port; a port is a number up to 65535",
+    "services:\n  web:\n    image: a\n    cpuset: '1'": "compose.yaml:4: "
+    "services.web.cpuset: tasks are not bound to processors; write cpus",
+    "services: {web: {image: a, volumes: ['data:/d']}}": "compose.yaml:1: "
+    "services.web.volumes[0]: there is no volume 'data' at the end of the file, where "
+    "`volumes:` lists them; there are none",
+    "services: {web: {image: a, networks: [x]}}": "compose.yaml:1: services.web.networks.x: "
+    "there is no network 'x' in the file; there are none",
+    "services: {web: {image: a, depends_on: [b]}}": "compose.yaml:1: "
+    "services.web.depends_on.b: there is no service 'b'; there are web",
+    "services: {a: {image: a, depends_on: [b]}, b: {image: b, depends_on: [a]}}": "compose.yaml:1:"
+    " services.a: waits for itself by depends_on; take one of them out",
+    "services: {web: {image: 'a:${TAG:?say which}'}}": "compose.yaml:1: services.web.image: "
+    "the variable TAG is missing: say which",
+    "services: {web: {image: a, command: 'echo $5'}}": "compose.yaml:1: services.web.command: "
+    "$5 is not a variable; write $$ for a dollar",
+    "services: {web: {extends: web, image: a}}": "compose.yaml:1: services.web.extends: "
+    "extends itself",
+    "services: {web: {image: a, deploy: {resources: {limits: {memory: much}}}}}": "compose.yaml:1: "
+    "services.web.deploy.resources.limits.memory: 'much' is not a size; write for example 64m or "
+    "1.5g",
+    "services: {a: {image: a}, web: {image: a, network_mode: 'service:b'}}": "compose.yaml:1: "
+    "services.web.network_mode: there is no other service 'b' in the file; there are a, web",
+    "services: {a: {image: a}, web: {image: a, network_mode: 'service:a', ports: [80]}}": (
+        "compose.yaml:1: services.web.ports: belongs to service:a, whose network this is; write it "
+        "there"
+    ),
+    "services: {web: {image: a, develop: {watch: [{path: ., action: sync, target: /a}]}}}": (
+        "compose.yaml:1: services.web.develop: a stack watches no files; use `swarmlet compose "
+        "watch` on one host"
+    ),
+}
+
+
+@pytest.mark.parametrize("text", SAID)
+def test_it_is_said_where_and_what_to_write(text: str) -> None:
+    assert read(text)[1] == [SAID[text]]
+
+
+def test_all_that_is_wrong_is_said_at_once() -> None:
+    _, said = read(
+        "services:\n  web:\n    image: a\n    prots: []\n    cpuset: '1'\n    ipc: shareable"
+    )
+    assert [line.partition(": ")[0] for line in said] == [f"compose.yaml:{n}" for n in (4, 5, 6)]
+    _, said = read("services:\n  web:\n    imag: a\n    ports: 1\n    deploy: {replicas: [1]}\n")
+    assert [line.partition(": ")[0] for line in said] == [f"compose.yaml:{n}" for n in (3, 4, 5)]
+
+
+def test_ten_lines_cannot_ask_for_billions() -> None:
+    lines = [f"x{n}: &x{n} [{', '.join([f'*x{n - 1}'] * 10)}]" for n in range(1, 10)]
+    _, (said,) = read("\n".join(["x0: &x0 [a]", *lines]))
+    assert "values when its aliases are followed" in said

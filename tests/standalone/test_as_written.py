@@ -1,0 +1,74 @@
+"""Paths, names and options as people and their tools write them, and as Docker takes them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.standalone.box import box
+
+pytestmark = pytest.mark.level5
+
+
+async def test_paths_may_climb_and_options_without_effect_are_taken() -> None:
+    async with box() as b:
+        folder = Path(b.host.folder)
+        (folder / "deploy").mkdir()
+        (folder / "size").write_text("MemTotal: 1 kB\n")
+        options = ["-w", "/var/../tmp", "--security-opt", "label=level:s0:c100,c200"]
+        options += ["--mount", f"type=bind,src={folder}/deploy/../size,dst=/a/../size"]
+        options += ["-v", f"{folder}/size:/proc/meminfo:ro", "--log-opt", "max-file=365"]
+        await b.docker("run", "-d", "--name", "web", *options, "busybox", "sleep", "1000")
+        said = await b.out("exec", "web", "sh", "-c", "pwd; cat /size /proc/meminfo")
+        assert said.splitlines() == ["/tmp", "MemTotal: 1 kB", "MemTotal: 1 kB"]
+        assert await b.out("exec", "-w", "/tmp/../etc", "web", "pwd") == "/etc"
+        hosts = await b.out("inspect", "-f", "{{.HostsPath}}", "web")
+        await b.host.run("sh", "-c", f"echo 192.0.2.7 added >> {hosts}")
+        assert "192.0.2.7 added" in await b.out("exec", "web", "cat", "/etc/hosts")
+        over = ("-v", f"{folder}/size:/proc/sys/kernel/hostname")
+        refused = await b.docker("run", "--rm", *over, "busybox", "true", check=False)
+        assert "belongs to the runtime" in refused.stderr
+
+
+async def test_mounts_below_a_read_only_bind_stay_writable_if_asked() -> None:
+    async with box() as b:
+        tree = Path(b.host.folder) / "tree"
+        (tree / "below").mkdir(parents=True)
+        await b.host.run("mount", "-t", "tmpfs", "tmpfs", str(tree / "below"))
+        write = "for d in /t /t/below; do touch $d/a 2>/dev/null && echo $d; done; true"
+        for users in ("--userns=host", "--userns=private"):
+            for more, written in (("", ""), (",bind-recursive=writable", "/t/below\n")):
+                mount = ("--mount", f"type=bind,src={tree},dst=/t,readonly{more}")
+                run = ("swarmlet", "run", "--rm", users, *mount, "busybox", "sh", "-c", write)
+                assert (await b.host.run(*run)).stdout == written, (users, more)
+
+
+async def test_a_link_is_removed_by_the_name_that_it_gave() -> None:
+    async with box() as b:
+        await b.docker("run", "-d", "--name", "redis", "busybox", "sleep", "99")
+        ask = ("busybox", "grep", "-c", "cache", "/etc/hosts")
+        assert await b.out("run", "--name", "web", "--link", "redis:cache", *ask) == "1"
+        assert "No such container: web/other" in await b.refused("rm", "--link", "/web/other")
+        await b.host.run("swarmlet", "rm", "--link", "/web/cache")
+        assert (await b.docker("start", "-a", "web", check=False)).stdout == "0\n"
+        assert await b.out("ps", "--format", "{{.Names}}") == "redis"
+
+
+async def test_a_network_of_one_host_may_have_any_name_and_one_address() -> None:
+    async with box() as b:
+        for number, name in enumerate(("branch_" + "x" * 80 + "_default", "_my net+1")):
+            id_ = await b.out("network", "create", name)
+            web = f"web{number}"
+            await b.docker("run", "-d", "--name", web, "--network", name, "busybox", "sleep", "99")
+            ping = f"ping -c1 {web} && ping -c1 {web}.{id_[:12]}"
+            await b.docker("run", "--rm", "--network", name, "busybox", "sh", "-c", ping)
+            await b.docker("rm", "-f", web)
+            await b.docker("network", "rm", name)
+        refused = await b.docker("network", "create", "a/b", check=False)
+        assert "is not a valid name" in refused.stderr
+        await b.docker("network", "create", "--subnet", "192.168.77.0/30", "tiny")
+        await b.docker("run", "-d", "--name", "one", "--network", "tiny", "busybox", "sleep", "99")
+        assert "192.168.77.2/30" in await b.out("exec", "one", "ip", "address")
+        second = await b.docker("run", "--rm", "--network", "tiny", "busybox", "true", check=False)
+        assert "no free address" in second.stderr

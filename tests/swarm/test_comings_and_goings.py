@@ -1,0 +1,148 @@
+"""Nobody notices that tasks come, are replaced and go: servers that listen late and end at once.
+
+`scripts/test --long` goes on until ten thousand requests were answered each way.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from functools import partial
+
+import pytest
+import trio
+
+from tests.lab import Door, eventually
+from tests.swarm.client import Client, Place
+from tests.swarm.cluster import Swarm, swarm
+
+pytestmark = pytest.mark.level5
+
+ANSWERED_LEAST = 10_000 if os.environ.get("SWARMLET_LONG") else 300
+#: Slow to listen, and away as soon as it is told to end.
+SERVE = """
+trap 'exit 0' TERM
+hostname > /tmp/index.html
+sleep 1
+httpd -f -p 80 -h /tmp &
+wait
+"""
+#: Takes four seconds for an answer, and says when it begins with it.
+SLOW = r"""
+mkdir -p /tmp/cgi-bin
+cat > /tmp/cgi-bin/long <<'END'
+#!/bin/sh
+touch /told/begun
+printf 'Status: 200 OK\r\n\r\n'
+sleep 4
+echo whole
+END
+chmod +x /tmp/cgi-bin/long
+trap 'exit 0' TERM
+httpd -f -p 80 -h /tmp &
+wait
+"""
+#: Asks for the service by its name, from within; it counts what it loses.
+ASK = """
+n=0
+while :; do
+  wget -q -O /dev/null http://web/ || echo lost after $n
+  n=$((n + 1))
+  [ $((n % 100)) = 0 ] && echo asked $n
+  usleep 20000
+done
+"""
+
+
+async def test_no_request_is_lost_while_tasks_come_and_go() -> None:
+    """Neither by a published port of any node, nor by the virtual IP from within."""
+    async with swarm(1, 2) as s:
+        h1 = s.first
+        await h1.run("swarmlet", "network", "create", "--driver", "overlay", "shop")
+        publish = ("--publish", "8080:80", "--network", "shop", "--replicas", "2")
+        await s.create("web", *publish, command=("sh", "-c", SERVE))
+        here = ("--network", "shop", "--constraint", "node.hostname==h1")
+        await s.create("ask", *here, command=("sh", "-c", ASK))
+        clients = [
+            Client(s.lab.door(), s.hosts, 8080, every=0.005),
+            Client(await _door_of(s, "ask"), [await _virtual_ip(s, "web")], 80, every=0.005),
+        ]
+        async with trio.open_nursery() as nursery:
+            for client in clients:
+                nursery.start_soon(client.run)
+            colour = 0
+            while not colour or min(client.answered for client in clients) < ANSWERED_LEAST:
+                colour += 1
+                await _scale(s, 6)
+                monitor = ("--update-monitor", "500ms", "--update-parallelism", "2")
+                change = ("--env-add", f"COLOUR={colour}", *monitor)
+                await h1.run("swarmlet", "service", "update", *change, "web")
+                await h1.run("swarmlet", "node", "update", "--availability", "drain", "h2")
+                await eventually(
+                    lambda: s.hosts_of("web"), until=lambda on: len(on) == 6 and "h2" not in on
+                )
+                await _scale(s, 2)
+                await h1.run("swarmlet", "node", "update", "--availability", "active", "h2")
+            await eventually(partial(_said, s), until=lambda text: "asked 100" in text)
+            await trio.sleep(1.0)  # whoever is refused late would be so now
+            nursery.cancel_scope.cancel()
+        for client in clients:
+            client.door.close()
+            print(f"{client.answered} requests answered at port {client.port}, {colour} updates")
+            assert not client.failures, (
+                f"{len(client.failures)} of {client.answered}: {client.failures}"
+            )
+        said = await _said(s)
+        assert "lost" not in said, said
+
+
+async def test_a_long_answer_ends_before_its_server_is_stopped() -> None:
+    async with swarm(1, 1) as s:
+        patient = ("--publish", "8080:80", "--drain-connections", "1m")
+        there = ("--mount", "source=told,target=/told", "--constraint", "node.hostname==h2")
+        await s.create("web", *patient, *there, command=("sh", "-c", SLOW))
+        url = f"http://{s.first.address}:8080/cgi-bin/long"
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_scale_soon, s)
+            answer = await s.lab.client("curl", "--silent", "--show-error", url)
+        assert answer.stdout == "whole\n"
+        await eventually(lambda: s.running("web"), until=lambda tasks: not tasks)
+
+
+async def _scale_soon(s: Swarm) -> None:
+    await eventually((s.hosts[1].state_dir / "volumes/told/_data/begun").exists)
+    await _scale(s, 0)
+
+
+async def test_a_port_that_nothing_listens_on_is_named() -> None:
+    async with swarm(1, 0) as s:
+        await s.create("web", "--publish", "8080:80", "--publish", "8081:81")
+        await s.ask_until(s.first, {(await s.running("web"))[0]["ID"][:12]})
+        told = await eventually(
+            lambda: s.tasks("web"), until=lambda tasks: "port" in tasks[0]["Status"]["Message"]
+        )
+        assert told[0]["Status"]["Message"] == "started; nothing listens on port 81"
+        assert told[0]["Status"]["State"] == "running"
+        listed = (await s.first.run("swarmlet", "service", "ps", "web")).stdout
+        assert "nothing listens on port 81" in listed
+
+
+async def _said(s: Swarm) -> str:
+    """By who asks from within."""
+    return (await s.first.run("swarmlet", "service", "logs", "--raw", "ask")).stdout
+
+
+async def _door_of(s: Swarm, service: str) -> Door:
+    """Connections from within the first task of *service*, which is on h1."""
+    (task,) = await s.running(service)
+    return Door(str(s.first.outside(f"{s.first.run_dir}/netns/{task['ID']}")))
+
+
+async def _virtual_ip(s: Swarm, service: str) -> Place:
+    (found,) = json.loads((await s.first.run("swarmlet", "service", "inspect", service)).stdout)
+    (address,) = {entry["Addr"].partition("/")[0] for entry in found["Endpoint"]["VirtualIPs"]}
+    return Place(service, address)
+
+
+async def _scale(s: Swarm, replicas: int) -> None:
+    await s.first.run("swarmlet", "service", "scale", f"web={replicas}")

@@ -1,0 +1,110 @@
+"""Containers that people run by hand are on the swarm's networks as tasks are."""
+
+from __future__ import annotations
+
+import json
+from ipaddress import ip_address, ip_network
+
+import pytest
+
+from tests.lab import Host, eventually
+from tests.swarm.cluster import SERVE_NAME, swarm
+
+pytestmark = pytest.mark.level5
+
+
+async def fetch(host: Host, container: str, url: str) -> str:
+    """What *container* on *host* gets from *url*."""
+    words = ["docker", "exec", container, "wget", "-q", "-O", "-", f"http://{url}/"]
+    return (await host.run(*words)).stdout.strip()
+
+
+async def address_of(host: Host, container: str, network: str) -> str:
+    answer = await host.run("docker", "inspect", container)
+    networks = json.loads(answer.stdout)[0]["NetworkSettings"]["Networks"]
+    address: str = networks[network]["IPAddress"]
+    return address
+
+
+async def test_containers_on_managers_and_workers_find_each_other_and_services() -> None:
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        await s.load_busybox(h2)
+        subnets = ["--subnet", "10.130.0.0/29", "--subnet", "10.128.0.0/24"]
+        dual = ["--ipv6", "--attachable", *subnets, "shop"]
+        # By our own command: Docker's client sends several subnets in a random order.
+        await h1.run("swarmlet", "network", "create", "-d", "overlay", *dual)
+        await h1.run("swarmlet", "network", "create", "-d", "overlay", "closed")
+        named = "--hostname", "{{.Service.Name}}-{{.Task.Slot}}"
+        await s.create("web", "--network", "shop", "--update-monitor", "1s", *named)
+        run = ["run", "-d", "--hostname", "db", "--network", "shop", "--network-alias", "store"]
+        await h2.run("docker", *run, "--name", "db", "busybox", *SERVE_NAME)
+        await h1.run("swarmlet", "run", "-d", "--name", "one", "busybox", "sleep", "1000")
+        refused = await h1.run("docker", "network", "connect", "closed", "one", check=False)
+        assert "not manually attachable" in refused.stderr
+        await h1.run("docker", "network", "connect", "--ip", "10.128.0.77", "shop", "one")
+        assert await address_of(h1, "one", "shop") == "10.128.0.77"
+        assert ip_address(await address_of(h2, "db", "shop")) in ip_network("10.130.0.0/29")
+        shown = json.loads((await h1.run("docker", "network", "inspect", "shop")).stdout)[0]
+        assert [c["Subnet"] for c in shown["IPAM"]["Config"]][:2] == subnets[1::2]
+        assert "10.128.0.77/24" in [c["IPv4Address"] for c in shown["Containers"].values()]
+        # Both ways, by name and alias, and to a service's virtual address.
+        assert await fetch(h1, "one", "db") == await fetch(h1, "one", "store") == "db"
+        assert await fetch(h2, "db", "web") == await fetch(h2, "db", "web-1") == "web-1"
+        await h2.run("docker", "exec", "db", "ping", "-c", "1", "one")
+        service = json.loads((await h1.run("docker", "service", "inspect", "web")).stdout)[0]
+        virtual = [v["Addr"].partition("/")[0] for v in service["Endpoint"]["VirtualIPs"]]
+        assert [":" in address for address in virtual] == [True, False]
+        for address in virtual:
+            await h2.run("docker", "exec", "db", "ping", "-c", "1", address)
+        taken = ["run", "--rm", "--network", "shop", "--ip", "10.128.0.77", "busybox", "true"]
+        assert "taken" in (await h2.run("docker", *taken, check=False)).stderr
+        in_use = await h1.run("docker", "network", "rm", "shop", check=False)
+        assert "in use by service web" in in_use.stderr
+
+        # Encrypted; tests/overlay/test_tunnel.py looks at what leaves the hosts.
+        await h1.run("docker", "network", "create", "-d", "overlay", "-o", "encrypted", "vault")
+        quiet = ["--mode", "global", "--network", "vault", "--update-monitor", "1s"]
+        await s.create("private", *quiet)
+        name = (await h1.run("docker", "ps", "-qf", "name=private")).stdout.strip()
+        for task in await s.running("private"):
+            addresses = [n["Addresses"][0] for n in task["NetworksAttachments"]]
+            await h1.run("docker", "exec", name, "ping", "-c", "1", addresses[0].split("/")[0])
+
+        # Each hop is named where it ends.
+        assert "all work" in (await h1.run("swarmlet", "net", "check")).stderr
+        assert "all work" in (await h2.run("swarmlet", "net", "check", "shop")).stderr
+        closed = "add table inet t; add chain inet t i { type filter hook input priority 0; };"
+        await h2.run("nft", f"{closed} add rule inet t i udp dport 4789 drop")
+        found = await h1.run("swarmlet", "net", "check", "shop", check=False)
+        assert found.code == 1
+        assert "open UDP 4789" in found.stdout
+        await h2.run("nft", "delete table inet t")
+        exposed = (await h1.run("swarmlet", "net", "exposed")).stdout
+        assert "4789/udp" in exposed
+        assert "encrypted networks" in exposed
+
+        # A host that restarts with no manager in reach has its containers where they were.
+        await h2.run("docker", "update", "--restart", "always", "db")
+        before = await address_of(h2, "db", "shop")
+        await s.lab.partition([h1], [h2])
+        await h2.reboot()
+        await h2.start_daemon()
+        await eventually(
+            lambda: h2.run("docker", "inspect", "--format", "{{.State.Running}}", "db"),
+            until=lambda said: "true" in said.stdout,
+        )
+        assert await address_of(h2, "db", "shop") == before
+        await s.lab.mend()
+        await eventually(
+            lambda: h1.run("docker", "exec", "one", "ping", "-c", "1", "db", check=False),
+            until=lambda said: said.code == 0,
+        )
+
+        # What ends gives its name and address back, and lets the network go.
+        await h1.run("docker", "network", "disconnect", "shop", "one")
+        await h1.run("docker", "service", "rm", "web")
+        active = await h1.run("docker", "network", "rm", "shop", check=False)
+        assert "active endpoints (db on h2)" in active.stderr
+        await h2.run("docker", "rm", "-f", "db")
+        await h1.run("docker", "network", "rm", "shop")

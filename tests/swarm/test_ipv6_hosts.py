@@ -1,0 +1,58 @@
+"""Hosts with IPv6 alone become a swarm, with networks and published ports."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from tests.lab import Lab, eventually
+from tests.swarm.cluster import SERVE_NAME, Swarm
+
+pytestmark = pytest.mark.level5
+
+#: curl's exit code.
+REFUSED = 7
+#: The host's own network has no address of IPv4 any more.
+ONLY_IPV6 = """
+for each in all eth0; do echo 0 > /proc/sys/net/ipv6/conf/$each/disable_ipv6; done
+ip -4 address flush dev eth0
+ip -6 address add {address}/64 dev eth0 nodad
+"""
+
+
+async def test_hosts_with_ipv6_alone_are_a_swarm() -> None:
+    async with Lab(2) as lab:
+        h1, h2 = lab.hosts
+        for number, host in enumerate(lab.hosts, 1):
+            await host.run("sh", "-ec", ONLY_IPV6.format(address=f"fd77::{number}"))
+            await host.start_daemon("--listen=0.0.0.0:7947", "--advertise=")
+            await host.wait_ready()
+        await lab.narrow(h2, 1400)
+        story = Swarm(lab)
+        assert "[fd77::1]:7947" in (await h1.run("swarmlet", "init")).stdout
+        await h2.run("swarmlet", "join", "--token", await story.token("worker"), "[fd77::1]:7947")
+        await story.load_busybox()
+        await h1.run("swarmlet", "network", "create", "--ipv6", "shop")
+        options = ["--mode", "global", "--network", "shop", "--publish", "8080:80"]
+        options += ["--publish", "[fd77::2]:8081:80"]
+        await story.create("web", *options, "--update-monitor", "1s")
+        for address in ("fd77::1", "fd77::2"):
+            ask = partial(h1.run, "curl", "-sS", f"http://[{address}]:8080/", check=False)
+            await eventually(ask, until=lambda said: said.code == 0)
+        ask = partial(h2.run, "curl", "-sSm", "5", check=False)
+        assert (await h1.run("curl", "-sS", "http://[fd77::2]:8081/")).stdout
+        for address in ("[fd77::1]", "[::1]", "127.0.0.1"):
+            assert (await ask(f"http://{address}:8081/")).code == REFUSED, address
+
+        # What a task asks of another host is not for the port of that number on its own.
+        await story.load_busybox(h2)
+        for host in (h1, h2):
+            run = ("run", "-d", "-p", "8082:80", "--hostname", host.name, "busybox", *SERVE_NAME)
+            await host.run("swarmlet", *run)
+        words = ("swarmlet", "exec", "web.h1", "wget", "-qO-", "http://[fd77::2]:8082/")
+        said = await eventually(partial(h1.run, *words, check=False), until=lambda s: s.code == 0)
+        assert said.stdout.strip() == "h2"
+        await story.wait_mtu("web", 1400 - 70)  # less VXLAN and the headers of IPv6
+        checked = await h1.run("swarmlet", "net", "check")
+        assert checked.stderr.count("all work") == 2, checked

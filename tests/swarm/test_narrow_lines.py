@@ -1,0 +1,33 @@
+"""A line between two hosts that is narrower than their interfaces, and does not say so."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.swarm.cluster import swarm
+
+pytestmark = pytest.mark.level5
+
+VXLAN_BYTES = 50
+
+
+async def test_networks_fit_the_narrowest_line_while_it_is_there() -> None:
+    async with swarm(workers=1) as story:
+        h1, h2 = story.hosts
+        await h1.run("swarmlet", "network", "create", "shop")
+        await story.create("web", "--mode", "global", "--network", "shop", "--update-monitor", "1s")
+        await story.wait_mtu("web", 1500 - VXLAN_BYTES)
+
+        h3 = await story.lab.add_host()
+        await story.lab.narrow(h3, 1372)
+        await h3.start_daemon()
+        await h3.wait_ready()
+        await story.join(h3, "worker")
+        await story.wait_running("web", 3)
+        await story.wait_mtu("web", 1372 - VXLAN_BYTES)
+        checked = await h1.run("swarmlet", "net", "check", "shop")
+        assert checked.stderr.count("all work") == 3, checked
+
+        await h3.run("swarmlet", "leave")
+        await h1.run("swarmlet", "node", "rm", "--force", "h3")
+        await story.wait_mtu("web", 1500 - VXLAN_BYTES, h1, h2)

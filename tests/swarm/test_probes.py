@@ -1,0 +1,113 @@
+"""The start check and the ready check of a task's containers, by flags and as probes of a pod."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+import trio
+
+from tests.lab import eventually
+from tests.swarm.cluster import Swarm, swarm
+
+pytestmark = pytest.mark.level5
+
+#: Its liveness probe would end it at once, if it were asked before the startup probe has passed.
+POD = """
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec:
+  terminationGracePeriodSeconds: 0
+  containers:
+  - name: web
+    image: busybox
+    command: [httpd, -f]
+    startupProbe: {exec: {command: [ls, /started]}, periodSeconds: 1, failureThreshold: 300}
+    livenessProbe: {exec: {command: [ls, /started]}, periodSeconds: 1, failureThreshold: 1,
+                    timeoutSeconds: 30}
+    readinessProbe: {httpGet: {path: /ready, port: 80}, periodSeconds: 1, failureThreshold: 1}
+    volumeMounts: [{name: about, mountPath: /about}]
+  - name: side
+    image: busybox
+    command: [sleep, "1000"]
+    readinessProbe: {exec: {command: [test, "!", -e, /busy]}, periodSeconds: 1, failureThreshold: 1}
+  volumes:
+  - {name: about, downwardAPI: {items: [{path: node, fieldRef: {fieldPath: spec.nodeName}}]}}
+---
+kind: Service
+metadata: {name: web}
+spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, nodePort: 8080}]}
+---
+kind: Pod
+metadata: {name: stuck}
+spec:
+  restartPolicy: Never
+  terminationGracePeriodSeconds: 0
+  containers:
+  - name: stuck
+    image: busybox
+    command: [sleep, "1000"]
+    startupProbe: {tcpSocket: {port: 80}, periodSeconds: 1, failureThreshold: 1}
+---
+kind: Pod
+metadata: {name: beside}
+spec:
+  terminationGracePeriodSeconds: 0
+  containers:
+  - {name: main, image: busybox, command: [sleep, "1000"]}
+  - name: side
+    image: busybox
+    command: [sleep, "1000"]
+    startupProbe: {grpc: {port: 80}, periodSeconds: 1, failureThreshold: 1}
+"""
+
+
+async def status(s: Swarm, service: str, **wanted: str) -> dict[str, Any]:
+    """Of its first task, once its fields have these words in them."""
+
+    def fits(tasks: list[dict[str, Any]]) -> bool:
+        return bool(tasks) and all(v in tasks[0]["Status"].get(k, "") for k, v in wanted.items())
+
+    found: dict[str, Any] = (await eventually(partial(s.tasks, service), until=fits))[0]["Status"]
+    return found
+
+
+async def test_a_pod_gets_connections_while_it_is_ready() -> None:
+    async with swarm(workers=0) as s:
+        h1 = s.first
+        inside = partial(h1.run, "swarmlet", "exec")
+
+        async def answers() -> bool:
+            url = f"http://{h1.address}:8080/about/node"
+            return (await s.lab.client("curl", "-sm", "1", url, check=False)).stdout == "h1"
+
+        await h1.run("swarmlet", "apply", "--detach", "-f", "-", stdin=POD)
+        await status(s, "default_stuck", State="failed", Err="start check has not passed")
+        await status(s, "default_beside", Err="side: unhealthy: its start check has not passed")
+        await h1.run("swarmlet", "service", "rm", "default_beside")
+        first = await status(s, "default_web", State="starting", Message="not ready yet")
+        await trio.sleep(1)
+        await inside("default_web.1", "touch", "/started")
+        await status(s, "default_web", State="starting", Err="not ready: HTTP/1.1 404")
+        assert not await answers()
+
+        await inside("default_web.1", "touch", "/ready")
+        await eventually(answers, until=bool)
+        await inside("default_web.1.side", "touch", "/busy")
+        await status(s, "default_web", Err="container side: not ready: exit code 1")
+        await eventually(answers, until=lambda answered: not answered)
+        await inside("default_web.1.side", "rm", "/busy")
+        await eventually(answers, until=bool)
+        last = await status(s, "default_web", State="running")
+        assert last["ContainerStatus"] == first["ContainerStatus"], "it was never stopped"
+
+        exported = await h1.run("swarmlet", "export", "--as", "kubernetes", "default")
+        assert exported.stderr == ""
+        again = await h1.run("swarmlet", "apply", "--detach", "-f", "-", stdin=exported.stdout)
+        assert again.stdout.startswith("Nothing has changed")
+
+        await s.create("plain", "--detach", "--ready-cmd", "ls /ready", "--ready-interval", "100ms")
+        await status(s, "plain", State="starting", Err="not ready: ls: /ready: No such file")
+        await h1.run("swarmlet", "service", "update", "--detach", "--ready-cmd", "", "plain")
+        await s.wait_running("plain", 1)

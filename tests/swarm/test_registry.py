@@ -1,0 +1,129 @@
+"""Each node is the swarm's registry: what any client pushes to one, every node runs."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.lab import Lab, eventually
+from tests.swarm.cluster import Swarm
+
+pytestmark = pytest.mark.level5
+
+PLAIN = "--dest-tls-verify=false"
+
+
+async def test_what_is_pushed_to_one_node_runs_on_each() -> None:
+    async with Lab(3) as lab:
+        s = Swarm(lab)
+        h1, h2, h3 = lab.hosts
+        for host in lab.hosts:
+            await host.start_daemon()
+            await host.wait_ready()
+        # A node alone is a registry, too, and what it was given there stays known.
+        await s.load_busybox()
+        await h1.run("docker", "tag", "busybox", "localhost:5000/early:1")
+        await h1.run("docker", "push", "localhost:5000/early:1")
+        await h1.run("swarmlet", "init")
+        await s.join(h2, "worker")
+        await s.join(h3, "worker")
+
+        # Docker's client on a manager, skopeo on a worker.
+        await h1.run("docker", "tag", "busybox", "localhost:5000/shop:2")
+        pushed = await h1.run("docker", "push", "localhost:5000/shop:2")
+        assert "2: digest: sha256:" in pushed.stdout
+        archive = str(Path(lab.folder) / "busybox.oci")
+        await h1.run("swarmlet", "image", "save", "-o", archive, "busybox")
+        source, target = f"docker-archive:{archive}", "docker://localhost:5000/plant/tool:1"
+        await h2.run("skopeo", "copy", PLAIN, source, target)
+
+        for host in (h1, h2, h3):
+            for name in ("shop:2", "plant/tool:1"):
+                done = await host.run(
+                    "swarmlet", "run", "--rm", f"localhost:5000/{name}", "echo", host.name
+                )
+                assert done.stdout == f"{host.name}\n"
+
+        # Images of one machine each become one for all.
+        both, env = "localhost:5000/both:1", ("env", f"DOCKER_CONFIG={lab.folder}/docker")
+        create = (*env, "swarmlet", "manifest", "create", both)
+        await h1.run(*create, "localhost:5000/shop:2", "localhost:5000/plant/tool:1")
+        system = ("--os-version", "6.1", "--os-features", "a,b")
+        arm = ("--arch", "arm64", *system, both, "localhost:5000/plant/tool:1")
+        await h1.run(*env, "swarmlet", "manifest", "annotate", *arm)
+        await h1.run(*env, "swarmlet", "manifest", "push", "--purge", both)
+        for client in (("swarmlet",), ("docker",)):
+            words = ("manifest", "inspect", "--insecure", both)
+            listed = json.loads((await h2.run(*env, *client, *words)).stdout)["manifests"]
+            first, second = (one["platform"] for one in listed)
+            assert (first["architecture"], second["architecture"]) == ("arm64", "amd64")
+            assert (first["os.version"], first["os.features"]) == ("6.1", ["a", "b"])
+
+        # A container that publishes the registry's port gets it, for as long as it runs.
+        page = "mkdir /w; echo mine > /w/index.html; exec httpd -f -h /w"
+        run = ("swarmlet", "run", "-d", "--name", "flask", "-p", "5000:80", "busybox")
+        await h1.run(*run, "sh", "-c", page)
+        port = ("curl", "-s", "-m", "5", "localhost:5000")
+        await eventually(lambda: h1.run(*port, check=False), until=lambda r: r.stdout == "mine\n")
+        await h1.run("swarmlet", "rm", "-f", "flask")
+        tag_list = ("curl", "-s", "-m", "5", "localhost:5000/v2/shop/tags/list")
+        await eventually(lambda: h1.run(*tag_list), until=lambda r: '"tags": ["2"]' in r.stdout)
+
+        # What another program on h3 asks for comes through h3, from the node that has it.
+        await h3.run("skopeo", "inspect", "--tls-verify=false", "docker://localhost:5000/early:1")
+        copied = f"dir:{lab.folder}/copied"
+        await h3.run(
+            "skopeo", "copy", "--src-tls-verify=false", "docker://localhost:5000/shop:2", copied
+        )
+        tags = await h3.run(
+            "skopeo", "list-tags", "--tls-verify=false", "docker://localhost:5000/shop"
+        )
+        assert json.loads(tags.stdout)["Tags"] == ["2"]
+
+        # A worker cannot change what a manager's tag means: services run that.
+        refused = await h2.run(
+            "skopeo", "copy", PLAIN, source, "docker://localhost:5000/shop:2", check=False
+        )
+        assert "pushed on a manager" in refused.stderr
+
+        await h1.run(
+            "swarmlet", "service", "create", "--name", "tool", "--mode", "global",
+            "localhost:5000/plant/tool:1", "sleep", "1000",
+        )  # fmt: skip
+        assert len(await s.running("tool")) == 3
+
+        await h1.run("skopeo", "delete", "--tls-verify=false", "docker://localhost:5000/shop:2")
+
+        async def is_gone() -> bool:
+            answer = await h2.run(
+                "skopeo",
+                "inspect",
+                "--tls-verify=false",
+                "docker://localhost:5000/shop:2",
+                check=False,
+            )
+            return answer.code != 0
+
+        await eventually(is_gone)
+
+
+async def test_daemon_does_without_a_port_that_another_program_has() -> None:
+    async with Lab(1) as lab:
+        (host,) = lab.hosts
+        other = await host.popen("python3", "-m", "http.server", "--bind", "127.0.0.1", "5000")
+        await host.run(
+            "bash", "-c", "until (: </dev/tcp/127.0.0.1/5000) 2>/dev/null; do sleep 0.1; done"
+        )
+        await host.start_daemon()
+        await host.wait_ready()
+        told = (await host.run("swarmlet", "info")).stdout
+        assert "localhost:5000 is not served" in told
+        assert "registry-port" in told
+        await other.kill()
+
+        async def is_served() -> bool:
+            return "not served" not in (await host.run("swarmlet", "info")).stdout
+
+        await eventually(is_served)

@@ -1,0 +1,64 @@
+"""Hosts whose cards do not have the addresses that others know them by, as in a cloud."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab import Host, Lab
+from tests.swarm.cluster import Swarm
+
+pytestmark = pytest.mark.level5
+
+#: Of the internet, and of no host there.
+PUBLIC = {"h1": "192.88.99.1", "h2": "192.88.99.2"}
+#: The rules of a host for another one: it sends to its public address only, and hears from it.
+TRANSLATE = """
+table netdev cloud {{
+  chain in {{
+    type filter hook ingress device eth0 priority 0
+    ip saddr {card} ip saddr set {public}
+  }}
+  chain out {{
+    type filter hook egress device eth0 priority 0
+    ip daddr {public} ip daddr set {card}
+  }}
+}}
+"""
+
+
+async def see_only_public_address(host: Host, other: Host) -> None:
+    public = PUBLIC[other.name]
+    await host.run("ip", "route", "add", "default", "via", other.address, "dev", "eth0")
+    rules = TRANSLATE.format(card=other.address, public=public)
+    await host.run("nft", "-f", "-", stdin=rules)
+
+
+async def test_a_swarm_of_hosts_with_translated_addresses() -> None:
+    async with Lab(2) as lab:
+        s, (h1, h2) = Swarm(lab), lab.hosts
+        await see_only_public_address(h1, h2)
+        await see_only_public_address(h2, h1)
+        for host in lab.hosts:
+            await host.start_daemon()
+            await host.wait_ready()
+        refused = await h1.run("swarmlet", "init", "--advertise-addr", "10.1.2.3", check=False)
+        assert "10.1.2.3 is not an address of this host" in refused.stderr
+        await h1.run("swarmlet", "init", "--advertise-addr", PUBLIC["h1"])
+        join = ("join", "--advertise-addr", PUBLIC["h2"], "--token", await s.token("worker"))
+        await h2.run("swarmlet", *join, f"{PUBLIC['h1']}:7947")
+        await s.load_busybox()
+        nodes = await s.nodes()
+        assert {name: node["Status"]["Addr"] for name, node in nodes.items()} == PUBLIC
+
+        await h1.run("swarmlet", "network", "create", "-d", "overlay", "shop")
+        await s.create("web", "--network", "shop", "--replicas", "2", "--publish", "8080:80")
+        assert await s.hosts_of("web") == ["h1", "h2"]
+        addresses = await h1.run("swarmlet", "exec", "web.1", "nslookup", "tasks.web")
+        found = {line.split()[-1] for line in addresses.stdout.splitlines() if "10.128" in line}
+        for address in found:
+            await h1.run("swarmlet", "exec", "web.1", "ping", "-c", "1", "-W", "5", address)
+        assert len(found) == 2
+        names = {
+            (await h1.run("curl", "-s", "-m", "5", "localhost:8080")).stdout for _ in range(20)
+        }
+        assert len(names) == 2, "one answer comes from the other host"

@@ -1,0 +1,41 @@
+"""Where a reader of a log goes on after a break."""
+
+from __future__ import annotations
+
+from swarmlet.docker.multiplexing import (
+    KEPT_BYTES,
+    STDERR,
+    STDOUT,
+    LogPlace,
+    encode_frame,
+    encode_frames,
+)
+
+
+def read(place: LogPlace, *times: str) -> str:
+    """Return which of the lines are new, as their numbers."""
+    return "".join(str(n) for n, at in enumerate(times) if place.is_new(at))
+
+
+def test_no_line_is_lost_or_told_twice_where_some_share_a_time() -> None:
+    place = LogPlace()
+    assert read(place, "1", "2", "2") == "012"
+    place.resume()
+    assert read(place, "1", "2", "2", "2", "3") == "34"
+    place.resume()
+    assert read(place, "3") == ""
+    place.resume()
+    assert read(place, "3", "3", "4") == "12"
+
+
+def test_lines_of_several_tasks_may_come_a_little_late() -> None:
+    place = LogPlace()
+    assert read(place, "2", "1", "3") == "012"
+    place.resume()
+    assert read(place, "1", "2", "3", "3", "2") == "34"
+
+
+def test_frames_of_many_lines_are_those_of_each() -> None:
+    lines = [b"", b"a\n", bytes(KEPT_BYTES), b"b\n", bytes(70_000)]
+    for stream in (STDOUT, STDERR):
+        assert encode_frames(stream, lines) == b"".join(encode_frame(stream, x) for x in lines)
