@@ -46,8 +46,11 @@ def end_flows(
         found = attributes(body[_NFGENMSG.size :])
         flow = _flow(found)
         if flow and is_over(flow):
-            parts = [nested(CTA_TUPLE_ORIG, found[CTA_TUPLE_ORIG])]
-            if CTA_ID in found:  # not a later flow with the same ports
+            # By the reply's addresses, which name the backend. The client may have used its port
+            # again since the dump, and the new flow often has the old one's id: the kernel makes
+            # that from the entry's place in memory and the client's side.
+            parts = [nested(CTA_TUPLE_REPLY, found[CTA_TUPLE_REPLY])]
+            if CTA_ID in found:
                 parts.append(attribute(CTA_ID, found[CTA_ID]))
             requests.append(Message(CT_DELETE, 0, head + b"".join(parts)))
     errors = [error for error in sock.execute(requests) if error]
