@@ -3,6 +3,9 @@
 A connection takes the next number of a counter in the kernel (`numgen inc`), and the number
 says the backend. A backend of weight two has two numbers. The kernel remembers the choice
 for the life of the connection.
+
+A packet that is in a chain while the chain gets new rules goes on with the old ones, but finds
+their maps empty. So a rule with a map is followed by one that needs none.
 """
 
 from __future__ import annotations
@@ -43,6 +46,11 @@ def spread(backends: Sequence[Backend]) -> list[Backend]:
         for turn in range(backend.weight)
     ]
     return [backends[index] for _, index in sorted(turns)]
+
+
+def translations(backends: Sequence[Backend]) -> tuple[str, ...]:
+    """Return translation(), and where that has a map, the statement for a packet that misses it."""
+    return tuple(dict.fromkeys((translation(backends), translation(backends[:1]))))
 
 
 def translation(backends: Sequence[Backend]) -> str:

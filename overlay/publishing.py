@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from ipaddress import ip_network
 
-from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT, Backend, translation
+from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT, Backend, translations
 from overlay.naming import short_digest
 from overlay.topology import (
     HostPort,
@@ -60,21 +60,22 @@ class PortRange:
         return f"{name}-{short_digest(self.match)}" if self.match else name
 
     @property
-    def rule(self) -> str:
+    def rules(self) -> tuple[str, ...]:
         """What sends a connection to a backend. There is one."""
-        return f"meta l4proto {self.protocol} {self._translation}"
+        return tuple(f"meta l4proto {self.protocol} {one}" for one in self._translations)
 
     @property
-    def _translation(self) -> str:
+    def _translations(self) -> tuple[str, ...]:
         if self.first == self.last:
-            return translation(self.backends)
-        to_address = translation([replace(backend, port=None) for backend in self.backends])
+            return translations(self.backends)
+        to_address = translations([replace(backend, port=None) for backend in self.backends])
         (target,) = {backend.port for backend in self.backends}
         if target == self.first:
             return to_address  # the port stays as it is
         assert target is not None
         pairs = (f"{n} : {target + n - self.first}" for n in range(self.first, self.last + 1))
-        return f"{to_address} : th dport map {{ {', '.join(pairs)} }}"
+        # Without the map the port is not known. The client sends again; refused, it would give up.
+        return f"{to_address[0]} : th dport map {{ {', '.join(pairs)} }}", "drop"
 
     def goes_on_with(self, other: PortRange) -> bool:
         """Whether *other* is the next port, and leads to the next port of the same backends."""

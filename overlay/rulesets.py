@@ -1,8 +1,8 @@
 """The nft tables: one in the host's namespace, one in each sandbox. Pure.
 
 A table changes in one transaction, so a packet meets the old rules or the new ones, never
-half of each. Every value in a rule is an address, a number, or a name
-that topology.py has checked: nothing here needs quoting.
+half of each; but the old ones' maps are empty by then (balancing.py). Every value in a rule is an
+address, a number, or a name that topology.py has checked: nothing here needs quoting.
 
 Chains with a hook see every packet, so what most packets fail at is asked first, and cheaply: one
 field of a header before a look-up in a set, the route or the connection.
@@ -32,7 +32,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from overlay.balancing import translation
+from overlay.balancing import translations
 from overlay.naming import DETOURS, MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import PortRange, kept_by_programs, live_backends, port_ranges
 from overlay.tables import Chain
@@ -68,7 +68,7 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
     kept = tuple(f"{match} return" for match in kept_by_programs(topology))
     return (
         _REFUSE,
-        *(Chain(port.chain, (port.rule,)) for port in ports if port.backends),
+        *(Chain(port.chain, port.rules) for port in ports if port.backends),
         Chain(
             "published",
             (
@@ -78,6 +78,7 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
                     if port.match and port.backends
                 ),
                 *_port_maps(open_ports),
+                *_missed(port for port, _ in open_ports),
             ),
         ),
         Chain(
@@ -259,13 +260,15 @@ def virtual_chains(topology: Topology) -> dict[NetworkId, dict[IPAddress, Chain 
     for vip in sorted(topology.virtual_ips, key=lambda vip: int(vip.address)):
         backends = live_backends(topology, vip.network, vip.backends, port=None)
         rules = [
-            f"{protocol.value} dport {port} "
-            + translation(live_backends(topology, vip.network, vip.backends, port=target))
+            f"{protocol.value} dport {port} {statement}"
             for protocol, port, target in vip.translated
             if backends
+            for statement in translations(
+                live_backends(topology, vip.network, vip.backends, port=target)
+            )
         ]
         chains[vip.network][vip.address] = (
-            Chain(_chain_of(vip.address), (*rules, translation(backends))) if backends else None
+            Chain(_chain_of(vip.address), (*rules, *translations(backends))) if backends else None
         )
     return chains
 
@@ -487,6 +490,18 @@ def _port_maps(verdicts: Iterable[tuple[PortRange, str]]) -> tuple[str, ...]:
         if not port.match:
             elements.setdefault(port.protocol, []).append(f"{port.numbers} : {verdict}")
     return tuple(f"{name} dport vmap {{ {', '.join(some)} }}" for name, some in elements.items())
+
+
+def _missed(ports: Iterable[PortRange]) -> tuple[str, ...]:
+    """Return the rules for a packet that finds _port_maps() empty, as another port comes or goes.
+
+    Sets are not emptied. Its client sends it again, where the host would have refused it.
+    """
+    numbers: dict[str, list[str]] = {}
+    for port in ports:
+        if not port.match:
+            numbers.setdefault(port.protocol, []).append(port.numbers)
+    return tuple(f"{name} dport {{ {', '.join(some)} }} drop" for name, some in numbers.items())
 
 
 _CLAMP = "tcp flags & (syn | rst) == syn tcp option maxseg size set"

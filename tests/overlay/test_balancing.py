@@ -81,8 +81,12 @@ def test_a_local_backend_has_two_shares_of_a_published_port() -> None:
     assert chains["tcp-8080"] == (
         "meta l4proto tcp dnat ip to numgen inc mod 4 map "
         "{ 0 : 10.0.0.10 . 80, 1 : 10.0.0.11 . 80, 2 : 10.0.0.12 . 80, 3 : 10.0.0.10 . 80 }",
+        "meta l4proto tcp dnat ip to 10.0.0.10:80",
     )
-    assert chains["published"] == ("tcp dport vmap { 8080 : goto tcp-8080 }",)
+    assert chains["published"] == (
+        "tcp dport vmap { 8080 : goto tcp-8080 }",
+        "tcp dport { 8080 } drop",
+    )
 
 
 def test_backends_on_a_host_thought_dead_leave_and_come_back() -> None:
@@ -119,7 +123,7 @@ def test_restricted_ports_have_rules_of_their_own_before_the_map() -> None:
             ),
         )
     )
-    second, first, last = chains["published"]
+    second, first, last, _ = chains["published"]
     assert first.startswith("ip daddr 192.168.1.0/24 tcp dport 8080 goto tcp-8080-")
     assert second.startswith('iifname "eth1" tcp dport 90 goto tcp-90-')
     assert last.startswith("tcp dport vmap")
@@ -248,14 +252,14 @@ def test_a_range_of_ports_is_one_rule() -> None:
     )
     chains = rules(replace(cluster(), host_ports=ports))
     assert chains["udp-10000-20000"] == ("meta l4proto udp dnat ip to 172.30.0.10",)
-    assert "udp dport vmap { 10000-20000 : goto udp-10000-20000" in chains["published"][-1]
+    assert "udp dport vmap { 10000-20000 : goto udp-10000-20000" in chains["published"][0]
     assert sum(len(found) for found in chains.values()) < 40
 
 
 def test_a_range_that_leads_to_other_ports_is_one_rule_with_a_map() -> None:
     ports = tuple(published(port=n, target_port=n + 10) for n in (8080, 8081, 8082))
     chains = rules(replace(cluster(), published_ports=(*ports, published(port=8083))))
-    (rule,) = chains["tcp-8080-8082"]
+    rule, _ = chains["tcp-8080-8082"]
     assert rule.endswith(": th dport map { 8080 : 8090, 8081 : 8091, 8082 : 8092 }")
     assert ". 80 " in chains["tcp-8083"][0]
 

@@ -1,0 +1,102 @@
+"""Packets that are under way in a table at the moment when it changes. Level 4."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from overlay import netns, nftables, tables
+from overlay.naming import Naming
+from overlay.rulesets import common_chains, host_ruleset, virtual_chains
+from overlay.tables import Chain
+from overlay.topology import IPAddress, Protocol, PublishedPort, VirtualIp
+from tests.overlay.clusters import INGRESS, address_on, cluster
+from tests.overlay.lab import run_in, socket_in
+
+pytestmark = pytest.mark.level4
+
+TABLE = "ip swl"
+PORT = 8080
+VIP = address_on(INGRESS, 100)
+#: There and back. A client that sends as fast as it can meets about one change in a hundred.
+CHANGES = 200
+
+
+def behind(count: int) -> tuple[IPAddress, ...]:
+    return tuple(address_on(INGRESS, 10 + number) for number in range(count))
+
+
+def host_with(backends: int, *ports: int) -> tuple[Chain, ...]:
+    published = tuple(
+        PublishedPort(protocol=Protocol.UDP, port=n, target_port=n + 1, backends=behind(backends))
+        for n in ports
+    )
+    return host_ruleset(replace(cluster(), published_ports=published), Naming(), 1450)
+
+
+def sandbox_with(backends: int) -> tuple[Chain, ...]:
+    vip = VirtualIp(network=INGRESS, address=VIP, backends=behind(backends))
+    return common_chains(virtual_chains(replace(cluster(), virtual_ips=(vip,))), [INGRESS])
+
+
+@pytest.fixture
+def space(tmp_path: Path) -> Iterator[Path]:
+    """Only the address that the client asks for is there: what is translated has no route."""
+    path = tmp_path / "swl-nft"
+    netns.run_in_thread(lambda: netns.create(path))
+    try:
+        run_in(path, "sh", "-c", f"ip link set lo up; ip address add {VIP}/32 dev lo")
+        yield path
+    finally:
+        netns.remove(path)
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        pytest.param(host_with(2, PORT), host_with(3, PORT), id="tasks behind a port"),
+        pytest.param(host_with(2, PORT, PORT + 1), host_with(3, PORT, PORT + 1), id="a range"),
+        pytest.param(host_with(2, PORT, 70), host_with(2, PORT, 90), id="the port of a neighbour"),
+        pytest.param(sandbox_with(2), sandbox_with(3), id="tasks behind a virtual IP"),
+    ],
+)
+def test_no_packet_passes_untranslated_while_rules_change(
+    space: Path, one: Sequence[Chain], other: Sequence[Chain]
+) -> None:
+    """A connection would be refused by the host, or go to a virtual IP that nobody has."""
+    nft, done = nftables.open_nft(), threading.Event()
+
+    def change() -> None:
+        for _ in range(CHANGES):
+            for old, new in ((one, other), (other, one)):
+                nft(tables.difference(TABLE, old, new) or "")
+
+    def send(client: socket.socket) -> None:
+        while not done.is_set():
+            with suppress(OSError):
+                client.sendto(b"?", (str(VIP), PORT))
+
+    with (
+        socket_in(space, socket.SOCK_DGRAM) as client,
+        socket_in(space, socket.SOCK_DGRAM) as trap,
+        ThreadPoolExecutor(1) as beside,
+    ):
+        trap.bind((str(VIP), PORT))
+        trap.setblocking(False)
+        netns.run_in_netns(space, partial(nft, tables.whole(TABLE, one)))
+        sending = beside.submit(send, client)
+        try:
+            netns.run_in_netns(space, change)
+        finally:
+            done.set()
+        sending.result()
+        with pytest.raises(BlockingIOError):
+            trap.recv(1)
