@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from overlay.rulesets import RESOLVER_ADDRESS
 from overlay.topology import IPAddress, IPNetwork, NetworkId, Sandbox, SandboxId, Topology
 
 T = TypeVar("T")
@@ -79,7 +80,8 @@ def views(topology: Topology) -> dict[SandboxId, NameView]:
             tuple(
                 _with_aliases(networks[a.network], a.network, sandbox) for a in sandbox.attachments
             ),
-            sandbox.name_servers,
+            # Told to ask itself, the resolver asks the host's.
+            tuple(one for one in sandbox.name_servers if str(one) != RESOLVER_ADDRESS),
         )
         for sandbox in topology.sandboxes
     }

@@ -363,18 +363,18 @@ def hosts_text(config: ContainerConfig, hostname: str, around: Surroundings) -> 
 def _resolv_conf(config: ContainerConfig, around: Surroundings) -> str:
     """`--dns` names the servers to ask; else our resolver is asked, which asks the host's.
 
-    On a network with names both are there: ours first, since only it knows the other containers.
+    On a network with names it is always ours, which asks those of `--dns` for all others.
     """
     return resolv_conf(
         around.host.resolv_conf,
-        resolver=around.resolver if not config.dns or _has_names(config) else "",
+        resolver=around.resolver if not config.dns or has_names(config) else "",
         servers=config.dns,
         search=config.dns_search,
         options=config.dns_options,
     )
 
 
-def _has_names(config: ContainerConfig) -> bool:
+def has_names(config: ContainerConfig) -> bool:
     """Whether the container is on a network where names mean containers."""
     return not config.network.startswith(OF_CONTAINER) and any(
         a.network not in ("bridge", "host", "none") for a in config.attachments

@@ -11,6 +11,8 @@ from swarmlet.quickclass import dataclass
 #: Options of a host (resolv.conf(5)) that would send queries for names without a dot to other
 #: resolvers first, or to none.
 AGAINST_OWN_NAMES = frozenset({"ndots", "rotate", "no-tld-query"})
+#: A container can write to its own as much as it likes.
+RESOLV_CONF_BYTES_MAX = 65536
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +34,19 @@ def _read(path: str) -> str:
         return ""
 
 
+def name_resolver(path: Path, resolver: str) -> None:
+    """Make the resolv.conf of a running container, at *path*, name our *resolver* if it does not.
+
+    In place, since the file is mounted there. Raises OSError.
+    """
+    with path.open("r+", errors="replace") as file:
+        text = file.read(RESOLV_CONF_BYTES_MAX)
+        if resolver not in text.split():
+            file.seek(0)
+            file.write(resolv_conf(text, resolver=resolver, search=(), options=()))
+            file.truncate()
+
+
 def resolv_conf(
     host: str,
     *,
@@ -42,7 +57,8 @@ def resolv_conf(
 ) -> str:
     """Return a container's resolv.conf: what was asked for, and where nothing was *host*'s words.
 
-    *resolver* is the address of our own, which is asked first and knows names without a dot. As in
+    *resolver* is the address of our own, which knows names without a dot. It takes the place of
+    *servers*, and asks those itself: musl would ask all at once, and believe the quickest. As in
     Docker, a search for "." alone is for none.
 
     Raises UnusableTemplate for what would be more than one word of that file.
@@ -60,7 +76,7 @@ def resolv_conf(
             case "search" | "domain":  # resolv.conf(5): the last one counts
                 found["search"] = values
     if resolver:
-        servers = [resolver, *servers]
+        servers = [resolver]
     lines = [f"nameserver {server}" for server in servers or found["nameserver"]]
     domains = [domain for domain in search or found["search"] if domain != "."]
     if domains:

@@ -87,6 +87,7 @@ class LocalSandbox:
     network_in: int = 0  # the most that each interface takes in, in bits a second; 0: no limit
     network_out: int = 0
     aliases: tuple[Alias, ...] = ()  # what it alone calls others
+    name_servers: tuple[IPAddress, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -385,6 +386,7 @@ def _local_sandbox(
         gateway=port,
         bytes_in=sandbox.network_in // 8,
         bytes_out=sandbox.network_out // 8,
+        name_servers=sandbox.name_servers,
         aliases=sandbox.aliases,
     )
 

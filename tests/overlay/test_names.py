@@ -80,6 +80,12 @@ def data(record: dnslib.DNSRecord | None) -> set[str]:
     return {str(answer.rdata) for answer in record.rr}
 
 
+def test_the_resolver_is_not_its_own_upstream() -> None:
+    servers = IPv4Address("127.0.0.11"), IPv4Address("10.9.9.9")
+    both = replace(TOPOLOGY.sandboxes[0], name_servers=servers)
+    assert views(replace(TOPOLOGY, sandboxes=(both,)))[BOTH].servers == servers[1:]
+
+
 def test_an_alias_is_a_name_for_one_sandbox() -> None:
     both, only = TOPOLOGY.sandboxes
     aliases = (

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import json
+import socket
 import time
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
+import trio
+from dnslib import QTYPE, RR, A, DNSRecord
 
 from overlay.sockets import has_sctp
 from overlay.sublinks import knows
@@ -21,6 +25,7 @@ from swarmlet.agent.standalone.records import (
     LocalNetwork,
 )
 from tests.lab import eventually
+from tests.overlay.lab import socket_in
 from tests.standalone.box import Box, box
 
 YARD = LocalNetwork(
@@ -262,3 +267,47 @@ async def test_who_reaches_whom_on_a_host() -> None:
             "mount",
             "unmount",
         ]
+
+
+@pytest.mark.level5
+async def test_the_servers_of_dns_are_asked_for_all_but_containers() -> None:
+    async with box() as b:
+        await b.docker("network", "create", "--subnet", "192.0.2.0/24", "yard")
+        await b.docker("run", "-d", "--name", "db", "--network", "yard", "busybox", *SERVE)
+        server = b.lab.client_address
+        asked: list[str] = []
+
+        async def serve(sock: trio.socket.SocketType) -> None:
+            while True:
+                data, client = await sock.recvfrom(512)
+                question = DNSRecord.parse(data)
+                asked.append(str(question.q.qname))
+                reply = question.reply()
+                if question.q.qtype == QTYPE.A:
+                    reply.add_answer(RR(question.q.qname, rdata=A("198.51.100.7")))
+                await sock.sendto(reply.pack(), client)
+
+        async def check(name: str) -> None:
+            # One server, as musl asks all that are there at once.
+            servers = await b.out("exec", name, "grep", "nameserver", "/etc/resolv.conf")
+            assert servers == "nameserver 127.0.0.11"
+            look_up = "exec", name, "nslookup", "-type=a"
+            assert "198.51.100.7" in await b.out(*look_up, "press.plant.")
+            assert "192.0.2.2" in await b.out(*look_up, "db.")
+
+        lan = Path(f"/proc/{b.lab.network.pid}/ns/net")
+        with trio.socket.from_stdlib_socket(socket_in(lan, socket.SOCK_DGRAM)) as sock:
+            await sock.bind((server, 53))
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(serve, sock)
+                own = "-d", "--dns", server, "--dns-search", "plant"
+                await b.docker("run", *own, "--name", "one", "--network", "yard", "busybox", *SERVE)
+                await check("one")
+                await b.docker("run", *own, "--name", "two", "busybox", *SERVE)
+                text = await b.out("exec", "two", "cat", "/etc/resolv.conf")
+                assert text.splitlines() == [f"nameserver {server}", "search plant"]
+                await b.docker("network", "connect", "yard", "two")
+                await check("two")
+                assert "search plant" in await b.out("exec", "two", "cat", "/etc/resolv.conf")
+                nursery.cancel_scope.cancel()
+        assert set(asked) == {"press.plant."}

@@ -572,6 +572,7 @@ class Engine(Holdings):
         if container.is_up:
             self.sandboxes.show()
             await self.network.wait_attached(record.id)
+            await self.starter.offer_names(record)
 
 
 def _endless(grace: float | None) -> float | None:

@@ -191,6 +191,7 @@ def _sandbox(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> L
         network_in=max(record.config.limits.network_in, 0),
         network_out=max(record.config.limits.network_out, 0),
         aliases=tuple(_aliases(attached)),
+        name_servers=tuple(map(ipaddress.ip_address, record.config.dns)),
     )
 
 

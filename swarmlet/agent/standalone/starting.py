@@ -19,9 +19,9 @@ from posixpath import normpath
 
 import trio
 
-from swarmlet.agent.building import MARK, Surroundings, build, mount_of
+from swarmlet.agent.building import MARK, Surroundings, build, has_names, mount_of
 from swarmlet.agent.errors import BadVolume, UnusableTemplate
-from swarmlet.agent.hostfiles import HostFiles, read_host_files
+from swarmlet.agent.hostfiles import HostFiles, name_resolver, read_host_files
 from swarmlet.agent.network import NetworkFailed
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
@@ -429,6 +429,19 @@ class Starter:
     async def write(self, record: ContainerRecord) -> None:
         """Raises OSError."""
         await trio.to_thread.run_sync(recordfiles.keep, self.place(record), record)
+
+    async def offer_names(self, record: ContainerRecord) -> None:
+        """Lead a running container to the names of a network that it has joined since its start.
+
+        With `--dns` it has asked other servers than ours until now.
+        """
+        if not (record.config.dns and has_names(record.config)):
+            return
+        path = self._runtime_folder / record.id / "resolv.conf"
+        try:
+            await trio.to_thread.run_sync(name_resolver, path, RESOLVER_ADDRESS)
+        except OSError as exc:
+            logger.warning("resolv.conf not changed id=%s reason=%s", record.id, exc)
 
     def log_path(self, record: ContainerRecord) -> Path:
         return self._runtime_folder / record.id / f"{record.id}-json.log"
