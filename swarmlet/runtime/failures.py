@@ -133,6 +133,10 @@ class NoSuchContainer(RuntimeFailure):
     """The supervisor knows no container of that id."""
 
 
+class NoLog(RuntimeFailure):
+    """The container's log driver keeps nothing that can be read here."""
+
+
 class ZygoteLost(RuntimeFailure):
     """The zygote died during the operation, or none can be started."""
 

@@ -34,7 +34,7 @@ import trio
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import apparmor, cgroups, controls, idranges, latejoins
-from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
+from swarmlet.runtime.failures import NoLog, NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
 from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
 from swarmlet.runtime.logrequest import found_address
@@ -428,10 +428,10 @@ class Supervisor:
         record = self.table.find(container_id)
         log = record.state.spec.log
         if not log.has_file:
-            advice = "its output was kept nowhere: choose the driver json-file"
+            advice = "its output was not kept: choose the driver json-file"
             if log.driver == "journald":
                 advice = f"read the journal: journalctl CONTAINER_ID_FULL={container_id}"
-            raise RuntimeFailure(container_id, "the container has no log", advice=advice)
+            raise NoLog(container_id, "the container has no log", advice=advice)
         return read_logs(
             self.table.place_of(container_id).log,
             follow=follow,

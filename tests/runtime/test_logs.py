@@ -583,7 +583,7 @@ async def test_no_log_on_request(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         await supervisor.create("c", lab.spec("yes", log=LogConfig(driver="none")))
         await supervisor.start("c")
-        with pytest.raises(RuntimeFailure, match="has no log; its output was kept nowhere"):
+        with pytest.raises(RuntimeFailure, match="has no log; its output was not kept"):
             await output(supervisor, "c")
         assert not list((lab.state_dir / "containers/c").glob("*-json.log"))
         await supervisor.remove("c", force=True)

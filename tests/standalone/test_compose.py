@@ -36,6 +36,7 @@ services:
     image: busybox
     command: sleep 100000
     healthcheck: {test: "true", interval: 1s}
+    logging: {driver: none}
     stop_grace_period: 1s
 volumes: {data: }
 """
@@ -72,7 +73,7 @@ async def test_a_project_lives_from_up_to_down(tmp_path: Path, program: str) -> 
         assert "(healthy)" in await compose("ps", "web")
         page = ["curl", "--silent", f"http://{b.host.address}:8080/"]
         assert (await b.lab.client(*page)).stdout == "hello\n"
-        assert "started" in await compose("logs", "web")
+        assert "started" in await compose("logs")  # of all, though one has no log
         following = await b.host.popen(*line, "logs", "-f", "web", env=home, stdout=subprocess.PIPE)
         await compose("exec", "-T", "web", "sh", "-c", "echo later > /proc/1/fd/1")
         assert following.outer.stdout is not None

@@ -60,7 +60,7 @@ from swarmlet.images.errors import (
     RegistryUnavailable,
 )
 from swarmlet.manager.errors import ControlError, SpecError, Unavailable, Unclear
-from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, explained
+from swarmlet.runtime.failures import NoLog, NoSuchContainer, RuntimeFailure, ZygoteLost, explained
 from swarmlet.waiting import leaf_of
 
 if TYPE_CHECKING:
@@ -263,6 +263,8 @@ def as_api_error(exc: Exception, request: Request) -> ApiError:
             return ApiError(404, str(exc))
         case ZygoteLost():
             return ApiError(503, str(exc))
+        case NoLog():  # Compose goes on with the other containers at this status
+            return ApiError(501, f"configured logging driver does not support reading: {exc}")
         case RuntimeFailure():
             return ApiError(409, str(exc))
         case OSError():
