@@ -16,7 +16,7 @@ from tests.standalone.box import box
 BUILD = Path(__file__).parents[2] / "build"
 #: By scripts/test: Debian's, and the newest.
 PROGRAMS = [
-    found for name in ("compose", "clients/bin") if (found := find_program(str(BUILD / name), ""))
+    found for name in ("plugins", "clients/bin") if (found := find_program(str(BUILD / name), ""))
 ]
 
 COMPOSE = """
