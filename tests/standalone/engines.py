@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -19,7 +19,9 @@ from tests.runtime.lab import Lab, make_layer
 
 
 @asynccontextmanager
-async def open_engine(folder: Path) -> AsyncIterator[tuple[Engine, ImageStore, trio.Nursery]]:
+async def open_engine(
+    folder: Path, publish: Callable[..., None] = lambda *_: None
+) -> AsyncIterator[tuple[Engine, ImageStore, trio.Nursery]]:
     """Containers without a network need no loop that keeps one. There is an image busybox."""
     lab = Lab(folder, make_layer(folder / "layer"))
     images = ImageStore(folder / "images")
@@ -38,7 +40,7 @@ async def open_engine(folder: Path) -> AsyncIterator[tuple[Engine, ImageStore, t
                 ),
                 state_dir=folder,
                 host_name="h",
-                publish=lambda *_: None,
+                publish=publish,
                 rng=random.Random(1),
                 boundary=Boundary(folder),
                 swarm=no_swarm(),

@@ -113,6 +113,9 @@ async def test_a_project_lives_from_up_to_down(tmp_path: Path, program: str) -> 
             lambda: b.lab.client(*page, check=False), until=lambda d: d.stdout == "changed\n"
         )
         await compose("down", "-v")
+        (tmp_path / "job.yaml").write_text("services: {job: {image: busybox, command: echo done}}")
+        assert "done" in await compose("-f", "job.yaml", "up")  # it ends with its last container
+        await compose("-f", "job.yaml", "down")
         assert await b.names("--all") == []
         assert await b.out("volume", "ls", "-q") == ""
         assert await b.out("network", "ls", "-q", "-f", "name=shop") == ""

@@ -203,3 +203,28 @@ async def test_work_in_a_thread_ends_with_who_wants_it() -> None:
     assert await run_stoppable(lambda _: len(pieces)) == count
     with pytest.raises(ZeroDivisionError):
         await run_stoppable(lambda _: 1 // 0)
+
+
+async def test_whoever_hears_an_event_finds_the_container_so(tmp_path: Path) -> None:
+    """Compose inspects at `die`: if the container runs it waits for it, and else `up` ends."""
+    heard: list[tuple[str, str]] = []
+    engine: Engine
+
+    def publish(kind: str, action: str, id_: str, _attributes: object) -> None:
+        if kind == "container" and action in ("start", "die"):
+            heard.append((action, str(engine.containers[id_].phase)))
+
+    async with open_engine(tmp_path, publish) as (engine, _, _nursery):
+        container = await create(engine)
+        ended = engine.waiter(container, "next-exit")
+        await engine.start(container)
+        await ended()
+        assert heard == [("start", "running"), ("die", "exited")]
+
+        heard.clear()
+        config = ContainerConfig(image="busybox", command=("sleep", "1000"), network="none")
+        container = await engine.create(config, name="db")
+        await engine.start(container)
+        await engine.restart(container, grace=0)
+        await engine.stop(container, grace=0)
+        assert [phase for _, phase in heard] == ["running", "restarting", "running", "exited"]

@@ -76,6 +76,7 @@ class Container:
     visitors: dict[trio.CancelScope, bool] = field(default_factory=dict)
     _work: trio.CancelScope | None = None  # of the lock's holder, if it may be cancelled
     _removers: int = 0
+    _restarters: int = 0
 
     @property
     def id(self) -> str:
@@ -119,6 +120,8 @@ class Container:
             case Stage.WAITING:
                 return Phase.RESTARTING
             case Stage.STARTING if self.streak.restarts:
+                return Phase.RESTARTING
+            case Stage.RESTING | Stage.STARTING if self._restarters:
                 return Phase.RESTARTING
         return Phase.EXITED if self.record.started_at else Phase.CREATED
 
@@ -181,6 +184,15 @@ class Container:
                 self._work = None
         if scope.cancelled_caught:
             raise NoSuch("container", self.name)
+
+    @contextmanager
+    def restarted(self) -> Iterator[None]:
+        """Within the block it is not shown as exited, or a client that follows it would leave."""
+        self._restarters += 1
+        try:
+            yield
+        finally:
+            self._restarters -= 1
 
     @property
     def is_condemned(self) -> bool:

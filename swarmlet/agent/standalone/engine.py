@@ -246,12 +246,13 @@ class Engine(Holdings):
         self, container: Container, *, signal: str = "", grace: float | None = None
     ) -> None:
         """Stop it if it runs, and start it."""
-        container.returns = True  # so --rm does not remove it in between
-        try:
-            await self.stop(container, signal=signal, grace=grace)
-        finally:
-            container.returns = False
-        await self.start(container)
+        with container.restarted():
+            container.returns = True  # so --rm does not remove it in between
+            try:
+                await self.stop(container, signal=signal, grace=grace)
+            finally:
+                container.returns = False
+            await self.start(container)
         self.tell(container, "restart")
 
     async def kill(self, container: Container, signal: str) -> None:

@@ -341,12 +341,10 @@ class Loops:
         container.record = record.changed(
             started_at=started_at, ended=Ended(code=code, at=at, oom_killed=oom)
         )
-        container.exits += 1
         if oom:
             self._own.tell(container, "oom")
         self._own.tell_around(container, began=False)
         ran = str(max(int(at - started_at), 0)) if started_at else "0"
-        self._own.tell(container, "die", execDuration=ran, exitCode=str(code))
         follows = after_exit(
             record.config.restart,
             container.streak,
@@ -356,7 +354,17 @@ class Loops:
             auto_remove=record.config.auto_remove,
             returns=container.returns,
         )
-        await self._follow(container, follows)
+        # Clients look at it as soon as they hear of the end, and must not find it running. Only
+        # coming to rest takes time: all else is its next stage before anybody can look.
+        rests = isinstance(follows, Rest)
+        try:
+            if rests:
+                await self.rest(container)
+        finally:
+            container.exits += 1
+            self._own.tell(container, "die", execDuration=ran, exitCode=str(code))
+        if not rests:
+            await self._follow(container, follows)
 
     async def _follow(self, container: Container, follows: Follows) -> None:
         """Do what *follows*. The caller has the lock."""
