@@ -14,7 +14,7 @@ from typing import Literal
 
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import NANO, merge_healthcheck
-from swarmlet.agent.hostfiles import HostFiles, resolv_conf
+from swarmlet.agent.hostfiles import HostFiles, own_lines, resolv_conf
 from swarmlet.agent.logoptions import log_config, tag_words
 from swarmlet.agent.standalone.records import (
     HOST_NETWORK,
@@ -65,7 +65,7 @@ class Surroundings:
     upper: str | None = None  # None: the runtime makes one that ends with the container
     fleeting: bool = False  # the upper layer need not outlive a power cut
     netns: str  # namespace file, "host" or "private"
-    address: str  # the container's first, for /etc/hosts; "" without a network
+    addresses: tuple[str, ...]  # what the container's own name stands for in /etc/hosts
     resolver: str  # the address to ask for names; "" leaves the host's own resolvers
     host_name: str
     host: HostFiles
@@ -353,10 +353,7 @@ def hosts_text(config: ContainerConfig, hostname: str, around: Surroundings) -> 
         if address == HOST_GATEWAY:
             address = around.host_gateway
         lines.append(f"{address}\t{name}")
-    if around.address:
-        whole = f"{hostname}.{config.domainname}" if config.domainname else hostname
-        names = " ".join(dict.fromkeys((whole, whole.partition(".")[0])))
-        lines.append(f"{around.address}\t{names}")
+    lines += own_lines(around.addresses, hostname, config.domainname)
     return "\n".join(lines) + "\n"
 
 

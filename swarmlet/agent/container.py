@@ -164,7 +164,7 @@ def build(
         building.Surroundings(
             layers=layers,
             netns=host.netns,
-            address=host.address,
+            addresses=(host.address,) if host.address else (),
             resolver="" if template.network_mode else host.resolver,
             host_name=host.node_name,
             host=host.files,

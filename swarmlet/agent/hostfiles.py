@@ -1,8 +1,9 @@
-"""What containers take over of their host's own /etc/hosts and /etc/resolv.conf."""
+"""/etc/hosts and /etc/resolv.conf of containers: what they take over of their host's, and how they
+change while a container runs."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from swarmlet.agent.errors import UnusableTemplate
@@ -11,8 +12,8 @@ from swarmlet.quickclass import dataclass
 #: Options of a host (resolv.conf(5)) that would send queries for names without a dot to other
 #: resolvers first, or to none.
 AGAINST_OWN_NAMES = frozenset({"ndots", "rotate", "no-tld-query"})
-#: A container can write to its own as much as it likes.
-RESOLV_CONF_BYTES_MAX = 65536
+#: A container can write to its own files as much as it likes. Longer ones are left alone.
+EDITED_BYTES_MAX = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,17 +35,37 @@ def _read(path: str) -> str:
         return ""
 
 
-def name_resolver(path: Path, resolver: str) -> None:
-    """Make the resolv.conf of a running container, at *path*, name our *resolver* if it does not.
-
-    In place, since the file is mounted there. Raises OSError.
-    """
-    with path.open("r+", errors="replace") as file:
-        text = file.read(RESOLV_CONF_BYTES_MAX)
-        if resolver not in text.split():
+def edit(path: Path, change: Callable[[str], str]) -> None:
+    """Change a file of a running container. In place, since it is mounted there. Raises OSError."""
+    with path.open("r+b") as file:
+        old = file.read(EDITED_BYTES_MAX)
+        if file.read(1):
+            return
+        new = change(old.decode(errors="surrogateescape")).encode(errors="surrogateescape")
+        if new != old:
             file.seek(0)
-            file.write(resolv_conf(text, resolver=resolver, search=(), options=()))
+            file.write(new)
             file.truncate()
+
+
+def own_lines(addresses: Sequence[str], hostname: str, domainname: str) -> list[str]:
+    """Return the lines of /etc/hosts for a container's own name."""
+    whole = f"{hostname}.{domainname}" if domainname else hostname
+    names = " ".join(dict.fromkeys((whole, whole.partition(".")[0])))
+    return [f"{address}\t{names}" for address in addresses]
+
+
+def with_lines(text: str, *, old: Sequence[str], new: Sequence[str]) -> str:
+    """Return *text* with the lines *new* in place of *old*; all others stay."""
+    kept = [line for line in text.splitlines() if line in new or line not in old]
+    return "".join(f"{line}\n" for line in (*kept, *(line for line in new if line not in kept)))
+
+
+def with_resolver(text: str, resolver: str) -> str:
+    """Return the resolv.conf *text* so that it names our *resolver*."""
+    if resolver in text.split():
+        return text
+    return resolv_conf(text, resolver=resolver, search=(), options=())
 
 
 def resolv_conf(

@@ -110,7 +110,7 @@ def as_container(body: Any) -> Any:
     around = building.Surroundings(
         layers=("/layer",),
         netns=NETNS,
-        address=ADDRESS,
+        addresses=(ADDRESS,),
         resolver=RESOLVER,
         host_name="box",
         host=FILES,

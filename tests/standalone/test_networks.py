@@ -123,9 +123,26 @@ async def test_containers_have_ipv6_beside_ipv4_where_asked() -> None:
         assert hostname == (await b.inspect("web"))["Id"][:12]
         said = await b.refused("run", "--rm", *own, "busybox", "true", code=125)
         assert "fd00:20::77 is taken" in said
+        await _its_own_name_follows_its_networks(b, "desk")
         # They reach the host by it, too, and go out by it.
         await b.docker("exec", "desk", "ping", "-c", "1", "fd00:20::1")
         assert "default via fd" in await b.out("exec", "desk", "ip", "-6", "route")
+
+
+async def _its_own_name_follows_its_networks(b: Box, name: str) -> None:
+    async def own() -> list[str]:
+        lines = await b.out("exec", name, "sh", "-c", "grep -w $(hostname) /etc/hosts")
+        return [line.split()[0] for line in lines.splitlines()]
+
+    assert await own() == ["192.0.2.3", "fd00:20::77"]
+    await b.docker("exec", name, "sh", "-c", "echo 203.0.113.1 added >> /etc/hosts")
+    await b.docker("network", "create", "--subnet", "198.51.100.0/24", "office")
+    await b.docker("network", "connect", "office", name)
+    assert await own() == ["192.0.2.3", "fd00:20::77", "198.51.100.2"]
+    await b.docker("network", "disconnect", "yard", name)
+    assert await own() == ["198.51.100.2"]
+    await b.docker("exec", name, "grep", "added", "/etc/hosts")
+    await b.docker("network", "connect", "yard", name)
 
 
 @pytest.mark.level5

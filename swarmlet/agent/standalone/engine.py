@@ -564,6 +564,7 @@ class Engine(Holdings):
             self.networks.tell("disconnect", network, before)
 
     async def _reconnect(self, container: Container, record: ContainerRecord) -> None:
+        before = self.addresses_of(container.record)
         if container.is_up:
             others = [r for r in self.table.records() if r.id != record.id]
             joined = await self.overlays.join(record)
@@ -573,7 +574,7 @@ class Engine(Holdings):
         if container.is_up:
             self.sandboxes.show()
             await self.network.wait_attached(record.id)
-            await self.starter.offer_names(record)
+            await self.starter.follow_networks(container, before)
 
 
 def _endless(grace: float | None) -> float | None:

@@ -23,7 +23,7 @@ from swarmlet.agent.standalone.mounting import remove_anonymous
 from swarmlet.agent.standalone.nettable import NetworkTable, Publish
 from swarmlet.agent.standalone.networks import POOLS, SubnetPool
 from swarmlet.agent.standalone.overlays import Overlays, Swarm
-from swarmlet.agent.standalone.records import ContainerRecord, MountKind
+from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord, MountKind
 from swarmlet.agent.standalone.sandboxes import Sandboxes
 from swarmlet.agent.standalone.starting import Starter
 from swarmlet.agent.standalone.table import Table, volumes_in_use
@@ -78,6 +78,7 @@ class Holdings:
             runtime_folder=supervisor.state_dir / "containers",
             netns_of=network.path_of,
             address_of=self.address_of,
+            addresses_of=self.addresses_of,
             host_name=host_name,
             host_gateway=str(network.gateway[1]),
             find=self.find,
@@ -107,6 +108,14 @@ class Holdings:
                 return a.address
         address = self.network.gateway_address_of(record.id)
         return str(address) if address is not None else ""
+
+    def addresses_of(self, record: ContainerRecord) -> tuple[str, ...]:
+        """Those that the container has now, in the order of its networks."""
+        found: list[str] = []
+        for a in record.config.attachments:
+            is_bridge = a.network == DEFAULT_NETWORK
+            found += self.bridge_address_of(record.id) if is_bridge else a.address, a.address_ipv6
+        return tuple(dict.fromkeys(filter(None, found)))
 
     @property
     def gateway(self) -> IPNetwork:

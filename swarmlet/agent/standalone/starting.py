@@ -10,7 +10,7 @@ import logging
 import os
 import socket
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
@@ -21,7 +21,14 @@ import trio
 
 from swarmlet.agent.building import MARK, Surroundings, build, has_names, mount_of
 from swarmlet.agent.errors import BadVolume, UnusableTemplate
-from swarmlet.agent.hostfiles import HostFiles, name_resolver, read_host_files
+from swarmlet.agent.hostfiles import (
+    HostFiles,
+    edit,
+    own_lines,
+    read_host_files,
+    with_lines,
+    with_resolver,
+)
 from swarmlet.agent.network import NetworkFailed
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
@@ -100,6 +107,7 @@ class Starter:
         runtime_folder: Path,
         netns_of: Callable[[str], str],
         address_of: Callable[[ContainerRecord], str],
+        addresses_of: Callable[[ContainerRecord], tuple[str, ...]],
         host_name: str,
         host_gateway: str,
         find: Callable[[str], Container],
@@ -112,6 +120,7 @@ class Starter:
         self._runtime_folder = runtime_folder  # of the supervisor's containers
         self._netns_of = netns_of
         self._address_of = address_of
+        self._addresses_of = addresses_of
         self._host_name = host_name
         self._host_gateway = host_gateway
         self._find = find
@@ -209,7 +218,7 @@ class Starter:
             fleeting=is_fleeting(record),
             netns=self._netns(record),
             joins_network=bool(config.network_of),
-            address=self._address_of(record) if own else "",
+            addresses=self._addresses_of(record) if own else (),
             resolver=RESOLVER_ADDRESS if own else "",
             host_name=self._host_name,
             host_gateway=self._host_gateway,
@@ -381,7 +390,7 @@ class Starter:
             upper="/",
             fleeting=False,
             netns="host" if record.config.network == HOST_NETWORK else "private",
-            address="",
+            addresses=(),
             resolver="",
             host_name=self._host_name,
             host_gateway=self._host_gateway,
@@ -430,18 +439,26 @@ class Starter:
         """Raises OSError."""
         await trio.to_thread.run_sync(recordfiles.keep, self.place(record), record)
 
-    async def offer_names(self, record: ContainerRecord) -> None:
-        """Lead a running container to the names of a network that it has joined since its start.
+    async def follow_networks(self, container: Container, before: Sequence[str]) -> None:
+        """Bring the files of a running container up to its networks; it had the addresses *before*.
 
-        With `--dns` it has asked other servers than ours until now.
+        With `--dns` and no network with names, it has asked other servers than ours until now.
         """
-        if not (record.config.dns and has_names(record.config)):
+        record, state = container.record, container.state
+        if state is None or not container.runs:
             return
-        path = self._runtime_folder / record.id / "resolv.conf"
-        try:
-            await trio.to_thread.run_sync(name_resolver, path, RESOLVER_ADDRESS)
-        except OSError as exc:
-            logger.warning("resolv.conf not changed id=%s reason=%s", record.id, exc)
+        old, new = (
+            own_lines(addresses, state.spec.hostname, record.config.domainname)
+            for addresses in (before, self._addresses_of(record))
+        )
+        changes = {"hosts": partial(with_lines, old=old, new=new)}
+        if record.config.dns and has_names(record.config):
+            changes["resolv.conf"] = partial(with_resolver, resolver=RESOLVER_ADDRESS)
+        for name, change in changes.items():
+            try:
+                await trio.to_thread.run_sync(edit, self._runtime_folder / record.id / name, change)
+            except OSError as exc:
+                logger.warning("file not changed id=%s name=%s reason=%s", record.id, name, exc)
 
     def log_path(self, record: ContainerRecord) -> Path:
         return self._runtime_folder / record.id / f"{record.id}-json.log"
