@@ -63,3 +63,14 @@ async def test_kill_ends_a_row_of_crashes_also_between_two_of_them(client: str) 
         assert await b.out("wait", "one") == "1"
         assert await look() == found.replace("restarting", "exited")
         assert "is not running" in await b.refused("kill", "one")
+
+
+@both_clients
+async def test_wait_and_attach_end_with_the_run_though_another_follows(client: str) -> None:
+    async with box(client) as b:
+        again = ("--restart", "always", "busybox", "sh", "-c", "sleep 1; exit 3")
+        await b.docker("run", "-d", "--name", "one", *again)
+        assert await b.out("wait", "one") == "3"
+        # Between two runs there is nothing to attach to, which is refused with 1.
+        attach = partial(b.docker, "attach", "--no-stdin", "one", check=False)
+        await eventually(attach, until=lambda done: done.code == 3)

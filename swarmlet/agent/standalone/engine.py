@@ -298,11 +298,12 @@ class Engine(Holdings):
     ) -> Callable[[], Awaitable[int]]:
         """Return what waits for *condition*, seen from now, and returns the exit code.
 
-        The conditions are not-running, next-exit and removed.
+        The conditions are not-running, next-exit and removed. As with Docker, the first also holds
+        at an end after which the container is started again.
         """
         exits = container.exits
         conditions: dict[str, Callable[[], bool]] = {
-            "not-running": lambda: container.rests,
+            "not-running": lambda: container.rests or container.exits > exits,
             "next-exit": lambda: container.exits > exits,
             "removed": lambda: False,  # nothing else ends a wait
         }
