@@ -413,6 +413,7 @@ PHRASES = {
     r"\b[Ii]t is none\b": 1,  # "it is not one"
     r"\bfor want of\b": 0,  # "since there is no", "without"
     r"\banew\b": 0,  # "again", "a new"
+    r"\bnot built(?: yet|[;:])": 0,  # "is not supported": images are what is built here
 }
 
 

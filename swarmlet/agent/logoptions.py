@@ -129,7 +129,7 @@ def log_config(
     driver = driver or "json-file"
     if driver not in LOG_OPTIONS:
         raise UnusableTemplate(
-            f"log driver {driver!r} is not built; there are {', '.join(LOG_OPTIONS)}"
+            f"log driver {driver!r} is not supported; there are {', '.join(LOG_OPTIONS)}"
         )
     known = LOG_OPTIONS[driver]
     if unknown := set(given) - set(known):
@@ -249,7 +249,9 @@ def _address(text: str, option: str, usual: int) -> str:
     found = _HOST_PORT.fullmatch(rest)
     if scheme not in schemes or found is None or int(found[2] or 1) not in range(1, 65536):
         forms = " or ".join(f"{scheme}://HOST:{usual}" for scheme in schemes)
-        raise UnusableTemplate(f"log option {option}: {text[:60]!r} is not built; write {forms}")
+        raise UnusableTemplate(
+            f"log option {option}: {text[:60]!r} is not supported; write {forms}"
+        )
     return f"{scheme}://{found[1]}:{found[2] or usual}"
 
 

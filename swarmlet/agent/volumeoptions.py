@@ -61,7 +61,7 @@ class FileSystem:
 
 def check_driver(name: str, path: str = "driver") -> None:
     if name not in ("", DRIVER):
-        raise BadVolume(f"{path}: {name[:60]!r} is not built; local is what there is")
+        raise BadVolume(f"{path}: {name[:60]!r} is not supported; the only driver is local")
 
 
 def read_options(options: Mapping[str, str]) -> FileSystem | None:

@@ -179,7 +179,7 @@ FILES_MIN, BYTES_MIN, LISTING_BYTES_MAX = 100, 4 << 20, 16 << 20
     help="Write the build cache to type=registry,ref=IMAGE, type=local,dest=FOLDER or type=inline.",
     group=CACHE,
 )
-@refused_option("--attest", reason="attestations are not built; leave it out")
+@refused_option("--attest", reason="attestations are not supported; leave it out")
 @refused_option("--builder", reason="each node has one builder; leave it out")
 @refused_flag("--squash", reason="layers are not squashed; use a last stage with FROM scratch")
 @argument("context", metavar="FOLDER|URL|-")

@@ -413,7 +413,7 @@ REFUSED: Mapping[str, str] = {
     "--volume-driver": "volumes are folders of this host: there is one driver, local",
 }
 REFUSED_SWITCHES: Mapping[str, str] = {
-    "--disable-content-trust": "content trust is not built: images are verified by digest",
+    "--disable-content-trust": "content trust is not supported: images are verified by digest",
     "--oom-kill-disable": "it would freeze the host; give more --memory, or --oom-score-adj",
     "--use-api-socket": "no container gets the daemon's socket by a flag; bind it with --volume",
 }

@@ -85,8 +85,8 @@ def run(
 @option("-i", "--interactive", is_flag=True, help="Attach standard input.")
 @_keys_option
 @_sig_proxy_option
-@refused_option("--checkpoint", reason="not built; `swarmlet commit` keeps the files")
-@refused_option("--checkpoint-dir", reason="not built; `swarmlet commit` keeps the files")
+@refused_option("--checkpoint", reason="not supported; `swarmlet commit` keeps the files")
+@refused_option("--checkpoint-dir", reason="not supported; `swarmlet commit` keeps the files")
 @argument("containers", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_app
 def start(

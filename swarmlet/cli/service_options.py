@@ -431,7 +431,7 @@ def apply_security(spec: dict[str, Any], given: tuple[str, ...]) -> None:
                 put(spec, f"{privileges}.NoNewPrivileges", value != "false")
             case _:
                 raise Misuse(
-                    f"--security-opt: {text!r} is not built; there are seccomp=FILE, "
+                    f"--security-opt: {text!r} is not supported; there are seccomp=FILE, "
                     "apparmor=PROFILE, landlock=RULES and no-new-privileges=false"
                 )
 

@@ -36,7 +36,9 @@ COLUMNS = (("DRIVER", "Driver"), ("VOLUME NAME", "Name"))
 NOT_LISTED = dict.fromkeys(("Availability", "Group", "Links", "Size", "Status"), "N/A")
 
 
-CLUSTER_VOLUMES = "cluster volumes are not built; for one that all nodes share use --opt type=nfs"
+CLUSTER_VOLUMES = (
+    "cluster volumes are not supported; for one that all nodes share use --opt type=nfs"
+)
 
 
 def _refuse_cluster_volumes(function: F) -> F:

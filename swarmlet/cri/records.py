@@ -191,7 +191,9 @@ def _security_options(security: Any) -> Iterable[str]:
 
 def _write_mount(mount: Any) -> dict[str, Any]:
     if mount.image.image:
-        raise SpecError("volumes.image", "images as volumes are not built; copy its files instead")
+        raise SpecError(
+            "volumes.image", "images as volumes are not supported; copy its files instead"
+        )
     return {
         "Type": "bind",
         "Source": mount.host_path,

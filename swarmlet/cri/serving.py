@@ -56,7 +56,7 @@ class Service:
                 return
             handler = self._handlers.get(call.path)
             if handler is None:
-                raise Status(Code.UNIMPLEMENTED, f"{call.path} is not built")
+                raise Status(Code.UNIMPLEMENTED, f"{call.path} is not supported")
             request = MESSAGES[f"{call.path.rpartition('/')[2]}Request"]()
             request.ParseFromString(await call.receive() or b"")
             answer = await handler(request)

@@ -186,7 +186,7 @@ def _check_task(task: TaskTemplate, path: str) -> None:
     if task.log_driver and task.log_driver.name not in ("", *LOG_DRIVERS):
         raise SpecError(
             f"{path}.log_driver.name",
-            f"{task.log_driver.name!r} is not built; use one of {', '.join(LOG_DRIVERS)}",
+            f"{task.log_driver.name!r} is not supported; use one of {', '.join(LOG_DRIVERS)}",
         )
     _check_resources(task.limits, f"{path}.resources.limits", limits=True)
     _check_resources(task.reservations, f"{path}.resources.reservations", limits=False)
@@ -491,7 +491,7 @@ def check_network_spec(spec: NetworkSpec) -> None:
     check_name(spec.name, "name", "network")
     check_labels(spec.labels, "labels")
     if spec.driver not in SWARM_DRIVERS:
-        raise SpecError("driver", f"{spec.driver!r} is not built yet; use overlay")
+        raise SpecError("driver", f"{spec.driver!r} is not supported; use overlay")
     if MTU_OPTION in spec.options:
         read_mtu(spec.options[MTU_OPTION], f"options.{MTU_OPTION}")
     for position, one in enumerate(spec.subnets):

@@ -154,7 +154,7 @@ def _number_of(found: dict[str, Any], name: str) -> None:
 
 def _listener(field: Field) -> str:
     if field.value != "":
-        field.refuse("notifications of system calls are not built; leave it out")
+        field.refuse("notifications of system calls are not supported; leave it out")
     return ""
 
 

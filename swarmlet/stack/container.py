@@ -187,7 +187,9 @@ def _privileges(spot: Spot) -> dict[str, Any]:
                     "`swarmlet service update --security-opt seccomp=FILE`"
                 )
             case _:
-                one.refuse(f"{name!r} is not built; there are seccomp, apparmor, no-new-privileges")
+                one.refuse(
+                    f"{name!r} is not supported; there are seccomp, apparmor, no-new-privileges"
+                )
     return found
 
 
@@ -260,7 +262,7 @@ def _mount(stack: str, spot: Spot, volumes: Spot) -> dict[str, Any]:
     if spot.at("read_only").flag():
         mount["ReadOnly"] = True
     if kind not in MOUNTS:
-        spot.at("type").refuse(f"{kind!r} is not built; there are {', '.join(MOUNTS)}")
+        spot.at("type").refuse(f"{kind!r} is not supported; there are {', '.join(MOUNTS)}")
         return mount
     for other in MOUNTS:
         if other != kind and spot.at(other):

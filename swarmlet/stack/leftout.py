@@ -10,12 +10,12 @@ import re
 
 from swarmlet.stack.tree import Map, Spot, text_of, unread
 
-#: Kinds that tell a cluster of Kubernetes about itself, or that are not built.
+#: Kinds that tell a cluster of Kubernetes about itself, or that are not supported.
 KINDS = {
-    "PodDisruptionBudget": "is not built; an update replaces a few tasks at a time",
+    "PodDisruptionBudget": "is not supported; an update replaces a few tasks at a time",
     "StorageClass": "is not needed; a claim is a folder of the node, or its PersistentVolume",
     "IngressClass": "is not needed: `swarmlet ingress serve` takes them all",
-    "NetworkPolicy": "is not built; services of other namespaces are in other networks",
+    "NetworkPolicy": "is not supported; services of other namespaces are in other networks",
     **dict.fromkeys(
         ("ServiceAccount", "Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"),
         "has no meaning here: containers have no accounts in the swarm",

@@ -522,7 +522,7 @@ def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> D
         written["VolumeOptions"] = _driven(namespace, options, {})
     else:
         volume.refuse(
-            "this kind is not built; there are configMap, secret, persistentVolumeClaim, emptyDir, "
-            "hostPath, nfs and projected"
+            "this kind is not supported; there are configMap, secret, persistentVolumeClaim, "
+            "emptyDir, hostPath, nfs and projected"
         )
     return written

@@ -294,7 +294,9 @@ def _extension(spot: Spot) -> dict[str, Any]:
     policy = spot.at("pull_policy").text()
     policy = PULL.get(policy, policy)
     if policy not in ("", "always", "missing", "never"):
-        spot.at("pull_policy").refuse(f"{policy!r} is not built; write always, missing or never")
+        spot.at("pull_policy").refuse(
+            f"{policy!r} is not supported; write always, missing or never"
+        )
     userns = spot.at("userns_mode").text()
     if userns not in ("", "host", "private"):
         spot.at("userns_mode").refuse(f"{userns!r} is not known; write host, or leave it out")

@@ -49,7 +49,7 @@ REFUSED_ATTACHED = {
 }
 #: Top-level sections.
 REFUSED_SECTIONS = {
-    "jobs": "not built yet; a service that runs once has deploy.mode: replicated-job",
+    "jobs": "not supported; a service that runs once has deploy.mode: replicated-job",
     "models": REFUSED["models"],
 }
 #: Keys without effect in a swarm that do no harm: a laptop's file may have them.

@@ -401,7 +401,7 @@ def _parent(document: Any, path: str) -> tuple[Any, Any]:
         ("Secrets", [{"SecretName": "x"}], "needs SecretID and File"),
         ("Configs", [{"Runtime": {}, "ConfigID": "x"}], "needs ConfigID and File"),
         ("Isolation", "hyperv", "exists on Windows only"),
-        ("Mounts", [{"Type": "npipe"}], "is not built; there are bind"),
+        ("Mounts", [{"Type": "npipe"}], "is not supported; there are bind"),
         ("Mounts", [{"Source": "/s", "Target": "t"}], "'t' is not an absolute path"),
         ("Privileges", {"Seccomp": {"Mode": "custom", "Profile": "e30"}}, "is not base64"),
         ("Privileges", {"Seccomp": {"Mode": "custom", "Profile": "e3t7"}}, "not JSON"),

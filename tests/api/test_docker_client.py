@@ -178,9 +178,9 @@ async def test_failed_task_shows_its_error_and_its_last_words(docker: Docker) ->
 async def test_what_is_not_built_is_refused_by_name(docker: Docker) -> None:
     assert (await docker.run("plugin ls -q")).strip() == ""
     text = await docker.run("plugin enable x", code=1)
-    assert "plugins are not built yet" in text
+    assert "plugins are not supported" in text
     text = await docker.run("network create -d weave solo", code=1)
-    assert "Driver: 'weave' is not built; there are bridge, ipvlan, macvlan and overlay" in text
+    assert "Driver: 'weave' is not supported; there are bridge, ipvlan, macvlan and overlay" in text
     text = await docker.run("service create --credential-spec file://x busybox", code=1)
     assert "CredentialSpec" in text
 

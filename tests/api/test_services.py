@@ -79,7 +79,10 @@ async def test_refusals_carry_the_path(api: Api) -> None:
         ({"EndpointSpec": {"Mode": "x"}}, "EndpointSpec.Mode: 'x' is not one of vip, dnsrr"),
         ({"Labels": {"a": 1}}, "Labels.a: must be text"),
         ({"Name": "a b"}, "name: 'a b' is not a valid name: use letters"),
-        ({"TaskTemplate": {**TEMPLATE, "LogDriver": {"Name": "splunk"}}}, "'splunk' is not built"),
+        (
+            {"TaskTemplate": {**TEMPLATE, "LogDriver": {"Name": "splunk"}}},
+            "'splunk' is not supported",
+        ),
     ):
         reply = await api.call("POST", "/services/create", {**SPEC, **changes})
         assert reply.status == 400
@@ -295,7 +298,7 @@ TWO = [{"Subnet": "10.5.0.0/24"}, {"Subnet": "10.6.0.0/24"}]
 
 async def test_networks_that_cannot_be_are_refused_by_path(api: Api) -> None:
     for body, message in (
-        ({"Driver": "weave"}, "Driver: 'weave' is not built"),
+        ({"Driver": "weave"}, "Driver: 'weave' is not supported"),
         ({"Driver": "bridge", "IPAM": {"Config": [{"Subnet": "fd00::/64"}]}}, "needs --ipv6"),
         ({"EnableIPv4": False}, "needs --ipv6"),
         ({"EnableIPv4": False, "EnableIPv6": True, "Ingress": True}, "ingress network has IPv4"),

@@ -225,7 +225,9 @@ async def test_what_cannot_be_built_is_said_to_the_client(yard: Yard) -> None:
         exporter = control["Exporter"](Type="gcr")
         solve = control["SolveRequest"](Ref="r", Exporters=[exporter])
         assert "output type gcr is not" in await refusal(connection, f"{CONTROL}Solve", solve)
-        assert "is not built" in await refusal(connection, f"{CONTROL}ListenBuildHistory", solve)
+        assert "is not supported" in await refusal(
+            connection, f"{CONTROL}ListenBuildHistory", solve
+        )
 
 
 @pytest.mark.level5

@@ -78,7 +78,7 @@ async def test_what_cannot_be_is_said() -> None:
             ((*BIND, "device=relative"), "is not an absolute path"),
             (("-o", "kind=x"), "'kind' is not known; there are type, device, o, size"),
             (("-o", "size=much"), "'much' is not a size"),
-            (("-d", "nosuch"), "'nosuch' is not built"),
+            (("-d", "nosuch"), "'nosuch' is not supported"),
         ):
             assert words in await b.refused("volume", "create", *options, "wrong")
         assert await b.out("volume", "ls", "-q") == ""

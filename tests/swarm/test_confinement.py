@@ -45,7 +45,7 @@ async def test_a_services_tasks_are_confined_as_it_says() -> None:
         await _said(host, "root:x:0:0", "Seccomp:\t2")
         for option, said in (
             ("landlock=/bin", "'/bin' is not a rule; write landlock=ro:/usr"),
-            ("label=x", "'label=x' is not built; there are seccomp=FILE"),
+            ("label=x", "'label=x' is not supported; there are seccomp=FILE"),
             ("seccomp=/nosuch", "/nosuch: No such file or directory"),
         ):
             command = ("swarmlet", "service", "update", "--security-opt", option, "web")

@@ -93,8 +93,8 @@ IMAGE_STATUS: tuple[tuple[type[ImageError], int], ...] = (
 
 #: Resources that only a swarm has.
 OF_SWARM = frozenset({"configs", "nodes", "secrets", "services", "tasks"})
-#: Docker's resources that are not built: their calls say so by name.
-NOT_BUILT = {
+#: Docker's resources that are not supported: their calls say so by name.
+UNSUPPORTED = {
     "volumes": "this call on volumes is",
     "plugins": "plugins are",
     "containers": "this call on containers is",
@@ -147,8 +147,8 @@ class Router:
                 if route.method == method or (route.method == "GET" and method == "HEAD"):
                     return route, {name: unquote(text) for name, text in found.groupdict().items()}
                 known = True
-        if resource in NOT_BUILT and not known:
-            raise ApiError(501, f"{NOT_BUILT[resource]} not built yet ({method} {path[:100]})")
+        if resource in UNSUPPORTED and not known:
+            raise ApiError(501, f"{UNSUPPORTED[resource]} not supported ({method} {path[:100]})")
         if known:
             raise ApiError(405, f"{method[:20]} is not a method of {path[:100]}")
         raise ApiError(404, f"page not found: {path[:100]}")

@@ -51,7 +51,7 @@ class Payloads(Generic[P]):
         fields = Fields(await call.request.body.json())
         name, labels = fields.text("Name"), fields.text_map("Labels")
         data = fields.blob("Data")
-        fields.refuse("Driver", "drivers are not built; the cluster keeps them itself")
+        fields.refuse("Driver", "drivers are not supported; the cluster keeps them itself")
         templating = _read_templating(fields)
         if templating in TEMPLATINGS:
             check_content(data)

@@ -70,7 +70,7 @@ async def create_container(call: Call) -> Answer:
 
 async def start_container(call: Call) -> Answer:
     if call.request.query.text("checkpoint"):
-        raise ApiError(501, "checkpoint: checkpoints are not built")
+        raise ApiError(501, "checkpoint: checkpoints are not supported")
     await call.request.body.read()
     container = _by_hand(call, "start", "scale its service")
     return Response(204 if await call.node.standalone.start(container) else 304)

@@ -37,8 +37,8 @@ NUMBERS = {
 #: What Docker's builder has and ours has not, and what to do.
 REFUSED = {
     "squash": "layers are not squashed; use a last stage with FROM scratch",
-    "securityopt": "not built; steps are confined as the containers of `run`",
-    "cgroupparent": "not built; limit the steps with memory and cpuquota",
+    "securityopt": "not supported; steps are confined as the containers of `run`",
+    "cgroupparent": "not supported; limit the steps with memory and cpuquota",
     "outputs": "the classic builder makes images alone; use `swarmlet build --output`",
 }
 #: What docker's client puts a Dockerfile into the context as that is not from there.

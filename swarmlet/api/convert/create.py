@@ -229,7 +229,11 @@ def _refuse_rest(host: Fields) -> None:
         host.refuse(name, reason)
     for name, allowed, reason in (
         ("Isolation", ("", "default"), "exists on Windows only"),
-        ("VolumeDriver", ("", "local"), "volumes are folders of this host: local is the driver"),
+        (
+            "VolumeDriver",
+            ("", "local"),
+            "volumes are folders of this host: the only driver is local",
+        ),
     ):
         value = host.text(name)
         if value not in allowed:
@@ -283,7 +287,7 @@ def _mode(host: Fields, name: str, allowed: tuple[str, ...], *, containers: bool
 def check_mode(mode: str, path: str, allowed: tuple[str, ...], more: str = "") -> None:
     if mode not in allowed:
         known = ", ".join(word for word in allowed if word)
-        raise SpecError(path, f"{mode!r} is not built; there are {known}{more}")
+        raise SpecError(path, f"{mode!r} is not supported; there are {known}{more}")
 
 
 def _read_ports(host: Fields) -> Iterable[PortRequest]:

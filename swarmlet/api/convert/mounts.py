@@ -87,7 +87,7 @@ def read_point(fields: Fields, usual: str = "") -> MountPoint:
     """
     kind_text = fields.text("Type", usual).lower()
     if kind_text not in set(MountKind):
-        reason = "is not built; there are bind, volume and tmpfs"
+        reason = "is not supported; there are bind, volume and tmpfs"
         raise SpecError(fields.at("Type"), f"{kind_text!r} {reason}")
     kind = MountKind(kind_text)
     point = MountPoint(
@@ -100,8 +100,8 @@ def read_point(fields: Fields, usual: str = "") -> MountPoint:
     )
     point = _read_options(point, fields)
     fields.ignore("Consistency")
-    fields.refuse("ImageOptions", "image mounts are not built yet")
-    fields.refuse("ClusterOptions", "cluster volumes are not built yet")
+    fields.refuse("ImageOptions", "image mounts are not supported")
+    fields.refuse("ClusterOptions", "cluster volumes are not supported")
     if not point.target.startswith("/"):
         raise SpecError(fields.at("Target"), f"{point.target[:80]!r} is not an absolute path")
     if kind is MountKind.BIND and not point.source.startswith("/"):
@@ -253,7 +253,7 @@ def _tmpfs_option(point: MountPoint, word: str, path: str) -> MountPoint:
             path, f"{value[:40]!r} is not a {key}; write for example {TMPFS_VALUES[key]}"
         )
     known = ", ".join((*TMPFS_VALUES, "ro", "exec", "dev"))
-    raise SpecError(path, f"{word[:40]!r} is not built; there are {known} and suid")
+    raise SpecError(path, f"{word[:40]!r} is not supported; there are {known} and suid")
 
 
 # Back to Docker's JSON.

@@ -39,8 +39,8 @@ def read_security(config: ContainerConfig, host: Fields) -> ContainerConfig:
             case _:
                 raise SpecError(
                     path,
-                    f"{text[:60]!r} is not built; there are no-new-privileges, seccomp=PROFILE, "
-                    "apparmor=PROFILE, landlock=RULES and systempaths=unconfined",
+                    f"{text[:60]!r} is not supported; there are no-new-privileges, "
+                    "seccomp=PROFILE, apparmor=PROFILE, landlock=RULES and systempaths=unconfined",
                 )
     return config
 

@@ -142,7 +142,7 @@ def _read_task(fields: Fields) -> TaskTemplate:
     runtime = fields.text("Runtime", "container")
     if runtime not in ("", "container"):
         raise SpecError(fields.at("Runtime"), f"{runtime!r}: only containers can run here")
-    fields.refuse("PluginSpec", "Docker plugins are not built")
+    fields.refuse("PluginSpec", "Docker plugins are not supported")
     fields.refuse("NetworkAttachmentSpec", "is for the engine's own use")
     return task
 
@@ -154,7 +154,7 @@ def _read_resources(fields: Fields | None) -> tuple[Resources, Resources, tuple[
     limits, reservations = fields.child("Limits"), fields.child("Reservations")
     is_said = fields.has("SwapBytes")
     swap = fields.integer("SwapBytes", least=-1)
-    fields.refuse("MemorySwappiness", "is not built; limit with SwapBytes")
+    fields.refuse("MemorySwappiness", "is not supported; limit with SwapBytes")
     if reservations is not None:
         reservations.refuse("Pids", "processes are limited, not reserved: give it in Limits")
     return (
@@ -216,7 +216,7 @@ def _read_attachment(fields: Fields) -> NetworkAttachment:
     # Docker's client sends the id, also of `host` and `none`.
     target = name_of_built_in(fields.text("Target"))
     attachment = NetworkAttachment(target=target, aliases=fields.texts("Aliases"))
-    fields.refuse("DriverOpts", "options of an attachment are not built; leave them out")
+    fields.refuse("DriverOpts", "options of an attachment are not supported; leave them out")
     return attachment
 
 

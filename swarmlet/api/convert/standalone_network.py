@@ -117,7 +117,7 @@ def read_local_network(body: Any) -> Asked | None:
     driver, scope = fields.text("Driver"), fields.text("Scope")
     if driver not in ("", "default", BRIDGE, *LAN_MODES, OVERLAY):
         known = "there are bridge, ipvlan, macvlan and overlay"
-        raise SpecError("Driver", f"{driver[:40]!r} is not built; {known}")
+        raise SpecError("Driver", f"{driver[:40]!r} is not supported; {known}")
     if driver == OVERLAY or scope == "swarm":
         return None
     name = fields.text("Name")
@@ -164,7 +164,7 @@ def _read_options(options: Mapping[str, str]) -> int:
         elif value not in _AS_IT_IS.get(key, (value,)):
             known = " or ".join(filter(None, _AS_IT_IS[key]))
             advice = f"write {known}, or leave it out" if known else "leave it out"
-            raise SpecError(f"Options.{key}", f"{value[:40]!r} is not built; {advice}")
+            raise SpecError(f"Options.{key}", f"{value[:40]!r} is not supported; {advice}")
     return mtu
 
 

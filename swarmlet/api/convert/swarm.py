@@ -104,7 +104,7 @@ def _read_spec(fields: Fields, current: ClusterSpec) -> ClusterSpec:
         given = {name: raft.integer(name, usual, least=0) for name, usual in shown.items()}
         changes["raft"] = {name: value for name, value in given.items() if value != RAFT[name]}
     if (defaults := fields.child("TaskDefaults")) is not None:
-        defaults.refuse("LogDriver", "not built yet; give --log-driver with each service")
+        defaults.refuse("LogDriver", "not supported; give --log-driver with each service")
     if (encryption := fields.child("EncryptionConfig")) is not None:
         changes["autolock"] = encryption.flag("AutoLockManagers", current.autolock)
     if (extension := fields.child("Swarmlet")) is not None:

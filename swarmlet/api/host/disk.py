@@ -124,7 +124,7 @@ async def prune_images(call: Call) -> Answer:
 
 
 async def list_plugins(call: Call) -> Answer:
-    """Docker's plugins are not built, so there are none."""
+    """Docker's plugins are not supported, so there are none."""
     return json_response([])
 
 

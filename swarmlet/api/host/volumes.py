@@ -85,7 +85,7 @@ async def create_volume(call: Call) -> Answer:
     fields = Fields(await call.request.body.json())
     name, driver = fields.text("Name"), fields.text("Driver")
     labels, options = fields.text_map("Labels"), fields.text_map("DriverOpts")
-    fields.refuse("ClusterVolumeSpec", "cluster volumes are not built; leave it out")
+    fields.refuse("ClusterVolumeSpec", "cluster volumes are not supported; leave it out")
     check_driver(driver, "Driver")
     record = await call.node.standalone.create_volume(name, labels=labels, options=options)
     return json_response(write_volume(call.node, record), 201)

@@ -110,7 +110,7 @@ class Control:
         """Answer one call of a client's. Raises Status."""
         answer = self._calls.get(call.path)
         if answer is None:
-            raise Status(Code.UNIMPLEMENTED, f"{call.path} is not built")
+            raise Status(Code.UNIMPLEMENTED, f"{call.path} is not supported")
         await answer(call)
 
     # About this builder.
@@ -392,8 +392,8 @@ def _read_cache(entry: Any) -> CachePlace:
 
 def _check_exporter(kind: str, attributes: Any) -> None:
     if kind not in (*TO_STORE, *TO_CLIENT):
-        text = f"output type {kind} is not built for buildx; use `swarmlet build --output`"
+        text = f"output type {kind} is not supported for buildx; use `swarmlet build --output`"
         raise Status(Code.UNIMPLEMENTED, text)
     # buildx pushes by itself what a builder of the kind `moby` has made.
     if kind != "moby" and attributes["push"] not in ("", "false"):
-        raise Status(Code.UNIMPLEMENTED, "pushing with the build is not built; push the image")
+        raise Status(Code.UNIMPLEMENTED, "pushing with the build is not supported; push the image")

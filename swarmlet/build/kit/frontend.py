@@ -45,7 +45,7 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
         elif kind == "context" and not value.startswith("input:"):
             contexts[name] = value
         elif key not in KNOWN:
-            raise BuildError(f"{key}={value[:80]}: this option of dockerfile.v0 is not built")
+            raise BuildError(f"{key}={value[:80]}: this option of dockerfile.v0 is not supported")
     no_cache = options.get("no-cache")
     return BuildRequest(
         dockerfile=options.get("filename") or DOCKERFILE,
