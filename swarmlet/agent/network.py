@@ -30,6 +30,7 @@ from swarmlet.agent.detour import Detour
 from swarmlet.agent.detours import place_of
 from swarmlet.agent.encryption import Encryption, Wanted
 from swarmlet.agent.faulty import concerned, leave_out
+from swarmlet.agent.gateways import give_gateways
 from swarmlet.agent.pathmtu import PathMtus
 from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.standalone.records import Places
@@ -39,7 +40,6 @@ from swarmlet.agent.topology import (
     NOTHING_LOCAL,
     LocalTopology,
     build,
-    give_gateways,
     ip,
 )
 from swarmlet.agent.tunnelkeys import peers

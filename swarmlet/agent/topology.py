@@ -9,7 +9,6 @@ daemon has restarted, also those that were ready before.
 
 from __future__ import annotations
 
-import hashlib
 import ipaddress
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -18,7 +17,6 @@ from ipaddress import IPv6Address, IPv6Network
 from typing import Any, TypeAlias
 
 from overlay.drafts import Drafts
-from overlay.naming import derived_mac
 from overlay.topology import (
     DETOUR_MTU_BYTES,
     NAME_LENGTH_MAX,
@@ -47,6 +45,7 @@ from overlay.topology import (
 )
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.detours import needs_detour, place_of
+from swarmlet.agent.gateways import ipv6_beyond, mac_of, way_out_6
 from swarmlet.agent.hostnames import host_names
 from swarmlet.agent.tunnelkeys import tunnels
 from swarmlet.model import (
@@ -351,7 +350,7 @@ def _sandbox(
         port = GatewayPort(
             address=gateway[offset],
             mac=mac_of(gateway[offset]),
-            address_ipv6=_way_out_6(attachments, gateway, offset),
+            address_ipv6=way_out_6(attachments, gateway, offset),
             interface=f"eth{len(attachments)}",
         )
     limits = task.template.limits
@@ -375,7 +374,7 @@ def _local_sandbox(
         port = GatewayPort(
             address=place,
             mac=mac,
-            address_ipv6=_way_out_6(attachments, gateway, offset),
+            address_ipv6=way_out_6(attachments, gateway, offset),
             interface=sandbox.interface,
             settings=sandbox.settings,
             meets=sandbox.is_on_bridge,
@@ -389,33 +388,6 @@ def _local_sandbox(
         name_servers=sandbox.name_servers,
         aliases=sandbox.aliases,
     )
-
-
-@lru_cache(1)
-def ipv6_beyond(gateway: IPNetwork) -> IPv6Network:
-    """Return the subnet of IPv6 between a host and its containers, beside *gateway*.
-
-    Unique local addresses (RFC 4193) that no other host hears of: what leaves has the host's own.
-    """
-    digest = hashlib.sha256(f"swarmlet gateway {gateway}".encode()).digest()
-    return IPv6Network((bytes([0xFD]) + digest[:5] + bytes(10), 64))
-
-
-def _way_out_6(
-    attachments: Iterable[Attachment], gateway: IPNetwork, offset: int
-) -> IPv6Address | None:
-    """The address there of a container that has IPv6 on one of its networks."""
-    has_ipv6 = any(attachment.has_ipv6 for attachment in attachments)
-    return ipv6_beyond(gateway)[offset] if has_ipv6 else None
-
-
-def mac_of(address: IPAddress) -> str:
-    """A MAC for a bridge that only this host has.
-
-    Made from the address, so that the next container with that address is reached at once: the
-    host's neighbour table outlives a container by minutes.
-    """
-    return derived_mac(str(address))
 
 
 def _virtual_ips(
@@ -573,26 +545,3 @@ def _name_of(
     network = NetworkId(endpoint.network)
     canonical = canonical and len(name) <= NAME_LENGTH_MAX
     return Name(network=network, name=name, addresses=addresses, canonical=canonical)
-
-
-def give_gateways(
-    gateway: IPNetwork, known: Mapping[str, int], wanted: Collection[str]
-) -> dict[str, int]:
-    """Return a place on the host-local bridge for each sandbox: kept, or the next free one.
-
-    Raises:
-        ValueError: the bridge's subnet is full.
-    """
-    given = {sandbox: offset for sandbox, offset in known.items() if sandbox in wanted}
-    taken = set(given.values())
-    free = (n for n in range(2, gateway.num_addresses - 1) if n not in taken)
-    for sandbox in sorted(wanted):
-        if sandbox not in given:
-            try:
-                given[sandbox] = next(free)
-            except StopIteration:
-                raise ValueError(
-                    f"the host's gateway network {gateway} has no free address: set a larger "
-                    "gateway_subnet in the configuration"
-                ) from None
-    return given

@@ -14,7 +14,8 @@ from overlay.topology import Attachment, HostPort, Protocol, SandboxId, Topology
 from overlay.topology import NetworkId as OverlayId
 from swarmlet.agent.assignment import Assignment, load
 from swarmlet.agent.faulty import concerned, leave_out
-from swarmlet.agent.topology import LocalSandbox, LocalTopology, build, give_gateways
+from swarmlet.agent.gateways import give_gateways
+from swarmlet.agent.topology import LocalSandbox, LocalTopology, build
 from swarmlet.codec import pack
 from swarmlet.model import (
     ContainerTemplate,

@@ -29,6 +29,7 @@ from overlay.topology import (
     is_name,
 )
 from overlay.topology import Attachment as Interface
+from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.standalone.errors import Conflict
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
@@ -44,7 +45,7 @@ from swarmlet.agent.standalone.records import (
     PortRequest,
     PublishedPort,
 )
-from swarmlet.agent.topology import LocalSandbox, LocalTopology, mac_of
+from swarmlet.agent.topology import LocalSandbox, LocalTopology
 from swarmlet.model.subnets import free_subnet
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
+from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.standalone.container import Phase
 from swarmlet.agent.standalone.networks import names_of
 from swarmlet.agent.standalone.records import (
@@ -18,7 +19,6 @@ from swarmlet.agent.standalone.records import (
     ContainerRecord,
     LocalNetwork,
 )
-from swarmlet.agent.topology import mac_of
 from swarmlet.api.containers.found import Found
 from swarmlet.api.convert.devices import write_devices
 from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs

@@ -1,0 +1,61 @@
+"""Places on the bridge between a host and its containers, which is their way out. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Mapping
+from functools import lru_cache
+from ipaddress import IPv6Address, IPv6Network
+
+from overlay.naming import derived_mac
+from overlay.topology import Attachment, IPAddress, IPNetwork
+
+
+@lru_cache(1)
+def ipv6_beyond(gateway: IPNetwork) -> IPv6Network:
+    """Return the subnet of IPv6 between a host and its containers, beside *gateway*.
+
+    Unique local addresses (RFC 4193) that no other host hears of: what leaves has the host's own.
+    """
+    digest = hashlib.sha256(f"swarmlet gateway {gateway}".encode()).digest()
+    return IPv6Network((bytes([0xFD]) + digest[:5] + bytes(10), 64))
+
+
+def way_out_6(
+    attachments: Iterable[Attachment], gateway: IPNetwork, offset: int
+) -> IPv6Address | None:
+    """The address there of a container that has IPv6 on one of its networks."""
+    has_ipv6 = any(attachment.has_ipv6 for attachment in attachments)
+    return ipv6_beyond(gateway)[offset] if has_ipv6 else None
+
+
+def mac_of(address: IPAddress) -> str:
+    """A MAC for a bridge that only this host has.
+
+    Made from the address, so that the next container with that address is reached at once: the
+    host's neighbour table outlives a container by minutes.
+    """
+    return derived_mac(str(address))
+
+
+def give_gateways(
+    gateway: IPNetwork, known: Mapping[str, int], wanted: Collection[str]
+) -> dict[str, int]:
+    """Return a place on the host-local bridge for each sandbox: kept, or the next free one.
+
+    Raises:
+        ValueError: the bridge's subnet is full.
+    """
+    given = {sandbox: offset for sandbox, offset in known.items() if sandbox in wanted}
+    taken = set(given.values())
+    free = (n for n in range(2, gateway.num_addresses - 1) if n not in taken)
+    for sandbox in sorted(wanted):
+        if sandbox not in given:
+            try:
+                given[sandbox] = next(free)
+            except StopIteration:
+                raise ValueError(
+                    f"the host's gateway network {gateway} has no free address: set a larger "
+                    "gateway_subnet in the configuration"
+                ) from None
+    return given
