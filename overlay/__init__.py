@@ -60,7 +60,8 @@ Invariants
 - A second apply changes nothing; a daemon that restarts changes nothing.
 - In the host's namespace only interfaces with our alias, an nft table of ours for IPv4 and one for
   IPv6, two rules in each of Docker's chains for others, and routes and rules with our protocol
-  number are ever touched. In a sandbox the same: its task may have its own.
+  number are ever touched. In a sandbox the same: its task may have its own, and where it manages
+  its network, what it has made of ours stays (leeway.py).
 - The host's namespace holds two interfaces of ours, however many tasks there are; the bridges
   have namespaces of their own (desired.py), where no firewall of the host meets our frames.
 - No frame is learned from, and none is flooded beyond its host but on networks for multicast; no

@@ -121,6 +121,11 @@ def within(parts: Parts, scope: frozenset[str] | None) -> frozenset[Resource]:
     return frozenset(r for resources in some for r in resources if r.namespace in scope)
 
 
+def links_of(parts: Parts, sandbox: str) -> frozenset[Resource]:
+    """Return the interfaces of *sandbox* with all that belongs to them, on both of their ends."""
+    return parts[_LINKS, sandbox]
+
+
 def changes(old: Parts, new: Parts) -> tuple[frozenset[Resource], frozenset[Resource]]:
     """Return what only *old* has, and what only *new* has.
 

@@ -78,9 +78,9 @@ def doubtful(operations: Iterable[Operation]) -> frozenset[str]:
             case Create(Namespace(namespace)):
                 found.add(namespace)
             case Create(Bridge() | Vxlan() | Veth() | Sublink() as link):
-                created.update(_ends(link))
+                created.update(ends_of(link))
             case Delete(Bridge() | Vxlan() | Veth() | Sublink() as link):
-                deleted.update(_ends(link))
+                deleted.update(ends_of(link))
             case Create(LinkSettings() as changed):
                 settings.append(changed)
             case Create(Sysctl(namespace)) | Delete(InterfaceAddress(namespace)):
@@ -97,7 +97,8 @@ def touched(resource: Resource) -> frozenset[str]:
     return frozenset({resource.namespace})
 
 
-def _ends(link: Link) -> list[tuple[str, str]]:
+def ends_of(link: Link) -> list[tuple[str, str]]:
+    """Return the namespace and the name of each interface that *link* is."""
     ends = [(link.namespace, link.name)]
     return [*ends, (link.peer_namespace, link.peer_name)] if isinstance(link, Veth) else ends
 

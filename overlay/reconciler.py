@@ -25,8 +25,9 @@ from typing import TypeVar
 import trio
 
 from overlay.apart import run_apart
-from overlay.desired import Designer, Parts, changes, within
+from overlay.desired import Designer, Parts, changes, links_of, within
 from overlay.kernel import Failure, Memory, Pass
+from overlay.leeway import Leeway
 from overlay.modules import undoes_early_demux
 from overlay.naming import Naming
 from overlay.netns import run_in_netns
@@ -150,6 +151,7 @@ class Reconciler:
         self._naming = Naming(prefix)
         self._heal_seconds = heal_seconds
         self._memory = Memory()
+        self._leeway = Leeway(run_dir / "leeway")
         self._topology: Topology | None = None
         self._remembered: Topology | None = None  # the one that the kernel's flows are of
         self._designer = Designer(self._naming)
@@ -278,6 +280,7 @@ class Reconciler:
         """
         self._topology = self._desired = self._unsure = None
         await self._reach(frozenset(), None)
+        await self._in_thread(partial(self._leeway.note, {}, there=()))
         await self._in_kernel(Pass.restore)
 
     def statistics(self) -> Statistics:
@@ -322,7 +325,9 @@ class Reconciler:
             operations = await self._converge(topology)
         except NotConverged as exc:
             logger.warning("network not converged %s", exc)
+            await self._hand_over(topology, exc.namespaces)
             return exc
+        await self._hand_over(topology, frozenset())
         wish.operations = len(operations)
         if operations and wish.topology is None:
             self._counts["healed"] += len(operations)
@@ -330,6 +335,15 @@ class Reconciler:
                 "network healed operations=%d first=%s", len(operations), _describe(operations[0])
             )
         return None
+
+    async def _hand_over(self, topology: Topology, differing: frozenset[str]) -> None:
+        """Leave what is done to the sandboxes that manage it themselves, or ever have."""
+        assert self._desired is not None
+        notes = self._leeway.notes
+        there = {str(s.id) for s in topology.sandboxes if s.manages_itself or s.id in notes}
+        if there or notes:
+            done = {sandbox: links_of(self._desired, sandbox) for sandbox in there - differing}
+            await self._in_thread(partial(self._leeway.note, done, there=there))
 
     async def _forget(self, topology: Topology) -> None:
         """Make the kernel forget what it remembers of the topology before (retirement.py)."""
@@ -381,7 +395,7 @@ class Reconciler:
         if not operations:
             return [], unsure
         started = trio.current_time()
-        refused = await self._in_kernel(partial(_apply, operations))
+        refused = await self._in_kernel(partial(_apply, operations, self._leeway))
         self._counts["passes"] += 1
         self._last_pass_seconds = trio.current_time() - started
         return operations, unsure | refused | doubtful(operations)
@@ -409,7 +423,8 @@ class Reconciler:
         for pause in ATTEMPT_PAUSES:
             await trio.sleep(pause if failures else 0)
             started = trio.current_time()
-            operations, failures = await self._in_kernel(partial(_step, wanted, scope))
+            step = partial(_step, wanted, scope, self._leeway)
+            operations, failures = await self._in_kernel(step)
             self._counts["passes"] += 1
             self._last_pass_seconds = trio.current_time() - started
             self._differing = len(operations)
@@ -447,21 +462,24 @@ async def _wait_granted(wish: _Wish) -> None:
 
 
 def _step(
-    wanted: frozenset[Resource], scope: frozenset[str] | None, kernel: Pass
+    wanted: frozenset[Resource], scope: frozenset[str] | None, leeway: Leeway, kernel: Pass
 ) -> tuple[list[Operation], list[Failure]]:
     """Look, and do what differs; what differed is returned, and what was refused.
 
     In a namespace that cannot be read nothing is changed; it can still be removed.
     """
     found = kernel.read(wanted, scope)
-    if not kernel.unread:
-        operations = plan(wanted, found)
-        return operations, kernel.apply(operations)
-    wanted, found = (
-        frozenset(r for r in some if isinstance(r, Namespace) or r.namespace not in kernel.unread)
-        for some in (wanted, found)
-    )
+    if skipped := kernel.unread:
+        wanted, found = (
+            frozenset(r for r in some if isinstance(r, Namespace) or r.namespace not in skipped)
+            for some in (wanted, found)
+        )
     operations = plan(wanted, found)
+    if operations and leeway.notes:
+        leeway.begin(operations)
+        operations = plan(wanted, leeway.excuse(wanted, found))
+    if not kernel.unread:
+        return operations, kernel.apply(operations)
     gone = {operation.resource for operation in operations}
     unread = [
         Failure(Create(namespace), reason)
@@ -471,8 +489,9 @@ def _step(
     return operations + [f.operation for f in unread], kernel.apply(operations) + unread
 
 
-def _apply(operations: list[Operation], kernel: Pass) -> frozenset[str]:
+def _apply(operations: list[Operation], leeway: Leeway, kernel: Pass) -> frozenset[str]:
     """Do *operations*, and return the namespaces in which that may have gone wrong."""
+    leeway.begin(operations)
     failures = kernel.apply(operations)
     return frozenset(kernel.doubted).union(*(touched(f.operation.resource) for f in failures))
 

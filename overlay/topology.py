@@ -214,6 +214,7 @@ class Sandbox:
     *bytes_in* and *bytes_out* are the most that each of its interfaces takes in and sends in a
     second; 0: no limit. *name_servers* are asked, from within it, for names that are not ours;
     without any the host's own are, from the host. *aliases* are names that it alone has for others.
+    In one that *manages_itself* programs may change addresses and routes (leeway.py).
     """
 
     id: SandboxId
@@ -223,6 +224,7 @@ class Sandbox:
     bytes_out: int = 0
     name_servers: tuple[IPAddress, ...] = ()
     aliases: tuple[Alias, ...] = ()
+    manages_itself: bool = False
 
     def __post_init__(self) -> None:
         _check_id(self.id)

@@ -47,6 +47,7 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.detours import needs_detour, place_of
 from swarmlet.agent.gateways import ipv6_beyond, mac_of, way_out_6
 from swarmlet.agent.hostnames import host_names
+from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.tunnelkeys import tunnels
 from swarmlet.model import (
     ORDINAL,
@@ -87,6 +88,7 @@ class LocalSandbox:
     network_out: int = 0
     aliases: tuple[Alias, ...] = ()  # what it alone calls others
     name_servers: tuple[IPAddress, ...] = ()
+    manages_itself: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -361,6 +363,7 @@ def _sandbox(
         bytes_in=limits.network_in // 8,
         bytes_out=limits.network_out // 8,
         name_servers=tuple(map(ip, task.template.container.dns_servers)),
+        manages_itself=any(map(manages_network, task.template.containers)),
     )
 
 
@@ -387,6 +390,7 @@ def _local_sandbox(
         bytes_out=sandbox.network_out // 8,
         name_servers=sandbox.name_servers,
         aliases=sandbox.aliases,
+        manages_itself=sandbox.manages_itself,
     )
 
 

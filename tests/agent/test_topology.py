@@ -270,6 +270,26 @@ def test_each_task_is_asked_at_the_port_of_its_version() -> None:
     }
 
 
+@pytest.mark.parametrize(
+    ("rights", "manages"),
+    [
+        ({}, False),
+        ({"capabilities_add": ("CAP_NET_RAW",), "sysctls": {"net.core.somaxconn": "9"}}, False),
+        ({"capabilities_add": ("CAP_NET_ADMIN",)}, True),
+        ({"capabilities_add": ("all",)}, True),
+        ({"privileged": True}, True),
+        ({"sysctls": {"net.ipv4.conf.all.rp_filter": "1"}}, True),
+    ],
+)
+def test_a_task_that_may_change_its_network_is_left_to_it(
+    rights: dict[str, Any], manages: bool
+) -> None:
+    template = TaskTemplate(container=ContainerTemplate(image="i", **rights))
+    given = dataclasses.replace(task("t5"), template=template)
+    (sandbox,) = built(usual((Kind.TASK, "t5", given))).sandboxes
+    assert sandbox.manages_itself == manages
+
+
 def test_the_resolvers_that_a_service_names_are_its_tasks_own() -> None:
     asking = TaskTemplate(container=ContainerTemplate(image="i", dns_servers=("10.9.9.9",)))
     given = dataclasses.replace(task("t5"), template=asking)

@@ -328,3 +328,19 @@ async def test_the_servers_of_dns_are_asked_for_all_but_containers() -> None:
                 assert "search plant" in await b.out("exec", "two", "cat", "/etc/resolv.conf")
                 nursery.cancel_scope.cancel()
         assert set(asked) == {"press.plant."}
+
+
+@pytest.mark.level5
+async def test_a_container_that_may_change_its_network_keeps_what_it_has_changed() -> None:
+    """Or what a VPN was to carry would leave beside it. A daemon that starts looks at all."""
+    async with box() as b:
+        for name, more in (("vpn", ("--cap-add", "net_admin")), ("app", ())):
+            await b.docker("run", "-d", "--name", name, *more, "busybox", "sleep", "1000")
+        divert = "ip", "route", "replace", "default", "dev", "lo"
+        await b.docker("exec", "vpn", *divert)
+        beside = "--network", "container:app", "--privileged"
+        await b.docker("run", "--rm", *beside, "busybox", *divert)
+        await b.restart_daemon()
+        await b.docker("run", "--rm", "busybox", "true")  # so the look is over
+        for name in ("vpn", "app"):
+            assert (await b.out("exec", name, "ip", "route")).startswith("default dev lo")

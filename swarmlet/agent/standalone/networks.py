@@ -30,6 +30,7 @@ from overlay.topology import (
 )
 from overlay.topology import Attachment as Interface
 from swarmlet.agent.gateways import mac_of
+from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.standalone.errors import Conflict
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
@@ -99,10 +100,12 @@ def topology_of(
     records: Iterable[ContainerRecord],
     networks: Mapping[str, LocalNetwork],
     drafts: Drafts | None = None,
+    managed: Collection[str] = (),
 ) -> LocalTopology:
     """Return what the host's network must have for *records*, the containers that are up.
 
-    *drafts* are of the topology before.
+    *drafts* are of the topology before. In the networks of the containers *managed* is another one
+    that may change them.
     """
     drafts = drafts or Drafts()
     drafts.turn()
@@ -130,7 +133,9 @@ def topology_of(
             if network.id in used
         ),
         sandboxes=tuple(
-            drafts.make(r.id, (r.config, networks), partial(_sandbox, r, networks)) for r in records
+            drafts.make(r.id, (r.config, networks, shared), partial(_sandbox, r, networks, shared))
+            for r in records
+            for shared in [r.id in managed]
         ),
         host_ports=tuple(_host_ports(records)),
         names=tuple(_names(attached, networks)),
@@ -156,7 +161,9 @@ def gateway_of(network: LocalNetwork) -> IPAddress | None:
     return None if network.internal else ipaddress.ip_address(network.gateway)
 
 
-def _sandbox(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> LocalSandbox:
+def _sandbox(
+    record: ContainerRecord, networks: Mapping[str, LocalNetwork], is_managed: bool
+) -> LocalSandbox:
     attached = [
         a for a in record.config.attachments if a.address and (a.swarm or a.network in networks)
     ]
@@ -193,6 +200,7 @@ def _sandbox(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> L
         network_out=max(record.config.limits.network_out, 0),
         aliases=tuple(_aliases(attached)),
         name_servers=tuple(map(ipaddress.ip_address, record.config.dns)),
+        manages_itself=is_managed or manages_network(record.config),
     )
 
 

@@ -11,6 +11,7 @@ from contextlib import AsyncExitStack
 
 from overlay.drafts import Drafts
 from swarmlet.agent.errors import UnusableTemplate
+from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.protocols import check_protocols
 from swarmlet.agent.standalone import networks as nets
@@ -63,6 +64,9 @@ class Sandboxes:
             container.record = await self._overlays.join(container.record)
         if not nets.has_sandbox(container.record):
             self._give_place(container)
+            if (owner := self._managed_by(container)) is not None:
+                self.show()  # before it can change anything there
+                await self._host.wait_attached(owner.id)
             return
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._host.turn)
@@ -122,11 +126,21 @@ class Sandboxes:
                 break  # it was removed
         return owner
 
+    def _managed_by(self, container: Container) -> Container | None:
+        """The container whose network it shares and may change, as a VPN's side car does."""
+        owner = self._owner_of(container)
+        if owner is None or not nets.has_sandbox(owner.record):
+            return None
+        return owner if manages_network(container.record.config) else None
+
     def show(self) -> None:
         """Have the host's network be what the containers need now."""
-        up = [c.record for c in self._table.values() if c.is_up]
+        containers = [container for container in self._table.values() if container.is_up]
+        up = [container.record for container in containers]
+        managed = {owner.id for owner in map(self._managed_by, containers) if owner is not None}
         passing = frozenset(record.id for record in up if recordfiles.is_fleeting(record))
-        self._host.set_local(nets.topology_of(up, self._networks.table, self._drafts), passing)
+        topology = nets.topology_of(up, self._networks.table, self._drafts, managed)
+        self._host.set_local(topology, passing)
 
     # Namespaces that are shared.
 

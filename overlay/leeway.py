@@ -1,0 +1,119 @@
+"""What a sandbox that manages its own network has made of it is left as it is.
+
+A VPN client replaces the default route, and keepalived adds an address. So of such a sandbox the
+addresses, the main routes and the settings of interfaces are set once, and not healed. Its rules
+for virtual IPs and published ports, and its limits, stay ours.
+
+What was set is noted in a file for each sandbox, so that a daemon that starts again can tell what
+it has yet to set from what a program has taken away. Sync; one thread at a time.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+
+from overlay.desired import MAIN_TABLE
+from overlay.plan import Create, Operation, ends_of
+from overlay.resources import (
+    InterfaceAddress,
+    LinkSettings,
+    Namespace,
+    Resource,
+    Route,
+    Sublink,
+    Sysctl,
+    Veth,
+)
+
+logger = logging.getLogger(__name__)
+
+
+class Leeway:
+    """The notes are in *folder*, which is there only while there are any."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._noted: dict[str, frozenset[Resource]] = {}  # what the notes were made of
+
+    @cached_property
+    def notes(self) -> dict[str, frozenset[str]]:
+        """By sandbox, a line for each thing that was set there."""
+        found = {}
+        for path in self._folder.glob("*"):
+            with suppress(OSError):
+                found[path.name] = frozenset(path.read_text(errors="replace").splitlines())
+        return found
+
+    def note(self, done: Mapping[str, frozenset[Resource]], *, there: Collection[str]) -> None:
+        """The sandboxes of *done* have got those resources; those that are not *there* are gone."""
+        for sandbox in [sandbox for sandbox in self.notes if sandbox not in there]:
+            self._keep(sandbox, None)
+        for sandbox, resources in done.items():
+            if self._noted.get(sandbox) is not resources:
+                own = (resource for resource in resources if resource.namespace == sandbox)
+                self._keep(sandbox, frozenset(filter(None, map(_line_of, own))))
+                self._noted[sandbox] = resources
+
+    def begin(self, operations: Iterable[Operation]) -> None:
+        """Before *operations*: a namespace or an interface that they make has nothing yet."""
+        for operation in operations if self.notes else ():
+            match operation:
+                case Create(Namespace(sandbox)) if sandbox in self.notes:
+                    self._keep(sandbox, None)
+                case Create(Veth() | Sublink() as link):
+                    sandbox, name = ends_of(link)[-1]
+                    if lines := self.notes.get(sandbox):
+                        others = (line for line in lines if line.partition(" ")[0] != name)
+                        self._keep(sandbox, frozenset(others))
+
+    def excuse(
+        self, wanted: frozenset[Resource], found: frozenset[Resource]
+    ) -> frozenset[Resource]:
+        """Return *found* as it would be if the sandboxes had changed nothing that they may."""
+        notes = self.notes
+        asked, there = ([r for r in some if r.namespace in notes] for some in (wanted, found))
+        was_set = {r for r in (*asked, *there) if _line_of(r) in notes[r.namespace]}
+        excused = was_set.intersection(asked)
+        keys = {resource.key for resource in excused}
+        down = {
+            (r.namespace, r.name)
+            for r in there
+            if isinstance(r, LinkSettings) and not r.up and r.key in keys
+        }
+        # The kernel takes no route on such an interface. Ours come back with the first look after.
+        excused |= {r for r in asked if isinstance(r, Route) and (r.namespace, r.link) in down}
+        added = {r for r in there if isinstance(r, InterfaceAddress)} - was_set - wanted
+        return found - added - {r for r in there if r.key in keys} | excused
+
+    def _keep(self, sandbox: str, lines: frozenset[str] | None) -> None:
+        self._noted.pop(sandbox, None)
+        if self.notes.get(sandbox) == lines:
+            return
+        path = self._folder / sandbox
+        try:
+            if lines is None:
+                del self.notes[sandbox]
+                path.unlink(missing_ok=True)
+                if not self.notes:
+                    self._folder.rmdir()
+            else:
+                self.notes[sandbox] = lines
+                self._folder.mkdir(exist_ok=True)
+                # Not by a rename: what a crash cuts off is only set once more.
+                path.write_text("".join(f"{line}\n" for line in sorted(lines)))
+        except OSError as exc:
+            logger.warning("settings of a sandbox not noted sandbox=%s error=%s", sandbox, exc)
+
+
+def _line_of(resource: Resource) -> str:
+    """Its interface and itself; "" if it is nothing that a sandbox may change."""
+    match resource:
+        case InterfaceAddress(link=link) | Sysctl(link=link) | LinkSettings(name=link):
+            return f"{link} {resource!r}"
+        case Route(table=table, link=link) if table == MAIN_TABLE:
+            return f"{link} {resource!r}"
+    return ""
