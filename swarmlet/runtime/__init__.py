@@ -43,7 +43,7 @@ What survives what:
 Where we differ from runc: mounts are attached after the pivot, from detached trees, where runc
 checks every target path; device rules are eBPF on cgroup2 also beside cgroup v1; joins of v1
 hierarchies only where a limit is; a child enters a PID namespace by the zygote's setns instead of a
-second fork; standard streams are FIFOs that the container itself can read, so that the death of a
+second fork; the outputs are FIFOs that the container itself can read, so that the death of a
 supervisor is not a SIGPIPE.
 
 User namespaces (cloning.py, rootfs.py, idranges.py): a range of ids for each container; its layers

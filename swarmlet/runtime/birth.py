@@ -91,12 +91,32 @@ class Container:
                 compressed, server = parameters.pop("compress"), parameters.pop("server", None)
                 file = JsonFileLog(**parameters, compress=compress if compressed else None)
                 self.log = RemoteLog(file, **server, poller=poller) if server else file
-        if request["stdin"]:
-            self.stdin = os.open(request["stdin"], os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
         if not request["terminal"]:
             for stream in ("stdout", "stderr"):
                 fd = os.open(request[stream], os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
                 self.pumps[stream] = Pump(poller, fd, stream, self.log)
+
+    def make_input(self) -> int:
+        """Make the pipe of its standard input, hold it open, and return the container's end.
+
+        Not a FIFO: a program that opens /dev/stdin after the last writer has left would hang.
+        """
+        reader, writer = os.pipe2(os.O_CLOEXEC)
+        try:
+            os.fchmod(reader, 0o666)  # for any user of the container; it has no name outside
+            self.stdin = _open_again(writer, os.O_RDWR)
+        except OSError:
+            os.close(reader)
+            raise
+        finally:
+            os.close(writer)
+        return reader
+
+    def open_input(self) -> int:
+        """Return a descriptor to write to its input; to nowhere if it has none, or no longer."""
+        if self.stdin < 0:
+            return os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
+        return _open_again(self.stdin, os.O_WRONLY)
 
     def take_child(self, child: Newborn) -> None:
         self.pid, self.pidfd, self.start_ticks = child.pid, child.pidfd, child.start_ticks
@@ -178,6 +198,10 @@ class Reply:
     def __init__(self, connection: int, sequence: int) -> None:
         self.connection = connection
         self.sequence = sequence
+
+
+def _open_again(pipe: int, mode: int) -> int:
+    return os.open(f"/proc/self/fd/{pipe}", mode | os.O_NONBLOCK | os.O_CLOEXEC)
 
 
 def is_dead(pidfd: int) -> bool:

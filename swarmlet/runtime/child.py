@@ -99,7 +99,7 @@ class Child(Launcher):
         # Read-write: a FIFO that the container itself can read never breaks with SIGPIPE while
         # the zygote is away, it only fills.
         self.streams = [
-            self.kernel.open(stdin or "/dev/null", os.O_RDONLY | os.O_CLOEXEC),
+            self.kernel.open(stdin, os.O_RDONLY | os.O_CLOEXEC) if stdin else self.streams[0],
             self.kernel.open(stdout, os.O_RDWR | os.O_CLOEXEC),
             self.kernel.open(stderr, os.O_RDWR | os.O_CLOEXEC),
         ]

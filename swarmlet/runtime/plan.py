@@ -9,7 +9,7 @@ Paths of one container:
     <state>/containers/<id>/    state.json exit.json <id>-json.log* hosts hostname resolv.conf
                             upper/ work/      the writable layer
                             devices/          nodes for a user namespace
-    <run>/containers/<id>/      stdin stdout stderr   FIFOs
+    <run>/containers/<id>/      stdout stderr         FIFOs
     <run>/mnt/                  empty folders to mount on, of all containers
 """
 
@@ -60,7 +60,6 @@ from swarmlet.runtime.steps import (
     MakeFifo,
     MakeRootReadonly,
     NewSession,
-    OpenStdio,
     OpenTerminal,
     PivotRoot,
     RemoveCgroup,
@@ -187,8 +186,6 @@ def prepare(spec: ContainerSpec, driver: Driver, place: Place) -> list[HostStep]
         MakeFifo(place.stdout, fifo_mode),
         MakeFifo(place.stderr, fifo_mode),
     ]
-    if spec.process.stdin and not spec.process.terminal:
-        steps.append(MakeFifo(place.stdin, fifo_mode))
     steps += rootfs.prepare(spec, place)
     steps += [WriteText(f"{place.state}/{name}", text) for name, _, text in rootfs.texts(spec)]
     steps += driver.groups(place.id, spec.resources, more=controllers(spec))
@@ -255,8 +252,7 @@ def birth(spec: ContainerSpec, host: Host, driver: Driver, place: Place) -> list
         steps.append(Unshare(linux.CLONE_NEWCGROUP))
     # A keyring and a session of its own: the zygote's are not for a container.
     steps.append(NewSession(host.keyrings))
-    stdin = place.stdin if spec.process.stdin and not spec.process.terminal else ""
-    steps.append(OpenStdio(stdin, place.stdout, place.stderr))
+    steps.append(rootfs.stdio(spec, place))
     # By the host's /proc: in the container's own it belongs to the host's root.
     steps.append(SetOomScore(spec.process.oom_score_adj))
     groups = Groups(host, joined, spec.namespaces.cgroup == "private", spec.own_users)

@@ -120,7 +120,7 @@ class Pipes:
                 reader, writer = os.pipe2(os.O_CLOEXEC)
                 self.theirs.append(reader if stream == 0 else writer)
                 self.ours.append(writer if stream == 0 else reader)
-                if open_to_all:
+                if open_to_all or stream == 0:  # the outputs become the user's at the launch
                     os.fchmod(reader, 0o666)
         except OSError:
             close_all(self.theirs + self.ours)

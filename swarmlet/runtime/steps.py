@@ -172,7 +172,7 @@ class NewSession:
 
 @value
 class OpenStdio:
-    """Open the container's ends of its standard streams; *stdin* "" is /dev/null."""
+    """Open the container's ends of its standard streams; *stdin* "" is the zygote's pipe."""
 
     stdin: str
     stdout: str

@@ -577,17 +577,11 @@ class Supervisor:
             close_all(answer.descriptors)
             advice = "restart the container for a new one"
             raise RuntimeFailure(container_id, "its terminal was lost in a crash", advice=advice)
-        stdin = None
-        if spec.process.stdin:
-            try:
-                path = self.table.place_of(container_id).stdin
-                fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-            except OSError as failure:
-                close_all(answer.descriptors)
-                text = f"the container takes no input any more: {failure.strerror}"
-                raise RuntimeFailure(container_id, text) from failure
-            stdin = trio.lowlevel.FdStream(fd)
-        stdout, stderr = (trio.lowlevel.FdStream(fd) for fd in answer.descriptors)
+        *outputs, way_in = answer.descriptors
+        stdout, stderr = map(trio.lowlevel.FdStream, outputs)
+        stdin = trio.lowlevel.FdStream(way_in) if spec.process.stdin else None
+        if stdin is None:
+            os.close(way_in)
         return Session(
             stdin=stdin,
             stdout=stdout,

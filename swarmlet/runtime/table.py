@@ -302,11 +302,9 @@ class ContainerTable:
             return  # since its folder was read: its removal ends what is left
         if left is None and state.boot_id == self.boot_id and status.running:
             streams = self.streams_of(state.id, state.spec)
-            if record.held == []:
-                streams["stdin"] = ""  # it has ended
             answer = await client.request(
                 "adopt",
-                record.held or () if state.spec.process.terminal else (),
+                record.held or (),
                 id=state.id,
                 pid=state.pid,
                 start_ticks=state.start_ticks,
@@ -454,9 +452,8 @@ class ContainerTable:
 
     def streams_of(self, container_id: str, spec: ContainerSpec) -> dict[str, Any]:
         place = self.place_of(container_id)
-        keep_stdin = spec.process.stdin and not spec.process.terminal
         return {
-            "stdin": place.stdin if keep_stdin else "",
+            "stdin": spec.process.stdin and not spec.process.terminal,
             "stdout": place.stdout,
             "stderr": place.stderr,
             "terminal": spec.process.terminal,

@@ -17,19 +17,19 @@ One request a SEQPACKET message, JSON, with descriptors beside it; the answer be
 | exec | id, exec, cgroup; plan, stdin, stdout, stderr | facts, or failed; a terminal's master |
 | create, exec | the same, and call: the child becomes another runtime (calls.py) | the same |
 | signal | id, exec, signal | |
-| attach | id | a pipe for each stream, and the master of a terminal |
+| attach | id | a pipe for each output; then the master of a terminal, or the input |
 | hold | id | the master of a terminal, or the end of an input that is open |
 | close_stdin | id | |
-| adopt | id, pid, start_ticks, started_at, and the streams, or exec; a terminal's master | facts |
+| adopt | id, pid, start_ticks, started_at, and the streams, or exec; what was held | facts |
 | forget | id, exec | |
 | keep | name; descriptors, of sockets | keeps them in the place of those that it had by the name |
 | kept | | items: the names, in parts |
 | take | name | duplicates of the descriptors |
 | stop | | none: the zygote ends, its containers go on |
 
-"The streams" are stdin, stdout, stderr (paths of FIFOs, "" for none), terminal, log (its driver and
-the parameters of JsonFileLog or JournalLog, or null) and folder, where the zygote notes the start
-and the exit.
+"The streams" are stdin (whether it has one), stdout, stderr (paths of FIFOs), terminal, log (its
+driver and the parameters of JsonFileLog or JournalLog, or null) and folder, where the zygote notes
+the start and the exit.
 
 `{"event": "exited", …facts}` goes to every connection when a process has ended and its output has
 been taken. A failed request is answered by `{"seq": n, "failed": {step, errno, text, path}}`.
@@ -76,7 +76,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-VERSION = 10
+VERSION = 11
 SOCKET, LOCK, LOG = "zygote.sock", "zygote.lock", "zygote.log"
 LIST_ITEMS_MAX = 100
 #: Seconds between two looks at an adopted process that its parent has not reaped yet.
@@ -155,15 +155,21 @@ class Zygote:
         container = Container(request["id"])
         if container.key in self.containers:
             raise OSError(errno.EEXIST, f"the zygote has a container {container.id} already")
+        given: list[int] = []
         try:
             container.open_streams(self.poller, request, self._compressions.start)
+            if request["stdin"]:
+                given.append(container.make_input())
             container.goes_on = request["start"]
             container.call = Call(request["call"]) if "call" in request else None
-            child = bear(request["clone"], request["cgroup"], fds[0], trees=fds[1:], streams=[])
+            child = bear(request["clone"], request["cgroup"], fds[0], trees=fds[1:], streams=given)
             container.take_child(child)
         except BaseException:
             container.close(self.poller)
             raise
+        finally:
+            for fd in given:
+                os.close(fd)
         self._born(container, reply)
         if container.goes_on and container.call is None:
             # Noted now, while the child is busy: it will not wait before its command.
@@ -220,19 +226,20 @@ class Zygote:
 
     def _do_attach(self, request: dict[str, Any], _: list[int], reply: Reply) -> None:
         container = self._find(request)
-        readers: list[int] = []
+        opened: list[int] = []
         try:
             if container.status == EXITED:
                 raise OSError(errno.ESRCH, "the container has exited")
             for pump in container.pumps.values():
                 reader, writer = os.pipe2(os.O_CLOEXEC)
-                readers.append(reader)
+                opened.append(reader)
                 pump.attach(writer)
-            master = [container.master] if container.master >= 0 else []
-            self._clients.answer(reply, {"terminal": bool(master)}, readers + master)
+            has_terminal = container.master >= 0
+            opened.append(os.dup(container.master) if has_terminal else container.open_input())
+            self._clients.answer(reply, {"terminal": has_terminal}, opened)
         finally:
-            for reader in readers:
-                os.close(reader)
+            for fd in opened:
+                os.close(fd)
 
     def _do_hold(self, request: dict[str, Any], _: list[int], reply: Reply) -> None:
         container = self._find(request)
@@ -264,8 +271,10 @@ class Zygote:
                 raise OSError(errno.ESRCH, "the pid belongs to another process now")
             if not container.exec_id:  # whose streams the daemon has
                 container.open_streams(self.poller, request, self._compressions.start)
-            if fds:
+            if fds and request["terminal"]:
                 container.take_terminal(self.poller, os.dup(fds[0]))
+            elif fds:
+                container.stdin = os.dup(fds[0])
         except BaseException:
             self._exits.forget(container.pid)
             container.close(self.poller)

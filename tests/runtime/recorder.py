@@ -15,7 +15,7 @@ from swarmlet.runtime.launcher import Linux
 from swarmlet.runtime.plan import Plan, plan
 from swarmlet.runtime.rootfs import Place
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
-from swarmlet.runtime.steps import Step, wire, wire_name
+from swarmlet.runtime.steps import OpenStdio, Step, wire, wire_name
 
 UNIFIED = Host()
 HYBRID = Host(
@@ -144,7 +144,9 @@ def perform(made: Plan, recorder: Recorder) -> child.Child:
     slots = [entry[0] for entry in (*made.clone.trees, *made.clone.views)]
     trees = {slot: Answers.open(recorder, f"tree {slot}") for slot in slots}
     channel = SimpleNamespace()
-    process = child.Child(recorder, channel, trees=trees)  # type: ignore[arg-type]
+    has_pipe = any(isinstance(step, OpenStdio) and not step.stdin for step in made.birth)
+    given = [Answers.open(recorder, "input")] if has_pipe else []
+    process = child.Child(recorder, channel, streams=given, trees=trees)  # type: ignore[arg-type]
 
     def report(step: int, code: int, text: str, path: str) -> None:
         raise Reports(step, code, text, path)

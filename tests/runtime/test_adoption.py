@@ -65,8 +65,8 @@ async def test_exit_while_no_daemon_runs_is_kept(lab: Lab) -> None:
     async with lab.supervisor() as first:
         await first.create("c", lab.spec("sh", "-c", "read line; exit 6", stdin=True))
         await first.start("c")
-        fifo = lab.run_dir / "containers/c/stdin"
-    fifo.write_bytes(b"go\n")
+        way_in = trio.Path(f"/proc/{first.containers['c'].pid}/fd/0")
+    await way_in.write_bytes(b"go\n")
     left = lab.state_dir / "containers/c/exit.json"
     await wait_for(left.exists)
     async with lab.supervisor() as second:
@@ -112,15 +112,15 @@ async def test_killed_zygote_is_replaced_and_containers_run_on(lab: Lab) -> None
     async with lab.supervisor() as supervisor:
         await supervisor.create("c", lab.spec("sh", "-c", script, stdin=True, resources=LIMITS))
         await supervisor.start("c")
-        fifo = os.open(lab.run_dir / "containers/c/stdin", os.O_WRONLY)
-        os.write(fifo, b"before\n")
+        way_in = os.open(f"/proc/{supervisor.containers['c'].pid}/fd/0", os.O_WRONLY)
+        os.write(way_in, b"before\n")
         await wait_for_output(supervisor, "c", "1 before")
         pid, zygote = supervisor.containers["c"].pid, supervisor.table.zygote_pid
         kill_zygote(zygote)
-        os.write(fifo, b"between\n")
+        os.write(way_in, b"between\n")
         await wait_for(lambda: supervisor.table.zygote_pid != zygote)
         lab.zygotes.add(supervisor.table.zygote_pid)
-        os.write(fifo, b"after\n")
+        os.write(way_in, b"after\n")
         await wait_for_output(supervisor, "c", "3 after")
         state = supervisor.containers["c"]
         assert (state.status, state.pid) == (Status.RUNNING, pid)
@@ -134,7 +134,7 @@ async def test_killed_zygote_is_replaced_and_containers_run_on(lab: Lab) -> None
         await supervisor.unpause("c")
         async with await supervisor.attach("c") as session:
             await session.close_stdin()
-        os.close(fifo)
+        os.close(way_in)
         assert (await supervisor.wait("c")).code == 9
         await supervisor.remove("c")
     assert host_picture(lab)["cgroups"] == []
@@ -199,11 +199,11 @@ async def test_daemon_and_zygote_both_killed(lab: Lab) -> None:
             await first.create(name, lab.spec("sh", "-c", command, stdin=True))
             await first.start(name)
         pids = {i: state.pid for i, state in first.containers.items()}
-    fifo = os.open(lab.run_dir / "containers/ends/stdin", os.O_WRONLY)
+    way_in = os.open(f"/proc/{pids['ends']}/fd/0", os.O_WRONLY)
     kill_zygote(first.table.zygote_pid)
     # Nobody of ours is there to see this end.
     pidfd = syscalls.pidfd_open(pids["ends"])
-    os.close(fifo)
+    os.close(way_in)
     with trio.fail_after(60):
         await trio.lowlevel.wait_readable(pidfd)
     os.close(pidfd)

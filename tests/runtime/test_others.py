@@ -304,9 +304,9 @@ async def test_adopted_after_daemon_and_zygote_were_killed(lab: Lab, program: st
         await first.start("c")
         pid = first.containers["c"].pid
         # An input that nobody holds ends with the zygote.
-        fifo = os.open(lab.run_dir / "containers/c/stdin", os.O_WRONLY)
+        way_in = os.open(f"/proc/{pid}/fd/0", os.O_WRONLY)
     kill_zygote(first.table.zygote_pid)
-    os.write(fifo, b"between\n")
+    os.write(way_in, b"between\n")
     async with lab.supervisor() as second:
         state = second.containers["c"]
         assert (state.status, state.pid) == (Status.RUNNING, pid)
@@ -315,7 +315,7 @@ async def test_adopted_after_daemon_and_zygote_were_killed(lab: Lab, program: st
             assert (await session.wait()).code == 0
         async with await second.attach("c") as session:
             await session.close_stdin()
-        os.close(fifo)
+        os.close(way_in)
         assert (await second.wait("c")).code == 9
         await second.remove("c")
     assert host_picture(lab)["cgroups"] == []

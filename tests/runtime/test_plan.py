@@ -192,7 +192,7 @@ def test_any_spec_is_born_on_the_recording_kernel(host: Host, spec: ContainerSpe
     assert recorder.names().count("pivot_root") == 1
     assert process.uid == 7
     left = set(recorder.open_now.values())
-    streams = {"/dev/null", PLACE.stdin, PLACE.stdout, PLACE.stderr, "/dev/pts/0"}
+    streams = {"/dev/null", "input", PLACE.stdout, PLACE.stderr, "/dev/pts/0"}
     assert left <= streams, "streams are kept, everything else was closed"
 
 

@@ -54,6 +54,29 @@ async def running(supervisor: Supervisor, lab: Lab, name: str = "c", **fields: o
     return supervisor.containers[name].pid
 
 
+async def test_any_user_reads_dev_stdin_also_after_its_end(lab: Lab) -> None:
+    """As `echo … | docker run -i … psql -f /dev/stdin` does."""
+    late = Process(args=("sh", "-c", "sleep 0.3; cat /dev/stdin"), user=User(user="1000"))
+
+    async def passed_on(session: Session) -> str:
+        assert session.stdin is not None
+        await session.stdin.send_all(b"hello\n")
+        await session.close_stdin()
+        return await read_all(session.stdout)
+
+    async with lab.supervisor() as supervisor:
+        await running(supervisor, lab)
+        with trio.fail_after(60):
+            async with await supervisor.exec("c", late) as session:
+                assert await passed_on(session) == "hello\n"
+            await supervisor.create("d", lab.spec(*late.args, user=late.user, stdin=True))
+            async with await supervisor.attach("d") as session:
+                await supervisor.start("d")
+                assert await passed_on(session) == "hello\n"
+        for name in "cd":
+            await supervisor.remove(name, force=True)
+
+
 async def test_exec_has_streams_and_an_exit_code(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         await running(supervisor, lab)

@@ -38,9 +38,13 @@ async def test_an_upgrade_moves_no_task_and_loses_no_request(tmp_path: Path) -> 
         swarm(3, 0, prepare=lambda host: install(host, tmp_path)) as s,
         traffic(s) as excuses,
     ):
+        await s.first.run("swarmlet", "run", "-di", "--name", "shell", "busybox", "sh")
         for host in reversed(s.hosts):
             await _upgrade(host, excuses)
             await trio.sleep(WATCHED_SECONDS)
+        # Its input was open all the time, though the zygote that held it was replaced.
+        typed = await s.first.run("swarmlet", "attach", "shell", stdin="exit 7\n", check=False)
+        assert typed.code == 7
 
 
 async def _upgrade(host: Host, excuses: Excuses) -> None:

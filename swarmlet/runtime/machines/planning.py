@@ -39,7 +39,6 @@ from swarmlet.runtime.steps import (
     MakeRootReadonly,
     Mount,
     NewSession,
-    OpenStdio,
     OpenTerminal,
     PivotRoot,
     PlaceTree,
@@ -141,8 +140,10 @@ def birth(
     joined = tuple(driver.joins(place.id, spec.resources))
     steps: list[BirthStep] = [JoinCgroup(path) for path in joined]
     steps += [LoadKeeper(), Unshare(linux.CLONE_NEWCGROUP), NewSession(host.keyrings)]
-    stdin = place.stdin if spec.process.stdin and not spec.process.terminal else ""
-    steps += [OpenStdio(stdin, place.stdout, place.stderr), SetOomScore(spec.process.oom_score_adj)]
+    steps += [
+        rootfs.stdio(spec, place),
+        SetOomScore(spec.process.oom_score_adj),
+    ]
     groups = Groups(host, joined, True, False)
     steps += rootfs.host_trees(around, place, groups)
     for slot, path in (("usr", "/usr"), ("boot", boot.folder)):

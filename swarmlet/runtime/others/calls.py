@@ -32,7 +32,6 @@ from swarmlet.runtime.steps import (
     MakeDirectory,
     Mount,
     NewSession,
-    OpenStdio,
     PlaceTree,
     ReplaceNull,
     SetPropagation,
@@ -79,10 +78,9 @@ def create(
     check_host(spec.process, host)
     cgroup = driver.name(place.id)
     document = config_of(spec, host, place, cgroup=cgroup, seccomp=seccomp, init=init)
-    stdin = place.stdin if spec.process.stdin and not spec.process.terminal else ""
     birth: list[BirthStep] = [
         NewSession(host.keyrings),
-        OpenStdio(stdin, place.stdout, place.stderr),
+        rootfs.stdio(spec, place),
         *_surroundings(host, slaves=any(m.propagation == "slave" for m in spec.mounts)),
     ]
     if spec.shm_of:
