@@ -77,7 +77,10 @@ from overlay.topology import (
 
 #: The routing table that everyone uses (RT_TABLE_MAIN).
 MAIN_TABLE = 254
-MULTICAST = ip_network("224.0.0.0/4")
+#: The one that is asked before it (RT_TABLE_LOCAL). Programs that read routes, or add one for
+#: multicast themselves, do not meet ours there.
+LOCAL_TABLE = 255
+MULTICAST, BROADCAST = ip_network("224.0.0.0/4"), ip_network("255.255.255.255/32")
 #: Of 169.254.0.0/16 (RFC 3927).
 LINK_LOCAL_LENGTH = 16
 #: Modes of ipvlan in which the host's interface routes for those on it.
@@ -370,7 +373,8 @@ class _Builder:
                     yield Route(namespace, MAIN_TABLE, part, IPv4Address(0), interface)
             if network.multicast and network == self._first_for_multicast(sandbox):
                 # By the way out, which programs would take else, nobody hears them.
-                yield Route(namespace, MAIN_TABLE, MULTICAST, IPv4Address(0), interface)
+                for group in MULTICAST, BROADCAST:
+                    yield Route(namespace, LOCAL_TABLE, group, IPv4Address(0), interface)
             if attachment.address_ipv6 and network.subnet_ipv6:
                 length = network.subnet_ipv6.prefixlen
                 yield InterfaceAddress(namespace, interface, attachment.address_ipv6, length)
@@ -398,10 +402,6 @@ class _Builder:
             # bridge isolates its ports; whatever it may reach there goes through the host.
             networks = [self._networks[a.network] for a in sandbox.attachments]
             host = [address for network in networks for address in _host_addresses(network)]
-            # The first network may show its members' own addresses outside.
-            first = next(iter(sandbox.attachments), None) if networks and networks[0].open else None
-            shown = (first.address, first.address_ipv6) if first else ()
-            sources = {address.version: address for address in shown if address}
             pairs = (
                 (gateway.address, topology.gateway),
                 (gateway.address_ipv6, topology.gateway_ipv6),
@@ -411,10 +411,11 @@ class _Builder:
                     continue
                 yield InterfaceAddress(namespace, gateway.interface, address, address.max_prefixlen)
                 by, everything = subnet[1], subnet.supernet(new_prefix=0)
-                source = sources.get(address.version)
-                yield Route(namespace, MAIN_TABLE, everything, by, gateway.interface, source)
-                for destination in (ip_network(a) for a in host if a.version == address.version):
-                    yield Route(namespace, MAIN_TABLE, destination, by, gateway.interface)
+                outer = topology.outer_address(sandbox, address.version)
+                source = outer if outer != address else None
+                of_host = (ip_network(a) for a in host if a.version == address.version)
+                for destination in (everything, *of_host):
+                    yield Route(namespace, MAIN_TABLE, destination, by, gateway.interface, source)
 
     def _first_for_multicast(self, sandbox: Sandbox) -> Network | None:
         networks = (self._networks[attachment.network] for attachment in sandbox.attachments)

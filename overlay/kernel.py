@@ -559,7 +559,7 @@ def _reached(topology: Topology) -> dict[str, set[IPNetwork]]:
         }
         for sandbox in topology.sandboxes
     }
-    reached[HOST] = {topology.gateway}
+    reached[HOST] = {topology.gateway, *(n.subnet for n in topology.networks if n.host_address)}
     if topology.ingress:
         reached[HOST].update(subnets[topology.ingress.network])
     return reached

@@ -59,16 +59,17 @@ class Leeway:
                 self._noted[sandbox] = resources
 
     def begin(self, operations: Iterable[Operation]) -> None:
-        """Before *operations*: a namespace or an interface that they make has nothing yet."""
+        """Before *operations*: all is set again where they make a namespace or interface again."""
         for operation in operations if self.notes else ():
             match operation:
                 case Create(Namespace(sandbox)) if sandbox in self.notes:
                     self._keep(sandbox, None)
                 case Create(Veth() | Sublink() as link):
                     sandbox, name = ends_of(link)[-1]
-                    if lines := self.notes.get(sandbox):
-                        others = (line for line in lines if line.partition(" ")[0] != name)
-                        self._keep(sandbox, frozenset(others))
+                    lines = self.notes.get(sandbox, ())
+                    if any(line.partition(" ")[0] == name for line in lines):
+                        # Routes of other interfaces go with an address that they send from.
+                        self._keep(sandbox, frozenset())
 
     def excuse(
         self, wanted: frozenset[Resource], found: frozenset[Resource]

@@ -105,11 +105,12 @@ def port_ranges(topology: Topology) -> list[PortRange]:
     for published in topology.published_ports:
         here = published if _is_ipv4(published) else replace(published, within=ip_network(RELAY))
         ports.setdefault(_where(here), []).extend(_mesh_backends(topology, published))
-    gateways = {sandbox.id: sandbox.gateway for sandbox in topology.sandboxes}
+    sandboxes = {sandbox.id: sandbox for sandbox in topology.sandboxes}
     for host_port in filter(_is_ipv4, topology.host_ports):
         backends = ports.setdefault(_where(host_port), [])
-        if gateway := gateways.get(host_port.sandbox):
-            backends.append(Backend(gateway.address, host_port.target_port))
+        sandbox = sandboxes.get(host_port.sandbox)
+        if sandbox and (address := topology.outer_address(sandbox)):
+            backends.append(Backend(address, host_port.target_port))
     single = [
         PortRange(protocol.value, port, port, tuple(backends), within, interface)
         for (protocol, port, within, interface), backends in ports.items()

@@ -125,8 +125,10 @@ def _live(topology: Topology) -> frozenset[IPAddress]:
     published = {port.sandbox for port in topology.host_ports}
     for sandbox in topology.sandboxes:
         # In its own namespace the mesh's datagrams are sent on to it (rulesets, "wildcard").
-        if sandbox.gateway and (sandbox.id in published or _on_ingress(topology, sandbox)):
+        if sandbox.gateway and _on_ingress(topology, sandbox):
             live.add(sandbox.gateway.address)
+        if sandbox.id in published and (address := topology.outer_address(sandbox)):
+            live.add(address)
     return frozenset(live)
 
 

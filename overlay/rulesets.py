@@ -168,7 +168,7 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
             (
                 # A gateway address means something on this host only.
                 f"ip saddr {_inside(topology, 4, hidden=True)} oifname != {gateway} masquerade",
-                f"ip saddr {topology.gateway} oifname {gateway} ct status dnat masquerade",
+                f"ip saddr {_inside(topology, 4)} oifname {gateway} ct status dnat masquerade",
                 f"ip saddr 127.0.0.0/8 oifname {ours} masquerade",
                 *detour.get("postrouting", ()),
             ),

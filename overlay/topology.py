@@ -454,6 +454,25 @@ class Topology:
                     table[attachment.network, attachment.address_ipv6] = self.underlay.address
         return table
 
+    @cached_property
+    def _with_host(self) -> Mapping[NetworkId, Network]:
+        return {n.id: n for n in self.networks if n.host_address or n.host_address_ipv6}
+
+    def outer_address(self, sandbox: Sandbox, version: int = 4) -> IPAddress | None:
+        """Return the address that *sandbox* goes out with, and that its published ports lead to.
+
+        That on its first network which the host is on: programs listen there alone, or tell others
+        the address that their route has. Else, and on the default bridge, that of its gateway.
+        """
+        if (gateway := sandbox.gateway) is None:
+            return None
+        first = next((a for a in sandbox.attachments if a.network in self._with_host), None)
+        if first and gateway.meets and not self._with_host[first.network].open:
+            first = None
+        own = (first.address, first.address_ipv6) if first else ()
+        addresses = *own, gateway.address, gateway.address_ipv6
+        return next((one for one in addresses if one and one.version == version), None)
+
     def is_local(self, network: NetworkId, address: IPAddress) -> bool:
         return self.vtep_of.get((network, address)) == self.underlay.address
 

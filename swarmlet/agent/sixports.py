@@ -58,7 +58,7 @@ class Door:
 
 def doors(topology: Topology) -> frozenset[Door]:
     """Return what this host answers by IPv6: all ports that are not of an IPv4 address."""
-    places = {s.id: str(s.gateway.address) for s in topology.sandboxes if s.gateway}
+    places = {s.id: str(topology.outer_address(s)) for s in topology.sandboxes if s.gateway}
     programs = {(one.protocol, one.port) for one in topology.listeners}
     found = {
         (port.protocol, port.port, address): (places[port.sandbox], port.target_port)

@@ -2,25 +2,42 @@
 
 from __future__ import annotations
 
+import socket
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from pathlib import Path
 
 import pytest
+import trio
 
 from overlay.desired import desired, overlay_mtu_bytes
 from overlay.naming import Naming, overlay_namespace
 from overlay.resources import Ruleset, Vxlan
-from overlay.topology import Attachment, Network, NetworkId, Sandbox, SandboxId, Topology, Underlay
+from overlay.topology import (
+    Attachment,
+    GatewayPort,
+    HostPort,
+    Network,
+    NetworkId,
+    Protocol,
+    Sandbox,
+    SandboxId,
+    Topology,
+    Underlay,
+)
 from tests.overlay.lab import (
+    OUTSIDE,
+    PATIENCE,
     UNDERLAY,
     Lab,
     answering,
     ask_tcp,
+    ask_udp,
     laboratory,
     mac_of,
     reconciling,
     run_in,
+    socket_in,
 )
 
 YARD = Network(id=NetworkId("yard"), name="yard", vni=0, subnet=IPv4Network("172.20.0.0/16"))
@@ -85,3 +102,83 @@ async def test_boxes_of_one_host_reach_each_other_and_nobody_elsewhere(tmp_path:
                         await ask_tcp(path, YARD.subnet[12], 80)
             bridge = here.run_dir / "netns" / overlay_namespace(YARD.id)
             assert "vxlan" not in run_in(bridge, "ip", "-d", "link")
+
+
+HOME = replace(YARD, host_address=YARD.subnet[1], multicast=True)
+
+
+def at_home(lab: Lab, *names: str) -> Topology:
+    """Boxes with a way out, numbered from 11; ports 8080 of the host lead to the first."""
+    boxes = []
+    for number, name in enumerate(names, 11):
+        out = IPv4Address(f"172.31.192.{number}")
+        boxes.append(
+            replace(box(name, HOME, number), gateway=GatewayPort(address=out, mac=mac_of(out)))
+        )
+    ports = tuple(
+        HostPort(protocol=protocol, port=8080, sandbox=boxes[0].id, target_port=80)
+        for protocol in (Protocol.TCP, Protocol.UDP)
+    )
+    return replace(topology(lab, 0, *boxes), networks=(HOME,), host_ports=ports)
+
+
+@pytest.mark.level4
+async def test_a_box_is_known_outside_by_its_address_on_its_network(tmp_path: Path) -> None:
+    """Cassandra and Erlang listen there alone, and Consul tells others what its route has."""
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        async with reconciling(host):
+            await host.reconciler.converge(at_home(lab, "a", "b"))
+            a, b = host.sandbox("a"), host.sandbox("b")
+            async with answering(a, "a", 80), answering(host.namespace, "host", 90):
+                assert "src 172.20.0.11" in run_in(a, "ip", "route", "get", "192.0.2.1")
+                for address in (host.address, HOME.host_address):
+                    assert await ask_tcp(b, address, 90) == "host 172.20.0.12"
+                for ask in (ask_tcp, ask_udp):
+                    assert await ask(lab.client, OUTSIDE[1], 8080) == f"a {OUTSIDE[100]}"
+                    for client in (a, b, host.namespace):
+                        assert (await ask(client, host.address, 8080)).startswith("a ")
+                    assert (await ask(host.namespace, "127.0.0.1", 8080)).startswith("a ")
+                    assert (await ask(host.namespace, HOME.subnet[11], 80)).startswith("a ")
+            with socket_in(a, socket.SOCK_STREAM) as alone:
+                alone.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                alone.bind((str(HOME.subnet[11]), 80))
+                alone.listen()
+                with socket_in(lab.client, socket.SOCK_STREAM) as client_socket:
+                    assert client_socket.connect_ex((str(OUTSIDE[1]), 8080)) == 0
+            assert await host.reconciler.heal() == 0
+
+
+@pytest.mark.level4
+async def test_datagrams_follow_a_port_to_the_box_that_has_it_next(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        first = at_home(lab, "a", "b")
+        ports = tuple(replace(port, sandbox=SandboxId("b")) for port in first.host_ports)
+        sender = trio.socket.from_stdlib_socket(socket_in(lab.client, socket.SOCK_DGRAM))
+        async with reconciling(host):
+            with sender, trio.fail_after(PATIENCE):
+                for name, wanted in (("a", first), ("b", replace(first, host_ports=ports))):
+                    await host.reconciler.converge(wanted)
+                    async with answering(host.sandbox(name), name, 80):
+                        await sender.sendto(b"?", (str(OUTSIDE[1]), 8080))
+                        assert (await sender.recv(100)).startswith(name.encode())
+
+
+@pytest.mark.level4
+@pytest.mark.parametrize("group", ["239.1.2.3", "255.255.255.255"])
+async def test_boxes_find_each_other_by_multicast_and_broadcast(tmp_path: Path, group: str) -> None:
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        async with reconciling(host):
+            await host.reconciler.converge(at_home(lab, "a", "b"))
+        hears, says = (socket_in(host.sandbox(name), socket.SOCK_DGRAM) for name in "ab")
+        with hears, says:
+            hears.bind(("", 9000))
+            hears.settimeout(PATIENCE)
+            member = socket.inet_aton("239.1.2.3") + bytes(4)
+            hears.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, member)
+            says.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+            says.sendto(b"?", (group, 9000))
+            assert hears.recvfrom(1)[1][0] == "172.20.0.12"
+        run_in(host.sandbox("a"), "ip", "route", "add", "224.0.0.0/4", "dev", "eth0")

@@ -127,6 +127,7 @@ def topology_of(
                 if network.ipv6 and not (network.internal or network.parent)
                 else None,
                 **(_lan_of(network) if network.parent else {}),
+                multicast=not network.parent,
                 open=network.options.get(MASQUERADE_OPTION, "true") in NO,
             )
             for network in sorted(networks.values(), key=lambda network: network.id)
