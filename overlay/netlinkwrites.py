@@ -16,6 +16,7 @@ from overlay.netlink import (
     FRA_TABLE,
     IFA_ADDRESS,
     IFA_BROADCAST,
+    IFA_F_NODAD,
     IFA_LOCAL,
     IFADDR,
     IFF_UP,
@@ -223,7 +224,9 @@ def apply_port(resource: PortSettings, index: int) -> Message:
 
 def address_request(resource: InterfaceAddress, index: int, *, create: bool) -> Message:
     address = resource.address
-    body = IFADDR.pack(family_of(address), resource.prefix_length, 0, RT_SCOPE_UNIVERSE, index)
+    # Else it is tentative for a moment, in which no route can have it as its source.
+    flags = IFA_F_NODAD if address.version == 6 else 0
+    body = IFADDR.pack(family_of(address), resource.prefix_length, flags, RT_SCOPE_UNIVERSE, index)
     body += attribute(IFA_LOCAL, address.packed) + attribute(IFA_ADDRESS, address.packed)
     if not create:
         return Message(RTM_DELADDR, 0, body)
