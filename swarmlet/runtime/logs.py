@@ -27,7 +27,6 @@ from swarmlet.runtime import syscalls
 from swarmlet.runtime.birth import EXIT_FILE
 from swarmlet.runtime.compressing import INODE_AT, INODE_MASK
 from swarmlet.runtime.logfile import LINE_END
-from swarmlet.runtime.validation import ROTATED_MAX
 from swarmlet.waiting import run_stoppable
 
 #: Bytes read from a log file at a time. To parse them takes the daemon's loop half a millisecond,
@@ -39,6 +38,9 @@ READS_AT_ONCE = 8
 RUN_BYTES_MIN = 8192
 #: A line of a log file: 16 KiB of text, each byte at most six in JSON, and the rest.
 ENTRY_BYTES_MAX = 128 * 1024
+#: Tries to find a file between two rotations. After them lines may be missed, or come twice.
+LOOKS_MAX = 100
+_ROTATED = re.compile(r"(?:\.(\d+)(\.gz)?)?")
 _MASK = (
     syscalls.IN_MODIFY
     | syscalls.IN_CREATE
@@ -120,7 +122,24 @@ async def read_logs(
 def _has_exited(path: str) -> bool:
     """Whether the zygote has left the exit status, or the whole folder is gone."""
     folder = os.path.dirname(path)
-    return not os.path.exists(path) or os.path.exists(f"{folder}/{EXIT_FILE}")
+    # In a rotation the newest file is missing for a moment, but never all are.
+    return os.path.exists(f"{folder}/{EXIT_FILE}") or not (os.path.exists(path) or _listing(path))
+
+
+def _listing(path: str) -> dict[str, int]:
+    """Return the files of the set at *path*, oldest first, with their inodes.
+
+    In a rotation a number may be missing, and a file that is compressed is there twice.
+    """
+    folder, name = os.path.split(path)
+    found: dict[int, tuple[str, int]] = {}
+    with contextlib.suppress(FileNotFoundError), os.scandir(folder) as entries:
+        for entry in entries:
+            if entry.name.startswith(name) and (ours := _ROTATED.fullmatch(entry.name, len(name))):
+                number = int(ours[1] or 0)
+                if number not in found or not ours[2]:
+                    found[number] = entry.path, entry.inode()
+    return dict(found[number] for number in sorted(found, reverse=True))
 
 
 #: What stands in each of our entries before its text, and behind it.
@@ -362,6 +381,10 @@ class _File:
         return -1
 
     @property
+    def has_more(self) -> bool:
+        return not self._compressed and self.size > self.stream.tell()
+
+    @property
     def started_over(self) -> bool:
         """Whether it was cut to nothing, as the only file of a set is."""
         return not self._compressed and os.fstat(self.stream.fileno()).st_size < self.stream.tell()
@@ -395,8 +418,7 @@ class _Reader:
         self, tail: int | None = None, since: str = "", go_on: Callable[[], None] = lambda: None
     ) -> None:
         """Find the first entry to read: of the last *tail*, and not older than *since*."""
-        files = self._existing()
-        newest = self._open(files[-1]) if files else None
+        newest = self._open_chosen(lambda _: -1)
         if newest is None:
             return
         end = newest.size
@@ -404,8 +426,7 @@ class _Reader:
             self._last, self._end = newest, end
         self._file = newest
         if tail is None and not since:
-            self._take(self._open(files[0]) or newest)
-            self._is_last = self._place_of_last(files) == 0
+            self._take(self._open_chosen(self._choose_oldest) or newest)
             return
         missing = tail
         while True:
@@ -458,10 +479,13 @@ class _Reader:
 
     def _older(self) -> _File | None:
         """Open the file before the one at hand."""
-        assert self._file is not None
-        files = self._existing()
-        place = self._file.place_in(files)
-        return self._open(files[place - 1]) if place > 0 else None
+        file = self._file
+        assert file is not None
+        return self._open_chosen(lambda files: n - 1 if (n := file.place_in(files)) > 0 else None)
+
+    def _choose_oldest(self, files: Sequence[str]) -> int:
+        self._is_last = self._place_of_last(files) == 0
+        return 0
 
     def _readable(self) -> int:
         """Return how many bytes of the file at hand may be read now."""
@@ -481,38 +505,45 @@ class _Reader:
             if file is not None:
                 file.stream.close()
 
-    def _existing(self) -> list[str]:
-        """Return the files of the set, oldest first."""
-        rotated = []
-        for number in range(1, ROTATED_MAX):
-            names = (f"{self._path}.{number}", f"{self._path}.{number}.gz")
-            found = next((name for name in names if os.path.exists(name)), None)
-            if found is None:
-                break
-            rotated.append(found)
-        return [*reversed(rotated), *([self._path] if os.path.exists(self._path) else [])]
+    def _open_chosen(self, choose: Callable[[list[str]], int | None]) -> _File | None:
+        """Open the file whose place *choose* names among those of the set, oldest first.
+
+        A rotation in between gives the names to other files: then it chooses again.
+        """
+        before, tries = _listing(self._path), LOOKS_MAX
+        while True:
+            place = choose(list(before)) if before else None
+            file = self._open(list(before)[place]) if place is not None else None
+            after, tries = _listing(self._path), tries - 1
+            if after == before or not tries:
+                return file
+            if file is not None:
+                file.stream.close()
+            before = after
 
     def _next_file(self) -> bool:
         """Step to the file after the one at hand, when that was rotated; False at the newest."""
-        assert self._file is not None
-        files = self._existing()
-        place = self._file.place_in(files)
-        if files and place == len(files) - 1:
-            # files_max of 1 starts over in the same file.
-            if self._file.started_over:
-                self._file.stream.seek(0)
+        file, is_last = self._file, False
+        assert file is not None
+
+        def following(files: list[str]) -> int | None:
+            nonlocal is_last
+            # Rotated away altogether: the oldest is the next that there is.
+            place, last = file.place_in(files) + 1, self._place_of_last(files)
+            is_last = last == place
+            return None if place == len(files) or (last < 0 and self._last is not None) else place
+
+        fresh = self._open_chosen(following)
+        if fresh is None:
+            if file.started_over:  # as the only file of a set does
+                file.stream.seek(0)
                 return True
             return False
-        last = self._place_of_last(files)
-        if not files or (last < 0 and self._last is not None):
-            return False
-        # Rotated away altogether: the oldest is the next that there is.
-        fresh = self._open(files[place + 1])
-        if fresh is None:
-            return False
-        self._file.stream.close()
-        self._file, self._rest = fresh, b""
-        self._is_last = last == place + 1
+        if file.has_more:  # it was written to between the last read and the rotation
+            fresh.stream.close()
+            return True
+        file.stream.close()
+        self._file, self._rest, self._is_last = fresh, b"", is_last
         return True
 
     @staticmethod

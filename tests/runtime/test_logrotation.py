@@ -1,0 +1,97 @@
+"""A follower of a log, and a rotation at every moment of its work."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+import pytest
+
+from swarmlet.runtime import logs
+from swarmlet.runtime.logfile import JsonFileLog
+from swarmlet.runtime.logs import _has_exited, _Reader, parse_entries
+
+#: Four lines fill a file.
+FILE_BYTES = 260
+
+
+class Writer:
+    def __init__(self, folder: Path) -> None:
+        folder.mkdir()
+        self.log = JsonFileLog(str(folder / "log"), FILE_BYTES, 9)
+        self.written: list[bytes] = []
+
+    def write(self, count: int) -> None:
+        for _ in range(count):
+            self.written.append(b"%d\n" % len(self.written))
+            self.log.append("stdout", self.written[-1:], 0)
+
+
+def read_on(reader: _Reader) -> list[bytes]:
+    texts = iter(reader.read, b"")
+    return [line for text in texts for _, _, lines in parse_entries(text) for line in lines]
+
+
+@contextlib.contextmanager
+def interrupted(step: int, act: Callable[[], None]) -> Iterator[list[bool]]:
+    """Do *act* before the line of logs.py that is the *step*th to run; yield whether it was."""
+    steps = itertools.count()
+    done: list[bool] = []
+
+    def trace(frame: FrameType, event: str, _: object) -> Any:
+        if frame.f_code.co_filename != logs.__file__:
+            return None
+        if event == "line" and next(steps) == step:
+            act()
+            done.append(True)
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        yield done
+    finally:
+        sys.settrace(before)
+
+
+def test_each_line_comes_once_whenever_the_log_is_rotated(tmp_path: Path) -> None:
+    for step in itertools.count():
+        writer = Writer(tmp_path / str(step))
+        writer.write(6)
+        reader = _Reader(writer.log.path, follow=True)
+        with contextlib.closing(reader), contextlib.closing(writer.log):
+            with interrupted(step, lambda: writer.write(4)) as done:  # noqa: B023
+                reader.start()
+                texts = list(iter(reader.read, b""))
+            found = [line for text in texts for one in parse_entries(text) for line in one[2]]
+            assert found + read_on(reader) == writer.written, step
+        if not done:
+            break
+    assert step > 50
+
+
+def test_a_follower_finds_its_way_in_the_middle_of_a_rotation(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writer = Writer(tmp_path / "logs")
+    writer.write(10)
+    path, replace = writer.log.path, os.replace
+    reader = _Reader(path, follow=True)
+    reader.start()
+    found: list[bytes] = []
+
+    def replace_and_look(old: str, new: str) -> None:
+        replace(old, new)
+        assert not _has_exited(path)
+        found.extend(read_on(reader))
+
+    with contextlib.closing(reader), contextlib.closing(writer.log):
+        monkeypatch.setattr(os, "replace", replace_and_look)
+        writer.write(10)
+        assert found + read_on(reader) == writer.written
