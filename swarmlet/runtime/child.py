@@ -220,7 +220,8 @@ class Child(Launcher):
                 self.kernel.mkdir(path, mode)
                 self.kernel.chmod(path, mode)
             except FileNotFoundError:
-                self.ensure_directory(posixpath.dirname(path), 0o755)
+                if not self._ensure_parent(path):
+                    raise
                 self.ensure_directory(path, mode)
             except FileExistsError:
                 target = self.kernel.realpath(path)  # of a dangling link
@@ -234,10 +235,21 @@ class Child(Launcher):
             try:
                 self.kernel.mknod(path, stat.S_IFREG | mode)
             except FileNotFoundError:
-                self.ensure_directory(posixpath.dirname(path), 0o755)
+                if not self._ensure_parent(path):
+                    raise
                 self.ensure_file(path, mode)
             except FileExistsError:
                 self.ensure_file(self.kernel.realpath(path), mode)  # of a dangling link
+
+    def _ensure_parent(self, path: str) -> bool:
+        """Return whether it was missing. In /proc nothing can be made, with the same error."""
+        parent = posixpath.dirname(path)
+        try:
+            self.kernel.stat(parent)
+        except FileNotFoundError:
+            self.ensure_directory(parent, 0o755)
+            return True
+        return False
 
     def make_folder(self, path: str, mode: int) -> None:
         self.kernel.mkdir(path, mode)

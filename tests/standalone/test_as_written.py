@@ -26,6 +26,8 @@ async def test_paths_may_climb_and_options_without_effect_are_taken() -> None:
         hosts = await b.out("inspect", "-f", "{{.HostsPath}}", "web")
         await b.host.run("sh", "-c", f"echo 192.0.2.7 added >> {hosts}")
         assert "192.0.2.7 added" in await b.out("exec", "web", "cat", "/etc/hosts")
+        nowhere = await b.docker("run", "--rm", "-w", "/proc/a/b", "busybox", "true", check=False)
+        assert "No such file or directory" in nowhere.stderr
         over = ("-v", f"{folder}/size:/proc/sys/kernel/hostname")
         refused = await b.docker("run", "--rm", *over, "busybox", "true", check=False)
         assert "belongs to the runtime" in refused.stderr
