@@ -291,6 +291,24 @@ async def test_upgrade_hands_the_stream_over(nursery: trio.Nursery, upgrades: bo
     await wire.ended.wait()
 
 
+async def test_a_client_that_still_sends_sees_an_end_and_no_reset(
+    tmp_path: Path, nursery: trio.Nursery
+) -> None:
+    async def run(raw: RawStream) -> None:
+        await raw.receive_some(1)
+
+    async def respond(_: Request) -> Answer:
+        return Upgraded(run)
+
+    await nursery.start(serve_unix, tmp_path / "s.sock", respond)
+    async with await trio.open_unix_socket(str(tmp_path / "s.sock")) as stream:
+        await stream.send_all(b"POST /x HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert b"200" in await stream.receive_some()
+        await stream.send_all(b"more than it wants")
+        await trio.sleep(0.1)
+        assert await stream.receive_some() == b""
+
+
 async def test_socket_is_for_root_and_one_group(tmp_path: Path, nursery: trio.Nursery) -> None:
     path = tmp_path / "s.sock"
     await nursery.start(serve_unix, path, echo)

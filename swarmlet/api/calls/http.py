@@ -59,6 +59,8 @@ PIPELINED_BYTES_MAX = 64 * 1024
 RECEIVE_BYTES = 64 * 1024
 #: For the client to read the head of an answer that becomes a bare stream.
 HEAD_READ_SECONDS = 1.0
+#: For a client to see the end of a raw stream, and to stop sending.
+LINGER_SECONDS = 1.0
 #: For refusing a client when there are too many, and for releasing what an answer held.
 CLOSE_SECONDS = 5.0
 
@@ -325,6 +327,7 @@ class _Connection:
             await answer.run(RawStream(self._stream, leftover))
         except ApiError as exc:
             logger.warning("stream broken off path=%s reason=%s", request.path, exc)
+        await _linger(self._stream)
 
     async def _refuse(self, status: int, message: str) -> None:
         """Answer what was not a request, as far as HTTP still allows an answer."""
@@ -362,6 +365,18 @@ async def wait_until_read(stream: trio.abc.Stream) -> None:
     with trio.move_on_after(HEAD_READ_SECONDS):
         while _unread_bytes(stream.socket.fileno()):  # noqa: ASYNC110 (there is no such event)
             await trio.sleep(0.0002)
+
+
+async def _linger(stream: trio.abc.Stream) -> None:
+    """End what is sent, and take what the client still sends, for a moment.
+
+    A socket that is closed with unread input is reset: `docker run -i … head` would report that.
+    """
+    if isinstance(stream, trio.SocketStream):
+        with trio.move_on_after(LINGER_SECONDS):
+            await stream.send_eof()
+            while await stream.receive_some(RECEIVE_BYTES):
+                pass
 
 
 def _unread_bytes(socket: int) -> int:
