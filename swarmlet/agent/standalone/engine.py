@@ -168,9 +168,10 @@ class Engine(Holdings):
 
     def _resolve_mode(self, mode: str) -> str:
         """`container:NAME` with the id, which stays when the name changes."""
-        if not mode.startswith(OF_CONTAINER):
+        other = mode.removeprefix(OF_CONTAINER)
+        if other == mode or self.find_task(other):
             return mode
-        return f"{OF_CONTAINER}{self.find(mode.removeprefix(OF_CONTAINER)).id}"
+        return f"{OF_CONTAINER}{self.find(other).id}"
 
     def _check(self, record: ContainerRecord) -> None:
         """Refuse at creation what every start would refuse. Raises LocalError."""

@@ -14,6 +14,7 @@ from pathlib import Path
 import trio
 
 from overlay.topology import IPNetwork
+from swarmlet.agent.building import MARK
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.lifecycle import (
@@ -32,6 +33,7 @@ from swarmlet.boundary import Boundary
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
+from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import Bell
 
@@ -82,6 +84,7 @@ class Holdings:
             host_name=host_name,
             host_gateway=str(network.gateway[1]),
             find=self.find,
+            find_task=self.find_task,
             program_of=supervisor.programs.find,
             users_refused=supervisor.users_refused,
         )
@@ -100,6 +103,11 @@ class Holdings:
     def images_in_use(self) -> set[str]:
         """Digests of the images that containers were made from."""
         return {container.record.image for container in self.table.values()}
+
+    def find_task(self, id_: str) -> ContainerState | None:
+        """The container of a task that has this whole id."""
+        state = self.supervisor.state_of(id_)
+        return state if state is not None and MARK not in state.spec.annotations else None
 
     def address_of(self, record: ContainerRecord) -> str:
         """The first address of the container; "" if it has none now."""

@@ -96,7 +96,8 @@ UPPER, LOG_FOLDER, VIEW_FOLDER = "upper", "log", "view"
 
 
 class Starter:
-    """*find* gives the container that another one names; it raises NoSuch."""
+    """*find* gives the container that another one names; it raises NoSuch. *find_task* gives that
+    of a task by its whole id."""
 
     def __init__(
         self,
@@ -111,6 +112,7 @@ class Starter:
         host_name: str,
         host_gateway: str,
         find: Callable[[str], Container],
+        find_task: Callable[[str], ContainerState | None],
         program_of: Callable[[str], str],
         users_refused: Callable[[str], str],
     ) -> None:
@@ -124,6 +126,7 @@ class Starter:
         self._host_name = host_name
         self._host_gateway = host_gateway
         self._find = find
+        self._find_task = find_task
         self._program_of = program_of  # of a runtime by its name
         self._users_refused = users_refused  # why its containers have no users of their own
 
@@ -241,9 +244,7 @@ class Starter:
         if not config.network_of:
             return build(record, around)
         # As in Docker, a shared network comes with its names, and with that of the host.
-        other = self._running(config.network_of, "network")
-        assert other.state is not None, other.id
-        theirs = other.state.spec
+        theirs = self._running(config.network_of, "network").spec
         names = replace(config, hostname=theirs.hostname, domainname=theirs.domainname)
         spec = build(record.changed(config=names), around)
         return replace(spec, hosts=theirs.hosts, resolv_conf=theirs.resolv_conf)
@@ -259,10 +260,11 @@ class Starter:
         if not record.config.network_of:
             return self._netns_of(record.id)
         other = self._running(record.config.network_of, "network")
-        if has_sandbox(other.record):
+        if other.spec.namespaces.network == HOST_NETWORK:
+            return HOST_NETWORK
+        if MARK in other.spec.annotations and has_sandbox(self._find(other.id).record):
             return self._netns_of(other.id)
-        is_host = other.record.config.network == HOST_NETWORK
-        return HOST_NETWORK if is_host else f"/proc/{other.pid}/ns/net"
+        return f"/proc/{other.pid}/ns/net"
 
     def _namespace(self, mode: str, kind: str) -> str:
         if mode.startswith(OF_CONTAINER):
@@ -270,20 +272,22 @@ class Starter:
             return f"/proc/{other.pid}/ns/{kind}"
         return path_in(mode) or (HOST_NETWORK if mode == HOST_NETWORK else "private")
 
-    def _running(self, reference: str, kind: str) -> Container:
+    def _running(self, reference: str, kind: str) -> ContainerState:
+        if (task := self._find_task(reference)) is not None and task.status.running:
+            return task
         try:
             other = self._find(reference)
         except NoSuch:
             raise Conflict(
-                f"cannot join the {kind} namespace of container {reference[:SHORT_ID]}, which was "
-                "removed: create this container again, to share that of another one"
+                f"cannot join the {kind} namespace of container {reference[:SHORT_ID]}, which is "
+                "gone: create this container again, to share that of another one"
             ) from None
-        if not other.runs:
+        if not other.runs or other.state is None:
             raise Conflict(
                 f"cannot join the {kind} namespace of container {other.name}, which is not "
                 "running: start that one first"
             )
-        return other
+        return other.state
 
     def subject(self, container: Container, layers: tuple[str, ...]) -> Subject:
         """The files of the container as they are now."""
@@ -353,13 +357,8 @@ class Starter:
             twice = next(target for target in targets if targets.count(target) > 1)
             raise Invalid(f"Duplicate mount point: {twice}")
         for text in config.volumes_from:
-            reference, _, mode = text.partition(":")
-            if unknown := set(mode.split(",")) - {"", "ro", "rw", "z", "Z"}:
-                raise Invalid(f"--volumes-from {text}: {min(unknown)!r} is not ro or rw")
-            for point in self._find(reference).record.config.mounts:
-                read_only = point.read_only or "ro" in mode.split(",")
-                lent = replace(point, read_only=read_only, anonymous=False, asked=BY_OTHERS)
-                mounts.setdefault(normpath(point.target), lent)
+            for point in lent(self._find(text.partition(":")[0]).record.config.mounts, text):
+                mounts.setdefault(normpath(point.target), point)
         for target in config.volumes:
             mounts.setdefault(
                 normpath(target), MountPoint(kind=MountKind.VOLUME, target=normpath(target))
@@ -555,6 +554,17 @@ def start_failure(exc: Exception, explain: Callable[[Exception], str]) -> LocalE
     elif isinstance(exc, Taken):
         text = f"driver failed programming external connectivity: {text}"
     return StartFailed(text, code)
+
+
+def lent(mounts: Iterable[MountPoint], text: str) -> list[MountPoint]:
+    """Return *mounts* as `--volumes-from` *text* takes them. Raises Invalid."""
+    modes = set(text.partition(":")[2].split(","))
+    if unknown := modes - {"", "ro", "rw", "z", "Z"}:
+        raise Invalid(f"--volumes-from {text}: {min(unknown)!r} is not ro or rw")
+    return [
+        replace(point, read_only=point.read_only or "ro" in modes, anonymous=False, asked=BY_OTHERS)
+        for point in mounts
+    ]
 
 
 def check_address(address: str) -> None:

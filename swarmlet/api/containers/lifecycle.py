@@ -19,6 +19,7 @@ from swarmlet.agent.standalone.records import HOST_NETWORK, NO_NETWORK
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.calls.rights import Right
+from swarmlet.api.containers.besidetasks import with_tasks_found
 from swarmlet.api.containers.execs import terminal_size
 from swarmlet.api.containers.found import Found, find_container
 from swarmlet.api.containers.remote import on_any_node
@@ -39,7 +40,7 @@ CONDITIONS = ("not-running", "next-exit", "removed")
 async def create_container(call: Call) -> Answer:
     query = call.request.query
     body = await call.request.body.json()
-    config = read_create(body)
+    config = with_tasks_found(call.node, read_create(body))
     platform = query.text("platform")
     if platform:
         check_platform(call, platform)

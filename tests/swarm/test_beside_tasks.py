@@ -1,0 +1,40 @@
+"""Containers run by hand in the namespaces of a task, and with its volumes."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab import eventually
+from tests.swarm.cluster import swarm
+
+pytestmark = pytest.mark.level5
+
+
+async def test_a_task_is_debugged_and_its_volume_is_saved_from_another_container() -> None:
+    async with swarm(1, 0) as s:
+        h1 = s.first
+        await h1.run("swarmlet", "network", "create", "--driver", "overlay", "shop")
+        mounts = ("--mount", "source=data,target=/data", "--mount", "target=/anonymous")
+        await s.create("web", "--network", "shop", *mounts)
+        await h1.run("swarmlet", "exec", "web", "sh", "-c", "echo a | tee /data/f /anonymous/f")
+        (task,) = await s.running("web")
+        run = ("swarmlet", "run", "--rm")
+        inside = ("--network", "container:web.1", "--pid", f"container:{task['ID'][:12]}")
+        look = "wget -qO- 127.0.0.1; wget -qO- web; cat /proc/1/comm"
+        said = await eventually(lambda: h1.run(*run, *inside, "busybox", "sh", "-c", look))
+        assert said.stdout.split() == [task["ID"][:12], task["ID"][:12], "httpd"]
+
+        read = "cat /data/f /anonymous/f; touch /data/g 2>/dev/null || echo refused"
+        said = await h1.run(*run, "--volumes-from", "web.1:ro", "busybox", "sh", "-c", read)
+        assert said.stdout.split() == ["a", "a", "refused"]
+        await h1.run("swarmlet", "exec", "web", "cat", "/anonymous/f")  # --rm has left it
+
+        # The task ends as ever, and one that was beside it says why it does not start again.
+        await h1.run(
+            "swarmlet", "run", "-d", "--name", "tap", *inside[:2], "busybox", "sleep", "999"
+        )
+        await h1.run("swarmlet", "service", "rm", "web")
+        names = "swarmlet", "ps", "--all", "--format", "{{.Names}}"
+        await eventually(lambda: h1.run(*names), until=lambda done: done.stdout == "tap\n")
+        again = await h1.run("swarmlet", "restart", "-t", "0", "tap", check=False)
+        assert "which is gone" in again.stderr
