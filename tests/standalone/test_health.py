@@ -41,6 +41,8 @@ async def test_each_check_is_told_with_its_code_and_counts_as_in_docker() -> Non
         assert await b.out("ps", "-q", "--filter", "health=healthy") == ""
         await b.docker("unpause", "web")
         await eventually(lambda: health(b), until=lambda found: found["Status"] == "healthy")
+        await b.docker("kill", "web")
+        assert (await health(b))["Status"] == "unhealthy"
 
 
 async def health(b: Box) -> dict[str, Any]:

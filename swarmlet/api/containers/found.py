@@ -190,8 +190,8 @@ def _by_hand(node: LocalNode, container: Container) -> Found:
 
 
 def _shown(health: HealthLog, phase: Phase) -> HealthLog:
-    """A paused container answers nobody: proxies that follow its health must pass it over."""
-    if phase is Phase.PAUSED and health.status is not Health.NONE:
+    """A paused or ended container answers nobody: what follows its health must pass it over."""
+    if phase is not Phase.RUNNING and health.status is not Health.NONE:
         return replace(health, status=Health.UNHEALTHY)
     return health
 
