@@ -18,7 +18,7 @@ VALUE: dict[str, Any] = {
     "Flag": True,
     "Label": {"a": "1"}.__getitem__,
     "Row": {"A": "1", "Label": len},
-    "Document": {"Id": "7"},
+    "Document": {"Id": "7", "Attributes": {"name": "web"}},
 }
 
 
@@ -30,6 +30,7 @@ VALUE: dict[str, Any] = {
         ("{{json .Spec.Labels}}", '{"b":"2","a":"1"}'),
         ("{{.Spec.Labels}}", "map[a:1 b:2]"),
         ("{{.Spec.Args}}", "[x y]"),
+        ("{{.Document.Attributes.name}} {{.Document.Attributes.exitCode}}", "web <no value>"),
         ("{{.Flag}} {{.Count}} {{.Spec.None}}", "true 3 <no value>"),
         ('{{join .Spec.Args ", "}}', "x, y"),
         ('{{index .Spec.Labels "b"}}{{index .Spec.Args 0}}', "2x"),

@@ -18,7 +18,7 @@ The life of a call
     and serve_stream(stream, router.respond, peer=Peer(node, role)) for other nodes' streams.
 
 What always holds
-    - No field of a body is ignored: what is not understood is refused with the path to it
+    - Unknown fields of a body are ignored, as by Docker; an invalid value is refused with its path
       (swarmlet/fields). What Docker has and we do not is refused by name, with what to do instead.
     - Every node answers for the cluster: a manager hands all calls to the leader, a worker those
       that only read. What a worker is shown has no values of environment variables (masking.py)

@@ -23,6 +23,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
+from itertools import pairwise
 from typing import Any, TypeAlias
 
 from swarmlet.quickclass import dataclass
@@ -298,8 +299,10 @@ def _value(operand: Operand, dot: Any, scope: Scope) -> Any:
             if variable not in scope:
                 raise TemplateError(f"there is no variable ${variable}")
         value = scope[variable] if word.startswith("$") else dot
-    for name in path.split("."):
-        if name:
+    for parent, name in pairwise(("", *path.split("."))):
+        if parent == "Attributes" and isinstance(value, Mapping):
+            value = value.get(name)  # each kind of event has others
+        elif name:
             value = _field(value, name)
     return value
 
