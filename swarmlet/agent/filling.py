@@ -13,6 +13,7 @@ import trio
 from swarmlet.agent.entry import task_of
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.standalone.mounting import (
+    all_in_use,
     mount_volumes,
     remove_volume,
     sharing_refused,
@@ -28,6 +29,7 @@ from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.idranges import mount_refusal
 from swarmlet.runtime.spec import ContainerSpec
+from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.runtime.subpath import make_part
 from swarmlet.waiting import run_stoppable
 
@@ -40,10 +42,15 @@ async def wait_for_binds(asked: Iterable[Mount]) -> None:
     await wait_for_servers([mount.source for mount in asked if mount.type is MountType.BIND])
 
 
-async def clear_volumes(volumes: Volumes, task: str) -> None:
-    """Leave the volumes of a task that is gone, and remove those that were its alone."""
+async def clear_volumes(volumes: Volumes, supervisor: Supervisor, task: str) -> None:
+    """Leave the volumes of a task that is gone, and remove those that were its alone.
+
+    Not from under a container that has them by `--volumes-from`, and may be saving them.
+    """
     volumes.leave(task)
     for name in _own_volumes(volumes, task):
+        if name in all_in_use(supervisor, volumes):
+            continue
         with suppress(OSError):  # `volume prune` takes what is left
             await remove_volume(volumes, name)
 

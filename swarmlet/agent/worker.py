@@ -199,7 +199,7 @@ class Worker:
             for state in states:
                 await self._remains.remove(state.id)
             if assignment.find(Kind.TASK, task_id, TaskAssignment) is None:
-                await filling.clear_volumes(self._volumes, task_id)
+                await filling.clear_volumes(self._volumes, self._supervisor, task_id)
 
     async def _take_over(self, entry: Entry, state: ContainerState) -> None:
         attempt = attempt_of(state.id)
@@ -566,7 +566,7 @@ class Worker:
         for end in entry.ends:
             await self._remains.remove(end.container)
         self._network.detach(entry.id)
-        await filling.clear_volumes(self._volumes, entry.id)
+        await filling.clear_volumes(self._volumes, self._supervisor, entry.id)
         self._entries.pop(entry.id, None)
         self._cleared.ring()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from tests.lab import eventually
 from tests.swarm.cluster import swarm
@@ -30,11 +31,12 @@ async def test_a_task_is_debugged_and_its_volume_is_saved_from_another_container
         await h1.run("swarmlet", "exec", "web", "cat", "/anonymous/f")  # --rm has left it
 
         # The task ends as ever, and one that was beside it says why it does not start again.
-        await h1.run(
-            "swarmlet", "run", "-d", "--name", "tap", *inside[:2], "busybox", "sleep", "999"
-        )
+        tap = ("--name", "tap", *inside[:2], "--volumes-from", "web.1")
+        await h1.run("swarmlet", "run", "-d", *tap, "busybox", "sleep", "999")
         await h1.run("swarmlet", "service", "rm", "web")
         names = "swarmlet", "ps", "--all", "--format", "{{.Names}}"
         await eventually(lambda: h1.run(*names), until=lambda done: done.stdout == "tap\n")
+        await trio.sleep(1.0)  # its volumes go after its container
+        await h1.run("swarmlet", "exec", "tap", "cat", "/anonymous/f")
         again = await h1.run("swarmlet", "restart", "-t", "0", "tap", check=False)
         assert "which is gone" in again.stderr

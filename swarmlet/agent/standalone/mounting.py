@@ -124,7 +124,7 @@ async def unmount_idle(volumes: Volumes, supervisor: Supervisor, left: Bell) -> 
         while True:
             rung = left.rung
             # Few hosts have such volumes: without one the containers need not be searched.
-            idle = volumes.idle(_all_in_use(supervisor, volumes)) if volumes.idle(()) else {}
+            idle = volumes.idle(all_in_use(supervisor, volumes)) if volumes.idle(()) else {}
             for name, uses in idle.items():
                 if not volumes.turns[name].locked():
                     nursery.start_soon(unmount, name, uses)
@@ -172,7 +172,8 @@ async def volume_in_place(volumes: Volumes, name: str, user: str) -> AsyncIterat
         volumes.leave(user)
 
 
-def _all_in_use(supervisor: Supervisor, volumes: Volumes) -> set[str]:
+def all_in_use(supervisor: Supervisor, volumes: Volumes) -> set[str]:
+    """Return the volumes of all containers that have a process."""
     return set(_in_use(supervisor.containers.values(), volumes.folder))
 
 
