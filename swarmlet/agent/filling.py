@@ -29,8 +29,8 @@ from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.idranges import mount_refusal
 from swarmlet.runtime.spec import ContainerSpec
-from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.runtime.subpath import make_part
+from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import run_stoppable
 
 #: An empty folder beside the volumes, to look at an image in. No volume's name begins with a dot.
