@@ -30,6 +30,8 @@ VALUE = re.compile(r"([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?\Z")
 KEY = re.compile(r"([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?(?=.)" + VALUE.pattern)
 #: The end of the name of a volume that each task has for itself.
 SLOT = "-{{.Task.Slot}}"
+#: What Kubernetes takes as a `nodePort`, unless it is set up otherwise; 0 leaves it the choice.
+NODE_PORTS = frozenset((0, *range(30000, 32768)))
 HOSTNAME = "kubernetes.io/hostname"
 #: For how long an update watches a new task, if nothing else is said.
 MONITOR = 5 * NANOSECONDS
@@ -328,25 +330,24 @@ class Writer:
             said = {"port": one["Port"], "targetPort": one["Target"]}
             ports[one["Target"], one["Protocol"]] = {**said, "protocol": one["Protocol"].upper()}
         balances = any(inner.get(p["TargetPort"]) == p.get("PublishedPort") for p in published)
+        # What no cluster gives out as a port of its nodes is that of a load balancer beside it.
+        apart = not balances and any(p.get("PublishedPort", 0) not in NODE_PORTS for p in published)
         for one in published:
             target, protocol = one["TargetPort"], one["Protocol"]
             number, outer = inner.get(target, target), one.get("PublishedPort", 0)
             said = {"port": outer if balances else number, "targetPort": target}
-            said |= {} if balances or not outer else {"nodePort": outer}
+            said |= {} if balances or apart or not outer else {"nodePort": outer}
             ports[target, protocol] = given({**said, "protocol": protocol.upper()})
         routes = read_routes(name, spec["Labels"].get(LABEL, ""))
         for route in routes:
             ports.setdefault((route.port, "tcp"), {"port": route.port, "targetPort": route.port})
-        listed = [
-            {"name": f"port-{one['port']}", **one} if len(ports) > 1 else one
-            for one in ports.values()
-        ]
+        listed = _named_ports(list(ports.values()))
         tasks = f"{OUTSIDE}tasks.{spec['Name']}"
         headless = {alias.removesuffix(tasks) for alias in aliases if alias.endswith(tasks)}
         aliases = [alias.removesuffix(tasks) for alias in aliases if ORDINAL not in alias]
         names = [one for one in aliases if f"{one}.{self._stack}" in aliases]
         names = names or ([name] if listed else [])
-        kind = "LoadBalancer" if balances else "NodePort" if published else ""
+        kind = "LoadBalancer" if balances else "NodePort" if published and not apart else ""
         for alias in names:
             body = {"type": kind, "selector": labels, "ports": listed}
             if spec["EndpointSpec"].get("Mode") == "dnsrr" or alias in headless:
@@ -356,6 +357,9 @@ class Writer:
             if not body["type"]:
                 body["ports"] = [given({**one, "nodePort": 0}) for one in listed]
             yield self.manifest("v1", "Service", alias, spec=given(body))
+        if apart:
+            body = {"type": "LoadBalancer", "selector": labels, "ports": _outer_ports(published)}
+            yield self.manifest("v1", "Service", f"{name[:53]}-published", spec=body)
         if routes:
             numbers = {one["targetPort"]: one["port"] for one in listed}
             for is_plain in sorted({one.is_plain for one in routes}):
@@ -369,6 +373,24 @@ class Writer:
                 made = self.manifest(version, "Ingress", known_as, spec={"rules": rules})
                 made["metadata"] |= {"annotations": {REDIRECT: "false"}} if is_plain else {}
                 yield made
+
+
+def _outer_ports(published: Sequence[Document]) -> list[Document]:
+    numbers = {
+        (one.get("PublishedPort") or one["TargetPort"], one["Protocol"].upper()): one["TargetPort"]
+        for one in published
+    }
+    return _named_ports(
+        [{"port": n, "targetPort": to, "protocol": kind} for (n, kind), to in numbers.items()]
+    )
+
+
+def _named_ports(ports: list[Document]) -> list[Document]:
+    """Where a Service has several, each needs a name of its own."""
+    if len(ports) < 2:
+        return ports
+    words = (one.get("protocol", "TCP").replace("TCP", "port").lower() for one in ports)
+    return [{"name": f"{w}-{one['port']}", **one} for w, one in zip(words, ports, strict=True)]
 
 
 def _stateful(name: str, pod: Document, services: Sequence[Document]) -> Document:

@@ -325,6 +325,21 @@ def test_what_kubernetes_would_refuse_is_in_the_annotation() -> None:
     assert (pod["spec"]["restartPolicy"], pod["spec"].get("hostname")) == ("Always", None)
 
 
+def test_a_port_that_is_not_for_nodes_of_kubernetes_is_a_load_balancer() -> None:
+    """Its API server takes a `nodePort` from 30000 on only, and each name of a port once."""
+    stack, _ = reading.read('services: {dns: {image: a, ports: ["5353:53", "5353:53/udp"]}}')
+    comes_back(stack, "kubernetes")
+    present = deployed(stack)
+    found = yaml.safe_load_all(kubernetes_text("shop", dict(present.service), present))
+    inner, outer = (one["spec"] for one in found if one["kind"] == "Service")
+    assert (inner.get("type"), outer["type"]) == (None, "LoadBalancer")
+    for spec, number in ((inner, 53), (outer, 5353)):
+        assert spec["ports"] == [
+            {"name": f"port-{number}", "port": number, "targetPort": 53, "protocol": "TCP"},
+            {"name": f"udp-{number}", "port": number, "targetPort": 53, "protocol": "UDP"},
+        ]
+
+
 def test_what_is_edited_in_exported_manifests_holds() -> None:
     present = deployed(every_key())
     text = kubernetes_text("shop", dict(present.service), present)
