@@ -14,7 +14,8 @@ The life of a command
         and makes them one entry: Python's cost is per entry, not per byte. While two entries are
         on their way to a majority, what comes gathers for the next.
     2.  The core appends the entry and gives out a Ready: AppendEntries for the followers leave
-        at once, while the leader's own disk writes the same entry (thesis 10.2.1).
+        at once, while the leader's own disk writes the same entry (thesis 10.2.1). A follower that
+        is behind the majority gets the entries of some milliseconds together (outbox.py).
     3.  The append job takes everything that waits, from any number of Readys, as one frame, one
         write and one sync, which the kernel does by itself.
     4.  Followers do the same, and only then does their AppendReply leave. The leader's own
@@ -33,7 +34,7 @@ The files, from the inside out
     disk wal scan snapshots boot repair                          the disk, for one worker thread
     kernelsync                                                   ... or, to sync a file, for none
     patience proposals asking appending applying fetching        the shell, under Trio, ...
-    transfers incoming resealing offload loglines
+    outbox transfers incoming resealing offload loglines
     driver replica                                               ... and what callers see of it
     machine                                                      what the outside must provide
 

@@ -45,6 +45,7 @@ from raft.messages import (
     is_well_formed,
 )
 from raft.offload import Inline, Offload, Threads
+from raft.outbox import Outbox
 from raft.patience import Patience
 from raft.progress import Pace
 from raft.proposals import Proposals, Waiter, pack_commands, resolve_all
@@ -67,9 +68,9 @@ REFUSED_CAMPAIGN: Final = 0.1
 REFUSED_NOTICE: Final = 0.01
 #: So often each of them campaigns before it waits for a timeout after all.
 REFUSED_CAMPAIGNS_MAX: Final = 4
-#: Seconds that a commit index waits for the next entries to take it along. On its own it would
-#: be a message and its answer for each round, a third of what a follower does under load.
-COMMIT_DELAY: Final = 0.005
+#: Seconds that an append is held if no caller waits for it (outbox.py). A write is late by that
+#: much at most when the follower that was ahead stops.
+HOLD: Final = 0.005
 #: Seconds that the end of a replica may take for its last write.
 CLOSE_SECONDS: Final = 5.0
 #: Entries that wait for a majority at a time. Commands that come meanwhile gather for the next one
@@ -137,9 +138,8 @@ class Driver:
         self._planned = 1  # ticks that may pass before the next turn must come
         self._wake = trio.Event()
         self._changed = trio.Event()
-        # The newest message to each follower that only tells how far is committed.
-        self._commits: dict[ServerId, Message] = {}
-        self._commits_wait = trio.Event()
+        self._outbox = Outbox(setup.transport.send, setup.config.message_bytes_max)
+        self._holds = trio.Event()
         self._orphaned = trio.Event()
         self._lost_leader = NOBODY
 
@@ -183,7 +183,7 @@ class Driver:
             jobs.start_soon(self._applier.take_snapshots)
             jobs.start_soon(self._fetcher.run)
             jobs.start_soon(self._campaign_when_orphaned)
-            jobs.start_soon(self._tell_commits)
+            jobs.start_soon(self._release_held)
             for _ in range(SENDING_MAX):
                 jobs.start_soon(self._transfers.send_queued)
             jobs.start_soon(self._drive)
@@ -356,17 +356,14 @@ class Driver:
         if ready.soft_state is not None:
             # A new leader does not know the reads that the last one was asked for.
             self._call(partial(self._asking.ask_again, asked_before=math.inf))
-        send = self._transport.send
         for to, message in ready.messages:
             if isinstance(message, InstallSnapshot):
                 self._transfers.queue(to, message)
             elif isinstance(message, AppendEntries) and self._may_wait(to, message):
-                self._commits[to] = message
-                self._commits_wait.set()
+                self._outbox.hold(to, message)
+                self._holds.set()
             else:
-                if isinstance(message, AppendEntries):
-                    self._commits.pop(to, None)  # this message has the commit index too
-                send(to, message)
+                self._outbox.send(to, message)
         work = work_of(ready)
         if work is not None:
             self._appender.submit(work)
@@ -382,23 +379,24 @@ class Driver:
             self._asking.answer(read.context, read.index)
 
     def _may_wait(self, to: ServerId, message: AppendEntries) -> bool:
-        """Say if *message* tells nothing but a commit index, to a follower that keeps up."""
+        """Say if *message* has only a commit index, or if a majority is ahead of *to*."""
         progress = self._core.progress.get(to)
-        return not message.entries and progress is not None and progress.pace is Pace.REPLICATE
+        if progress is None or progress.pace is not Pace.REPLICATE:
+            return False
+        return not message.entries or progress.match_index < message.commit_index
 
-    async def _tell_commits(self) -> None:
-        """Send the commit indexes that no entry has taken along."""
+    async def _release_held(self) -> None:
+        """Send the entries that are held, and the commit indexes that no entry has taken along."""
         log = self._core.log
         while True:
-            await self._commits_wait.wait()
+            await self._holds.wait()
             committed = -1
             while committed != log.committed:  # else entries still come, and take it along
                 committed = log.committed
-                await trio.sleep(COMMIT_DELAY)
-            self._commits_wait = trio.Event()
-            commits, self._commits = self._commits, {}
-            for to, message in commits.items():
-                self._transport.send(to, message)
+                await trio.sleep(HOLD)
+                self._outbox.release(entries_only=True)
+            self._holds = trio.Event()
+            self._outbox.release()
 
     def _finished(self, works: Sequence[Work]) -> None:
         """Do what waited until *works* were durable."""

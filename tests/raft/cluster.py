@@ -59,6 +59,8 @@ class Wires:
         self.replicas: dict[ServerId, Replica] = {}
         self.cut: set[tuple[ServerId, ServerId]] = set()
         self.messages: dict[str, int] = {}
+        #: Seconds that messages to a server take longer than others.
+        self.farther: dict[ServerId, float] = {}
         self.nursery: trio.Nursery
         self.snapshots_fail = 0
         self.snapshots = 0
@@ -103,7 +105,7 @@ class Wire:
         self._wires.nursery.start_soon(self._carry, to, message)
 
     async def _carry(self, to: ServerId, message: Message) -> None:
-        await trio.sleep(LATENCY)
+        await trio.sleep(LATENCY + self._wires.farther.get(to, 0))
         if self._wires.reaches(self._server, to):
             self._wires.replicas[to].deliver(self._server, message)
 
