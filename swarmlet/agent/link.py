@@ -54,8 +54,10 @@ BACKOFF_MIN, BACKOFF_MAX, BACKOFF_FACTOR = 0.2, 8.0, 1.5
 HELD_AFTER = 5.0
 #: Seconds from asking one manager to asking the next.
 STAGGER = 0.25
-#: Seconds that reports wait for others of their kind.
+#: Seconds between two reports of a busy node: what happens meanwhile goes out together.
 REPORT_INTERVAL = 0.05
+#: Reports that a node may send without that wait after a quiet time: enough for a task's start.
+REPORT_BURST = 8
 WELCOME_PATIENCE = 15.0
 #: A session without a word from the leader for so many heartbeats is given up.
 HEARTBEATS_MISSED_MAX = 3
@@ -365,6 +367,7 @@ class Link:
         raise OSError("this host has another address now")
 
     async def _tell_forever(self, stream: FrameStream) -> None:
+        due = 0.0
         while True:
             rung = self._news.rung
             pending, self._pending = self._pending, {}
@@ -387,4 +390,6 @@ class Link:
                 await stream.send(Images(images))
                 self._images_told = images
             await self._news.wait_beyond(rung)
-            await trio.sleep(REPORT_INTERVAL)
+            earliest = trio.current_time() - REPORT_BURST * REPORT_INTERVAL
+            due = max(due, earliest) + REPORT_INTERVAL
+            await trio.sleep_until(due)

@@ -11,7 +11,14 @@ import trio
 from trio.testing import MockClock, memory_stream_pair
 
 from swarmlet import wire
-from swarmlet.agent.link import BACKOFF_MIN, HELD_AFTER, STAGGER, Link
+from swarmlet.agent.link import (
+    BACKOFF_MIN,
+    HELD_AFTER,
+    REPORT_BURST,
+    REPORT_INTERVAL,
+    STAGGER,
+    Link,
+)
 from swarmlet.boundary import Boundary
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId, TaskState
 from swarmlet.session import (
@@ -112,6 +119,36 @@ async def test_what_happens_while_the_leader_thinks_reaches_it(autojump_clock: M
                 for _ in range(2):
                     answering.start_soon(answer, *await managers.next())
         nursery.cancel_scope.cancel()
+
+
+async def test_a_few_reports_go_at_once_and_many_together(autojump_clock: MockClock) -> None:
+    managers = Managers()
+    link = make_link(managers, dict, known=[LEADER])
+    heard: list[tuple[float, int]] = []
+
+    async def listen(stream: FrameStream) -> None:
+        while True:
+            message = await stream.receive()
+            if isinstance(message, Status) and message.reports:
+                heard.append((trio.current_time(), len(message.reports)))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        _, stream = await managers.next()
+        await stream.receive()
+        await stream.send(WELCOME)
+        nursery.start_soon(listen, stream)
+        await trio.sleep(1)
+        made = []
+        for number in range(500):
+            made.append(trio.current_time())
+            link.report(TaskId(f"web{number}"), Observation(state=TaskState.RUNNING))
+            await trio.sleep(0.001)
+        await trio.sleep(REPORT_INTERVAL)
+        nursery.cancel_scope.cancel()
+    assert heard[:REPORT_BURST] == [(time, 1) for time in made[:REPORT_BURST]]
+    assert len(heard) <= REPORT_BURST + 0.5 / REPORT_INTERVAL + 1
+    assert sum(count for _, count in heard) == 500
 
 
 async def test_who_leaves_before_its_session_is_open_says_farewell(
