@@ -46,6 +46,9 @@ WAITING_PER_SANDBOX_MAX = 64
 WAITING_MAX = 512
 #: Replies that are kept for one sandbox, which asks for the same few names again and again.
 REPLIES_MAX = 16
+#: Questions that are taken in one turn of the loop, which costs more than an answer. A C library
+#: asks for the addresses of both families at once.
+QUESTIONS_AT_ONCE = 8
 #: Open TCP connections of one sandbox, and seconds that one may idle.
 CONNECTIONS_MAX = 16
 IDLE_SECONDS = 10.0
@@ -280,15 +283,16 @@ class Resolver:
         sock.setblocking(False)
         while True:
             await trio.lowlevel.wait_readable(sock)
-            try:
-                data, client = sock.recvfrom(MESSAGE_BYTES_MAX)
-            except BlockingIOError:
-                continue
-            if known := served.replies.get(data[dns.ID_BYTES :]):
-                self._counts["answered"] += 1
-                _send_udp(sock, client, data[: dns.ID_BYTES] + known)
-            else:
-                await self._contained(served, self._answer_udp, sock, client, data, nursery)
+            for _ in range(QUESTIONS_AT_ONCE):
+                try:
+                    data, client = sock.recvfrom(MESSAGE_BYTES_MAX)
+                except BlockingIOError:
+                    break
+                if known := served.replies.get(data[dns.ID_BYTES :]):
+                    self._counts["answered"] += 1
+                    _send_udp(sock, client, data[: dns.ID_BYTES] + known)
+                else:
+                    await self._contained(served, self._answer_udp, sock, client, data, nursery)
 
     async def _answer_udp(
         self,
