@@ -43,6 +43,8 @@ class Side:
             else:
                 # Another Docker than the machine's may have been unpacked somewhere.
                 host.environment.setdefault("PATH", os.environ["PATH"])
+                # Else each task would first ask a registry for the image that the host has.
+                host.environment["DOCKER_SERVICE_PREFER_OFFLINE_IMAGE"] = "1"
                 await host.run("mkdir", "-p", str(host.run_dir))
                 await host.start_daemon(command=dockerd(host))
         for host in hosts:
