@@ -48,6 +48,20 @@ def fill(image: Path, data: Path, *, cut_at: str = "") -> None:
         rootfs.fill_volume(rootfs.Stored(layers=(), place=""), "/srv", data)
 
 
+def test_a_file_with_several_names_is_one_file_in_the_volume_too(tmp_path: Path) -> None:
+    served, data = tmp_path / "image/srv", tmp_path / "data"
+    (served / "a/b").mkdir(parents=True)
+    data.mkdir()
+    (served / "a/b/one").write_text("linked")
+    (served / "other").write_text("linked")
+    for name in ("two", "a/three", "../outside"):
+        (served / name).hardlink_to(served / "a/b/one")
+    fill(served.parent, data)
+    assert (data / "two").read_text() == "linked"
+    assert (data / "two").samefile(data / "a/b/one")
+    assert [(data / name).stat().st_nlink for name in ("a/three", "other")] == [3, 1]
+
+
 async def test_a_bind_whose_source_is_not_here_is_named(tmp_path: Path) -> None:
     spec = ContainerSpec(
         process=Process(args=("true",)),

@@ -424,7 +424,7 @@ def fill_volume(
             copying.mkdir(mode=0o700)
             target = os.open(copying, READ_DIRECTORY)
             try:
-                _copy_tree(source, target, go_on)
+                _copy_tree(source, target, go_on, _Links(target))
             finally:
                 os.close(target)
             if any(copying.iterdir()):
@@ -472,7 +472,38 @@ def _move_in(copied: Path, data: Path) -> None:
     os.utime(data, ns=(found.st_atime_ns, found.st_mtime_ns))
 
 
-def _copy_tree(source: int, target: int, go_on: Callable[[], None]) -> None:
+class _Links:
+    """Files with several names that were copied below the folder *top*."""
+
+    def __init__(self, top: int) -> None:
+        self._top = top
+        self._first: dict[tuple[int, int], tuple[str, str]] = {}
+
+    def link(self, found: os.stat_result, target: int, path: str, name: str) -> bool:
+        """Make *name* in *target*, which is at *path*, a link to an earlier copy of *found*.
+
+        False if it has to be copied: there is none, or the volume's file system has no links.
+        """
+        if found.st_nlink == 1:
+            return False
+        first = self._first.setdefault((found.st_dev, found.st_ino), (path, name))
+        if first == (path, name):
+            return False
+        try:
+            # Not by its path: a container that has the volume may put a link in a folder's place.
+            folder = open_in(self._top, first[0], PATH_DIRECTORY)
+            try:
+                os.link(first[1], name, src_dir_fd=folder, dst_dir_fd=target, follow_symlinks=False)
+            finally:
+                os.close(folder)
+        except OSError:
+            return False
+        return True
+
+
+def _copy_tree(
+    source: int, target: int, go_on: Callable[[], None], links: _Links, path: str = "/"
+) -> None:
     for entry in os.scandir(source):
         found = entry.stat(follow_symlinks=False)
         name, mode = entry.name, found.st_mode
@@ -482,13 +513,14 @@ def _copy_tree(source: int, target: int, go_on: Callable[[], None]) -> None:
             try:
                 outer = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=target)
                 try:
-                    _copy_tree(inner, outer, go_on)
+                    _copy_tree(inner, outer, go_on, links, f"{path}{name}/")
                 finally:
                     os.close(outer)
             finally:
                 os.close(inner)
         elif stat.S_ISREG(mode):
-            _copy_file(source, target, name, go_on)
+            if not links.link(found, target, path, name):
+                _copy_file(source, target, name, go_on)
         elif stat.S_ISLNK(mode):
             os.symlink(os.readlink(name, dir_fd=source), name, dir_fd=target)
         elif stat.S_ISFIFO(mode):
