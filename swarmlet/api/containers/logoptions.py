@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from itertools import groupby
 from operator import itemgetter
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 from swarmlet.api.calls.exchange import ApiError, Query
 from swarmlet.docker.multiplexing import STDOUT, STREAMS, encode_frame, encode_frames
@@ -86,8 +86,7 @@ def write_head(options: LogOptions, time_text: str, details: Mapping[str, str]) 
     """What stands before a line's text."""
     head = f"{time_text} " if options.timestamps else ""
     if options.details:
-        pairs = sorted(details.items())
-        head += ",".join(f"{quote(key)}={quote(value)}" for key, value in pairs) + " "
+        head += ",".join(urlencode([pair]) for pair in sorted(details.items())) + " "
     return head.encode()
 
 
