@@ -172,6 +172,7 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
         domainname=config.domainname,
         mounts=around.mounts,
         files=around.files,
+        mtab=not config.of_build,  # as with BuildKit: a step may make its own
         hosts=hosts_text(config, hostname, around),
         resolv_conf=_resolv_conf(config, around),
         namespaces=runtime.Namespaces(

@@ -47,7 +47,6 @@ from swarmlet.runtime.steps import (
     BirthStep,
     ChangeDirectory,
     DropBounding,
-    EnsureFile,
     EnterContainer,
     EnterFolder,
     EnterProfile,
@@ -274,7 +273,7 @@ def birth(spec: ContainerSpec, host: Host, driver: Driver, place: Place) -> list
         steps += mounted(mount, groups)
     steps += rootfs.devices(spec.devices, own_users=spec.own_users)
     steps += rootfs.terminal(spec.process)
-    steps.append(EnsureFile(rootfs.CONTAINER_MARK, 0o755))
+    steps += rootfs.usual_files(spec)
     for mount in rootfs.user_mounts(spec, place):
         steps += mounted(mount, groups)
     steps += rootfs.inner_settings(spec.process, spec.namespaces, spec.hostname, spec.domainname)

@@ -109,6 +109,7 @@ class ContainerSpec:
     #: the path of another OCI runtime that makes it, "vm" or "vm-emulated"; "" for our own
     runtime: str = ""
     cgroup_parent: str = ""  # where its control groups are; "": below the supervisor's
+    mtab: bool = False  # /etc/mtab leads to /proc/mounts, unless the image has one
 
     @classmethod
     def from_json(cls, value: object, *, strict: bool = True) -> ContainerSpec:

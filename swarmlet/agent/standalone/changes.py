@@ -19,6 +19,7 @@ from swarmlet.agent.standalone.rootfs import READ_DIRECTORY, Stored
 from swarmlet.agent.standalone.tarout import DEPTH_MAX, TarOut, header_of
 from swarmlet.images.placing import OPAQUE, OPAQUE_XATTRS, WHITEOUT, find_below, is_whiteout
 from swarmlet.quickclass import dataclass
+from swarmlet.runtime.rootfs import MTAB
 
 #: Changes that are listed at most; the rest is left out.
 CHANGES_MAX = 200_000
@@ -78,7 +79,7 @@ def _changes(
             continue
         if before is not None:
             yield Changed(below, Change.MODIFIED)
-        elif below not in RUNTIME_PLACES:
+        elif below not in RUNTIME_PLACES and not (below == MTAB and stat.S_ISLNK(entry.st_mode)):
             yield Changed(below, Change.ADDED)
         if stat.S_ISDIR(entry.st_mode) and depth < DEPTH_MAX:
             try:
