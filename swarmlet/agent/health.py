@@ -58,6 +58,11 @@ class Verdict:
     failures: int = field(default=0, compare=False)
     asked_at: float = field(default=0.0, compare=False)  # Unix time
 
+    @property
+    def action(self) -> str:
+        """That of the event, if this check has changed the container's health."""
+        return f"health_status: {self.health.value}"
+
 
 @dataclass(frozen=True, slots=True)
 class Check:

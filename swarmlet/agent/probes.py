@@ -84,6 +84,7 @@ class Probes:
         async with aclosing(watching):
             async for verdict in watching:
                 if log.note(verdict):
+                    self._supervisor.tell(self._container.id, verdict.action)
                     tell(verdict.health)
                 if verdict.health is Health.UNHEALTHY:
                     return verdict.output

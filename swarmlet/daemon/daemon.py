@@ -29,7 +29,7 @@ from swarmlet.api.server import client_context, make_router, serve_tcp, serve_un
 from swarmlet.boundary import Boundary
 from swarmlet.daemon.collecting import collect_images
 from swarmlet.daemon.config import Settings, address_alone, parse_address, was_in_cluster
-from swarmlet.daemon.events import EventBus
+from swarmlet.daemon.events import EventBus, TaskEvents
 from swarmlet.daemon.overlays import SwarmNetworks
 from swarmlet.daemon.registry import NodeRegistry
 from swarmlet.daemon.sharing import NodeSharing
@@ -39,6 +39,7 @@ from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId, TaskId
 from swarmlet.runtime.host import probe
+from swarmlet.runtime.oom import watch_oom_kills
 from swarmlet.runtime.supervisor import Supervisor
 
 if TYPE_CHECKING:
@@ -115,7 +116,9 @@ class Daemon:
                 both.start_soon(foundation.start, self.images.run)
                 both.start_soon(foundation.start, self.supervisor.run)
             await foundation.start(self.network.run)
-            foundation.start_soon(self.events.follow_tasks, self.supervisor, self._describe)
+            of_tasks = TaskEvents(self.events, self.supervisor, self._describe, self.boundary)
+            foundation.start_soon(of_tasks.run)
+            foundation.start_soon(watch_oom_kills, self.supervisor.table)
             await self.standalone.load()
             await foundation.start(self.standalone.run)
             foundation.start_soon(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -33,10 +33,6 @@ _ACTIONS = {
     Status.PAUSED: "pause",
     Status.EXITED: "die",
 }
-
-
-#: Containers of tasks with events so far: their last status and attributes.
-Known: TypeAlias = dict[str, tuple[Status, Mapping[str, str]]]
 
 
 class EventBus:
@@ -101,54 +97,70 @@ class EventBus:
             )
             self.publish(event)
 
-    async def follow_tasks(
-        self, supervisor: Supervisor, describe: Callable[[str], Mapping[str, str]]
-    ) -> None:
-        """Publish what happens to the containers of tasks, until cancelled.
 
-        Those run by hand are published by agent/standalone. *describe* gives name and
-        image of a task's container.
-        """
-        known: Known = {}
-        async with supervisor.subscribe() as changes:
-            async for container, state in changes:
-                try:
-                    self._tell_of_task(known, container, state, describe)
-                except Exception as exc:
-                    self._boundary.explain(f"events of container/{container}", exc)
+class TaskEvents:
+    """Publishes what happens to the containers of tasks; agent/standalone does so for the others.
 
-    def _tell_of_task(
+    *describe* gives name and image of a task's container.
+    """
+
+    def __init__(
         self,
-        known: Known,
-        container: str,
-        state: ContainerState | None,
+        bus: EventBus,
+        supervisor: Supervisor,
         describe: Callable[[str], Mapping[str, str]],
+        boundary: Boundary,
     ) -> None:
-        before, attributes = known.get(container, (None, {}))
+        self._bus = bus
+        self._supervisor = supervisor
+        self._describe = describe
+        self._boundary = boundary
+        #: Containers with events so far: their last state and attributes.
+        self._known: dict[str, tuple[ContainerState, Mapping[str, str]]] = {}
+
+    async def run(self) -> None:
+        """Publish until cancelled."""
+        self._supervisor.tell = self._tell
+        async with self._supervisor.subscribe() as changes:
+            async for container, _ in changes:
+                self._tell(container)
+
+    def _tell(self, container: str, action: str = "", **more: str) -> None:
+        """Publish how *container* has changed since its last event, and then *action*."""
+        try:
+            self._tell_changes(container)
+            if action and container in self._known:
+                _, attributes = self._known[container]
+                self._bus.tell("container", action, container, {**attributes, **more})
+        except Exception as exc:
+            self._boundary.explain(f"events of container/{container}", exc)
+
+    def _tell_changes(self, container: str) -> None:
+        state = self._supervisor.state_of(container)
+        before, attributes = self._known.get(container, (None, {}))
         if state is None:
-            if known.pop(container, None) is not None:
-                self.tell("container", "destroy", container, attributes)
+            if self._known.pop(container, None) is not None:
+                self._bus.tell("container", "destroy", container, attributes)
             return
-        if MARK in state.spec.annotations or state.status is before:
+        if MARK in state.spec.annotations or state is before:
             return
         # As it was called first: by its end the service may be gone, and its name with it.
         name = {"name": attributes["name"]} if attributes else {}
-        attributes = _attributes(state, {**(describe(container) or attributes), **name})
-        known[container] = state.status, attributes
+        attributes = _attributes(state, {**(self._describe(container) or attributes), **name})
+        self._known[container] = state, attributes
         for action in _actions(before, state):
             more = {"exitCode": str(state.exit.code)} if state.exit is not None else {}
-            self.tell("container", action, container, {**attributes, **more})
+            self._bus.tell("container", action, container, {**attributes, **more})
 
 
-def _actions(before: Status | None, state: ContainerState) -> tuple[str, ...]:
-    match before, state.status:
-        case Status.PAUSED, Status.RUNNING:
-            return ("unpause",)
-        case _, Status.EXITED if state.exit is not None and state.exit.oom_killed:
-            return ("oom", "die")
-        case _, status if status in _ACTIONS:
-            return (_ACTIONS[status],)
-    return ()
+def _actions(before: ContainerState | None, state: ContainerState) -> Iterator[str]:
+    status, oom_kills = (before.status, before.oom_kills) if before else (None, 0)
+    if state.oom_kills > oom_kills:
+        yield "oom"
+    if (status, state.status) == (Status.PAUSED, Status.RUNNING):
+        yield "unpause"
+    elif state.status is not status and state.status in _ACTIONS:
+        yield _ACTIONS[state.status]
 
 
 def _attributes(state: ContainerState, known: Mapping[str, str]) -> dict[str, str]:

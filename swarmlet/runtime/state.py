@@ -88,6 +88,7 @@ class ContainerState:
     started_at: float = 0.0
     exit: ExitStatus | None = None
     boot_id: str = ""
+    oom_kills: int = 0  # of any of its processes; not stored, since its control group has it
 
     def changed(self, **changes: Any) -> ContainerState:
         """Return the state with *changes*. A process that has ended stays so: an operation that was

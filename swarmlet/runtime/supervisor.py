@@ -24,7 +24,7 @@ import os
 import secrets
 import signal as signals
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from datetime import datetime
 from functools import partial
@@ -98,6 +98,8 @@ class Supervisor:
         self.default_profile = ""
         #: why containers here cannot have user namespaces of their own; "" if they can
         self.user_namespaces_refused = refusal(self.host, str(state_dir))
+        #: is told of what happens to a container and changes no status: id, action, details
+        self.tell: Callable[..., None] = lambda *_, **__: None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         if self.host.apparmor:
@@ -290,6 +292,7 @@ class Supervisor:
         if not record.state.status.alive:
             raise RuntimeFailure(container_id, f"the container is {record.state.status.value}")
         number = signal if isinstance(signal, int) else signal_number(signal)
+        self.tell(container_id, "kill", signal=str(number))
         if number == signals.SIGKILL or record.state.status is Status.CREATED:
             # Also what a first process that shares the host's PID namespace would leave behind.
             await trio.to_thread.run_sync(self.driver.kill, container_id)
@@ -317,10 +320,14 @@ class Supervisor:
                 if failure.errno != errno.ESRCH and record.state.exit is None:
                     raise
             with trio.move_on_after(spec.stop_grace if grace is None else grace):
-                return await self.wait(container_id)
-        await trio.to_thread.run_sync(self.driver.kill, container_id)
+                await self.wait(container_id)
+        if record.state.exit is None:
+            self.tell(container_id, "kill", signal=str(signals.SIGKILL.value))
+            await trio.to_thread.run_sync(self.driver.kill, container_id)
         with trio.move_on_after(HANGS_AFTER):
-            return await self.wait(container_id)
+            status = record.state.exit or await self.wait(container_id)
+            self.tell(container_id, "stop")
+            return status
         text = "the container was killed and does not end: it waits in the kernel"
         advice = "see whether the servers of its files answer"
         raise RuntimeFailure(container_id, text, errno=errno.EBUSY, advice=advice)

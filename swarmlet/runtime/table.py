@@ -393,7 +393,7 @@ class ContainerTable:
         status = ExitStatus.of(wait_status, at, oom_killed=kills > 0)
         found = record.state.status
         after = found if found is Status.REMOVING else Status.EXITED
-        self.change(record, status=after, exit=status)
+        self.change(record, status=after, exit=status, oom_kills=kills)
         record.end()
         logger.info(
             "container exited id=%s code=%d signal=%s oom_killed=%s",

@@ -49,7 +49,24 @@ async def test_output_errors_input_and_exit_code_are_the_commands(client: str) -
         done = await b.docker("run", "--rm", "busybox", "seq", "1", "200000")
         assert done.stdout.splitlines()[-1] == "200000"
         assert len(done.stdout.splitlines()) == 200_000
+        assert "proc /proc proc" in await b.out("run", "--rm", "busybox", "cat", "/etc/mtab")
         assert await b.names("-a") == []
+
+
+async def test_each_kill_for_memory_is_an_event_also_if_the_container_runs_on() -> None:
+    async with box("docker") as b:
+        fat = "dd if=/dev/zero of=/dev/null bs=64M count=1"
+        script = f"{fat}; until [ -e /go ]; do sleep 0.1; done; exec {fat}"
+        limits = ("--memory", "16m", "--memory-swap", "16m")
+        await b.docker("run", "-d", "--name", "fat", *limits, "busybox", "sh", "-c", script)
+        past = ("events", "--since", "1h", "--until", "0s", "--format", "{{.Action}}")
+        events = partial(b.out, *past, "-f", "event=oom", "-f", "event=die")
+        await eventually(events, until=lambda said: said == "oom")
+        state = "{{.State.Running}} {{.State.OOMKilled}}"
+        assert await b.out("inspect", "-f", state, "fat") == "true true"
+        await b.docker("exec", "-d", "fat", "touch", "/go")
+        said = await eventually(events, until=lambda said: "die" in said)
+        assert said.split() == ["oom", "oom", "die"]
 
 
 @both_clients

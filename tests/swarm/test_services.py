@@ -211,6 +211,32 @@ async def test_a_task_over_its_memory_limit_is_named_as_such() -> None:
         assert "--limit-memory" in shown.stdout
 
 
+async def test_a_tasks_container_has_the_events_of_any_other() -> None:
+    async with swarm(1, 0) as s:
+        check = ("--health-cmd", "true", "--health-interval", "200ms")
+        await s.create("web", *check, "--limit-memory", "16m", command=("sleep", "1000"))
+        container = (await s.first.run("docker", "ps", "-q")).stdout.strip()
+        past = ("docker", "events", "--since", "1h", "--until", "0s", "-f", "type=container")
+
+        async def events() -> list[str]:
+            done = await s.first.run(*past, "--format", "{{.Action}}|{{.Actor.Attributes.signal}}")
+            lines = done.stdout.replace("<no value>", "").splitlines()
+            return [line.removesuffix("|") for line in lines if not line.startswith("exec_")]
+
+        fat = ("dd", "if=/dev/zero", "of=/dev/null", "bs=64M", "count=1")
+        await s.first.run("docker", "exec", container, *fat, check=False)
+        await eventually(events, until=lambda said: "oom" in said)
+        state = "{{.State.Running}} {{.State.OOMKilled}}"
+        assert (
+            await s.first.run("docker", "inspect", "-f", state, container)
+        ).stdout == "true true\n"
+        await s.first.run("swarmlet", "service", "rm", "web")
+        said = await eventually(events, until=lambda said: "destroy" in said)
+        # As a first process, sleep does not end at SIGTERM.
+        ends = ["kill|15", "kill|9", "die", "stop", "destroy"]
+        assert said == ["create", "start", "health_status: healthy", "oom", *ends]
+
+
 async def test_a_crashing_task_is_started_again_and_writes_nothing_to_the_log() -> None:
     async with swarm(1, 0) as s:
         words = ["swarmlet", "service", "create", "-d", "--name", "crash", "--restart-delay", "1s"]

@@ -32,5 +32,5 @@ async def ask_after(container: Container, supervisor: Supervisor, tell: Tell) ->
     async with aclosing(watching) as verdicts:
         async for verdict in verdicts:
             if container.health.note(verdict):
-                tell(container, f"health_status: {verdict.health.value}")
+                tell(container, verdict.action)
                 container.bell.ring()

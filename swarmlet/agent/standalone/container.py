@@ -65,6 +65,7 @@ class Container:
     returns: bool = False  # it is ended only to be started again
     is_up: bool = False  # its network is made: for itself, or for another one that shares it
     exits: int = 0
+    oom_kills_told: int = 0  # of this run
     error: str = ""
     fault: str = ""  # what went wrong here while it was handled, or why it is held back
     health: HealthLog = field(default_factory=HealthLog)

@@ -108,11 +108,19 @@ class Loops:
                 try:
                     async for id_, _ in changes:
                         if container := self._own.table.get(id_):
+                            self._tell_oom_kills(container)
                             container.bell.ring()
                 except Exception as exc:
                     self._own.boundary.explain("containers", exc)
                     for container in self._own.table.values():  # which one had changed is not known
                         container.bell.ring()
+
+    def _tell_oom_kills(self, container: Container) -> None:
+        state = container.state
+        kills = state.oom_kills if state is not None else 0
+        if kills > container.oom_kills_told:
+            self._own.tell(container, "oom")
+        container.oom_kills_told = kills
 
     def _read_all(self) -> list[ContainerRecord]:
         if not self._own.folder.is_dir():
@@ -341,8 +349,7 @@ class Loops:
         container.record = record.changed(
             started_at=started_at, ended=Ended(code=code, at=at, oom_killed=oom)
         )
-        if oom:
-            self._own.tell(container, "oom")
+        self._tell_oom_kills(container)
         self._own.tell_around(container, began=False)
         ran = str(max(int(at - started_at), 0)) if started_at else "0"
         follows = after_exit(

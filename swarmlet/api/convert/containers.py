@@ -152,13 +152,14 @@ def write_container(
 def _write_state(container: Found) -> dict[str, Any]:
     ended, health = container.record.ended, container.health
     phase = container.phase
+    oom_kills = container.state.oom_kills if container.runs and container.state else 0
     # A start clears what is known of the last end but its time, as with Docker: it runs.
     document: dict[str, Any] = {
         "Status": str(phase),
         "Running": phase.runs or phase is Phase.RESTARTING,
         "Paused": phase is Phase.PAUSED,
         "Restarting": phase is Phase.RESTARTING,
-        "OOMKilled": ended.oom_killed if ended is not None else False,
+        "OOMKilled": ended.oom_killed if ended is not None else oom_kills > 0,
         "Dead": False,
         "Pid": container.pid,
         "ExitCode": ended.code if ended is not None else 0,
