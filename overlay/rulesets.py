@@ -485,11 +485,8 @@ def _port_maps(verdicts: Iterable[tuple[PortRange, str]]) -> tuple[str, ...]:
 
     Not one map by protocol and port: with a range in it, Linux 7.3 refuses what nft 1.0.6 sends.
     """
-    elements: dict[str, list[str]] = {}
-    for port, verdict in verdicts:
-        if not port.match:
-            elements.setdefault(port.protocol, []).append(f"{port.numbers} : {verdict}")
-    return tuple(f"{name} dport vmap {{ {', '.join(some)} }}" for name, some in elements.items())
+    elements = _by_protocol((port, f"{port.numbers} : {verdict}") for port, verdict in verdicts)
+    return tuple(f"{name} dport vmap {some}" for name, some in elements)
 
 
 def _missed(ports: Iterable[PortRange]) -> tuple[str, ...]:
@@ -497,11 +494,17 @@ def _missed(ports: Iterable[PortRange]) -> tuple[str, ...]:
 
     Sets are not emptied. Its client sends it again, where the host would have refused it.
     """
-    numbers: dict[str, list[str]] = {}
-    for port in ports:
+    numbers = _by_protocol((port, port.numbers) for port in ports)
+    return tuple(f"{name} dport {some} drop" for name, some in numbers)
+
+
+def _by_protocol(elements: Iterable[tuple[PortRange, str]]) -> list[tuple[str, str]]:
+    """Return each protocol with its *elements* in braces, of the ports that need no own rule."""
+    found: dict[str, list[str]] = {}
+    for port, element in elements:
         if not port.match:
-            numbers.setdefault(port.protocol, []).append(port.numbers)
-    return tuple(f"{name} dport {{ {', '.join(some)} }} drop" for name, some in numbers.items())
+            found.setdefault(port.protocol, []).append(element)
+    return [(name, f"{{ {', '.join(some)} }}") for name, some in found.items()]
 
 
 _CLAMP = "tcp flags & (syn | rst) == syn tcp option maxseg size set"
