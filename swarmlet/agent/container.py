@@ -116,11 +116,8 @@ def recall(
 ) -> ContainerConfig:
     """Return the configuration from which an earlier daemon made the container of *spec*."""
     users: Users = "host" if spec.namespaces.user == "host" else "private"
-    try:
-        task = fill_in(task, place, lenient=True)
-        return building.merge(config_of(task, users), find_image(task.template.container.image))
-    except Exception:  # the image is gone, say: `inspect` shows less, and the container runs on
-        return config_in(spec)
+    task = fill_in(task, place, lenient=True)
+    return building.merge(config_of(task, users), find_image(task.template.container.image))
 
 
 def config_in(spec: runtime.ContainerSpec) -> ContainerConfig:

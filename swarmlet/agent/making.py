@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -24,6 +25,8 @@ from swarmlet.model import HOST_NETWORK, PortConfig
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
+
+logger = logging.getLogger(__name__)
 
 RESOLVER_ADDRESS = "127.0.0.11"
 
@@ -61,7 +64,12 @@ class Making:
 
     def recall(self, task: TaskAssignment, state: ContainerState) -> ContainerConfig:
         """From what an earlier daemon made the container of *state*."""
-        return containers.recall(task, self._place, self._images.config, state.spec)
+        try:
+            return containers.recall(task, self._place, self._images.config, state.spec)
+        except Exception as exc:
+            # The image is gone, say: `inspect` shows less, and the container runs on.
+            logger.warning("configuration not recalled id=%s reason=%s", state.id, exc)
+            return containers.config_in(state.spec)
 
     async def host_of(self, task: TaskAssignment, netns: str, partner: int = 0) -> containers.Host:
         """What the task's container learns of this host. *partner* is a process of its task."""
