@@ -57,6 +57,22 @@ async def test_a_link_is_removed_by_the_name_that_it_gave() -> None:
         assert await b.out("ps", "--format", "{{.Names}}") == "redis"
 
 
+async def test_a_link_follows_a_container_that_starts_again_with_another_address() -> None:
+    async with box("docker") as b:
+        sleep = ("busybox", "sleep", "99")
+        await b.docker("run", "-d", "--name", "redis", *sleep)
+        await b.docker("run", "-d", "--name", "web", "--link", "redis:cache", *sleep)
+        address = ("inspect", "-f", "{{.NetworkSettings.Networks.bridge.IPAddress}}", "redis")
+        before = await b.out(*address)
+        await b.docker("stop", "-t", "0", "redis")
+        await b.docker("run", "-d", *sleep)  # which gets its address
+        await b.docker("network", "create", "yard")
+        await b.docker("network", "connect", "yard", "redis")
+        await b.docker("start", "redis")
+        line = await b.out("exec", "web", "grep", "cache", "/etc/hosts")
+        assert line.split()[0] == await b.out(*address) != before
+
+
 async def test_a_network_of_one_host_may_have_any_name_and_one_address() -> None:
     async with box() as b:
         for number, name in enumerate(("branch_" + "x" * 80 + "_default", "_my net+1")):

@@ -79,7 +79,7 @@ class Holdings:
             folder=self.folder,
             runtime_folder=supervisor.state_dir / "containers",
             netns_of=network.path_of,
-            address_of=self.address_of,
+            bridge_address_of=self.bridge_address_of,
             addresses_of=self.addresses_of,
             host_name=host_name,
             host_gateway=str(network.gateway[1]),
@@ -108,14 +108,6 @@ class Holdings:
         """The container of a task that has this whole id."""
         state = self.supervisor.state_of(id_)
         return state if state is not None and MARK not in state.spec.annotations else None
-
-    def address_of(self, record: ContainerRecord) -> str:
-        """The first address of the container; "" if it has none now."""
-        for a in record.config.attachments:
-            if a.address:
-                return a.address
-        address = self.network.gateway_address_of(record.id)
-        return str(address) if address is not None else ""
 
     def addresses_of(self, record: ContainerRecord) -> tuple[str, ...]:
         """Those that the container has now, in the order of its networks."""

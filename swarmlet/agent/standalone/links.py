@@ -27,33 +27,42 @@ class Linked:
     hostname: str = ""
 
     @property
+    def names(self) -> str:
+        return " ".join(dict.fromkeys(filter(None, (self.alias, self.hostname, self.name))))
+
+    @property
     def hosts(self) -> str:
         """`NAMES:ADDRESS`, a line of /etc/hosts."""
-        names = dict.fromkeys(filter(None, (self.alias, self.hostname, self.name)))
-        return f"{' '.join(names)}:{self.address}"
+        return f"{self.names}:{self.address}"
+
+    def put_into(self, hosts: str) -> str:
+        """Return the text of an /etc/hosts with its present address in its line."""
+        ending = f"\t{self.names}\n"
+        lines = hosts.splitlines(keepends=True)
+        return "".join(self.address + ending if line.endswith(ending) else line for line in lines)
 
 
 def find_linked(
     record: ContainerRecord,
+    link: str,
     find: Callable[[str], Container],
-    address_of: Callable[[ContainerRecord], str],
-) -> Iterator[Linked]:
-    """Yield the containers that *record* is linked to. Raises Conflict."""
-    for link in record.config.links:
-        reference, _, alias = link.partition(":")
-        try:
-            other = find(reference)
-        except NoSuch:
-            raise Conflict(f"Cannot link to {reference}, which was removed") from None
-        shared = {a.network for a in record.config.attachments}
-        on = next((a for a in other.record.config.attachments if a.network in shared), None)
-        if not other.runs or on is None:
-            kind = "container on another network" if other.runs else "non running container"
-            raise Conflict(f"Cannot link to a {kind}: /{other.name} AS /{record.name}/{alias}")
-        address = on.address or address_of(other.record)
-        config = other.record.config
-        hostname = config.hostname or other.id[:12]
-        yield Linked(alias, other.name, address, on.network, config.exposed, config.env, hostname)
+    bridge_address_of: Callable[[str], str],
+) -> Linked:
+    """Return the container that *link*, one of those of *record*, leads to. Raises Conflict."""
+    reference, _, alias = link.partition(":")
+    try:
+        other = find(reference)
+    except NoSuch:
+        raise Conflict(f"Cannot link to {reference}, which was removed") from None
+    shared = {a.network for a in record.config.attachments}
+    on = next((a for a in other.record.config.attachments if a.network in shared), None)
+    if not other.runs or on is None:
+        kind = "container on another network" if other.runs else "non running container"
+        raise Conflict(f"Cannot link to a {kind}: /{other.name} AS /{record.name}/{alias}")
+    address = on.address or bridge_address_of(other.id)
+    config = other.record.config
+    hostname = config.hostname or other.id[:12]
+    return Linked(alias, other.name, address, on.network, config.exposed, config.env, hostname)
 
 
 def variables(record: ContainerRecord, other: Linked) -> Iterator[str]:

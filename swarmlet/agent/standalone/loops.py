@@ -195,6 +195,8 @@ class Loops:
         logger.info("local container started id=%s name=%s", container.id, container.name)
         self._own.tell_around(container, began=True)
         self._own.tell(container, "start")
+        for other in [c for c in self._own.table.values() if c.record.config.links and c.runs]:
+            await self._own.starter.follow_links(other.record, container)
 
     async def _make(self, container: Container) -> None:
         record = container.record

@@ -42,7 +42,7 @@ from swarmlet.agent.standalone.errors import (
     StartFailed,
     command_failure,
 )
-from swarmlet.agent.standalone.links import find_linked, variables
+from swarmlet.agent.standalone.links import Linked, find_linked, variables
 from swarmlet.agent.standalone.mending import make_whole, may_be_needed
 from swarmlet.agent.standalone.mounting import (
     mount_volumes,
@@ -107,7 +107,7 @@ class Starter:
         folder: Path,
         runtime_folder: Path,
         netns_of: Callable[[str], str],
-        address_of: Callable[[ContainerRecord], str],
+        bridge_address_of: Callable[[str], str],
         addresses_of: Callable[[ContainerRecord], tuple[str, ...]],
         host_name: str,
         host_gateway: str,
@@ -121,7 +121,7 @@ class Starter:
         self._folder = folder  # of the containers' records
         self._runtime_folder = runtime_folder  # of the supervisor's containers
         self._netns_of = netns_of
-        self._address_of = address_of
+        self._bridge_address_of = bridge_address_of
         self._addresses_of = addresses_of
         self._host_name = host_name
         self._host_gateway = host_gateway
@@ -202,7 +202,7 @@ class Starter:
 
     async def spec(self, record: ContainerRecord, layers: tuple[str, ...]) -> runtime.ContainerSpec:
         """Return what the supervisor shall make. Raises LocalError, UnusableTemplate, SpecError."""
-        links = list(find_linked(record, self._find, self._address_of))
+        links = [self._linked(record, link) for link in record.config.links]
         config = replace(
             record.config,
             hosts=(*record.config.hosts, *(link.hosts for link in links)),
@@ -454,10 +454,23 @@ class Starter:
         if record.config.dns and has_names(record.config):
             changes["resolv.conf"] = partial(with_resolver, resolver=RESOLVER_ADDRESS)
         for name, change in changes.items():
-            try:
-                await trio.to_thread.run_sync(edit, self._runtime_folder / record.id / name, change)
-            except OSError as exc:
-                logger.warning("file not changed id=%s name=%s reason=%s", record.id, name, exc)
+            await self._edit(record, name, change)
+
+    async def follow_links(self, record: ContainerRecord, started: Container) -> None:
+        """Give a running container the new address of *started*, if it is linked to that."""
+        for link in record.config.links:
+            with suppress(Conflict):  # that one does not run
+                if (linked := self._linked(record, link)).name == started.name:
+                    await self._edit(record, "hosts", linked.put_into)
+
+    def _linked(self, record: ContainerRecord, link: str) -> Linked:
+        return find_linked(record, link, self._find, self._bridge_address_of)
+
+    async def _edit(self, record: ContainerRecord, name: str, change: Callable[[str], str]) -> None:
+        try:
+            await trio.to_thread.run_sync(edit, self._runtime_folder / record.id / name, change)
+        except OSError as exc:
+            logger.warning("file not changed id=%s name=%s reason=%s", record.id, name, exc)
 
     def log_path(self, record: ContainerRecord) -> Path:
         return self._runtime_folder / record.id / f"{record.id}-json.log"
