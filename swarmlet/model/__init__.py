@@ -5,6 +5,7 @@ Pure, and nothing of ours below it: every other package may speak these words.
     specs.py       what a user wrote, in Docker's vocabulary; the cluster never changes it
     objects.py     what the managers agree on: a spec, and what was allocated and assigned for it
     status.py      what is seen of a thing; in memory only
+    lans.py        what is said of networks that are a part of a LAN
     schedules.py   when jobs are due
     validation.py  what a spec must be before it enters the store
 

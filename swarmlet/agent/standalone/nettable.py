@@ -29,10 +29,7 @@ from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,
     HOST_NETWORK,
-    IPVLAN,
-    LAN_MODES,
     NO_NETWORK,
-    PARENT_OPTION,
     Attachment,
     ContainerConfig,
     ContainerRecord,
@@ -43,13 +40,12 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.agent.standalone.store import read_record, write_record
 from swarmlet.fields.reader import shown
+from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION, card_of
 from swarmlet.model.subnets import hides
 from swarmlet.session import HostView, Kind, NetworkView
 
 #: Networks of one host; each is a namespace with a bridge.
 NETWORKS_MAX = 500
-#: 802.1Q has 12 bits for it, and keeps the last number for itself.
-VLAN_END = 4095
 #: A subnet with fewer addresses has none for containers.
 PREFIX_MAX = 30
 
@@ -410,7 +406,7 @@ class NetworkTable:
         for attachment in record.config.attachments:
             network = self.table.get(attachment.network)
             if network is not None and network.parent:
-                _check_parent(_card_of(network.parent)[0] if network.vlan else network.parent)
+                _check_parent(card_of(network.parent)[0] if network.vlan else network.parent)
 
     def connected(
         self,
@@ -473,16 +469,9 @@ class NetworkTable:
         self._publish("network", action, BUILT_IN_IDS.get(id_, id_), attributes)
 
 
-def _card_of(parent: str) -> tuple[str, int]:
-    """Read eth0.50 as a VLAN of eth0; 0 if *parent* is not called so."""
-    card, _, number = parent.rpartition(".")
-    vlan = int(number) if card and number.isdecimal() and len(number) < 5 else 0
-    return (card, vlan) if 0 < vlan < VLAN_END else (parent, 0)
-
-
 def _vlan_of(parent: str) -> int:
     """Return the VLAN for which *parent* is to be made; 0 if it is there. Raises Invalid."""
-    card, vlan = _card_of(parent)
+    card, vlan = card_of(parent)
     names = {name for _, name in socket.if_nameindex()}
     if not vlan or parent in names or card not in names:
         _check_parent(parent)

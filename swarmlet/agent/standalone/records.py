@@ -15,6 +15,7 @@ from hashlib import sha256
 from swarmlet.model import HOST_NETWORK as HOST_NETWORK
 from swarmlet.model import NO_NETWORK as NO_NETWORK
 from swarmlet.model import Healthcheck, Ulimit
+from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION, mode_of
 from swarmlet.quickclass import dataclass
 
 DEFAULT_NETWORK = "bridge"
@@ -327,15 +328,6 @@ class Pool:
     ip_range: str = ""  # "": of the whole subnet
 
 
-MACVLAN, IPVLAN, PARENT_OPTION = "macvlan", "ipvlan", "parent"
-#: By driver the option that says how its containers are on the LAN, and its values: the first is
-#: what it is without.
-LAN_MODES = {
-    MACVLAN: ("macvlan_mode", ("bridge", "private", "vepa", "passthru")),
-    IPVLAN: ("ipvlan_mode", ("l2", "l3", "l3s")),
-}
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalNetwork:
     """A network of this host: a bridge, or by macvlan and ipvlan a part of the LAN."""
@@ -365,8 +357,7 @@ class LocalNetwork:
     @property
     def mode(self) -> str:
         """How its containers are on the LAN; "" for a bridge."""
-        option, modes = LAN_MODES.get(self.driver, ("", ("",)))
-        return self.options.get(option) or modes[0]
+        return mode_of(self.driver, self.options)
 
     @property
     def wire(self) -> str:

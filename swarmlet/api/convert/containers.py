@@ -13,7 +13,6 @@ from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,
     HOST_NETWORK,
-    IPVLAN,
     Attachment,
     ContainerConfig,
     ContainerRecord,
@@ -26,6 +25,7 @@ from swarmlet.api.convert.options import write_options
 from swarmlet.docker.ages import human_age
 from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.fields.reader import without_empty
+from swarmlet.model.lans import IPVLAN
 from swarmlet.model.subnets import length_of
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.defaults import MASKED_PATHS, READONLY_PATHS, SHM_BYTES

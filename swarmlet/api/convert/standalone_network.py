@@ -21,7 +21,6 @@ from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,
     HOST_NETWORK,
-    LAN_MODES,
     LocalNetwork,
     NetworkConfig,
     Pool,
@@ -31,6 +30,7 @@ from swarmlet.api.convert.network import Ipam, read_families, read_ipam
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
+from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.validation import MTU_OPTION, read_mtu
 from swarmlet.quickclass import dataclass
 

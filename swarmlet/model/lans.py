@@ -1,0 +1,28 @@
+"""Networks that are a part of a LAN, by macvlan or ipvlan: Docker's words for them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+MACVLAN, IPVLAN, PARENT_OPTION = "macvlan", "ipvlan", "parent"
+#: By driver the option that says how its containers are on the LAN, and its values: the first is
+#: what it is without.
+LAN_MODES = {
+    MACVLAN: ("macvlan_mode", ("bridge", "private", "vepa", "passthru")),
+    IPVLAN: ("ipvlan_mode", ("l2", "l3", "l3s")),
+}
+#: 802.1Q has 12 bits for it, and keeps the last number for itself.
+VLAN_END = 4095
+
+
+def mode_of(driver: str, options: Mapping[str, str]) -> str:
+    """Return how containers are on the LAN; "" for a *driver* of other networks."""
+    option, modes = LAN_MODES.get(driver, ("", ("",)))
+    return options.get(option) or modes[0]
+
+
+def card_of(parent: str) -> tuple[str, int]:
+    """Read eth0.50 as a VLAN of eth0; 0 if *parent* is not called so."""
+    card, _, number = parent.rpartition(".")
+    vlan = int(number) if card and number.isdecimal() and len(number) < 5 else 0
+    return (card, vlan) if 0 < vlan < VLAN_END else (parent, 0)
