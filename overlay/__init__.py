@@ -26,7 +26,7 @@ The life of a change
    same resources. 3 and 4 are done from there, until nothing differs; or NotConverged says what
    does.
 6. retirement.py says which flows and neighbours the kernel should forget: a map decides the next
-   connection, but the kernel remembers those before.
+   connection, but the kernel remembers those before. announcing.py does the same for a LAN.
 7. names.views(topology) goes to Resolver.update(), which answers 127.0.0.11 in each sandbox.
 
 The looks and changes run in a thread with file descriptors of its own (apart.py), because

@@ -1,0 +1,70 @@
+"""Telling a LAN that an address is here now.
+
+A task that moves to another host may keep its address. The LAN's machines and switches would go on
+sending to the old place until their entries expire, which takes minutes.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Iterator
+from ipaddress import IPv4Address, IPv6Address
+from typing import TypeAlias
+
+from overlay.desired import ROUTED_MODES
+from overlay.topology import Attachment, IPAddress, NetworkId, SandboxId, Topology
+
+ETH_P_IP, ETH_P_ARP = 0x0800, 0x0806
+ETHERNET, ARP_REQUEST = 1, 1
+BROADCAST = b"\xff" * 6
+NEIGHBOUR_ADVERTISEMENT, OVERRIDE, TARGET_MAC = 136, 0x20, 2
+ALL_NODES = "ff02::1"
+
+#: An interface, and the MACs of other endpoints with its address. A host that was down starts its
+#: tasks again before it hears that they were replaced: when they go, the LAN is told once more.
+OnLan: TypeAlias = tuple[SandboxId, Attachment, frozenset[str]]
+
+
+def on_lans(topology: Topology) -> Iterator[OnLan]:
+    """Yield the interfaces that the machines of a LAN find by asking their neighbours."""
+    lans = {n.id for n in topology.networks if n.parent and n.mode not in ROUTED_MODES}
+    if not lans:
+        return
+    macs: dict[tuple[NetworkId, IPAddress], set[str]] = {}
+    for endpoint in topology.endpoints:
+        if endpoint.network in lans:
+            macs.setdefault((endpoint.network, endpoint.address), set()).add(endpoint.mac)
+    for sandbox in topology.sandboxes:
+        for one in sandbox.attachments:
+            if one.network in lans:
+                others = macs.get((one.network, one.address), set()) - {one.mac}
+                yield sandbox.id, one, frozenset(others)
+
+
+def announce(attachment: Attachment) -> None:
+    """Do so from the namespace that the calling thread is in. Sync. Raises OSError."""
+    with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as wire:
+        wire.bind((attachment.interface, 0))
+        mac = wire.getsockname()[4]  # with ipvlan it is the host's
+        for address in filter(None, (attachment.address, attachment.address_ipv6)):
+            if isinstance(address, IPv4Address):
+                wire.sendto(_arp(address, mac), (attachment.interface, ETH_P_ARP, 0, 0, BROADCAST))
+            else:
+                _advertise(attachment.interface, address, mac)
+
+
+def _arp(address: IPv4Address, mac: bytes) -> bytes:
+    """A request for one's own address (RFC 5227, section 2.3)."""
+    head = struct.pack("!HHBBH", ETHERNET, ETH_P_IP, len(mac), len(address.packed), ARP_REQUEST)
+    return head + mac + address.packed + bytes(len(mac)) + address.packed
+
+
+def _advertise(interface: str, address: IPv6Address, mac: bytes) -> None:
+    """An advertisement that was not asked for (RFC 4861, section 7.2.6); the kernel sums it."""
+    head = struct.pack("!BBHB3x", NEIGHBOUR_ADVERTISEMENT, 0, 0, OVERRIDE)
+    message = head + address.packed + bytes([TARGET_MAC, 1]) + mac
+    kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+    with socket.socket(socket.AF_INET6, kind, socket.IPPROTO_ICMPV6) as sock:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+        sock.sendto(message, (ALL_NODES, 0, 0, socket.if_nametoindex(interface)))
