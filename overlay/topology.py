@@ -510,8 +510,13 @@ def _check_mac(value: str) -> None:
         raise ValueError(f"{value!r} is a group address: no interface can have it")
 
 
+def is_interface(value: str) -> bool:
+    """Whether *value* can be the name of one."""
+    return _INTERFACE.fullmatch(value) is not None and value not in (".", "..")
+
+
 def _check_interface(value: str) -> None:
-    if not _INTERFACE.fullmatch(value) or value in (".", ".."):
+    if not is_interface(value):
         raise ValueError(f"{value!r} is not the name of an interface")
 
 

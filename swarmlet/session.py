@@ -360,6 +360,17 @@ class NodeView:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class LanView:
+    """How a network is a part of the nodes' LAN."""
+
+    driver: str
+    mode: str
+    parent: str  # unless the node's own configuration network *config* names another
+    config: str = ""
+    gateway_ipv6: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class NetworkView:
     id: NetworkId
     name: str
@@ -373,6 +384,7 @@ class NetworkView:
     subnet_ipv6: str = ""  # "": it has none
     multicast: bool = False
     more_subnets: tuple[str, ...] = ()  # of IPv4
+    lan: LanView | None = None  # None: it is an overlay
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,7 +23,7 @@ EVERY_ADDRESS = "*"
 
 @dataclass(frozen=True, slots=True, order=True)
 class Exposed:
-    """*rule*: what lets it in. *target*: what answers."""
+    """*rule*: what lets it in. *target*: what answers. *port* 0 means all of them."""
 
     port: int
     protocol: str
@@ -33,7 +33,8 @@ class Exposed:
 
 
 async def exposed(host: HostNetwork, records: Iterable[ContainerRecord]) -> list[Exposed]:
-    found = {*_of_services(host), *_of_containers(records)}
+    records = list(records)
+    found = {*_of_services(host), *_of_containers(records), *_on_lans(host, records)}
     taken = {(one.protocol, one.port) for one in found}
     programs = await trio.to_thread.run_sync(_programs, host.surroundings.own_sockets())
     swarm = dict(_of_swarm(host))
@@ -74,6 +75,20 @@ def _of_containers(records: Iterable[ContainerRecord]) -> Iterator[Exposed]:
             target = f"{record.name}, port {port.target}"
             address = port.address or EVERY_ADDRESS
             yield Exposed(port.port, port.protocol, address, target, rule)
+
+
+def _on_lans(host: HostNetwork, records: Iterable[ContainerRecord]) -> Iterator[Exposed]:
+    if host.topology is None:
+        return
+    lans = {network.id: network for network in host.topology.networks if network.parent}
+    names = {record.id: record.name for record in records}
+    names |= {task.id: task.name for task in host.assignment.all(Kind.TASK, TaskAssignment)}
+    for sandbox in host.topology.sandboxes:
+        for one in sandbox.attachments:
+            if (lan := lans.get(one.network)) is not None:
+                rule = f"network {lan.name}: {lan.wire} on {lan.parent}"
+                for address in filter(None, (one.address, one.address_ipv6)):
+                    yield Exposed(0, "", str(address), names.get(sandbox.id, sandbox.id), rule)
 
 
 def _of_swarm(host: HostNetwork) -> Iterator[tuple[tuple[str, int], str]]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import ipaddress
 import logging
+import socket
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
@@ -31,6 +32,7 @@ from swarmlet.agent.detours import place_of
 from swarmlet.agent.encryption import Encryption, Wanted
 from swarmlet.agent.faulty import concerned, leave_out
 from swarmlet.agent.gateways import give_gateways
+from swarmlet.agent.lans import put_on_lans
 from swarmlet.agent.pathmtu import PathMtus
 from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.standalone.records import Places
@@ -44,7 +46,7 @@ from swarmlet.agent.topology import (
 )
 from swarmlet.agent.tunnelkeys import peers
 from swarmlet.model import NodeId
-from swarmlet.session import ClusterView, EndpointView, Kind, NodeView
+from swarmlet.session import ClusterView, EndpointView, Kind, NetworkView, NodeView
 from swarmlet.waiting import Bell
 
 logger = logging.getLogger(__name__)
@@ -120,6 +122,8 @@ class HostNetwork:
         self._tell_leader: Callable[[], None] = lambda: None
         self._failures: dict[str, str] = {}
         self._left_out: dict[str, str] = {}  # own tasks whose records are faulty, and why
+        self._configs: Mapping[str, str] = {}
+        self._off_lan: dict[str, str] = {}  # sandboxes whose LAN this host is not on, and why
         self._faults = Faults()
         self.topology: Topology | None = None  # the latest that the kernel was to have
         self._drafts = Drafts()
@@ -298,9 +302,17 @@ class HostNetwork:
             self.surroundings.containers = local.host_ports
             self._wish.ring()
 
+    def set_configs(self, configs: Mapping[str, str]) -> None:
+        """Take the documents of this host's configuration networks, by name (lans.py)."""
+        if configs != self._configs:
+            self._configs = configs
+            self._wish.ring()
+
     async def wait_attached(self, sandbox: str) -> None:
         """Return when *sandbox* is as was wished last. Raises NetworkFailed."""
         await self._wait_granted(self._wish.rung)
+        if reason := self._off_lan.get(sandbox):
+            raise NetworkFailed(reason)
         with trio.move_on_after(ATTACH_PATIENCE):
             while sandbox in self._failures:
                 await self._done.wait_beyond(self._done.rung)
@@ -496,7 +508,7 @@ class HostNetwork:
             await self._store_places(lasting)
             self._kept = lasting
         self._gateways = gateways
-        make = partial(
+        of_overlays = partial(
             build,
             own=self._own,
             address=self._address(),
@@ -510,6 +522,15 @@ class HostNetwork:
             local=local,
             drafts=self._drafts,
         )
+
+        def make(assignment: Assignment) -> Topology:
+            topology, self._off_lan = of_overlays(assignment), {}
+            networks = list(assignment.all(Kind.NETWORK, NetworkView))
+            if any(network.lan for network in networks):
+                cards = {name for _, name in socket.if_nameindex()}
+                topology, self._off_lan = put_on_lans(topology, networks, self._configs, cards)
+            return topology
+
         try:
             topology = make(self._assignment)
         except Exception:

@@ -66,7 +66,7 @@ def exposed(app: App, format_: str) -> None:
     On a manager it lists those of all nodes. A firewall may let less through.
     """
     rows = [
-        {**row, "Node": name, "Port": f"{row['Port']}/{row['Protocol']}"}
+        {**row, "Node": name, "Port": f"{row['Port']}/{row['Protocol']}" if row["Port"] else "all"}
         for name, found in _ask_nodes(app, "exposed")
         for row in found
     ]

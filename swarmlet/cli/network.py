@@ -72,7 +72,11 @@ _pair = Parsed(parse_pair, "key=value")
     is_flag=True,
     help="Use it as the ingress network, which carries published ports.",
 )
-@option("--scope", default="", hidden=True)
+@option(
+    "--scope",
+    default="",
+    help="With swarm, a macvlan or ipvlan network is for services on all nodes.",
+)
 @option(
     "--ipv4/--no-ipv4", default=True, help="Give containers an IPv4 address (--ipv4=false: none)."
 )

@@ -14,6 +14,7 @@ from __future__ import annotations
 import ipaddress
 import itertools
 import random
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
 from ipaddress import IPv4Address, IPv6Address
@@ -22,6 +23,8 @@ from typing import TypeAlias
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.hosts import Used, swarm_ports, used_addresses
+from swarmlet.manager.lans import may_share
+from swarmlet.manager.rows import is_away
 from swarmlet.model import (
     Cluster,
     ClusterSpec,
@@ -107,6 +110,7 @@ class Allocator:
         self._hosts = hosts or {}
         self._addresses: dict[NetworkId, set[str]] = {}
         self._cursor: dict[NetworkId, IPAddress] = {}  # given last
+        self._taken_over: set[tuple[NetworkId, str]] = set()
         self._macs: set[str] | None = None
         self._ports = {
             (port.published, port.protocol): service.spec.name
@@ -170,16 +174,38 @@ class Allocator:
                 taken.add(address)
                 self._cursor[network] = parsed
                 return address
-        name = row.spec.name
+        if row.spec.is_lan and (address := self._take_over(network)):
+            return address
+        name, flag = row.spec.name, "--ip-range" if row.spec.ip_range else "--subnet"
         raise Exhausted(
             f"network {name} ({', '.join(map(str, pools))}) has no free address; "
-            "remove tasks from it or make a network with a larger --subnet"
+            f"remove tasks from it or make a network with a larger {flag}"
         )
+
+    def _take_over(self, network: NetworkId) -> str:
+        """Return an address that only tasks of nodes that are down have; "" if there is none.
+
+        A LAN's other machines know a service by its address, so that has to move with it.
+        """
+        holders = Counter(e.address for _, e, is_live in self._given.get(network, ()) if is_live)
+        holders -= Counter(
+            endpoint.address
+            for task in self._state.tasks.values()
+            if task.outcome is None and is_away(self._state, task.node)
+            for endpoint in task.endpoints
+            if endpoint.network == network
+        )
+        for _, endpoint, is_live in self._given.get(network, ()):
+            key = network, endpoint.address
+            if is_live and not holders[endpoint.address] and key not in self._taken_over:
+                self._taken_over.add(key)
+                return endpoint.address
+        return ""
 
     def virtual_addresses(
         self, spec: ServiceSpec, old: Service | None
     ) -> tuple[VirtualAddress, ...]:
-        """One for each network of *spec*; networks that *old* had keep theirs.
+        """One for each overlay of *spec*; networks that *old* had keep theirs.
 
         Raises:
             SpecError: a network is gone, as one that an earlier spec names may be.
@@ -195,7 +221,9 @@ class Allocator:
         kept = {v.network: v for v in old.virtual_addresses} if old else {}
         targets = [NetworkId(attachment.target) for attachment in spec.task.overlays]
         return tuple(
-            kept.get(t) or VirtualAddress(network=t, address=self.address(t)) for t in targets
+            kept.get(t) or VirtualAddress(network=t, address=self.address(t))
+            for t in targets
+            if not self._state.networks[t].spec.is_lan  # its other machines would not reach it
         )
 
     def ports(self, spec: ServiceSpec, old: Service | None) -> tuple[PortConfig, ...]:
@@ -259,11 +287,12 @@ class Allocator:
             Exhausted: the pools are used up.
         """
         if not spec.has_ipv4:
-            chosen = ipaddress.ip_network(self.subnet_ipv6(spec.subnet))
+            chosen = ipaddress.ip_network(self.subnet_ipv6(spec.subnet, spec))
             return str(chosen), spec.gateway or str(chosen[1])
         taken = [
             (ipaddress.ip_network(one.subnet), network.spec.name)
             for network in self._networks
+            if not may_share(spec, network.spec)
             for one in network.subnets
         ]
         used = list(used_addresses(self._state, self._hosts))
@@ -274,7 +303,7 @@ class Allocator:
         ]
         for position, asked in enumerate(spec.subnets):
             wanted, path = ipaddress.ip_network(asked.subnet), f"ipam.config[{position}].subnet"
-            for one in used:
+            for one in () if spec.is_lan else used:
                 if hides(wanted, one.subnet, is_link=one.is_link):
                     raise SpecError(
                         path,
@@ -283,7 +312,8 @@ class Allocator:
                     )
             for other, name in taken:
                 if wanted.version == other.version and wanted.overlaps(other):
-                    raise SpecError(path, f"{wanted} overlaps {other} of network {name}")
+                    advice = "; networks on one LAN need an --ip-range each" if spec.is_lan else ""
+                    raise SpecError(path, f"{wanted} overlaps {other} of network {name}{advice}")
         if spec.subnet:
             return spec.subnet, spec.gateway or first_of(spec.subnet)
         pools = cluster.spec.pools
@@ -300,7 +330,7 @@ class Allocator:
             "with --subnet that no node's host uses itself"
         )
 
-    def subnet_ipv6(self, asked: str) -> str:
+    def subnet_ipv6(self, asked: str, spec: NetworkSpec) -> str:
         """The subnet of IPv6 that was asked for, or one that nobody else has (RFC 4193).
 
         Raises SpecError: it overlaps another network's.
@@ -310,7 +340,7 @@ class Allocator:
             return str(ipaddress.IPv6Network((chosen, 64)))
         wanted = ipaddress.IPv6Network(asked)
         for other in self._networks:
-            theirs = other.subnet_ipv6 or other.subnet
+            theirs = "" if may_share(spec, other.spec) else other.subnet_ipv6 or other.subnet
             if ":" in theirs and wanted.overlaps(ipaddress.IPv6Network(theirs)):
                 raise SpecError(
                     "ipam.config[1].subnet",
@@ -363,6 +393,9 @@ class Allocator:
         for one in network.subnets:
             taken |= {one.gateway, *map(str, _ends(_subnet(one.subnet)))}
         taken.update(_beside(network, address) for address in network.spec.reserved.values())
+        if network.spec.is_lan:
+            taken.update(node.facts.address for node in self._state.nodes.values())
+            taken.add(_beside(network, network.spec.gateway_ipv6))
         newest_at = max([created_at for created_at, _, _ in given], default=0.0)
         newest = [
             ipaddress.ip_address(endpoint.address)

@@ -12,7 +12,7 @@ from collections.abc import Collection
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.encrypting import WHAT_TO_DO, can_join
 from swarmlet.manager.errors import Denied
-from swarmlet.manager.levels import reaches_all
+from swarmlet.manager.levels import unknown_of
 from swarmlet.manager.rows import find_row, is_away
 from swarmlet.model import ContainerEndpoint, Network, NetworkId, Node, NodeId, Table
 from swarmlet.state import ClusterState, Draft
@@ -36,11 +36,8 @@ def put(
     node: Node = find_row(state, Table.NODE, asked.node)  # it may have been removed a moment ago
     if not can_join(node, network):
         raise Denied(f"network {network.spec.name} is encrypted, and this node: {WHAT_TO_DO}")
-    if not reaches_all(node, network):
-        raise Denied(
-            f"network {network.spec.name} has several subnets, of which this node's release knows "
-            "one: upgrade it first"
-        )
+    if unknown := unknown_of(network, node):
+        raise Denied(f"network {network.spec.name}: this node has an {unknown}; upgrade it first")
     known: ContainerEndpoint | None = state.find(Table.CONTAINER_ENDPOINT, asked.id)
     if known is not None and known.node != asked.node and not is_away(state, known.node):
         raise Denied(f"container {asked.container[:12]} is one of another node")

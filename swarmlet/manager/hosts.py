@@ -227,6 +227,8 @@ def used_addresses(state: ClusterState, hosts: Mapping[NodeId, HostView]) -> Ite
 
 def address_faults(view: View, network: Network) -> list[Used]:
     """Return of each node by which host's own addresses *network* has."""
+    if network.spec.is_lan:
+        return []  # it is meant to have theirs
     subnets = [ipaddress.ip_network(one.subnet) for one in network.subnets]
     found: dict[NodeId, Used] = {}
     for used in used_addresses(view.state, view.hosts):

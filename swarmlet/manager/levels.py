@@ -43,6 +43,8 @@ CHECKS = 16
 #: Since when a port may be published at an IPv6 address. With one, the table of an older node would
 #: be refused by its kernel, and all its ports closed.
 PORTS_OF_IPV6 = 17
+#: The level of networks on the nodes' LAN: an older node would make an overlay with its addresses.
+LANS = 18
 
 
 def next_step(view: View) -> Step:
@@ -96,9 +98,13 @@ def has_checks(template: TaskTemplate) -> bool:
     )
 
 
-def reaches_all(node: Node, network: Network) -> bool:
-    """Whether containers of *node* can reach every subnet of *network*."""
-    return not network.spec.more or node.facts.schema >= SUBNETS
+def unknown_of(network: Network, node: Node) -> str:
+    """Return what the release of *node* does not know of *network*; "" if it can be on it."""
+    if network.spec.more and node.facts.schema < SUBNETS:
+        return "older release, which knows one subnet a network"
+    if network.spec.is_lan and node.facts.schema < LANS:
+        return "older release, which has no networks of the swarm on a LAN"
+    return ""
 
 
 def check_tables(state: ClusterState, draft: Draft) -> None:

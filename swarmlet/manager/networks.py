@@ -13,6 +13,7 @@ from swarmlet.manager.allocator import INGRESS_NAME, Allocator, first_of
 from swarmlet.manager.changes import new_id
 from swarmlet.manager.encrypting import refuse_plain_nodes
 from swarmlet.manager.errors import Conflicting
+from swarmlet.manager.lans import check_lan
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.rows import cluster_of, find_row, is_away, refuse_taken_name
 from swarmlet.model import (
@@ -35,7 +36,7 @@ def create(
     allocator: Allocator,
     leadership: Leadership,
 ) -> Network:
-    """Raises Conflicting."""
+    """Raises Conflicting, SpecError."""
     refuse_taken_name(state, Table.NETWORK, spec.name)
     if spec.ingress and state.ingress is not None:
         raise Conflicting(
@@ -45,6 +46,9 @@ def create(
         levels.require(state, levels.POOLS, "IPv6, IP ranges and reserved addresses of overlays")
     if spec.more:
         levels.require(state, levels.SUBNETS, "several subnets of one network")
+    if spec.is_lan:
+        check_lan(spec)
+        levels.require(state, levels.LANS, "networks of the swarm by macvlan and ipvlan")
     if spec.encrypted:
         refuse_plain_nodes(state)
     return _new(state, draft, spec, allocator, leadership)
@@ -61,6 +65,9 @@ def _new(
     more = [
         dataclasses.replace(one, gateway=one.gateway or first_of(one.subnet)) for one in spec.more
     ]
+    beside = allocator.subnet_ipv6(spec.subnet_ipv6, spec) if spec.has_ipv4 and spec.ipv6 else ""
+    if beside and spec.is_lan and not spec.gateway_ipv6:
+        spec = dataclasses.replace(spec, gateway_ipv6=first_of(beside))
     now = leadership.now()
     network = Network(
         id=NetworkId(new_id(leadership.rng)),
@@ -68,7 +75,7 @@ def _new(
         subnet=subnet,
         gateway=gateway,
         vni=allocator.vni(),
-        subnet_ipv6=allocator.subnet_ipv6(spec.subnet_ipv6) if spec.has_ipv4 and spec.ipv6 else "",
+        subnet_ipv6=beside,
         created_at=now,
         updated_at=now,
     )

@@ -15,8 +15,16 @@ from swarmlet.model import (
     ServiceId,
     TaskId,
 )
+from swarmlet.model.lans import PARENT_OPTION, mode_of
 from swarmlet.model.validation import MTU_OPTION
-from swarmlet.session import EndpointView, NetworkView, NodeView, ServiceNetwork, ServiceView
+from swarmlet.session import (
+    EndpointView,
+    LanView,
+    NetworkView,
+    NodeView,
+    ServiceNetwork,
+    ServiceView,
+)
 
 
 def node_view(node: Node) -> NodeView:
@@ -48,6 +56,18 @@ def network_view(network: Network) -> NetworkView:
         subnet_ipv6=network.subnet_ipv6,
         multicast=network.spec.multicast,
         more_subnets=tuple(one.subnet for one in network.spec.more),
+        lan=_lan_view(network) if network.spec.is_lan else None,
+    )
+
+
+def _lan_view(network: Network) -> LanView:
+    spec = network.spec
+    return LanView(
+        driver=spec.driver,
+        mode=mode_of(spec.driver, spec.options),
+        parent=spec.options[PARENT_OPTION],
+        config=spec.config_from,
+        gateway_ipv6=spec.gateway_ipv6,
     )
 
 

@@ -369,8 +369,9 @@ def _unfit(view: View, node: Node, version: _Version) -> str | None:
     if lacks_encryption(view.state, node, version.template):
         return "no WireGuard for an encrypted network"
     networks = (view.state.networks.get(NetworkId(a.target)) for a in version.template.overlays)
-    if not all(levels.reaches_all(node, network) for network in networks if network):
-        return "older release, which knows one subnet a network"
+    for network in filter(None, networks):
+        if unknown := levels.unknown_of(network, node):
+            return unknown
     # On the host's own network a task of the service may be that program.
     if not version.template.network_mode:
         for port, protocol in sorted(version.host_ports & ports_in_use(view, node.id)):

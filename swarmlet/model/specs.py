@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import field, replace
 from typing import TypeAlias
 
+from swarmlet.model.lans import LAN_MODES
 from swarmlet.quickclass import dataclass
 
 #: The wait before a task that fails again and again is tried once more doubles from the first,
@@ -498,6 +499,13 @@ class NetworkSpec:
     ip_range: str = ""  # the part of *subnet* that addresses are given of; "": all of it
     reserved: Mapping[str, str] = field(default_factory=dict)  # other things on it -> address
     more: tuple[Subnet, ...] = ()  # of IPv4, for when the first one is full
+    gateway_ipv6: str = ""  # of a LAN; "": the first address of *subnet_ipv6*
+    config_from: str = ""  # of a LAN: the configuration network in which a node names its parent
+
+    @property
+    def is_lan(self) -> bool:
+        """Whether it is a part of the LAN that the nodes are on, and not an overlay."""
+        return self.driver in LAN_MODES
 
     @property
     def has_ipv4(self) -> bool:

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.model.devices import REQUEST
+from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.specs import (
     HOST_GATEWAY,
     HOST_NETWORK,
@@ -70,7 +71,7 @@ MTU_MIN, MTU_MAX = 576, 65_535
 MTU_OPTION = "com.docker.network.driver.mtu"
 #: Drivers that a network of the swarm may name. Docker's bridge of the swarm joins the tasks of
 #: each node alone; here it is an overlay as well, which joins those of all nodes.
-SWARM_DRIVERS = ("overlay", "bridge")
+SWARM_DRIVERS = ("overlay", "bridge", *LAN_MODES)
 #: Such a subnet has room for what any subnet of IPv4 has.
 IPV6_PREFIX_MAX = 104
 #: And such a one for what any two subnets of IPv4 have (subnets.ipv6_beside).

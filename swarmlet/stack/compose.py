@@ -12,6 +12,7 @@ from typing import Any
 
 from swarmlet.cli.parsing import parse_env_file
 from swarmlet.files.textfiles import decode
+from swarmlet.model.lans import LAN_MODES
 from swarmlet.quickclass import dataclass
 from swarmlet.stack.companions import all_containers, join, partner_of
 from swarmlet.stack.container import encode
@@ -267,8 +268,6 @@ def in_order(waits: Mapping[str, Mapping[str, str]]) -> list[str]:
 
 
 def _network(stack: str, name: str, spot: Spot) -> Document:
-    if (driver := spot.at("driver")).text() in ("macvlan", "ipvlan"):
-        driver.refuse("services are on overlays; leave it out, or write network_mode: host")
     written: Document = {
         "Name": name,
         "Driver": spot.at("driver").text("overlay"),
@@ -282,6 +281,8 @@ def _network(stack: str, name: str, spot: Spot) -> Document:
     if written["Driver"] == "bridge":
         # What a file for one host says, where a swarm has the same between hosts.
         written["Driver"] = "overlay"
+    if written["Driver"] in LAN_MODES:
+        written["Scope"] = "swarm"
     if not (has_ipv4 or written["EnableIPv6"]):
         spot.at("enable_ipv4").refuse("a network without IPv4 needs enable_ipv6: true")
     ipam = spot.at("ipam")

@@ -18,6 +18,7 @@ from swarmlet.api.convert.network import ASKED
 from swarmlet.cli.parsing import DURATION_UNITS, NANOSECONDS
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE
+from swarmlet.model.lans import LAN_MODES
 from swarmlet.stack.compose import read_text
 from swarmlet.stack.naming import DEFAULT, FIRST_NAME, IMAGE, asked_image, scoped
 from swarmlet.stack.remainder import SECTION, find_fields, write_remainder
@@ -219,6 +220,7 @@ class _Writer:
             if self._is_ours(shown.get("Labels")):
                 said = given(
                     {
+                        "driver": shown["Driver"] if shown.get("Driver") in LAN_MODES else "",
                         "driver_opts": own_options(shown),
                         "enable_ipv6": shown.get("EnableIPv6"),
                         "internal": shown.get("Internal"),

@@ -14,6 +14,7 @@ from typing import Any
 from swarmlet.api.convert.network import ASKED
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE
+from swarmlet.model.lans import LAN_MODES
 from swarmlet.stack.exporting import given, own_options
 from swarmlet.stack.kubefiles import Files
 from swarmlet.stack.kubeworkloads import CLAIM, Writer
@@ -84,6 +85,8 @@ def _networks(stack: str, spec: Document, rows: Mapping[str, Document]) -> list[
         flags = {key: row.get(key) for key in ("Internal", "Attachable", "EnableIPv6")}
         said = given({**flags, "Options": own_options(row), "IPAM": row.get(ASKED)})
         said |= {} if row.get("EnableIPv4", True) else {"EnableIPv4": False}
+        if row.get("Driver") in LAN_MODES:
+            said |= {"Driver": row["Driver"], "Scope": "swarm"}
         labels = row.get("Labels") or {}
         is_usual = target == scoped(stack, DEFAULT) and not said and len(labels) == 1
         if labels.get(NAMESPACE) == stack and not is_usual:

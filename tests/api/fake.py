@@ -173,6 +173,7 @@ def engine_of(folder: Path, supervisor: Any, images: ImageStore) -> Engine:
         path_of=str,
         surroundings=Surroundings(gateway, folder),
         set_local=lambda *_: None,
+        set_configs=lambda *_: None,
     )
     return Engine(
         supervisor=supervisor,

@@ -232,11 +232,6 @@ async def test_a_bridge_of_the_swarm_takes_services(api: Api) -> None:
     await create(api, TaskTemplate={**SPEC["TaskTemplate"], "Networks": [{"Target": "yard"}]})
     (task,) = (await api.call("GET", "/tasks")).json
     assert task["NetworksAttachments"][0]["Network"]["Spec"]["Name"] == "yard"
-    refused = await api.call("POST", "/networks/create", {**body, "Driver": "macvlan"})
-    assert (refused.status, "'macvlan' does not reach other nodes" in refused.message) == (
-        400,
-        True,
-    )
 
 
 async def test_network_is_created_used_shown_and_refused_removal(api: Api) -> None:

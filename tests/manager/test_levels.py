@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from functools import partial
 
 import pytest
 
@@ -99,16 +100,28 @@ def test_a_port_at_an_ipv6_address_waits_for_the_last_worker_too() -> None:
         levels.check_service(world_of(SCHEMA, level=SCHEMA).state, spec)
 
 
+def create_network(spec: NetworkSpec, world: World) -> Network:
+    draft, allocator = Draft(world.state), Allocator(world.state, world.rng)
+    made = networks.create(world.state, draft, spec, allocator, lead(world))
+    world.commit(draft.change())
+    return made
+
+
+def test_a_network_on_the_lan_is_for_nodes_that_would_not_make_an_overlay_of_it() -> None:
+    options = {"parent": "eth0"}
+    spec = NetworkSpec(name="lan", driver="ipvlan", subnet="10.1.0.0/24", options=options)
+    with pytest.raises(ControlError, match=r"macvlan and ipvlan .* upgrade n2 first"):
+        create_network(spec, world_of(SCHEMA, levels.LANS - 1, level=levels.LANS - 1))
+    world = world_of(SCHEMA, level=SCHEMA)
+    web = world.add_service(on_network(service_spec(replicas=4), create_network(spec, world)))
+    world.tick(5)
+    assert {task.node for task in world.running(web)} == {"n1"}, "n2 is of the first release"
+
+
 def test_a_network_of_several_subnets_is_for_nodes_that_know_all_of_them() -> None:
     more = (Subnet(subnet="10.2.0.0/24"),)
     spec = NetworkSpec(name="wide", subnet="10.1.0.0/24", more=more, attachable=True)
-
-    def create(world: World) -> Network:
-        draft, allocator = Draft(world.state), Allocator(world.state, world.rng)
-        made = networks.create(world.state, draft, spec, allocator, lead(world))
-        world.commit(draft.change())
-        return made
-
+    create = partial(create_network, spec)
     with pytest.raises(ControlError, match=r"several subnets .* upgrade n2 first"):
         create(world_of(SCHEMA, levels.SUBNETS - 1, level=levels.SUBNETS - 1))
     world = world_of(SCHEMA, level=SCHEMA)
@@ -123,7 +136,7 @@ def test_a_network_of_several_subnets_is_for_nodes_that_know_all_of_them() -> No
         node=NodeId("n2"),
         endpoint=Endpoint(network=wide.id, address="", mac=""),
     )
-    with pytest.raises(Denied, match="has several subnets, of which this node's release knows one"):
+    with pytest.raises(Denied, match="older release, which knows one subnet a network; upgrade"):
         containerendpoints.put(
             world.state, Draft(world.state), asked, Allocator(world.state, world.rng)
         )

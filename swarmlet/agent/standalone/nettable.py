@@ -83,6 +83,10 @@ class NetworkTable:
         found = await trio.to_thread.run_sync(read_record, self._path, LocalNetworks)
         self.table = {network.id: network for network in found.networks} if found else {}
         self.configs = {config.name: config for config in found.configs} if found else {}
+        self._show_configs()
+
+    def _show_configs(self) -> None:
+        self._host.set_configs({name: config.document for name, config in self.configs.items()})
 
     async def _keep(
         self,
@@ -93,6 +97,7 @@ class NetworkTable:
         record = LocalNetworks(tuple(table.values()), tuple(configs.values()))
         await trio.to_thread.run_sync(write_record, self._path, record)
         self.table, self.configs = table, configs
+        self._show_configs()
 
     def find(self, reference: str) -> LocalNetwork:
         """Raises NoSuch, Invalid."""

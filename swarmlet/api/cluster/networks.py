@@ -118,6 +118,10 @@ def _services_on(network: Network, view: View) -> dict[str, Any]:
         for vip in service.virtual_addresses
         if vip.network == network.id
     ]
+    if network.spec.is_lan:
+        found = [
+            (service, "") for service in view.state.services.values() if service.is_on(network)
+        ]
     running: dict[str, list[str]] = {service.id: [] for service, _ in found}
     for task in view.state.tasks.values():
         if task.service in running and view.status_of(task).state is TaskState.RUNNING:

@@ -16,6 +16,7 @@ from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model import Network, NetworkSpec
+from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import ipv6_beside, length_of
 from swarmlet.model.validation import SWARM_DRIVERS
@@ -33,9 +34,12 @@ def read_network_spec(body: Any) -> NetworkSpec:
     ipam = read_ipam(fields.child("IPAM"), has_ipv4=has_ipv4)
     if ipam.ipv6 and ipam.ipv6.ip_range:
         raise SpecError("IPAM.Config[1].IPRange", "is built for bridges alone; leave it out")
+    driver = _read_driver(fields)
+    is_lan = driver in LAN_MODES
+    source = fields.child("ConfigFrom") if is_lan else None
     spec = NetworkSpec(
         name=fields.text("Name"),
-        driver=_read_driver(fields),
+        driver=driver,
         labels=fields.text_map("Labels"),
         internal=fields.flag("Internal"),
         attachable=fields.flag("Attachable"),
@@ -48,11 +52,13 @@ def read_network_spec(body: Any) -> NetworkSpec:
         ip_range=ipam.ip_range,
         reserved=ipam.reserved,
         more=ipam.more,
+        gateway_ipv6=ipam.ipv6.gateway if ipam.ipv6 and is_lan else "",
+        config_from=source.text("Network") if source else "",
     )
     scope = fields.text("Scope", "swarm")
     if scope not in ("", "swarm"):
         raise SpecError("Scope", f"{scope!r}: an overlay network reaches every node; leave it out")
-    for name in ("ConfigOnly", "ConfigFrom"):
+    for name in ("ConfigOnly",) if is_lan else ("ConfigOnly", "ConfigFrom"):
         fields.refuse(name, "is for networks of one host; give the options with the overlay itself")
     fields.ignore("CheckDuplicate")  # of clients before API 1.44; names are unique here anyway
     return spec
@@ -133,18 +139,21 @@ def write_network(network: Network) -> dict[str, Any]:
         "Internal": spec.internal,
         "Attachable": spec.attachable,
         "Ingress": spec.ingress,
-        "ConfigFrom": {"Network": ""},
+        "ConfigFrom": {"Network": spec.config_from},
         "ConfigOnly": False,
         "Containers": None,
-        "Options": {**spec.options, VXLAN_OPTION: str(network.vni)},
+        "Options": {**spec.options, **_write_vni(network)},
         "Labels": dict(spec.labels),
     }
 
 
+def _write_vni(network: Network) -> dict[str, str]:
+    return {} if network.spec.is_lan else {VXLAN_OPTION: str(network.vni)}
+
+
 def write_asked(network: Network) -> dict[str, Any]:
     spec = network.spec
-    beside = (Subnet(subnet=spec.subnet_ipv6),) if spec.subnet_ipv6 else ()
-    configs = _write_subnets((*spec.subnets, *beside), spec.reserved)
+    configs = _write_subnets((*spec.subnets, *_beside(spec, spec.subnet_ipv6)), spec.reserved)
     return {ASKED: {"Config": configs}} if configs else {}
 
 
@@ -198,15 +207,19 @@ def write_network_brief(network: Network) -> dict[str, Any]:
             "IPAMOptions": {"Driver": {"Name": "default"}},
             "Scope": "swarm",
         },
-        "DriverState": {"Name": spec.driver, "Options": {VXLAN_OPTION: str(network.vni)}},
+        "DriverState": {"Name": spec.driver, "Options": _write_vni(network)},
         "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": _write_ipam(network)},
     }
 
 
 def _write_ipam(network: Network) -> list[dict[str, Any]]:
-    beside = (Subnet(subnet=network.subnet_ipv6),) if network.subnet_ipv6 else ()
+    beside = _beside(network.spec, network.subnet_ipv6)
     subnets = (*network.subnets, *beside) if network.subnet else beside
     return _write_subnets(subnets, network.spec.reserved)
+
+
+def _beside(spec: NetworkSpec, subnet_ipv6: str) -> tuple[Subnet, ...]:
+    return (Subnet(subnet=subnet_ipv6, gateway=spec.gateway_ipv6),) if subnet_ipv6 else ()
 
 
 def _write_subnets(subnets: Sequence[Subnet], taken: Mapping[str, str]) -> list[dict[str, Any]]:

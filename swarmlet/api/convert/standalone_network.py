@@ -80,16 +80,21 @@ def with_config(body: Any, source: str, document: str) -> dict[str, Any]:
     """Return what is asked for with the settings *document* of *source*. Raises SpecError."""
     fields, settings = Fields(body), json.loads(document)
     ipam = fields.child("IPAM")
-    if fields.text("Scope") == "swarm":
-        reason = f"{source!r} has settings of this host, for a network of this host alone"
+    named = {"Name": fields.text("Name"), "Driver": fields.text("Driver")}
+    is_of_swarm = fields.text("Scope") == "swarm"
+    if is_of_swarm and named["Driver"] not in LAN_MODES:
+        reason = f"{source!r} has settings of this host, which only macvlan and ipvlan share"
         raise SpecError("Scope", f"{reason}: leave it out, and make one on each node")
     own = ipam is not None and ipam.field("Config").value
     if own or fields.text_map("Options") or fields.flag("Internal") or fields.flag("EnableIPv6"):
         reason = f"{source!r} has the settings: give none of them with the network itself"
         raise SpecError("ConfigFrom", reason)
-    named = {"Name": fields.text("Name"), "Driver": fields.text("Driver")}
     labels = {**Fields(settings).text_map("Labels"), **fields.text_map("Labels")}
-    return {**settings, **named, "Labels": labels}
+    if not is_of_swarm:
+        return {**settings, **named, "Labels": labels}
+    kept = {name: value for name in SETTINGS if (value := Fields(settings).take(name))}
+    shared = {"Scope": "swarm", "Attachable": fields.flag("Attachable")}
+    return {**kept, **named, **shared, "Labels": labels, "ConfigFrom": {"Network": source}}
 
 
 def write_config(config: NetworkConfig) -> dict[str, Any]:

@@ -228,6 +228,7 @@ async def create_network(call: Call) -> Answer:
         if config is None:
             raise ApiError(404, f"configuration network {source} not found")
         body = with_config(body, config.name, config.document)
+        call = replace(call, request=replace(call.request, body=Body.of(json.dumps(body).encode())))
     asked = read_local_network(body) if call.request.peer is None else None
     if asked is not None and is_config_only(body):
         return await _create_config(call, asked.name, body)

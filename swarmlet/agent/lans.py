@@ -1,0 +1,107 @@
+"""Networks of the swarm that are a part of a LAN (macvlan, ipvlan), as this host has them. Pure.
+
+The managers give out their addresses, and names work as on an overlay. But packets take the LAN
+itself, by an interface that each node may name for itself: in its own configuration network
+(`--config-only`) with the name that the swarm's network was made from.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from ipaddress import IPv6Address, ip_address
+
+from overlay.topology import Network, Sandbox, Topology, is_interface
+from swarmlet.fields.reader import Fields
+from swarmlet.model.lans import PARENT_OPTION, card_of
+from swarmlet.session import NetworkView
+
+
+def put_on_lans(
+    topology: Topology,
+    views: Sequence[NetworkView],
+    configs: Mapping[str, str],
+    interfaces: Collection[str],
+) -> tuple[Topology, dict[str, str]]:
+    """Return *topology* with its LANs on this host's *interfaces*, and why sandboxes cannot start.
+
+    *views* are the swarm's networks, *configs* the documents of this host's configuration networks.
+    """
+    networks = {network.id: network for network in topology.networks}
+    known = {str(view.id): view for view in views}
+    faults: dict[str, str] = {}
+    for id_, network in networks.items():
+        if (view := known.get(id_)) is not None and view.lan is not None:
+            networks[id_], faults[id_] = _wired(network, view, configs, interfaces)
+    closed = {str(view.id) for view in views if view.internal or view.ingress}
+
+    def without_gateway(sandbox: Sandbox) -> Sandbox:
+        """The way out of a container on the LAN is the LAN's own, unless it has another network."""
+        on = {attachment.network for attachment in sandbox.attachments}
+        has_other = any(id_ not in closed and not networks[id_].parent for id_ in on)
+        if has_other or on.isdisjoint(faults) or (sandbox.gateway and sandbox.gateway.meets):
+            return sandbox
+        return replace(sandbox, gateway=None)
+
+    sandboxes = tuple(map(without_gateway, topology.sandboxes))
+    has_ipv6 = any(sandbox.gateway and sandbox.gateway.address_ipv6 for sandbox in sandboxes)
+    changed = replace(
+        topology,
+        networks=tuple(networks.values()),
+        sandboxes=sandboxes,
+        # Where a task has taken over the address of one whose node is down, the last one counts.
+        endpoints=tuple(sorted(topology.endpoints, key=lambda e: e.vtep not in topology.masked)),
+        gateway_ipv6=topology.gateway_ipv6 if has_ipv6 else None,
+    )
+    return changed, {
+        sandbox.id: fault
+        for sandbox in sandboxes
+        for attachment in sandbox.attachments
+        if (fault := faults.get(attachment.network))
+    }
+
+
+def _wired(
+    network: Network, view: NetworkView, configs: Mapping[str, str], interfaces: Collection[str]
+) -> tuple[Network, str]:
+    """Return *network* on its interface, and what keeps containers off it; "" if nothing does."""
+    lan = view.lan
+    assert lan is not None
+    own, subnets = _read_config(configs.get(lan.config, "{}"))
+    parent = own or lan.parent
+    card, vlan = card_of(parent)
+    fault = ""
+    if not is_interface(parent) or (parent not in interfaces and card not in interfaces):
+        fault = f"this node has no interface {parent[:40]!r} for network {view.name}"
+        fault += (
+            f"; name its own with `network create --config-only -o parent=… {lan.config}` there"
+            if lan.config
+            else "; keep the service to nodes that have it with a constraint"
+        )
+    elif subnets and view.subnet not in subnets:
+        fault = (
+            f"{lan.config} has {subnets[0]} on this node, and network {view.name} {view.subnet}: "
+            "a network is one LAN for all nodes; make one for each LAN"
+        )
+    goes_out = not view.internal
+    wired = replace(
+        network,
+        vni=0,
+        multicast=False,
+        parent=parent if is_interface(parent) else lan.parent,
+        wire=lan.driver,
+        mode=lan.mode,
+        vlan=vlan if card in interfaces and not fault else 0,
+        router=ip_address(view.gateway) if goes_out else None,
+        router_ipv6=IPv6Address(lan.gateway_ipv6) if goes_out and lan.gateway_ipv6 else None,
+    )
+    return wired, fault
+
+
+def _read_config(document: str) -> tuple[str, list[str]]:
+    """Return the parent and the subnets of a configuration network, which the API has checked."""
+    fields = Fields(json.loads(document))
+    ipam = fields.child("IPAM")
+    subnets = [config.text("Subnet") for config in ipam.children("Config")] if ipam else []
+    return fields.text_map("Options").get(PARENT_OPTION, ""), list(filter(None, subnets))

@@ -1,0 +1,42 @@
+"""What a network of the swarm must be to be a part of a LAN (macvlan, ipvlan). Pure."""
+
+from __future__ import annotations
+
+import ipaddress
+
+from swarmlet.fields.errors import SpecError
+from swarmlet.model import NetworkSpec
+from swarmlet.model.lans import LAN_MODES, PARENT_OPTION, mode_of
+from swarmlet.model.validation import INTERFACE, check_address
+
+
+def check_lan(spec: NetworkSpec) -> None:
+    """Raises SpecError."""
+    if not spec.subnet:
+        reason = "is missing: give the LAN's, as in --subnet 192.168.1.0/24"
+        raise SpecError("ipam.config[0].subnet", reason)
+    if spec.more:
+        raise SpecError("ipam.config[1].subnet", "a network on a LAN has one subnet of IPv4")
+    if not INTERFACE.match(parent := spec.options.get(PARENT_OPTION, "")):
+        wrong = f"{parent[:40]!r} is not the name of an interface" if parent else "is missing"
+        reason = f"{wrong}: name that of the nodes on the LAN, as in -o parent=eth0"
+        raise SpecError(f"options.{PARENT_OPTION}", reason)
+    option, modes = LAN_MODES[spec.driver]
+    if (mode := mode_of(spec.driver, spec.options)) not in modes:
+        raise SpecError(f"options.{option}", f"{mode[:40]!r} is not {' or '.join(modes)}")
+    if spec.ingress:
+        raise SpecError("ingress", "the ingress network is an overlay: say --driver overlay")
+    if spec.encrypted:
+        raise SpecError("options.encrypted", "only an overlay can be: leave it out")
+    if spec.gateway_ipv6:
+        path, subnet = "ipam.config[1].gateway", spec.subnet_ipv6
+        gateway = check_address(spec.gateway_ipv6, path)
+        is_in = bool(subnet) and gateway in ipaddress.ip_network(subnet)
+        if "%" in spec.gateway_ipv6 or not (is_in or gateway.is_link_local):
+            raise SpecError(path, f"{gateway} is not in the subnet of IPv6, nor link-local")
+
+
+def may_share(one: NetworkSpec, other: NetworkSpec) -> bool:
+    """Whether two networks are parts of one LAN that have no address in common."""
+    ranges = [ipaddress.ip_network(s.ip_range) for s in (one, other) if s.is_lan and s.ip_range]
+    return len(ranges) == 2 and one.subnet == other.subnet and not ranges[0].overlaps(ranges[1])

@@ -1,0 +1,73 @@
+"""Networks of the swarm on the nodes' LAN: what they must be, and who gets their addresses."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from swarmlet.fields.errors import SpecError
+from swarmlet.manager.allocator import Allocator, Exhausted
+from swarmlet.model import NetworkSpec
+from swarmlet.model.specs import Subnet
+from swarmlet.state import SCHEMA
+from tests.manager.test_levels import create_network, world_of
+from tests.manager.world import addresses, on_network, service_spec
+
+PARENT = {"parent": "eth0"}
+LAN = NetworkSpec(name="lan", driver="macvlan", subnet="192.168.1.0/24", options=PARENT)
+IPV6 = {"ipv6": True, "subnet_ipv6": "fd00:1::/64"}
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        ({"subnet": ""}, "is missing: give the LAN's"),
+        ({"more": (Subnet(subnet="192.168.2.0/24"),)}, "has one subnet of IPv4"),
+        ({"options": {}}, "options.parent: is missing"),
+        ({"options": {"parent": "a b"}}, "'a b' is not the name of an interface"),
+        ({"options": {**PARENT, "macvlan_mode": "l3"}}, "'l3' is not bridge or"),
+        ({"options": {**PARENT, "encrypted": ""}}, "only an overlay can be"),
+        ({"ingress": True}, "the ingress network is an overlay"),
+        ({**IPV6, "gateway_ipv6": "fd00:2::1"}, "fd00:2::1 is not in the subnet of IPv6"),
+        ({**IPV6, "gateway_ipv6": "fe80::1%eth0"}, "is not in the subnet of IPv6"),
+    ],
+)
+def test_what_a_lan_cannot_be_is_refused(changes: dict[str, Any], words: str) -> None:
+    with pytest.raises(SpecError, match=re.escape(words)):
+        create_network(replace(LAN, **changes), world_of(SCHEMA, level=SCHEMA))
+
+
+def test_networks_share_a_lan_if_their_ranges_are_apart() -> None:
+    world = world_of(SCHEMA, level=SCHEMA)
+    for last in (53, 54):
+        part = replace(LAN, name=f"at{last}", ip_range=f"192.168.1.{last}/32", **IPV6)  # type: ignore[arg-type]
+        assert create_network(part, world).spec.gateway_ipv6 == "fd00:1::1"
+    for ip_range in ("192.168.1.48/29", ""):
+        with pytest.raises(SpecError, match="networks on one LAN need an --ip-range each"):
+            create_network(replace(LAN, ip_range=ip_range), world)
+
+
+def test_no_address_of_a_lan_is_spent_on_a_virtual_one() -> None:
+    world = world_of(SCHEMA, level=SCHEMA)
+    lan = create_network(replace(LAN, ip_range="192.168.1.53/32"), world)
+    allocator = Allocator(world.state, world.rng)
+    assert allocator.virtual_addresses(on_network(service_spec(), lan), None) == ()
+    assert allocator.address(lan.id) == "192.168.1.53"
+    with pytest.raises(Exhausted, match="with a larger --ip-range"):
+        allocator.address(lan.id)
+
+
+def test_the_address_of_a_task_whose_node_is_down_goes_to_one_other_task() -> None:
+    world = world_of(SCHEMA, SCHEMA, SCHEMA, level=SCHEMA)
+    lan = create_network(replace(LAN, ip_range="192.168.1.53/32"), world)
+    web = world.add_service(on_network(service_spec(replicas=3), lan))
+    world.tick(5)
+    (first,) = world.running(web)
+    world.lose(first.node)
+    world.tick(30)
+    (second,) = (task for task in world.tasks(web) if task.endpoints and task.id != first.id)
+    assert second.node != first.node
+    assert addresses([second]) == addresses([first])
