@@ -49,8 +49,17 @@ async def test_output_errors_input_and_exit_code_are_the_commands(client: str) -
         done = await b.docker("run", "--rm", "busybox", "seq", "1", "200000")
         assert done.stdout.splitlines()[-1] == "200000"
         assert len(done.stdout.splitlines()) == 200_000
-        assert "proc /proc proc" in await b.out("run", "--rm", "busybox", "cat", "/etc/mtab")
         assert await b.names("-a") == []
+
+
+async def test_a_container_has_an_mtab_that_is_not_a_change_of_its_own() -> None:
+    async with box("docker") as b:
+        assert "proc /proc" in await b.out("run", "--name", "one", "busybox", "cat", "/etc/mtab")
+        assert await b.out("diff", "one") == ""
+        assert await b.out("inspect", "-s", "-f", "{{.SizeRw}}", "one") == "0"
+        await b.docker("commit", "one", "made")
+        await b.docker("create", "--name", "two", "made")
+        await b.refused("cp", "two:/etc/mtab", "-")
 
 
 async def test_each_kill_for_memory_is_an_event_also_if_the_container_runs_on() -> None:

@@ -10,7 +10,8 @@ from __future__ import annotations
 import enum
 import os
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
@@ -19,7 +20,7 @@ from swarmlet.agent.standalone.rootfs import READ_DIRECTORY, Stored
 from swarmlet.agent.standalone.tarout import DEPTH_MAX, TarOut, header_of
 from swarmlet.images.placing import OPAQUE, OPAQUE_XATTRS, WHITEOUT, find_below, is_whiteout
 from swarmlet.quickclass import dataclass
-from swarmlet.runtime.rootfs import MTAB
+from swarmlet.runtime.rootfs import MOUNTS, MTAB
 
 #: Changes that are listed at most; the rest is left out.
 CHANGES_MAX = 200_000
@@ -59,6 +60,8 @@ def changes_of(disk: Stored) -> list[Changed]:
         found = list(islice(_changes(folder, "", lower, 0, _mark_of(disk)), CHANGES_MAX))
     finally:
         os.close(folder)
+    if has_runtimes_mtab(disk.upper):
+        found = [change for change in found if change.path != MTAB]
     return _without_idle_folders(found)
 
 
@@ -79,7 +82,7 @@ def _changes(
             continue
         if before is not None:
             yield Changed(below, Change.MODIFIED)
-        elif below not in RUNTIME_PLACES and not (below == MTAB and stat.S_ISLNK(entry.st_mode)):
+        elif below not in RUNTIME_PLACES:
             yield Changed(below, Change.ADDED)
         if stat.S_ISDIR(entry.st_mode) and depth < DEPTH_MAX:
             try:
@@ -92,6 +95,13 @@ def _changes(
                 yield from _changes(inner, below, lower, depth + 1, mark)
             finally:
                 os.close(inner)
+
+
+def has_runtimes_mtab(upper: str) -> bool:
+    """Whether the writable layer *upper* of a container has the link that its runtime makes."""
+    with suppress(OSError):
+        return os.readlink(upper + MTAB) == MOUNTS
+    return False
 
 
 def _without_idle_folders(found: list[Changed]) -> list[Changed]:
@@ -145,6 +155,7 @@ class LayerOut(TarOut):
     """
 
     mark: str = ""
+    left_out: Collection[str] = RUNTIME_PLACES
 
     def add_layer(self, disk: Stored) -> None:
         if not os.path.isdir(disk.upper):
@@ -163,7 +174,7 @@ class LayerOut(TarOut):
             except FileNotFoundError:
                 continue
             below, where = f"{shown}{name}", f"{path}/{name}"
-            if where in RUNTIME_PLACES:
+            if where in self.left_out:
                 continue
             if name.startswith(WHITEOUT.decode()):
                 raise Invalid(

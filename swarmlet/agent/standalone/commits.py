@@ -10,12 +10,14 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
+from swarmlet.agent.standalone.changes import RUNTIME_PLACES, has_runtimes_mtab
 from swarmlet.agent.standalone.layerfile import store_layer
 from swarmlet.agent.standalone.rootfs import Stored
 from swarmlet.images.changes import apply_changes
 from swarmlet.images.config import History, ImageConfig
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.store import ImageStore
+from swarmlet.runtime.rootfs import MTAB
 from swarmlet.waiting import run_stoppable
 
 
@@ -44,7 +46,8 @@ async def commit(
         for blob in record.manifest.layers:
             hold(blob.digest)
         file = images.new_layer()
-        layer, diff_id = await run_stoppable(partial(store_layer, disk, file))
+        left_out = (*RUNTIME_PLACES, MTAB) if has_runtimes_mtab(disk.upper) else RUNTIME_PLACES
+        layer, diff_id = await run_stoppable(partial(store_layer, disk, file, left_out=left_out))
         hold(layer.digest)
         await images.take_layer(file, layer.digest)
         moment = datetime.now(UTC).isoformat().replace("+00:00", "Z")

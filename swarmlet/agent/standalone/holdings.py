@@ -16,6 +16,7 @@ import trio
 from overlay.topology import IPNetwork
 from swarmlet.agent.building import MARK
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone.changes import has_runtimes_mtab
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.lifecycle import (
     Stage,
@@ -33,6 +34,7 @@ from swarmlet.boundary import Boundary
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
+from swarmlet.runtime.rootfs import MOUNTS
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import Bell
@@ -130,6 +132,8 @@ class Holdings:
         """Bytes of the container's own layer, and of its image."""
         upper = Path(self.starter.upper(container.record))
         own = await trio.to_thread.run_sync(size_of, upper)
+        if has_runtimes_mtab(str(upper)):
+            own = max(0, own - len(MOUNTS))
         try:
             image = self.images.find(Digest(container.record.image))
         except ImageError:

@@ -8,11 +8,11 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import IO
 
-from swarmlet.agent.standalone.changes import LayerOut
+from swarmlet.agent.standalone.changes import RUNTIME_PLACES, LayerOut
 from swarmlet.agent.standalone.rootfs import Stored
 from swarmlet.files.beside import Beside
 from swarmlet.images.compression import GZIP_BLOCK, Gzip, take_off
@@ -29,7 +29,12 @@ BEHIND_BYTES = 2 * WRITE_BYTES
 
 
 def write_layer(
-    disk: Stored, file: IO[bytes], go_on: Callable[[], None], *, latest: int | None = None
+    disk: Stored,
+    file: IO[bytes],
+    go_on: Callable[[], None],
+    *,
+    latest: int | None = None,
+    left_out: Collection[str] = RUNTIME_PLACES,
 ) -> tuple[Descriptor, Digest]:
     """Write the layer, compressed, and return what it is and the digest of its plain bytes.
 
@@ -52,7 +57,7 @@ def write_layer(
             while len(waiting) >= GZIP_BLOCK:
                 give(take_off(waiting, GZIP_BLOCK))
 
-        layer = LayerOut(write, latest=latest)
+        layer = LayerOut(write, latest=latest, left_out=left_out)
         layer.add_layer(disk)
         layer.finish()
         give(bytes(waiting))
@@ -62,7 +67,12 @@ def write_layer(
 
 
 def store_layer(
-    disk: Stored, path: Path, go_on: Callable[[], None], *, latest: int | None = None
+    disk: Stored,
+    path: Path,
+    go_on: Callable[[], None],
+    *,
+    latest: int | None = None,
+    left_out: Collection[str] = RUNTIME_PLACES,
 ) -> tuple[Descriptor, Digest]:
     """As write_layer(), to the new file *path*, which is on the disk for good then.
 
@@ -71,7 +81,7 @@ def store_layer(
     try:
         with open(path, "xb") as file:
             os.fchmod(file.fileno(), 0o600)
-            made = write_layer(disk, file, go_on, latest=latest)
+            made = write_layer(disk, file, go_on, latest=latest, left_out=left_out)
             file.flush()
             os.fdatasync(file.fileno())
         return made
