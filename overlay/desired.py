@@ -363,10 +363,8 @@ class _Builder:
             )
             yield from _own_settings(namespace, attachment)
             yield from _link_local(namespace, attachment)
-            holds = {other: attachment.address in other for other in network.more_subnets}
-            holds[network.subnet] = not any(holds.values())
-            for part, is_own in holds.items():
-                if is_own:
+            for part in (*network.more_subnets, network.subnet):
+                if part == network.subnet_of(attachment.address):
                     length = part.prefixlen
                     yield InterfaceAddress(namespace, interface, attachment.address, length)
                 else:
@@ -435,7 +433,8 @@ class _Builder:
         yield from _link_local(namespace, attachment)
         if sandbox.bytes_out:
             yield Shaper(namespace, interface, sandbox.bytes_out)
-        pairs = (attachment.address, network.subnet), (attachment.address_ipv6, network.subnet_ipv6)
+        own = network.subnet_of(attachment.address)
+        pairs = (attachment.address, own), (attachment.address_ipv6, network.subnet_ipv6)
         for address, subnet in pairs:
             if address and subnet:
                 yield InterfaceAddress(namespace, interface, address, subnet.prefixlen)
@@ -445,6 +444,8 @@ class _Builder:
             if network == first and not sandbox.gateway:
                 router = _router(network, version)
                 assert router is not None
+                if version == 4 and not router.is_unspecified:
+                    router = next((other for other in network.more_routers if other in own), router)
                 everything = ip_network((bytes(len(router.packed)), 0))
                 yield Route(namespace, MAIN_TABLE, everything, router, interface)
 

@@ -96,7 +96,8 @@ class Network:
     members have the host's address, or their own if it is *open*.
 
     With a *parent* it is what the host's interface of that name is on: its members are there beside
-    the host, and go out by its *router* and *router_ipv6*. They have a MAC each with *wire*
+    the host, and go out by its *router* and *router_ipv6*; those in *more_subnets* have only their
+    own on the link, and go out by the one of *more_routers* in it. They have a MAC each with *wire*
     macvlan, and the host's with ipvlan; *mode* is one of sublinks.MODES. Where the parent routes
     for them (l3 and l3s) everything is on the link. With a *vlan* the parent is made for it, on the
     interface that its name begins with.
@@ -121,6 +122,7 @@ class Network:
     router_ipv6: IPv6Address | None = None
     open: bool = False
     more_subnets: tuple[IPNetwork, ...] = ()
+    more_routers: tuple[IPAddress, ...] = ()
 
     def __post_init__(self) -> None:
         _check_id(self.id)
@@ -138,6 +140,10 @@ class Network:
     def subnets(self) -> tuple[IPNetwork, ...]:
         ipv6 = (self.subnet_ipv6,) if self.subnet_ipv6 else ()
         return self.subnet, *self.more_subnets, *ipv6
+
+    def subnet_of(self, address: IPAddress) -> IPNetwork:
+        """The one that a member with that first *address* is in."""
+        return next((other for other in self.more_subnets if address in other), self.subnet)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -44,6 +44,7 @@ from swarmlet.model import (
     VirtualAddress,
 )
 from swarmlet.model.subnets import IPNetwork, free_subnet, hides
+from swarmlet.numerals import is_number
 from swarmlet.session import HostView
 from swarmlet.state import ClusterState
 
@@ -348,9 +349,13 @@ class Allocator:
                 )
         return str(wanted)
 
-    def vni(self) -> int:
+    def vni(self, asked: str = "") -> int:
+        """The first of the list *asked* for that can be had, else the next one that is free."""
         taken = {network.vni for network in self._networks}
-        after = max(taken, default=VNI_MIN - 1)
+        for number in (int(text) for text in asked.split(",") if is_number(text)):
+            if 0 < number <= VNI_MAX and number not in taken:
+                return number
+        after = max([VNI_MIN - 1, *taken])
         for vni in itertools.chain(range(after + 1, VNI_MAX + 1), range(VNI_MIN, after)):
             if vni not in taken:
                 return vni

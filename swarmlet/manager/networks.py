@@ -26,6 +26,7 @@ from swarmlet.model import (
     ServiceSpec,
     Table,
 )
+from swarmlet.model.validation import VXLAN_OPTION
 from swarmlet.state import ClusterState, Draft
 
 
@@ -74,7 +75,7 @@ def _new(
         spec=dataclasses.replace(spec, more=tuple(more)),
         subnet=subnet,
         gateway=gateway,
-        vni=allocator.vni(),
+        vni=allocator.vni(spec.options.get(VXLAN_OPTION, "")),
         subnet_ipv6=beside,
         created_at=now,
         updated_at=now,

@@ -69,6 +69,7 @@ DAEMON_GRACE_MAX = 86_400.0
 #: The least MTU that every IPv4 host must accept (RFC 791), and what an IP packet can have.
 MTU_MIN, MTU_MAX = 576, 65_535
 MTU_OPTION = "com.docker.network.driver.mtu"
+VXLAN_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 #: Drivers that a network of the swarm may name. Docker's bridge of the swarm joins the tasks of
 #: each node alone; here it is an overlay as well, which joins those of all nodes.
 SWARM_DRIVERS = ("overlay", "bridge", *LAN_MODES)

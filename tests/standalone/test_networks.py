@@ -287,6 +287,25 @@ async def test_who_reaches_whom_on_a_host() -> None:
 
 
 @pytest.mark.level5
+async def test_a_lan_may_have_several_subnets_with_a_gateway_each() -> None:
+    async with box("docker") as b:
+        first = ("--subnet", "192.0.2.0/24", "--ip-range", "192.0.2.9/32")
+        second = ("--subnet", "198.51.100.0/25", "--gateway", "198.51.100.126")
+        more = ("--aux-address", "printer=198.51.100.1", "--ipam-opt", "a=b", "-o", "parent=eth0")
+        await b.docker("network", "create", "-d", "macvlan", *first, *second, *more, "lan")
+        await b.docker("run", "-d", "--name", "one", "--network", "lan", "busybox", "sleep", "99")
+        assert "default via 192.0.2.1 " in await b.out("exec", "one", "ip", "route")
+        await b.docker("run", "-d", "--name", "two", "--network", "lan", "busybox", "sleep", "99")
+        assert "default via 198.51.100.126 " in await b.out("exec", "two", "ip", "route")
+        shown = "{{with .NetworkSettings.Networks.lan}}{{.IPAddress}}/{{.IPPrefixLen}}{{end}}"
+        assert await b.out("inspect", "-f", shown, "two") == "198.51.100.2/25"
+        third = ("run", "--rm", "--network", "lan", "--ip", "198.51.100.7", "busybox")
+        await b.docker(*third, "ping", "-c", "1", "two")
+        said = await b.refused("network", "create", "--subnet", "198.51.100.0/24", "other")
+        assert "Pool overlaps" in said
+
+
+@pytest.mark.level5
 async def test_the_servers_of_dns_are_asked_for_all_but_containers() -> None:
     async with box() as b:
         await b.docker("network", "create", "--subnet", "192.0.2.0/24", "yard")

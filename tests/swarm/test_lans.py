@@ -128,5 +128,7 @@ async def test_tasks_on_the_lan_find_each_other_and_a_node_that_is_not_on_it_say
         assert said[:5] == ["default", "via", s.lab.client_address, "dev", "eth0"]
         assert addresses <= set(said)
         assert said[-1] in names
+        refused = await h1.run("docker", "network", "rm", "here", check=False)
+        assert 'configuration network "here" is in use by lan' in refused.stderr
         refused = await h3.run(*run, check=False)
         assert "no interface 'lan9'" in refused.stderr

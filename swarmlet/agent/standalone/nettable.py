@@ -128,6 +128,8 @@ class NetworkTable:
         users = [
             network.name for network in self.table.values() if network.config_from == config.name
         ]
+        of_swarm = self._host.assignment.all(Kind.NETWORK, NetworkView)
+        users += [view.name for view in of_swarm if view.lan and view.lan.config == config.name]
         if users:
             raise Forbidden(
                 f'configuration network "{config.name}" is in use by {", ".join(users)}'
@@ -163,6 +165,7 @@ class NetworkTable:
         driver: str = DEFAULT_NETWORK,
         config_from: str = "",
         attachable: bool = False,
+        more: Sequence[Pool] = (),
     ) -> LocalNetwork:
         """Raises Conflict, Invalid."""
         is_lan = driver in LAN_MODES
@@ -180,6 +183,10 @@ class NetworkTable:
                 alone = self._pool_of_ipv6(Pool(subnet, gateway, ip_range), id_)
                 chosen = ipaddress.ip_network(alone.subnet)
             pool = self._pool_of_ipv6(ipv6, id_) if ipv6 is not None else None
+            subnets = [chosen]
+            for one in more:
+                subnets.append(await self._subnet(one.subnet, is_lan=is_lan, beside=subnets))
+            every = [*subnets, *([ipaddress.ip_network(pool.subnet)] if pool else ())]
             network = LocalNetwork(
                 id=id_,
                 name=name,
@@ -188,11 +195,7 @@ class NetworkTable:
                 gateway=_address_in(chosen, gateway, "gateway") or str(chosen[1]),
                 ip_range=_range_in(chosen, ip_range),
                 reserved={
-                    name: _address_in(
-                        ipaddress.ip_network(pool.subnet) if pool and ":" in address else chosen,
-                        address,
-                        f"auxiliary address {name}",
-                    )
+                    name: _address_in_one(every, address, f"auxiliary address {name}")
                     for name, address in (reserved or {}).items()
                 },
                 ipv6=pool,
@@ -204,6 +207,7 @@ class NetworkTable:
                 config_from=config_from,
                 vlan=vlan,
                 attachable=attachable,
+                more=tuple(map(_pool_in, subnets[1:], more)),
             )
             self._check_wire(network)
             await self._keep({**self.table, network.id: network})
@@ -219,10 +223,16 @@ class NetworkTable:
                     f"{other.wire}: {network.wire} cannot be there at the same time"
                 )
 
-    async def _subnet(self, asked: str, *, is_lan: bool = False) -> IPNetwork:
+    async def _subnet(
+        self, asked: str, *, is_lan: bool = False, beside: Iterable[IPNetwork] = ()
+    ) -> IPNetwork:
         """Of a LAN they are the addresses that the host and others have there."""
-        taken = [ipaddress.ip_network(n.subnet) for n in self.table.values()]
-        taken.append(self._host.gateway)
+        pools = (pool for network in self.table.values() for pool in (network.pool, *network.more))
+        taken = [
+            *(ipaddress.ip_network(pool.subnet) for pool in pools),
+            self._host.gateway,
+            *beside,
+        ]
         cluster = self._host.assignment.all(Kind.NETWORK, NetworkView)
         taken += [ipaddress.ip_network(s) for v in cluster for s in (v.subnet, *v.more_subnets)]
         surroundings = self._host.surroundings
@@ -278,8 +288,7 @@ class NetworkTable:
                     f"Pool overlaps with other one on this address space: {text} and "
                     f"{theirs} of network {other.name}"
                 )
-        gateway = _address_in(subnet, asked.gateway, "gateway") or str(subnet[1])
-        return Pool(str(subnet), gateway, _range_in(subnet, asked.ip_range))
+        return _pool_in(subnet, asked)
 
     async def look_around(self) -> HostView:
         """Return what this host has of its own at this moment."""
@@ -515,6 +524,21 @@ def _address_in(subnet: IPNetwork, asked: str, what: str) -> str:
     if not inside:
         raise Invalid(f"{what} {shown(asked)} is not an address in the subnet {subnet}")
     return str(ipaddress.ip_address(asked))  # addresses are compared as text
+
+
+def _address_in_one(subnets: Sequence[IPNetwork], asked: str, what: str) -> str:
+    """As _address_in(), for any of *subnets*."""
+    alike = [subnet for subnet in subnets if (subnet.version == 6) == (":" in asked)] or subnets
+    for subnet in alike[1:]:
+        with suppress(Invalid):
+            return _address_in(subnet, asked, what)
+    return _address_in(alike[0], asked, what)
+
+
+def _pool_in(subnet: IPNetwork, asked: Pool) -> Pool:
+    """Raises Invalid."""
+    gateway = _address_in(subnet, asked.gateway, "gateway") or str(subnet[1])
+    return Pool(str(subnet), gateway, _range_in(subnet, asked.ip_range))
 
 
 def _range_in(subnet: IPNetwork, asked: str) -> str:

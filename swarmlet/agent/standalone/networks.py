@@ -10,6 +10,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeAlias
@@ -151,6 +152,8 @@ def _lan_of(network: LocalNetwork) -> dict[str, Any]:
         "mode": network.mode,
         "vlan": network.vlan,
         "router": gateway_of(network),
+        "more_subnets": tuple(ipaddress.ip_network(pool.subnet) for pool in network.more),
+        "more_routers": tuple(ipaddress.ip_address(pool.gateway) for pool in network.more),
         "router_ipv6": ipaddress.IPv6Address(network.ipv6.gateway)
         if network.ipv6 and goes_out
         else None,
@@ -312,7 +315,7 @@ def attach(
             )
         used = taken.get(network.id, set())
         asked = a.asked_address if network.has_ipv4 else a.asked_ipv6
-        address = a.address or free_address(network, network.pool, used, asked)
+        address = a.address or _first_address(network, used, asked)
         address_ipv6 = a.address_ipv6
         if network.ipv6 and not address_ipv6:
             address_ipv6 = free_address(network, network.ipv6, used, a.asked_ipv6)
@@ -333,6 +336,15 @@ def detach(record: ContainerRecord) -> ContainerRecord:
         for a in record.config.attachments
     )
     return record.changed(config=replace(record.config, attachments=attachments), ports=())
+
+
+def _first_address(network: LocalNetwork, used: Collection[str], asked: str) -> str:
+    """Return the address *asked* for, or one of the first subnet that has any. Raises Taken."""
+    *earlier, last = (network.pool_of(asked),) if asked else (network.pool, *network.more)
+    for pool in earlier:
+        with suppress(Taken):
+            return free_address(network, pool, used)
+    return free_address(network, last, used, asked)
 
 
 def free_address(network: LocalNetwork, pool: Pool, used: Collection[str], asked: str = "") -> str:
@@ -367,7 +379,7 @@ def endpoint_settings(options: Mapping[str, str]) -> tuple[tuple[str, str, str],
 def check_address(network: LocalNetwork, address: str) -> None:
     """Raises Taken: *address* is none that a container can have on *network*."""
     is_ipv6 = ":" in address
-    pool = network.pool if is_ipv6 != network.has_ipv4 else network.ipv6
+    pool = network.pool_of(address) if is_ipv6 != network.has_ipv4 else network.ipv6
     if pool is None:
         kind = "IPv6: make it with --ipv6" if is_ipv6 else "IPv4"
         raise Taken(f"network {network.name} has no {kind}")

@@ -8,7 +8,9 @@ append-only. Sizes are bytes, times seconds since 1970, durations seconds.
 from __future__ import annotations
 
 import enum
+import ipaddress
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import field, replace
 from hashlib import sha256
 
@@ -348,6 +350,7 @@ class LocalNetwork:
     config_from: str = ""  # the name of the NetworkConfig that it was made with
     vlan: int = 0  # of the LAN, where the parent is made for it; 0: the host has the parent
     attachable: bool = False  # as asked, and shown: every network of a host takes containers
+    more: tuple[Pool, ...] = ()  # of a LAN: further subnets of IPv4
 
     @property
     def parent(self) -> str:
@@ -367,6 +370,14 @@ class LocalNetwork:
     @property
     def pool(self) -> Pool:
         return Pool(self.subnet, self.gateway, self.ip_range)
+
+    def pool_of(self, address: str) -> Pool:
+        """The one of *more* that has *address*, else the first."""
+        with suppress(ValueError):
+            for pool in self.more:
+                if ipaddress.ip_address(address) in ipaddress.ip_network(pool.subnet):
+                    return pool
+        return self.pool
 
     @property
     def has_ipv4(self) -> bool:

@@ -388,8 +388,8 @@ def _write_endpoint(
 ) -> dict[str, Any]:
     own, gateway, prefix, mac = "", "", 0, ""
     if network is not None and attachment.address:
-        own, gateway = attachment.address, network.gateway
-        prefix = ip_network(network.subnet).prefixlen
+        own, pool = attachment.address, network.pool_of(attachment.address)
+        gateway, prefix = pool.gateway, ip_network(pool.subnet).prefixlen
         mac = attachment.mac if network.driver != IPVLAN else ""  # there it is the host's
     elif attachment.address and attachment.swarm:
         own, mac = attachment.address, attachment.mac

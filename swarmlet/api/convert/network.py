@@ -19,10 +19,9 @@ from swarmlet.model import Network, NetworkSpec
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import ipv6_beside, length_of
-from swarmlet.model.validation import SWARM_DRIVERS
+from swarmlet.model.validation import SWARM_DRIVERS, VXLAN_OPTION
 from swarmlet.quickclass import dataclass
 
-VXLAN_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 #: What `GET /networks?asked=true` adds: IPAM without what the swarm has chosen.
 ASKED = "AskedIPAM"
 
@@ -104,7 +103,7 @@ def read_ipam(fields: Fields | None, *, has_ipv4: bool = True) -> Ipam:
     driver = fields.text("Driver", "default")
     if driver not in ("", "default"):
         raise SpecError(fields.at("Driver"), f"{driver!r} is not known; leave it out")
-    fields.refuse("Options", "has no meaning here; leave it out")
+    fields.ignore("Options")  # as Docker's default driver does
     pools: dict[bool, Pool] = {}  # by whether it is of IPv6
     reserved: dict[str, str] = {}
     more: list[Subnet] = []

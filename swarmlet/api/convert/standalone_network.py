@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import field
-from ipaddress import IPv4Address, IPv4Network, IPv6Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
 from swarmlet.agent.standalone.networks import (
@@ -82,9 +82,6 @@ def with_config(body: Any, source: str, document: str) -> dict[str, Any]:
     ipam = fields.child("IPAM")
     named = {"Name": fields.text("Name"), "Driver": fields.text("Driver")}
     is_of_swarm = fields.text("Scope") == "swarm"
-    if is_of_swarm and named["Driver"] not in LAN_MODES:
-        reason = f"{source!r} has settings of this host, which only macvlan and ipvlan share"
-        raise SpecError("Scope", f"{reason}: leave it out, and make one on each node")
     own = ipam is not None and ipam.field("Config").value
     if own or fields.text_map("Options") or fields.flag("Internal") or fields.flag("EnableIPv6"):
         reason = f"{source!r} has the settings: give none of them with the network itself"
@@ -94,7 +91,8 @@ def with_config(body: Any, source: str, document: str) -> dict[str, Any]:
         return {**settings, **named, "Labels": labels}
     kept = {name: value for name in SETTINGS if (value := Fields(settings).take(name))}
     shared = {"Scope": "swarm", "Attachable": fields.flag("Attachable")}
-    return {**kept, **named, **shared, "Labels": labels, "ConfigFrom": {"Network": source}}
+    origin = {"ConfigFrom": {"Network": source}} if named["Driver"] in LAN_MODES else {}
+    return {**kept, **named, **shared, **origin, "Labels": labels}
 
 
 def write_config(config: NetworkConfig) -> dict[str, Any]:
@@ -130,8 +128,8 @@ def read_local_network(body: Any) -> Asked | None:
     has_ipv4, has_ipv6 = read_families(fields)
     options = fields.text_map("Options")
     ipam = read_ipam(fields.child("IPAM"), has_ipv4=has_ipv4)
-    if ipam.more:
-        reason = "a network of one host has one subnet of IPv4; give one, or make an overlay"
+    if ipam.more and driver not in LAN_MODES and not fields.flag("ConfigOnly"):
+        reason = "a bridge has one subnet of IPv4; give one, or make an overlay"
         raise SpecError("IPAM.Config", reason)
     if ipam.ipv6 and not has_ipv6:
         raise SpecError("IPAM.Config", f"{ipam.ipv6.subnet} is of IPv6, which needs --ipv6")
@@ -183,11 +181,11 @@ def _check_binding(text: str) -> None:
 
 def write_local_network(network: LocalNetwork) -> dict[str, Any]:
     configs: list[dict[str, Any]] = []
-    for pool in (network.pool, *((network.ipv6,) if network.ipv6 else ())):
+    for pool in (network.pool, *network.more, *((network.ipv6,) if network.ipv6 else ())):
         config: dict[str, Any] = {"Subnet": pool.subnet, "Gateway": pool.gateway}
         config |= {"IPRange": pool.ip_range} if pool.ip_range else {}
-        is_ipv6 = ":" in pool.subnet
-        reserved = {name: at for name, at in network.reserved.items() if (":" in at) == is_ipv6}
+        subnet = ip_network(pool.subnet)
+        reserved = {name: at for name, at in network.reserved.items() if ip_address(at) in subnet}
         config |= {"AuxiliaryAddresses": reserved} if reserved else {}
         configs.append(config)
     row = _write(network.name, network.id, network.driver, timestamp(network.created_at), configs)

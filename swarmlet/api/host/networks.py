@@ -16,7 +16,7 @@ from typing import Any
 import trio
 
 from swarmlet.agent.standalone.errors import NoSuch
-from swarmlet.agent.standalone.records import BUILT_IN
+from swarmlet.agent.standalone.records import BUILT_IN, Pool
 from swarmlet.api.backend import LocalNode, LocalState
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -189,7 +189,7 @@ def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
         except NoSuch:
             return None
         row, network = write_local_network(found), found.id
-        subnets = (found.subnet, *((found.ipv6.subnet,) if found.ipv6 else ()))
+        subnets = [one.subnet for one in (found.pool, *found.more, found.ipv6) if one]
         row["Containers"] = _containers_on(node, network, *subnets)
     return with_warnings(row, node.standalone.networks.faults(network))
 
@@ -255,6 +255,7 @@ async def create_network(call: Call) -> Answer:
         driver=asked.driver,
         config_from=source,
         attachable=asked.attachable,
+        more=[Pool(one.subnet, one.gateway, one.ip_range) for one in asked.ipam.more],
     )
     return json_response({"Id": network.id, "Warning": ""}, 201)
 
