@@ -67,6 +67,9 @@ class Runtime:
         self.ends: dict[str, trio.Event] = {}
         self.starts: list[str] = []
 
+    def tell(self, container: str, action: str) -> None:
+        """No events are listened to."""
+
     def users_refused(self, runtime: str) -> str:
         return ""
 

@@ -17,8 +17,10 @@ async def test_a_network_takes_the_settings_that_were_made_before(api: Api) -> N
     asked = {"Name": "shop", "Driver": "bridge", "ConfigFrom": {"Network": "lan"}}
     refused = await api.call("POST", "/networks/create", {**asked, "Options": {"a": "b"}})
     assert (refused.status, "give none of them" in refused.message) == (400, True)
-    refused = await api.call("POST", "/networks/create", {**asked, "Scope": "swarm"})
-    assert (refused.status, "make one on each node" in refused.message) == (400, True)
+    of_swarm = {**asked, "Name": "wide", "Scope": "swarm"}
+    assert (await api.call("POST", "/networks/create", of_swarm)).status == 201
+    made = (await api.call("GET", "/networks/wide")).json
+    assert (made["Scope"], made["Internal"], made["IPAM"]["Config"]) == ("swarm", True, [pool])
     refused = await api.call("POST", "/networks/create", {**asked, "ConfigFrom": {"Network": "x"}})
     assert (refused.status, refused.message) == (404, "configuration network x not found")
     assert (await api.call("POST", "/networks/create", asked)).status == 201

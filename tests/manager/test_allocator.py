@@ -103,6 +103,14 @@ def test_networks_do_not_overlap_and_have_a_vni_each() -> None:
         world.add_network("mine", subnet="10.128.0.0/22")
 
 
+def test_a_network_gets_the_first_free_vni_of_those_that_it_asks_for() -> None:
+    world = World(1)
+    taken = world.add_network("first").vni
+    allocator = Allocator(world.state, world.rng)
+    assert allocator.vni(f"x,0,{1 << 24},{taken},42,43") == 42
+    assert allocator.vni(str(taken)) == allocator.vni() == taken + 1
+
+
 def test_no_network_lies_where_a_node_has_its_own_address() -> None:
     world = World(2)
     for name, address in (("n1", "10.128.0.7"), ("n2", "10.128.2.7")):

@@ -171,6 +171,19 @@ NETWORK = {
     "Scope": "swarm",
     "EnableIPv4": True,
 }
+LAN = {
+    "Name": "plant",
+    "Driver": "macvlan",
+    "Scope": "swarm",
+    "EnableIPv6": True,
+    "IPAM": {
+        "Config": [
+            {"Subnet": "10.7.0.0/24", "Gateway": "10.7.0.1", "IPRange": "10.7.0.64/27"},
+            {"Subnet": "fd00:7::/64", "Gateway": "fd00:7::1"},
+        ]
+    },
+    "Options": {"parent": "eth0", "macvlan_mode": "bridge"},
+}
 LOCAL_NETWORK = {
     "Name": "here",
     "Driver": "bridge",

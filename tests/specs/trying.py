@@ -167,6 +167,7 @@ async def document_of(kind: str, leader: Leader) -> Any:
 KINDS: Mapping[str, tuple[Try, Any, Callable[[Any], object]]] = {
     "service": (try_service, documents.SERVICE, read_service_spec),
     "network": (partial(try_network, of_cluster=True), documents.NETWORK, read_network_spec),
+    "lan": (partial(try_network, of_cluster=True), documents.LAN, read_network_spec),
     "secret": (partial(try_payload, "secrets"), documents.PAYLOAD, repr),
     "config": (partial(try_payload, "configs"), documents.PAYLOAD, repr),
     "node": (

@@ -11,16 +11,15 @@ import enum
 import os
 import stat
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
 from swarmlet.agent.standalone.errors import Invalid
-from swarmlet.agent.standalone.rootfs import READ_DIRECTORY, Stored
+from swarmlet.agent.standalone.rootfs import READ_DIRECTORY, Stored, has_runtimes_mtab
 from swarmlet.agent.standalone.tarout import DEPTH_MAX, TarOut, header_of
 from swarmlet.images.placing import OPAQUE, OPAQUE_XATTRS, WHITEOUT, find_below, is_whiteout
 from swarmlet.quickclass import dataclass
-from swarmlet.runtime.rootfs import MOUNTS, MTAB
+from swarmlet.runtime.rootfs import MTAB
 
 #: Changes that are listed at most; the rest is left out.
 CHANGES_MAX = 200_000
@@ -95,13 +94,6 @@ def _changes(
                 yield from _changes(inner, below, lower, depth + 1, mark)
             finally:
                 os.close(inner)
-
-
-def has_runtimes_mtab(upper: str) -> bool:
-    """Whether the writable layer *upper* of a container has the link that its runtime makes."""
-    with suppress(OSError):
-        return os.readlink(upper + MTAB) == MOUNTS
-    return False
 
 
 def _without_idle_folders(found: list[Changed]) -> list[Changed]:

@@ -10,9 +10,9 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
-from swarmlet.agent.standalone.changes import RUNTIME_PLACES, has_runtimes_mtab
+from swarmlet.agent.standalone.changes import RUNTIME_PLACES
 from swarmlet.agent.standalone.layerfile import store_layer
-from swarmlet.agent.standalone.rootfs import Stored
+from swarmlet.agent.standalone.rootfs import Stored, has_runtimes_mtab
 from swarmlet.images.changes import apply_changes
 from swarmlet.images.config import History, ImageConfig
 from swarmlet.images.reference import Digest, Reference

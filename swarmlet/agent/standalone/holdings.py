@@ -16,7 +16,6 @@ import trio
 from overlay.topology import IPNetwork
 from swarmlet.agent.building import MARK
 from swarmlet.agent.network import HostNetwork
-from swarmlet.agent.standalone.changes import has_runtimes_mtab
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.lifecycle import (
     Stage,
@@ -26,6 +25,7 @@ from swarmlet.agent.standalone.nettable import NetworkTable, Publish
 from swarmlet.agent.standalone.networks import POOLS, SubnetPool
 from swarmlet.agent.standalone.overlays import Overlays, Swarm
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord, MountKind
+from swarmlet.agent.standalone.rootfs import has_runtimes_mtab
 from swarmlet.agent.standalone.sandboxes import Sandboxes
 from swarmlet.agent.standalone.starting import Starter
 from swarmlet.agent.standalone.table import Table, volumes_in_use

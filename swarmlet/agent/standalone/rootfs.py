@@ -29,6 +29,7 @@ from swarmlet.images.files import sync_file_system
 from swarmlet.images.placing import keeps_xattr
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.overlayfs import VOLATILE_MARK, mount_options
+from swarmlet.runtime.rootfs import MOUNTS, MTAB
 
 T = TypeVar("T")
 
@@ -402,6 +403,13 @@ def refusing_to_be_filled() -> Iterator[None]:
     except OSError as failure:
         if failure.errno not in (errno.EROFS, errno.EACCES, errno.EPERM, errno.EOPNOTSUPP):
             raise
+
+
+def has_runtimes_mtab(upper: str) -> bool:
+    """Whether the writable layer *upper* of a container has the link that its runtime makes."""
+    with suppress(OSError):
+        return os.readlink(upper + MTAB) == MOUNTS
+    return False
 
 
 def fill_volume(

@@ -185,7 +185,7 @@ def write_local_network(network: LocalNetwork) -> dict[str, Any]:
         config: dict[str, Any] = {"Subnet": pool.subnet, "Gateway": pool.gateway}
         config |= {"IPRange": pool.ip_range} if pool.ip_range else {}
         subnet = ip_network(pool.subnet)
-        reserved = {name: at for name, at in network.reserved.items() if ip_address(at) in subnet}
+        reserved = {n: at for n, at in network.reserved.items() if at and ip_address(at) in subnet}
         config |= {"AuxiliaryAddresses": reserved} if reserved else {}
         configs.append(config)
     row = _write(network.name, network.id, network.driver, timestamp(network.created_at), configs)
