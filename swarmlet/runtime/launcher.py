@@ -283,6 +283,7 @@ class Launcher:
     def become_init(self, seccomp: bytes | None) -> None:
         # Blocked before the fork: none is lost, and the init takes each when it waits for one.
         self.kernel.pthread_sigmask(signal.SIG_SETMASK, ALL_SIGNALS)
+        syscalls.set_process_title("init")  # before the command can look
         pid = self.kernel.fork()
         if pid:
             # As execve leaves them: only root keeps any.
@@ -456,7 +457,6 @@ def be_init(command: int, capabilities: tuple[int, int, int], seccomp: bytes | N
     try:
         # The channel among them: the end of file says that the command was executed.
         syscalls.close_range(3, 0xFFFFFFFF, 0)
-        syscalls.set_process_title("init")
         syscalls.capset(*capabilities)
         if seccomp is not None:
             syscalls.prctl(syscalls.PR_SET_NO_NEW_PRIVS, 1)
