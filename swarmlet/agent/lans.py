@@ -8,39 +8,59 @@ itself, by an interface that each node may name for itself: in its own configura
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from ipaddress import IPv6Address, ip_address
 
+from overlay.sublinks import VLAN
 from overlay.topology import Network, Sandbox, Topology, is_interface
 from swarmlet.fields.reader import Fields
 from swarmlet.model.lans import PARENT_OPTION, card_of
+from swarmlet.quickclass import dataclass
 from swarmlet.session import NetworkView
+
+
+@dataclass(frozen=True, slots=True)
+class Wires:
+    """This host's *interfaces*, and the *kinds* of them that its kernel can make."""
+
+    interfaces: Collection[str] = ()
+    kinds: Collection[str] = ()
+
+
+def needed_kinds(views: Iterable[NetworkView], configs: Mapping[str, str]) -> set[str]:
+    """Return the kinds of interfaces that the LANs among *views* may take; none without any."""
+    kinds = set()
+    for lan in (view.lan for view in views if view.lan is not None):
+        own, _ = _read_config(configs.get(lan.config, "{}"))
+        kinds |= {lan.driver, VLAN} if card_of(own or lan.parent)[1] else {lan.driver}
+    return kinds
 
 
 def put_on_lans(
     topology: Topology,
     views: Sequence[NetworkView],
     configs: Mapping[str, str],
-    interfaces: Collection[str],
+    wires: Wires,
 ) -> tuple[Topology, dict[str, str]]:
-    """Return *topology* with its LANs on this host's *interfaces*, and why sandboxes cannot start.
+    """Return *topology* with its LANs on this host's *wires*, and why sandboxes cannot start.
 
     *views* are the swarm's networks, *configs* the documents of this host's configuration networks.
     """
     networks = {network.id: network for network in topology.networks}
     known = {str(view.id): view for view in views}
-    faults: dict[str, str] = {}
+    faults: dict[str, str] = {}  # of each LAN of the swarm; "" where all is well
     for id_, network in networks.items():
         if (view := known.get(id_)) is not None and view.lan is not None:
-            networks[id_], faults[id_] = _wired(network, view, configs, interfaces)
+            networks[id_], faults[id_] = _wired(network, view, configs, wires)
     closed = {str(view.id) for view in views if view.internal or view.ingress}
 
     def without_gateway(sandbox: Sandbox) -> Sandbox:
         """The way out of a container on the LAN is the LAN's own, unless it has another network."""
         on = {attachment.network for attachment in sandbox.attachments}
         has_other = any(id_ not in closed and not networks[id_].parent for id_ in on)
-        if has_other or on.isdisjoint(faults) or (sandbox.gateway and sandbox.gateway.meets):
+        is_on_bridge = sandbox.gateway is not None and sandbox.gateway.meets
+        if has_other or is_on_bridge or on.isdisjoint(faults):
             return sandbox
         return replace(sandbox, gateway=None)
 
@@ -63,7 +83,7 @@ def put_on_lans(
 
 
 def _wired(
-    network: Network, view: NetworkView, configs: Mapping[str, str], interfaces: Collection[str]
+    network: Network, view: NetworkView, configs: Mapping[str, str], wires: Wires
 ) -> tuple[Network, str]:
     """Return *network* on its interface, and what keeps containers off it; "" if nothing does."""
     lan = view.lan
@@ -71,8 +91,11 @@ def _wired(
     own, subnets = _read_config(configs.get(lan.config, "{}"))
     parent = own or lan.parent
     card, vlan = card_of(parent)
+    is_made = card in wires.interfaces and VLAN in wires.kinds  # unless the host has it itself
     fault = ""
-    if not is_interface(parent) or (parent not in interfaces and card not in interfaces):
+    if lan.driver not in wires.kinds:
+        fault = f"the kernel of this node has no {lan.driver} for network {view.name}"
+    elif not is_interface(parent) or not (parent in wires.interfaces or is_made):
         fault = f"this node has no interface {parent[:40]!r} for network {view.name}"
         fault += (
             f"; name its own with `network create --config-only -o parent=… {lan.config}` there"
@@ -92,7 +115,7 @@ def _wired(
         parent=parent if is_interface(parent) else lan.parent,
         wire=lan.driver,
         mode=lan.mode,
-        vlan=vlan if card in interfaces and not fault else 0,
+        vlan=vlan if is_made and not fault else 0,
         router=ip_address(view.gateway) if goes_out else None,
         router_ipv6=IPv6Address(lan.gateway_ipv6) if goes_out and lan.gateway_ipv6 else None,
     )

@@ -24,6 +24,7 @@ from overlay import NotConverged, Reconciler, Resolver, views
 from overlay.drafts import Drafts
 from overlay.faults import Faults
 from overlay.resolver import SocketKeeper
+from overlay.sublinks import knows
 from overlay.topology import IPAddress, IPNetwork, Listener, Topology
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.cards import card_toward
@@ -32,7 +33,7 @@ from swarmlet.agent.detours import place_of
 from swarmlet.agent.encryption import Encryption, Wanted
 from swarmlet.agent.faulty import concerned, leave_out
 from swarmlet.agent.gateways import give_gateways
-from swarmlet.agent.lans import put_on_lans
+from swarmlet.agent.lans import Wires, needed_kinds, put_on_lans
 from swarmlet.agent.pathmtu import PathMtus
 from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.standalone.records import Places
@@ -105,6 +106,7 @@ class HostNetwork:
         self._in_cluster = False
         self._assignment = Assignment()
         self._sandboxes: set[str] = set()  # of tasks
+        self._unused: set[str] = set()  # of them, those that were never whole: nothing runs there
         self._local = NOTHING_LOCAL
         self._gateways: dict[str, int] = {}
         self._kept: dict[str, int] = {}  # of them, what is on the disk
@@ -268,8 +270,10 @@ class HostNetwork:
             if namespace is not None:
                 stack.enter_context(self.given(sandbox, namespace))
             self._sandboxes.add(sandbox)
+            self._unused.add(sandbox)
             self._wish.ring()
             await self.wait_attached(sandbox)
+            self._unused.discard(sandbox)
         return self.path_of(sandbox)
 
     def given(self, sandbox: str, namespace: int) -> AbstractContextManager[None]:
@@ -281,6 +285,7 @@ class HostNetwork:
         self._sandboxes |= set(sandboxes)
 
     def detach(self, sandbox: str) -> None:
+        self._unused.discard(sandbox)
         if sandbox in self._sandboxes:
             self._sandboxes.discard(sandbox)
             self._wish.ring()
@@ -424,7 +429,7 @@ class HostNetwork:
                 publishing = [port.sandbox for port in topology.host_ports if exc.lacks_ports]
                 differing = dict.fromkeys([*exc.namespaces, *publishing], str(exc))
             self._measure_paths(topology.underlay.address)
-            if not differing and index != self.applied:
+            if differing.keys() <= self._unused and index != self.applied:
                 self.applied = index
                 self._tell_leader()
             await self._serve_names(topology)
@@ -496,6 +501,18 @@ class HostNetwork:
     def _all_sandboxes(self) -> set[str]:
         return self._sandboxes | {sandbox.id for sandbox in self._local.sandboxes}
 
+    async def _look_at_wires(self) -> Wires:
+        """What this host has for the LANs of the assignment, as that is when this returns."""
+        known: set[str] = set()
+        asked: set[str] = set()
+        while True:
+            networks = self._assignment.all(Kind.NETWORK, NetworkView)
+            kinds = needed_kinds(networks, self._configs) - asked
+            if not kinds:
+                return Wires({name for _, name in socket.if_nameindex()} if asked else (), known)
+            asked |= kinds
+            known |= {kind for kind in kinds if await trio.to_thread.run_sync(knows, kind)}
+
     async def _topology(self) -> Topology:
         # As of now: they may change while the disk is written.
         sandboxes, local = frozenset(self._sandboxes), self._local
@@ -508,6 +525,7 @@ class HostNetwork:
             await self._store_places(lasting)
             self._kept = lasting
         self._gateways = gateways
+        wires = await self._look_at_wires()
         of_overlays = partial(
             build,
             own=self._own,
@@ -527,8 +545,7 @@ class HostNetwork:
             topology, self._off_lan = of_overlays(assignment), {}
             networks = list(assignment.all(Kind.NETWORK, NetworkView))
             if any(network.lan for network in networks):
-                cards = {name for _, name in socket.if_nameindex()}
-                topology, self._off_lan = put_on_lans(topology, networks, self._configs, cards)
+                topology, self._off_lan = put_on_lans(topology, networks, self._configs, wires)
             return topology
 
         try:

@@ -14,6 +14,7 @@ from overlay.plan import Create
 from overlay.resources import HOST, Namespace, Resource, Ruleset
 from overlay.topology import HostPort, Protocol, SandboxId, Topology
 from swarmlet.agent import network
+from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.network import ATTACH_PATIENCE, HostNetwork, NetworkFailed
 from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.topology import LocalSandbox, LocalTopology
@@ -99,3 +100,18 @@ async def test_a_container_whose_ports_the_kernel_refuses_does_not_start_without
         await host.wait_attached("quiet")
         with pytest.raises(NetworkFailed, match="ruleset ip swl"):
             await host.wait_attached("web")
+
+
+async def test_a_sandbox_that_cannot_be_made_holds_up_no_drain_of_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    async with slow_host(tmp_path, monkeypatch) as host:
+        host.assign(Assignment(index=7))
+        with pytest.raises(NetworkFailed):
+            await host.attach("broken")
+        assert host.applied == 7
+        host.detach("broken")
+        host.adopt(["broken"])  # a container runs there, with the rules of before
+        host.assign(Assignment(index=8))
+        await trio.sleep(3 * SLOW)
+        assert host.applied == 7

@@ -459,7 +459,7 @@ class Starter:
     async def follow_links(self, record: ContainerRecord, started: Container) -> None:
         """Give a running container the new address of *started*, if it is linked to that."""
         for link in record.config.links:
-            with suppress(Conflict):  # that one does not run
+            with suppress(LocalError):  # that one does not run, or is gone
                 if (linked := self._linked(record, link)).name == started.name:
                     await self._edit(record, "hosts", linked.put_into)
 

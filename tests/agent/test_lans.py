@@ -1,0 +1,79 @@
+"""A network of the swarm on this host's LAN: by which interface, and why it cannot be."""
+
+from __future__ import annotations
+
+import json
+from ipaddress import ip_address, ip_network
+
+import pytest
+
+from overlay import topology as overlay
+from swarmlet.agent.lans import Wires, needed_kinds, put_on_lans
+from swarmlet.model import NetworkId
+from swarmlet.session import LanView, NetworkView
+
+VIEW = NetworkView(
+    id=NetworkId("lan"),
+    name="lan",
+    vni=4097,
+    subnet="192.168.1.0/24",
+    gateway="192.168.1.1",
+    lan=LanView(driver="macvlan", mode="bridge", parent="eth0", config="here"),
+)
+ID, MAC = overlay.NetworkId("lan"), "02:00:00:00:00:01"
+TOPOLOGY = overlay.Topology(
+    underlay=overlay.Underlay(address=ip_address("192.168.1.2")),
+    gateway=ip_network("172.30.0.0/16"),
+    networks=(overlay.Network(id=ID, name="lan", vni=4097, subnet=ip_network(VIEW.subnet)),),
+    sandboxes=(
+        overlay.Sandbox(
+            id=overlay.SandboxId("task"),
+            attachments=(
+                overlay.Attachment(network=ID, address=ip_address("192.168.1.9"), mac=MAC),
+            ),
+            gateway=overlay.GatewayPort(address=ip_address("172.30.0.2"), mac=MAC),
+        ),
+    ),
+)
+ALL_KINDS = ("macvlan", "vlan")
+
+
+def config(parent: str = "", subnet: str = "") -> dict[str, str]:
+    document = {"Options": {"parent": parent}, "IPAM": {"Config": [{"Subnet": subnet}]}}
+    return {"here": json.dumps(document)}
+
+
+@pytest.mark.parametrize(
+    ("configs", "wires", "parent", "vlan"),
+    [
+        ({}, Wires(["eth0"], ["macvlan"]), "eth0", 0),
+        (config("enp3s0", VIEW.subnet), Wires(["eth0", "enp3s0"], ["macvlan"]), "enp3s0", 0),
+        (config("eth0.50"), Wires(["eth0"], ALL_KINDS), "eth0.50", 50),
+        (config("eth0.50"), Wires(["eth0.50"], ["macvlan"]), "eth0.50", 0),
+    ],
+)
+def test_a_node_may_name_its_own_interface(
+    configs: dict[str, str], wires: Wires, parent: str, vlan: int
+) -> None:
+    made, faults = put_on_lans(TOPOLOGY, [VIEW], configs, wires)
+    assert faults == {}
+    assert [(n.vni, n.parent, n.vlan) for n in made.networks] == [(0, parent, vlan)]
+    assert made.sandboxes[0].gateway is None
+    assert ("vlan" in needed_kinds([VIEW], configs)) == ("." in parent)
+
+
+@pytest.mark.parametrize(
+    ("configs", "wires", "words"),
+    [
+        ({}, Wires(["eth0"], []), "the kernel of this node has no macvlan"),
+        ({}, Wires(["eth1"], ALL_KINDS), "no interface 'eth0'"),
+        (config("eth0.50"), Wires(["eth0"], ["macvlan"]), "no interface 'eth0.50'"),
+        (config("a b"), Wires(["eth0"], ALL_KINDS), "no interface 'a b'"),
+        (config(subnet="10.1.0.0/24"), Wires(["eth0"], ALL_KINDS), "here has 10.1.0.0/24 on this"),
+    ],
+)
+def test_a_task_is_told_why_its_node_is_not_on_the_lan(
+    configs: dict[str, str], wires: Wires, words: str
+) -> None:
+    _, faults = put_on_lans(TOPOLOGY, [VIEW], configs, wires)
+    assert words in faults["task"]
