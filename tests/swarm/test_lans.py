@@ -84,10 +84,10 @@ async def test_a_task_takes_its_address_on_the_lan_along_to_another_node() -> No
         await eventually(partial(s.hosts_of, "dns"), until=lambda hosts: hosts == ["h1"])
         mac = await mac_on(h1)
         await eventually(partial(ask, s, fixed), until=lambda said: bool(said))
+        await h2.boot()  # first: a new port may change the client's MAC, which empties its table
         # As the old task does, which its node starts again before it hears of the new one.
         stolen = ("lladdr", "02:00:00:00:00:01", "dev", "br0", "nud", "stale")
         await s.lab.client("ip", "neighbour", "replace", fixed, *stolen)
-        await h2.boot()
         await h2.start_daemon()
         await eventually(partial(s.tasks, "dns"), until=lambda tasks: has_ended(second, tasks))
         await eventually(partial(known_as, s, fixed), until=lambda known: known == mac)
