@@ -9,10 +9,15 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Iterator
+from functools import partial
 from ipaddress import IPv4Address, IPv6Address
+from pathlib import Path
 from typing import TypeAlias
 
+import trio
+
 from overlay.desired import ROUTED_MODES
+from overlay.netns import run_in_netns
 from overlay.topology import Attachment, IPAddress, NetworkId, SandboxId, Topology
 
 ETH_P_IP, ETH_P_ARP = 0x0800, 0x0806
@@ -20,10 +25,54 @@ ETHERNET, ARP_REQUEST = 1, 1
 BROADCAST = b"\xff" * 6
 NEIGHBOUR_ADVERTISEMENT, OVERRIDE, TARGET_MAC = 136, 0x20, 2
 ALL_NODES = "ff02::1"
+#: Announcements after the first, and seconds between two. One may get lost, or be overtaken by the
+#: last of the task that had the address before.
+REPEATS, PAUSE = 3, 2.0
 
 #: An interface, and the MACs of other endpoints with its address. A host that was down starts its
 #: tasks again before it hears that they were replaced: when they go, the LAN is told once more.
 OnLan: TypeAlias = tuple[SandboxId, Attachment, frozenset[str]]
+
+
+class Announcer:
+    """Announces each interface of the sandboxes in *directory* when it has come, and again."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        #: How often each is still to be announced; it is not there before the first time.
+        self._left: dict[OnLan, int] = {}
+        self._wake = trio.Event()
+
+    async def follow(self, topology: Topology) -> None:
+        """The kernel has *topology* now."""
+        wanted = set(on_lans(topology))
+        self._left = {one: left for one, left in self._left.items() if one in wanted}
+        for one in wanted - self._left.keys():
+            if await self._announce(one):  # else again with the next topology, or the next look
+                self._left[one] = REPEATS
+                self._wake.set()
+
+    async def run(self) -> None:
+        """Repeat until cancelled."""
+        while True:
+            await self._wake.wait()
+            self._wake = trio.Event()
+            while any(self._left.values()):
+                await trio.sleep(PAUSE)
+                for one in list(self._left):
+                    if self._left.get(one):
+                        self._left[one] -= 1
+                        await self._announce(one)
+
+    async def _announce(self, one: OnLan) -> bool:
+        """False: its interface is missing, or down."""
+        sandbox, attachment, _ = one
+        work = partial(announce, attachment)
+        try:
+            await trio.to_thread.run_sync(run_in_netns, self._directory / sandbox, work)
+        except OSError:
+            return False
+        return True
 
 
 def on_lans(topology: Topology) -> Iterator[OnLan]:

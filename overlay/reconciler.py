@@ -16,7 +16,7 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -24,7 +24,7 @@ from typing import TypeVar
 
 import trio
 
-from overlay.announcing import OnLan, announce, on_lans
+from overlay.announcing import Announcer
 from overlay.apart import run_apart
 from overlay.desired import Designer, Parts, changes, links_of, within
 from overlay.kernel import Failure, Memory, Pass
@@ -155,7 +155,7 @@ class Reconciler:
         self._leeway = Leeway(run_dir / "leeway")
         self._topology: Topology | None = None
         self._remembered: Topology | None = None  # the one that the kernel's flows are of
-        self._announced: set[OnLan] = set()
+        self._announcer = Announcer(self._directory)
         self._designer = Designer(self._naming)
         self._desired: Parts | None = None
         # Namespaces that may not be as is desired; None: all.
@@ -174,6 +174,7 @@ class Reconciler:
         """Keep the kernel as wanted until cancelled; the kernel is left as it is then."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self._follow_notices)
+            nursery.start_soon(self._announcer.run)
             task_status.started()
             await self._keep()
 
@@ -315,7 +316,7 @@ class Reconciler:
         try:
             wish.error = await self._try(self._topology, wish)
             await self._forget(self._topology)
-            await self._announce(self._topology)
+            await self._announcer.follow(self._topology)
         except Exception as exc:
             # Waiting callers are told, and the next look is at everything: this loop is shared.
             self._memory.faults.reason_of(exc, "all")
@@ -359,17 +360,6 @@ class Reconciler:
         except OSError as exc:
             self._remembered = old  # again with the next look
             logger.warning("old connections not ended error=%s", exc)
-
-    async def _announce(self, topology: Topology) -> None:
-        """Tell the LANs of the addresses that have come."""
-        wanted = set(on_lans(topology))
-        self._announced &= wanted
-        for one in wanted - self._announced:
-            sandbox, attachment, _ = one
-            work = partial(run_in_netns, self._directory / sandbox, partial(announce, attachment))
-            with suppress(OSError):  # its interface is missing or down: again with the next look
-                await self._in_thread(work)
-                self._announced.add(one)
 
     async def _converge(self, topology: Topology) -> list[Operation]:
         if self._desired is None:

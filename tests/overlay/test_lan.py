@@ -6,16 +6,19 @@ The kernel may lack ipvlan: `scripts/vm tests/overlay/test_lan.py` has all.
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_network
 from pathlib import Path
 
 import pytest
 
+from overlay import announcing
 from overlay.desired import desired
 from overlay.naming import Naming
 from overlay.resources import HOST, LinkSettings, Route, Sublink
 from overlay.sublinks import knows
 from overlay.topology import Network, NetworkId, Topology
+from tests.lab import eventually
 from tests.overlay.lab import (
     OUTSIDE,
     answering,
@@ -166,3 +169,25 @@ async def test_a_box_on_the_lan_is_there_beside_its_host(tmp_path: Path, lan: Ne
                 assert await ask_tcp(lab.client, one, 80) == f"a {OUTSIDE[100]}"
             await host.reconciler.converge(none)
             assert not host.sandbox("a").exists()
+
+
+@pytest.mark.level4
+async def test_the_lan_is_told_of_a_box_at_once_and_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(announcing, "PAUSE", 1.0)
+    a = box("a", LAN, 11)
+    address, mac = str(a.attachments[0].address), a.attachments[0].mac
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        of_before = ("lladdr", "02:00:00:00:00:99", "dev", "eth0", "nud", "stale")
+        mislead = partial(run_in, lab.client, "ip", "neighbour", "replace", address, *of_before)
+        known = partial(run_in, lab.client, "ip", "neighbour", "show", address)
+        async with reconciling(host):
+            mislead()
+            await host.reconciler.converge(
+                replace(topology(lab, 0), networks=(LAN,), sandboxes=(a,))
+            )
+            assert mac in known()
+            mislead()
+            await eventually(known, until=lambda said: mac in said)
