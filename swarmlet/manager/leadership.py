@@ -121,7 +121,8 @@ class Leadership:
             index, seen = self.store.state.index, self.observations.changes
             wake_at = self.now() + RESYNC
             try:
-                await self._follow_time()
+                async with self.writing:
+                    await self.follow_time()
                 self.observations.forget_unknown(self.store.state)
                 for role in roles:
                     decisions = await self._look(role)
@@ -150,20 +151,21 @@ class Leadership:
                 await self._wait_for_news(index, seen)
             await trio.sleep(DEBOUNCE)
 
-    async def _follow_time(self) -> None:
-        """After the time went back: leave no stamp in the future, where it would be waited for."""
-        self.now()
+    async def follow_time(self) -> None:
+        """After the time went back: leave no stamp in the future, where it would be waited for.
+
+        Called under the lock. Raises what commit() raises.
+        """
+        now = self.now()
         if not (ahead := self.time.went_back):
             return
-        async with self.writing:
-            now = self.now()
-            rows = list(restamped(self.store.state, now, ahead))
-            for first in range(0, len(rows), ROWS_AT_ONCE):
-                draft = Draft(self.store.state)
-                for row in rows[first : first + ROWS_AT_ONCE]:
-                    draft.put(row)
-                await self.commit(draft)
-            self.observations.put_right(now, ahead)
+        rows = list(restamped(self.store.state, now, ahead))
+        for first in range(0, len(rows), ROWS_AT_ONCE):
+            draft = Draft(self.store.state)
+            for row in rows[first : first + ROWS_AT_ONCE]:
+                draft.put(row)
+            await self.commit(draft)
+        self.observations.put_right(now, ahead)
         self.time.went_back -= ahead
         logger.warning("time went back seconds=%.0f rows=%d", ahead, len(rows))
 

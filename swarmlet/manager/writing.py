@@ -66,11 +66,13 @@ class Writer:
         leadership = self._leadership
         for _ in range(ATTEMPTS_MAX):
             async with leadership.writing:
-                state = leadership.store.state
-                if self._request in state.rows(Table.REQUEST):
-                    raise ControlError("another try of the same request was carried out first")
-                draft = Draft(state)
                 try:
+                    # Else what is made now would count as older than what was made before.
+                    await leadership.follow_time()
+                    state = leadership.store.state
+                    if self._request in state.rows(Table.REQUEST):
+                        raise ControlError("another try of the same request was carried out first")
+                    draft = Draft(state)
                     result = write(state, draft)
                     levels.check_tables(state, draft)
                     if self._request:

@@ -39,6 +39,18 @@ async def test_the_next_leader_knows_what_a_request_made() -> None:
         await later.write(lambda state, draft: "")
 
 
+async def test_a_change_after_the_clock_was_set_back_finds_no_stamp_in_the_future() -> None:
+    """Also if it comes before the leader's loop has looked."""
+    world = World(1)
+    world.now += 86400
+    leadership = lead(world)
+    await put(leadership, "ahead", "r1")
+    world.now -= 86400
+    await put(leadership, "after", "r2")
+    requests = leadership.store.state.rows(Table.REQUEST)
+    assert requests["r1"].created_at <= requests["r2"].created_at + 1 < world.now + 60
+
+
 async def test_a_try_that_seemed_lost_and_comes_late_changes_nothing() -> None:
     """The leader gave up waiting and was asked again, before the first entry was committed."""
     leadership = lead(World(1))
