@@ -1,25 +1,40 @@
 """Programs that talk to each other by TCP, whichever network is between them.
 
     python -m scripts.benchmarks.talk serve PORT             answers at PORT, takes in at PORT + 1
-    python -m scripts.benchmarks.talk send ADDRESS PORT SECONDS
-    python -m scripts.benchmarks.talk ask ADDRESS PORT SECONDS CLIENTS kept|new
+    python -m scripts.benchmarks.talk send SECONDS TARGET…
+    python -m scripts.benchmarks.talk ask SECONDS CLIENTS kept|new TARGET…
     python -m scripts.benchmarks.talk look-up NAME SECONDS   asks a container's resolver
     python -m scripts.benchmarks.talk await NAME PORT        until the name leads to a server
 
-All but `serve` print JSON. Each is one thread, so that two processors are enough for both ends.
+A target is NAMESPACE=ADDRESS[,ADDRESS…]=PORT: the client's network, and where it connects to, to
+each address in turn. Each target gets SECONDS in short turns, and the median of those counts.
+
+All but `serve` print JSON. Each is one thread, and client and server have a processor each: where
+the kernel puts them would else decide more than the network does.
 """
 
 from __future__ import annotations
 
+import itertools
 import json
+import os
 import selectors
 import socket
 import struct
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple, TypeVar
 
 from dnslib import DNSRecord
+
+from overlay import netns
+
+T = TypeVar("T")
 
 PIECE_BYTES = 1 << 20
 REQUEST = b"?" * 64
@@ -27,10 +42,26 @@ PATIENCE = 20.0
 RESOLVER = "127.0.0.11", 53
 #: Seconds between two tries for a name that is awaited.
 TRY_EVERY = 0.01
+#: Seconds of a target's turn.
+ASKING_TURN, SENDING_TURN = 0.05, 0.1
 #: How many bytes came.
 _RECEIPT = struct.Struct("!Q")
 #: A connection that ends at once: its port is free for the next one, and nobody waits.
 _NO_LINGER = struct.pack("ii", 1, 0)
+
+
+class Target(NamedTuple):
+    network: Path
+    addresses: tuple[str, ...]
+    port: int
+
+    def __str__(self) -> str:
+        return f"{self.network}={','.join(self.addresses)}={self.port}"
+
+
+def _target(word: str) -> Target:
+    network, addresses, port = word.rsplit("=", 2)
+    return Target(Path(network), tuple(addresses.split(",")), int(port))
 
 
 def serve(port: int) -> None:
@@ -69,54 +100,84 @@ def _take_in(sock: socket.socket) -> None:
         sock.sendall(_RECEIPT.pack(count))
 
 
-def send(address: str, port: int, seconds: float) -> dict[str, float]:
+def in_turns(targets: list[Target], turns: int, turn: Callable[[Target], T]) -> list[list[T]]:
+    """Take *turns* at each target, one after the other, so that all meet the machine's moods."""
+    found: list[list[T]] = [[] for _ in targets]
+    for _ in range(turns):
+        for target, results in zip(targets, found, strict=True):
+            netns.enter(target.network)
+            results.append(turn(target))
+    return found
+
+
+def send(targets: list[Target], seconds: float) -> list[dict[str, float]]:
+    return [
+        {"bytes": median(rates)}
+        for rates in in_turns(targets, round(seconds / SENDING_TURN), _send_a_turn)
+    ]
+
+
+def _send_a_turn(target: Target) -> float:
+    """Return how many bytes arrived in a second."""
     piece = bytes(PIECE_BYTES)
-    with socket.create_connection((address, port + 1), timeout=PATIENCE) as sock:
+    with socket.create_connection((target.addresses[0], target.port + 1), PATIENCE) as sock:
         began = time.monotonic()
-        while time.monotonic() - began < seconds:
+        while time.monotonic() - began < SENDING_TURN:
             sock.sendall(piece)
         sock.shutdown(socket.SHUT_WR)
         (count,) = _RECEIPT.unpack(sock.recv(_RECEIPT.size, socket.MSG_WAITALL))
-        return {"bytes": count, "seconds": time.monotonic() - began}
+        return int(count) / (time.monotonic() - began)
 
 
-def ask(address: str, port: int, seconds: float, clients: int, kept: bool) -> dict[str, float]:
+def ask(targets: list[Target], seconds: float, clients: int, kept: bool) -> list[dict[str, float]]:
     """Have *clients* ask in a closed loop, each by one connection or by a new one each time."""
+    turn = partial(_ask_a_turn, clients=clients, kept=kept)
+    return [
+        {figure: median(one[figure] for one in turns) for figure in turns[0]}
+        for turns in in_turns(targets, round(seconds / ASKING_TURN), turn)
+    ]
+
+
+def _ask_a_turn(target: Target, *, clients: int, kept: bool) -> dict[str, float]:
     waits: list[float] = []
+    addresses = itertools.cycle(target.addresses)
     with selectors.DefaultSelector() as selector:
 
         def begin() -> None:
             sock = socket.socket()
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
             sock.setblocking(False)
-            sock.connect_ex((address, port))
-            selector.register(sock, selectors.EVENT_WRITE, time.monotonic())
+            since = time.monotonic()
+            sock.connect_ex((next(addresses), target.port))
+            selector.register(sock, selectors.EVENT_WRITE, since)
 
+        began = time.monotonic()
         for _ in range(clients):
             begin()
-        ends = time.monotonic() + seconds
-        while time.monotonic() < ends:
+        while selector.get_map():
             found = selector.select(PATIENCE)
             if not found:
-                raise TimeoutError(f"{address}:{port} does not answer")
+                raise TimeoutError(f"{target} does not answer")
             for key, event in found:
-                sock = key.fileobj
+                sock, now = key.fileobj, time.monotonic()
                 assert isinstance(sock, socket.socket)
                 if event & selectors.EVENT_WRITE:
                     sock.sendall(REQUEST)
-                    selector.modify(sock, selectors.EVENT_READ, key.data)
+                    selector.modify(sock, selectors.EVENT_READ, now if kept else key.data)
                     continue
                 if not sock.recv(len(REQUEST)):
-                    raise ConnectionError(f"{address}:{port} has closed a connection")
-                waits.append(time.monotonic() - key.data)
-                if kept:
+                    raise ConnectionError(f"{target} has closed a connection")
+                waits.append(now - key.data)
+                goes_on = now - began < ASKING_TURN
+                if kept and goes_on:
                     sock.sendall(REQUEST)
-                    selector.modify(sock, selectors.EVENT_READ, time.monotonic())
-                else:
-                    selector.unregister(sock)
-                    sock.close()
+                    selector.modify(sock, selectors.EVENT_READ, now)
+                    continue
+                selector.unregister(sock)
+                sock.close()
+                if goes_on:
                     begin()
-    return _summary(waits, seconds)
+    return _summary(waits, time.monotonic() - began)
 
 
 def _summary(waits: list[float], seconds: float) -> dict[str, float]:
@@ -157,13 +218,17 @@ def await_name(name: str, port: int) -> dict[str, float]:
 
 
 def main() -> None:
+    processors = os.sched_getaffinity(0)
     match sys.argv[1:]:
         case ["serve", port]:
+            os.sched_setaffinity(0, {max(processors)})
             serve(int(port))
-        case ["send", address, port, seconds]:
-            print(json.dumps(send(address, int(port), float(seconds))))
-        case ["ask", address, port, seconds, clients, kept]:
-            found = ask(address, int(port), float(seconds), int(clients), kept == "kept")
+        case ["send", seconds, *targets]:
+            os.sched_setaffinity(0, {min(processors)})
+            print(json.dumps(send(list(map(_target, targets)), float(seconds))))
+        case ["ask", seconds, clients, kept, *targets]:
+            os.sched_setaffinity(0, {min(processors)})
+            found = ask(list(map(_target, targets)), float(seconds), int(clients), kept == "kept")
             print(json.dumps(found))
         case ["look-up", name, seconds]:
             print(json.dumps(look_up(name, float(seconds))))

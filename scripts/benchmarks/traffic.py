@@ -3,7 +3,7 @@
 Both sides carry the same programs (talk.py), in the networks of real tasks. Hosts are namespaces of
 one machine, so its processors do all the work: what is compared is the work, and not a wire. Rows
 with a peer of their own show what ours costs beside no overlay at all and beside one made by hand,
-and what a virtual IP and encryption cost.
+and what a virtual IP and encryption cost; both sides of those are measured in short turns.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from datetime import datetime
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -23,11 +24,13 @@ from overlay.modules import has_module
 from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
 from scripts.benchmarks.report import OURS, ROOT, Report
 from scripts.benchmarks.sides import IMAGE, Side
+from scripts.benchmarks.talk import Target
 from swarmlet.agent.topology import ip
 from tests.lab import Host, Lab, eventually
 from tests.overlay.lab import laboratory, run_in
 
-PORT, PUBLISHED = 5201, 8080
+PORT, PUBLISHED, HOST_MODE = 5201, 8080, 8081
+OWN_NETWORK = Path("/proc/self/ns/net")
 SECONDS = 2.0
 CLIENTS = "16"
 DIRECT, ALONE = "the task itself", "WireGuard alone"
@@ -43,8 +46,8 @@ ip link add vx0 mtu 1450 master br0 up type vxlan id 1 dstport 4789 remote {othe
 ip link add v0 mtu 1450 master br0 up type veth peer name eth0 mtu 1450 netns {container}
 """
 
-#: For each network to compare with: the namespace of the client, and the address of the server.
-Others = Mapping[str, tuple[Path, str]]
+#: The networks to compare with, by their names.
+Others = Mapping[str, Target]
 
 
 async def measure(report: Report, side: str, *, quick: bool) -> None:
@@ -65,9 +68,9 @@ async def _between_two(report: Report, side: str, rounds: int) -> None:
         own, other = _network_of(here), _network_of(there)
         async with _serving(other):
             for _ in range(rounds):
-                await _round(report, cluster, own, Path(f"/proc/{lab.network.pid}/ns/net"))
+                await _beside_docker(report, cluster, own)
                 if side == OURS:
-                    await _beside(report, (own, (await _addresses(cluster, "shop"))[1]), others)
+                    await _beside_others(report, cluster, own, others)
 
 
 @asynccontextmanager
@@ -83,14 +86,10 @@ async def _other_networks() -> AsyncIterator[Others]:
             run_in(container, "ip", "address", "add", f"10.1.0.{number + 1}/24", "dev", "eth0")
             run_in(container, "ip", "link", "set", "eth0", "up")
         async with _serving(there.namespace), _serving(containers[1]):
-            yield {BARE: (here.namespace, str(there.address)), BY_HAND: (containers[0], "10.1.0.2")}
-
-
-async def _beside(report: Report, ours: tuple[Path, str], others: Others) -> None:
-    for name, theirs in others.items():
-        for side, (network, address) in ((OURS, ours), (name, theirs)):
-            await _send(report, side, f"TCP, beside {name}", network, address)
-            await _ask(report, side, f"beside {name}", network, address)
+            yield {
+                BARE: _target(here.namespace, str(there.address)),
+                BY_HAND: _target(containers[0], "10.1.0.2"),
+            }
 
 
 async def _until_reachable(report: Report, side: str, rounds: int) -> None:
@@ -131,33 +130,44 @@ async def _await_name(
     times.append(json.loads(said)["at"])
 
 
-async def _round(report: Report, cluster: Side, own: Path, outside: Path) -> None:
+async def _beside_docker(report: Report, cluster: Side, own: Path) -> None:
     side, (here, there) = cluster.side, cluster.lab.hosts
+    outside = Path(f"/proc/{cluster.lab.network.pid}/ns/net")
     virtual, direct = await _addresses(cluster, "shop")
-    await _send(report, side, "TCP between two hosts", own, direct)
-    await _ask(report, side, "to a task on another host", own, direct)
-    found = await _run(own, "look-up", "web", str(SECONDS))
+    await _send(report, "TCP between two hosts", {side: _target(own, direct)})
+    await _ask(report, "to a task on another host", {side: _target(own, direct)})
+    found = await _run("look-up", "web", str(SECONDS), network=own)
     report.add(side, "look-ups of a name", "1/s", found["requests"], better="more")
     report.add(side, "99 of 100 look-ups answered", "ms", found["p99"] * 1000)
+    of_host = Target(outside, (there.address,), HOST_MODE)
+    await _ask(report, "to a port in host mode", {side: of_host})
     if side != OURS and not has_module("ip_vs"):
         text = "this kernel has no IPVS: Docker's virtual IPs and published ports do not work"
         if text not in report.remarks:
             report.remark(text)
         return
-    await _ask(report, side, "to a virtual IP", own, virtual)
-    for where, host in (("without its task", here), ("with its task", there)):
-        what = f"to a published port, on a host {where}"
-        await _ask(report, side, what, outside, host.address, PUBLISHED)
-    if side != OURS:
-        return
-    for name, address in ((OURS, virtual), (DIRECT, direct)):
-        await _ask(report, name, "to a virtual IP, and without it", own, address)
+    await _ask(report, "to a virtual IP", {side: _target(own, virtual)})
+    for where, hosts in (
+        ("on a host without its task", [here]),
+        ("on a host with its task", [there]),
+        ("through all hosts in turn", cluster.lab.hosts),
+    ):
+        target = Target(outside, tuple(host.address for host in hosts), PUBLISHED)
+        await _ask(report, f"to a published port, {where}", {side: target})
+
+
+async def _beside_others(report: Report, cluster: Side, own: Path, others: Others) -> None:
+    virtual, direct = (_target(own, address) for address in await _addresses(cluster, "shop"))
     _, encrypted = await _addresses(cluster, "vault")
-    await _send(report, OURS, "TCP, encrypted", own, encrypted)
-    tunnels = [_tunnel_of(host) for host in (here, there)]
-    async with _serving(tunnels[1]):
-        address = str(tunnel_address(ip(there.address), 0))
-        await _send(report, ALONE, "TCP, encrypted", tunnels[0], address)
+    here, there = cluster.lab.hosts
+    tunnel = _target(_tunnel_of(here), str(tunnel_address(ip(there.address), 0)))
+    pairs = {f"beside {name}": {OURS: direct, name: other} for name, other in others.items()}
+    pairs["to a virtual IP, and without it"] = {OURS: virtual, DIRECT: direct}
+    pairs["encrypted"] = {OURS: _target(own, encrypted), ALONE: tunnel}
+    async with _serving(_tunnel_of(there)):
+        for what, targets in pairs.items():
+            await _send(report, f"TCP, {what}", targets)
+            await _ask(report, what, targets)
 
 
 async def _create(
@@ -172,7 +182,10 @@ async def _create(
     """One task on *host*: a web server that its name leads straight to, or one that sleeps."""
     command = ["httpd", "-f"] if is_server else ["sleep", "100000"]
     container = {"Image": IMAGE, "Args": command, "StopSignal": "SIGKILL"}
-    ports = [{"TargetPort": PORT, "PublishedPort": PUBLISHED, "Protocol": "tcp"}]
+    ports = [
+        {"TargetPort": PORT, "PublishedPort": number, "Protocol": "tcp", "PublishMode": mode}
+        for number, mode in ((PUBLISHED, "ingress"), (HOST_MODE, "host"))
+    ]
     request = {
         "Name": name,
         "TaskTemplate": {
@@ -230,22 +243,25 @@ async def _serving(network: Path) -> AsyncIterator[None]:
             await process.wait()
 
 
-async def _run(network: Path, *words: str) -> dict[str, float]:
+def _target(network: Path, address: str) -> Target:
+    return Target(network, (address,), PORT)
+
+
+async def _run(*words: str, network: Path = OWN_NETWORK) -> Any:
     done = await trio.run_process(_talk(network, *words), capture_stdout=True, cwd=ROOT)
-    found: dict[str, float] = json.loads(done.stdout)
-    return found
+    return json.loads(done.stdout)
 
 
-async def _send(report: Report, side: str, what: str, network: Path, address: str) -> None:
-    found = await _run(network, "send", address, str(PORT), str(SECONDS))
-    rate = found["bytes"] * 8 / found["seconds"] / 1e9
-    report.add(side, what, "Gbit/s", rate, better="more")
+async def _send(report: Report, what: str, targets: Mapping[str, Target]) -> None:
+    """*targets* has that of each side."""
+    results = await _run("send", str(SECONDS), *map(str, targets.values()))
+    for side, found in zip(targets, results, strict=True):
+        report.add(side, what, "Gbit/s", found["bytes"] * 8 / 1e9, better="more")
 
 
-async def _ask(
-    report: Report, side: str, what: str, network: Path, address: str, port: int = PORT
-) -> None:
+async def _ask(report: Report, what: str, targets: Mapping[str, Target]) -> None:
     for how, kept in (("by open connections", "kept"), ("by new connections", "new")):
-        found = await _run(network, "ask", address, str(port), str(SECONDS), CLIENTS, kept)
-        report.add(side, f"requests {what}, {how}", "1/s", found["requests"], better="more")
-        report.add(side, f"99 of 100 answered {what}, {how}", "ms", found["p99"] * 1000)
+        results = await _run("ask", str(SECONDS), CLIENTS, kept, *map(str, targets.values()))
+        for side, found in zip(targets, results, strict=True):
+            report.add(side, f"requests {what}, {how}", "1/s", found["requests"], better="more")
+            report.add(side, f"99 of 100 answered {what}, {how}", "ms", found["p99"] * 1000)
