@@ -27,6 +27,7 @@ COMMANDS = {
     "others": (PROGRAMS / "python", "-m", "tests.clients.others"),
     "node": (PROGRAMS / "node", HERE / "node_clients.js"),
     "discovery": (PROGRAMS / "python", "-m", "tests.clients.discovery"),
+    "lazydocker": (PROGRAMS / "python", "-m", "tests.clients.lazy"),
     # The one in PATH, and the distribution's, which may be years older.
     "docker": ("sh", HERE / "docker_cli.sh", "docker"),
     "older_docker": ("sh", HERE / "docker_cli.sh", PROGRAMS / "docker"),

@@ -1,0 +1,124 @@
+"""lazydocker, as a person uses it: keys are pressed, and the screen is read."""
+
+from __future__ import annotations
+
+import os
+import pty
+import select
+import subprocess
+import termios
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+import docker
+import pyte
+
+from tests.clients.groups import PATIENCE, eventually, remove_containers, run_groups
+
+IMAGE = "busybox:latest"
+ROWS, COLUMNS = 60, 200
+#: The keys of its panels, and that of a panel's next tab.
+CONTAINERS, IMAGES, VOLUMES, NETWORKS, NEXT_TAB = "3", "4", "5", "6", "]"
+
+client = docker.from_env(timeout=PATIENCE)
+
+
+class Person:
+    def __init__(self, terminal: int) -> None:
+        self._terminal = terminal
+        self._screen = pyte.Screen(COLUMNS, ROWS)
+        self._stream = pyte.ByteStream(self._screen)
+
+    def look(self) -> str:
+        while select.select([self._terminal], [], [], 0)[0]:
+            self._stream.feed(os.read(self._terminal, 1 << 16))
+        return "\n".join(self._screen.display)
+
+    def press(self, keys: str, *, see: tuple[str, ...] | str = ()) -> None:
+        os.write(self._terminal, keys.encode())
+        texts = (see,) if isinstance(see, str) else see
+        eventually(self.look, until=lambda screen: all(text in screen for text in texts))
+
+
+@contextmanager
+def lazydocker() -> Iterator[Person]:
+    leader, follower = pty.openpty()
+    termios.tcsetwinsize(leader, (ROWS, COLUMNS))
+    process = subprocess.Popen(
+        ["setsid", "--ctty", "lazydocker"],
+        stdin=follower,
+        stdout=follower,
+        stderr=follower,
+        cwd=os.environ["HOME"],
+        env={**os.environ, "TERM": "xterm"},
+    )
+    try:
+        yield Person(leader)
+    finally:
+        process.kill()
+        process.wait()
+        os.close(follower)
+        os.close(leader)
+
+
+def run(**more: Any) -> Any:
+    command = ["sh", "-c", "echo began; while read line; do echo got $line; done"]
+    options = {"detach": True, "stdin_open": True, "stop_signal": "SIGKILL"}
+    return client.containers.run(IMAGE, command, name="lazy-box", **options, **more)
+
+
+def look_at_a_container() -> None:
+    box = run(environment={"COLOUR": "green"}, ports={"80/tcp": 8080}, volumes=["kept:/data"])
+    with lazydocker() as person:
+        person.press("", see=("lazy-box", "8080->80/tcp"))
+        person.press(CONTAINERS, see="began")
+        person.press(NEXT_TAB, see=("CPU (%)", "Memory (%)", "PIDs: 1"))
+        person.press(NEXT_TAB, see=("COLOUR", "green"))
+        person.press(NEXT_TAB, see=(box.id, "volume: kept", "8080: 80/tcp"))
+        person.press(NEXT_TAB, see=("PPID", "sh -c echo began"))
+    box.remove(force=True)
+
+
+def steer_a_container() -> None:
+    box = run(tty=True)
+    with lazydocker() as person:
+        person.press("", see="lazy-box")
+        person.press(CONTAINERS, see=("began", "running"))
+        person.press("p", see="paused")
+        person.press("p", see="running")
+        person.press("E", see="/ #")
+        person.press("echo $((6 * 7))th; exit\n", see=("42th", "Press enter"))
+        person.press("\n", see="lazy-box")
+        person.press("s", see="Are you sure")
+        person.press("y", see="exited (137)")
+        person.press("r", see="running")
+        box.kill()
+        person.press("", see="exited (137)")
+        person.press("d", see="remove with volumes")
+        person.press("\r")
+        eventually(partial(client.api.containers, all=True), until=lambda left: not left)
+
+
+def look_at_the_rest() -> None:
+    client.images.get(IMAGE).tag("aaa", "second")
+    client.volumes.prune({"all": True})
+    volume = client.volumes.create("lazy-volume", labels={"kept": "for-nothing"})
+    network = client.networks.create("aaa-network", driver="bridge")
+    with lazydocker() as person:
+        person.press("", see=("lazy-volume", "aaa-network"))
+        person.press(IMAGES, see=("aaa:second", "COMMAND"))
+        person.press(VOLUMES, see=("for-nothing", volume.attrs["Mountpoint"]))
+        person.press("d", see="force remove")
+        person.press("\r")
+        eventually(client.volumes.list, until=lambda left: not left)
+        person.press(NETWORKS, see=network.id)
+        person.press("d", see="docker network rm")
+        person.press("\r")
+        eventually(partial(client.api.networks, ["aaa-network"]), until=lambda left: not left)
+
+
+if __name__ == "__main__":
+    groups = look_at_a_container, steer_a_container, look_at_the_rest
+    run_groups(groups, partial(remove_containers, client))
