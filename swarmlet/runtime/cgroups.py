@@ -25,6 +25,15 @@ import time
 from abc import ABC, abstractmethod
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.runtime.cgroupvalues import (
+    huge_pages,
+    lifted_huge_pages,
+    limit_huge_pages,
+    swap_total,
+    throttles,
+    weight_of_shares,
+    weights,
+)
 from swarmlet.runtime.controls import (
     read_all,
     read_flat,
@@ -220,7 +229,7 @@ class UnifiedDriver(Driver):
         values: list[tuple[str, str]] = []
         if resources.memory_bytes is not None:
             values.append(("memory.max", str(resources.memory_bytes)))
-        swap = _swap_total(resources)
+        swap = swap_total(resources)
         if swap is not None and self.host.swap_accounting:
             # v2 counts swap alone, the OCI's number is memory and swap together.
             only = "max" if swap == -1 else str(swap - (resources.memory_bytes or 0))
@@ -247,10 +256,10 @@ class UnifiedDriver(Driver):
             if any(pairs.values()):
                 text = " ".join(f"{key}={value or 'max'}" for key, value in pairs.items())
                 values.append(("io.max", f"{limit.device} {text}"))
-        values += _weights(resources, self.host.controls)
+        values += weights(resources, self.host.controls)
         group = self.unified(container_id)
         limits = [SetLimit(f"{group}/{name}", value) for name, value in values]
-        return limits + _limit_huge_pages(group, _huge_pages(resources))
+        return limits + limit_huge_pages(group, huge_pages(resources))
 
     def resets(self, container_id: str, old: Resources, new: Resources) -> list[SetLimit]:
         unlimited = {
@@ -276,7 +285,7 @@ class UnifiedDriver(Driver):
             if limit.device not in kept:
                 everything = "rbps=max wbps=max riops=max wiops=max"
                 lifted.append(SetLimit(f"{group}/io.max", f"{limit.device} {everything}"))
-        return lifted + _limit_huge_pages(group, _lifted_huge_pages(old, new))
+        return lifted + limit_huge_pages(group, lifted_huge_pages(old, new))
 
     def all_paths(self, container_id: str) -> list[str]:
         return [self.unified(container_id)]
@@ -330,7 +339,7 @@ class HybridDriver(Driver):
             wanted["cpuset"] = "cpuset_cpus"
         if resources.pids_max is not None:
             wanted["pids"] = "pids_max"
-        if resources.io or _weights(resources, self.host.controls):
+        if resources.io or weights(resources, self.host.controls):
             wanted["blkio"] = "io"
         if resources.hugetlb and "hugetlb" not in self.host.unified_controllers:
             wanted["hugetlb"] = "hugetlb"
@@ -374,7 +383,7 @@ class HybridDriver(Driver):
         values: list[tuple[str, str, str]] = []
         if resources.memory_bytes is not None:
             values.append(("memory", "memory.limit_in_bytes", str(resources.memory_bytes)))
-        swap = _swap_total(resources)
+        swap = swap_total(resources)
         if swap is not None and self.host.swap_accounting:
             values.append(("memory", "memory.memsw.limit_in_bytes", str(swap)))
         if resources.memory_reservation_bytes is not None:
@@ -391,14 +400,14 @@ class HybridDriver(Driver):
             values.append(("cpuset", "cpuset.mems", resources.cpuset_mems))
         if resources.pids_max is not None:
             values.append(("pids", "pids.max", str(resources.pids_max)))
-        for (device, file), number in _throttles(resources).items():
+        for (device, file), number in throttles(resources).items():
             values.append(("blkio", file, f"{device} {number}"))
-        values += [("blkio", file, text) for file, text in _weights(resources, self.host.controls)]
+        values += [("blkio", file, text) for file, text in weights(resources, self.host.controls)]
         if resources.swappiness is not None and "memory.swappiness" in self.host.controls:
             values.append(("memory", "memory.swappiness", str(resources.swappiness)))
         limits = [SetLimit(f"{self.path(c, container_id)}/{f}", value) for c, f, value in values]
         limits += self._realtime(container_id, resources)
-        return limits + self._huge_pages(container_id, _huge_pages(resources))
+        return limits + self._huge_pages(container_id, huge_pages(resources))
 
     def _realtime(self, container_id: str, resources: Resources) -> list[SetLimit]:
         if resources.realtime_us is None or "cpu.rt_runtime_us" not in self.host.controls:
@@ -414,7 +423,7 @@ class HybridDriver(Driver):
     def _huge_pages(self, container_id: str, limits: Mapping[str, str]) -> list[SetLimit]:
         """Return the writes of *limits* (page size -> bytes or "max") where the controller is."""
         if "hugetlb" in self.host.unified_controllers:
-            return _limit_huge_pages(self.unified(container_id), limits)
+            return limit_huge_pages(self.unified(container_id), limits)
         return [
             SetLimit(
                 f"{self.path('hugetlb', container_id)}/hugetlb.{size}.limit_in_bytes",
@@ -442,13 +451,13 @@ class HybridDriver(Driver):
             if "memsw" not in name or self.host.swap_accounting
         ]
         # A file for each kind of limit: one may be lifted while the device keeps the others.
-        kept = _throttles(new)
+        kept = throttles(new)
         lifted += [
             SetLimit(f"{self.path('blkio', container_id)}/{file}", f"{device} 0")
-            for device, file in _throttles(old)
+            for device, file in throttles(old)
             if (device, file) not in kept
         ]
-        return lifted + self._huge_pages(container_id, _lifted_huge_pages(old, new))
+        return lifted + self._huge_pages(container_id, lifted_huge_pages(old, new))
 
     def all_paths(self, container_id: str) -> list[str]:
         paths = [f"{item.path}/{self.name(container_id)}" for item in self.host.hierarchies]
@@ -508,66 +517,6 @@ def _wait_for_event(events: int, wanted: bytes) -> bool:
             return False
         poll.poll(left * 1000)
     return True
-
-
-def _throttles(resources: Resources) -> dict[tuple[str, str], int]:
-    """Return the limits of block devices on v1: device and file -> bytes or operations a second."""
-    return {
-        (limit.device, f"blkio.throttle.{name}_device"): number
-        for limit in resources.io
-        for name, number in (
-            ("read_bps", limit.read_bytes_per_second),
-            ("write_bps", limit.write_bytes_per_second),
-            ("read_iops", limit.read_operations_per_second),
-            ("write_iops", limit.write_operations_per_second),
-        )
-        if number is not None
-    }
-
-
-def _weights(resources: Resources, controls: Sequence[str]) -> list[tuple[str, str]]:
-    """Return what to write to each file of weights: which of them counts is the disk's scheduler's.
-
-    They begin at 10 for Docker and BFQ, and io.weight goes up to 10,000, as runc counts.
-    """
-    writes = []
-    for file in ("blkio.bfq.weight", "io.bfq.weight", "io.weight"):
-        if file not in controls:
-            continue
-        by_device = "blkio.bfq.weight_device" if file == "blkio.bfq.weight" else file
-        asked = [(file, "", resources.io_weight)]
-        asked += [(by_device, f"{limit.device} ", limit.weight) for limit in resources.io]
-        for target, device, weight in asked:
-            if weight is not None:
-                number = 1 + (weight - 10) * 9999 // 990 if file == "io.weight" else weight
-                writes.append((target, f"{device}{number}"))
-    return writes
-
-
-def _huge_pages(resources: Resources) -> dict[str, str]:
-    return {pages.page_size: str(pages.limit_bytes) for pages in resources.hugetlb}
-
-
-def _limit_huge_pages(group: str, limits: Mapping[str, str]) -> list[SetLimit]:
-    """Return the writes to cgroup v2's files."""
-    return [SetLimit(f"{group}/hugetlb.{size}.max", text) for size, text in limits.items()]
-
-
-def _lifted_huge_pages(old: Resources, new: Resources) -> dict[str, str]:
-    kept = _huge_pages(new)
-    return {size: "max" for size in _huge_pages(old) if size not in kept}
-
-
-def weight_of_shares(shares: int) -> int:
-    """Convert v1's cpu.shares (2 to 262144) to v2's cpu.weight (1 to 10000), as runc does."""
-    return 1 + (shares - 2) * 9999 // 262142
-
-
-def _swap_total(resources: Resources) -> int | None:
-    """Return memory and swap together; with a memory limit alone twice that, as Docker does."""
-    if resources.memory_swap_bytes is not None:
-        return resources.memory_swap_bytes
-    return None if resources.memory_bytes is None else 2 * resources.memory_bytes
 
 
 def _io_totals(text: str) -> tuple[int, int]:

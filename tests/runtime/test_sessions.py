@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from swarmlet.runtime import cgroups, syscalls
+from swarmlet.runtime.cgroupvalues import weight_of_shares
 from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.pump import READERS_MAX
@@ -390,7 +391,7 @@ async def test_limits_change_while_it_runs(lab: Lab) -> None:
         weight = "cpu.weight" if not supervisor.host.hybrid else "*cpu*/cpu.shares"
         process = Process(args=("sh", "-c", f"cat /sys/fs/cgroup/{weight}"))
         async with await supervisor.exec("c", process) as session:
-            assert await read_all(session.stdout) in ("512\n", f"{cgroups.weight_of_shares(512)}\n")
+            assert await read_all(session.stdout) in ("512\n", f"{weight_of_shares(512)}\n")
         await supervisor.update("c", Resources(pids_max=1))
         # An exec joins the group that this update has made, and is one too many already.
         process = Process(args=("sh", "-c", "true & wait"))
