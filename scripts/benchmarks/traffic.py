@@ -141,8 +141,8 @@ async def _beside_docker(report: Report, cluster: Side, own: Path) -> None:
     report.add(side, "99 of 100 look-ups answered", "ms", found["p99"] * 1000)
     of_host = Target(outside, (there.address,), HOST_MODE)
     await _ask(report, "to a port in host mode", {side: of_host})
-    if side != OURS and not has_module("ip_vs"):
-        text = "this kernel has no IPVS: Docker's virtual IPs and published ports do not work"
+    if side != OURS and (missing := _missed_by_docker()):
+        text = f"{missing}: Docker's virtual IPs and published ports do not work"
         if text not in report.remarks:
             report.remark(text)
         return
@@ -154,6 +154,15 @@ async def _beside_docker(report: Report, cluster: Side, own: Path) -> None:
     ):
         target = Target(outside, tuple(host.address for host in hosts), PUBLISHED)
         await _ask(report, f"to a published port, {where}", {side: target})
+
+
+def _missed_by_docker() -> str:
+    if not has_module("ip_vs"):
+        return "this kernel has no IPVS"
+    # The namespace of its balancer takes that from the machine's, and not from its host's.
+    if Path("/proc/sys/net/ipv4/ip_forward").read_text().strip() == "0":
+        return "net.ipv4.ip_forward is 0 on this machine"
+    return ""
 
 
 async def _beside_others(report: Report, cluster: Side, own: Path, others: Others) -> None:
