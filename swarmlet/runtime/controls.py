@@ -6,12 +6,16 @@ import errno
 import os
 
 from swarmlet.runtime.light import suppress
+from swarmlet.runtime.steps import JoinCgroup
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from typing import TypeVar
 
     from swarmlet.runtime.steps import SetLimit
+
+    S = TypeVar("S")
 
 
 #: Bytes of a control file in one read; longer ones (cgroup.procs) take more.
@@ -117,6 +121,11 @@ def apply_limits(writes: Sequence[SetLimit]) -> None:
     if put_off:
         for write in writes:
             set_limit(write)
+
+
+def without_missing_groups(birth: Sequence[S]) -> list[S]:
+    """*birth* of a further process, in a container that an earlier release gave fewer groups."""
+    return [step for step in birth if not isinstance(step, JoinCgroup) or os.path.isdir(step.path)]
 
 
 def move_processes(source: str, targets: Sequence[str]) -> None:

@@ -13,6 +13,7 @@ from threading import Thread
 from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.controls import move_processes
 from swarmlet.runtime.host import Host
+from swarmlet.runtime.mounts import other_names
 
 FOLDER = "/sys/fs/cgroup"
 READ_ONLY = (
@@ -58,6 +59,8 @@ def _show(pid: int, names: dict[str, str]) -> None:
             for name, tree in trees.items():
                 os.mkdir(f"{FOLDER}/{name}", 0o755)
                 linux.move_mount(tree, f"{FOLDER}/{name}")
+                for other in other_names(name):
+                    os.symlink(name, f"{FOLDER}/{other}")
         finally:
             for fd in (mounts, *trees.values()):
                 os.close(fd)

@@ -19,6 +19,7 @@ import trio
 from swarmlet.files.memory import memory_file
 from swarmlet.runtime.cgroups import Driver
 from swarmlet.runtime.client import Answer
+from swarmlet.runtime.controls import without_missing_groups
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.plan import Plan, exec_plan, plan
 from swarmlet.runtime.rootfs import Place
@@ -143,6 +144,7 @@ class Own:
         streams: Sequence[int],
     ) -> Answer:
         birth, launch = await self._exec_steps(state.spec, process, place)
+        birth = without_missing_groups(birth)
 
         async def steps() -> Sequence[ChildStep]:
             return [*birth, *launch]

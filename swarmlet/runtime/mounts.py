@@ -16,6 +16,7 @@ from swarmlet.runtime.steps import (
     EnsureDirectory,
     HoldTree,
     MakeFolder,
+    MakeLink,
     Mount,
     PlaceTree,
     SetTree,
@@ -202,10 +203,16 @@ class Groups:
                 steps.append(PlaceTree(bound[name][0], f"{target}/{name}"))
             else:
                 steps.append(Mount("cgroup", f"{target}/{name}", "cgroup", mount.flags, name))
+            steps += [MakeLink(f"{target}/{one}", name) for one in other_names(name)]
         if self.private:
             steps.append(MakeFolder(f"{target}/unified", 0o755))
             steps.append(Mount("cgroup", f"{target}/unified", "cgroup2", mount.flags))
         return steps
+
+
+def other_names(hierarchy: str) -> list[str]:
+    """Programs look for `cpu,cpuacct` as `cpu` and as `cpuacct`, where hosts have links to it."""
+    return hierarchy.split(",") if "," in hierarchy else []
 
 
 def mounted(mount: MountPoint, groups: Groups) -> list[BirthStep]:

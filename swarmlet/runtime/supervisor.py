@@ -474,9 +474,8 @@ class Supervisor:
             if not state.status.alive:
                 raise RuntimeFailure(container_id, f"the container is {state.status.value}")
             old = state.spec.resources
-            groups = self.driver.groups(container_id, resources)
-            await self.table.execute(container_id, groups)
-            joined = set(self.driver.joins(container_id, old))
+            joined = set(filter(os.path.isdir, self.driver.joins(container_id, old)))
+            await self.table.execute(container_id, self.driver.groups(container_id, resources))
             joins = [p for p in self.driver.joins(container_id, resources) if p not in joined]
             limits = [
                 *self.driver.resets(container_id, old, resources),

@@ -100,12 +100,19 @@ def test_only_hierarchies_with_a_limit_are_joined() -> None:
         return [step.path for step in made.birth if isinstance(step, steps.JoinCgroup)]
 
     assert joined(Resources()) == ["/cg/memory/swarmlet/c"]
-    assert joined(Resources(pids_max=5, cpu_shares=10)) == [
-        "/cg/memory/swarmlet/c",
-        "/cg/cpu,cpuacct/swarmlet/c",
-        "/cg/pids/swarmlet/c",
-    ]
+    assert joined(Resources(pids_max=5)) == ["/cg/memory/swarmlet/c", "/cg/pids/swarmlet/c"]
+    # Java goes by a limit only if it finds all of these.
+    for sized in (Resources(memory_bytes=1 << 30), Resources(cpu_quota_us=50_000)):
+        assert joined(sized) == [
+            f"/cg/{name}/swarmlet/c" for name in ("memory", "cpu,cpuacct", "cpuset")
+        ]
     assert not [s for s in make(spec_of()).birth if isinstance(s, steps.JoinCgroup)]
+
+
+def test_a_hierarchy_of_two_controllers_is_found_by_the_name_of_each() -> None:
+    birth = make(spec_of(resources=Resources(cpu_quota_us=50_000)), HYBRID).birth
+    links = {step.path: step.target for step in birth if isinstance(step, steps.MakeLink)}
+    assert links["/sys/fs/cgroup/cpu"] == links["/sys/fs/cgroup/cpuacct"] == "cpu,cpuacct"
 
 
 def test_namespaces_become_clone_flags_or_are_entered() -> None:

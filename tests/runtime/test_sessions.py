@@ -405,6 +405,30 @@ async def test_limits_change_while_it_runs(lab: Lab) -> None:
     assert host_picture(lab) == before
 
 
+async def test_a_container_with_the_fewer_groups_of_an_earlier_release_is_entered_and_changed(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with lab.supervisor() as supervisor:
+        if not supervisor.host.hybrid:
+            pytest.skip("this host has cgroup v2, and one group for all")
+
+        async def shown() -> str:
+            async with await supervisor.exec(
+                "c", Process(args=("ls", "/sys/fs/cgroup"))
+            ) as session:
+                return await read_all(session.stdout)
+
+        await running(supervisor, lab)
+        with monkeypatch.context() as earlier:
+            earlier.setattr(cgroups, "SIZING", ())
+            await supervisor.update("c", Resources(memory_bytes=64 << 20))
+        assert "cpuset" not in await shown()
+        await supervisor.update("c", Resources(memory_bytes=64 << 20, cpuset_cpus="0"))
+        assert "cpuset" in await shown()
+        assert os.sched_getaffinity(supervisor.containers["c"].pid) == {0}
+        await supervisor.remove("c", force=True)
+
+
 async def test_statistics_of_all_in_one_call(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         for name in ("a", "b"):

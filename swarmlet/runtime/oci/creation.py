@@ -16,6 +16,7 @@ from swarmlet.runtime import syscalls
 from swarmlet.runtime.channels import STREAM, Channel, recv_fd, send_fds
 from swarmlet.runtime.child import MASTER, READY
 from swarmlet.runtime.cloning import Newborn, bear, make_namespace, unshare_time
+from swarmlet.runtime.controls import without_missing_groups
 from swarmlet.runtime.failures import RuntimeFailure, of_step
 from swarmlet.runtime.oci import bundleplan
 from swarmlet.runtime.oci.bundlechild import HOOKS, BundleChild
@@ -191,6 +192,7 @@ class Maker(Runtime):
         first, launch = bundleplan.exec_plan(
             config, process, self.host, driver, record.group, seccomp, record.pid
         )
+        first = without_missing_groups(first)
         pidfd = self._pidfd(record)
         clone = Clone(flags=0)
         child, said = conversation(
