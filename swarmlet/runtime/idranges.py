@@ -209,10 +209,14 @@ def file_system_of(path: str, mountinfo: str) -> str:
     return right.split()[0] if right else ""
 
 
-def is_shared(path: str, mountinfo: str) -> bool:
-    """Whether what is mounted below *path* can reach other mount namespaces."""
+def is_shared(path: str, mountinfo: str, *, or_slave: bool = False) -> bool:
+    """Whether what is mounted below *path* can reach other mount namespaces.
+
+    *or_slave*: or comes from another one.
+    """
     left, _, _ = _mount_of(path, mountinfo).partition(" - ")
-    return any(word.startswith("shared:") for word in left.split()[6:])
+    kinds = ("shared:", "master:") if or_slave else "shared:"
+    return any(word.startswith(kinds) for word in left.split()[6:])
 
 
 def _mount_of(path: str, mountinfo: str) -> str:

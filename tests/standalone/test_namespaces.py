@@ -109,6 +109,15 @@ async def test_a_privileged_container_makes_groups_of_its_own() -> None:
         await b.refused("run", "--rm", "busybox", "sh", "-c", script, code=1)
 
 
+async def test_a_bind_that_will_miss_the_hosts_later_mounts_is_warned_of() -> None:
+    async with box() as b:
+        await b.host.run("sh", "-ec", "mkdir /run/own; mount --make-private -t tmpfs own /run/own")
+        words = "run", "--rm", "-v", "/run/own:/own:rslave", "busybox", "true"
+        assert "/run/own is not on a shared or slave mount" in (await b.docker(*words)).stderr
+        await b.host.run("mount", "--make-shared", "/run/own")
+        assert not (await b.docker(*words)).stderr
+
+
 async def test_the_hosts_dev_and_sys_are_bound_as_programs_for_hardware_ask() -> None:
     async with box() as b:
         # On a mount of the lab's host alone: the rest of its /dev is the machine's.

@@ -15,7 +15,7 @@ from pathlib import Path
 import trio
 
 from swarmlet.agent.standalone import volumemounts
-from swarmlet.agent.standalone.records import ContainerRecord, MountKind
+from swarmlet.agent.standalone.records import ContainerRecord, MountKind, MountPoint
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.idranges import file_system_of, is_shared
@@ -194,6 +194,18 @@ async def mounted(volumes: Volumes, record: ContainerRecord) -> AsyncIterator[No
         yield
     finally:
         volumes.leave(user)
+
+
+def propagation_notices(points: Iterable[MountPoint]) -> list[str]:
+    """Return a warning for each bind that asks for the host's later mounts and will get none."""
+    slaves = [point for point in points if point.propagation in ("slave", "rslave")]
+    mountinfo = Path("/proc/self/mountinfo").read_text() if slaves else ""
+    return [
+        f"path {point.source} is not on a shared or slave mount, so what the host mounts there "
+        "later does not reach the container; make it one with `mount --make-rshared`"
+        for point in slaves
+        if not is_shared(os.path.realpath(point.source), mountinfo, or_slave=True)
+    ]
 
 
 def sharing_refused(source: str, propagation: str) -> str:

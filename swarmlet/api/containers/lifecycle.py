@@ -15,6 +15,7 @@ import trio
 
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.mounting import propagation_notices
 from swarmlet.agent.standalone.records import HOST_NETWORK, NO_NETWORK
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
@@ -61,6 +62,7 @@ async def create_container(call: Call) -> Answer:
         raise ApiError(400, str(exc)) from exc
     warnings = discarded(config.limits, call.node.supervisor.host.controls)
     warnings += notices(config.runtime)
+    warnings += await trio.to_thread.run_sync(propagation_notices, config.mounts)
     if config.ports and config.network in (HOST_NETWORK, NO_NETWORK):
         warnings.append(f"Published ports are discarded when using {config.network} network mode")
     host = Fields(body).child("HostConfig")
