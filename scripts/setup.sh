@@ -116,6 +116,7 @@ clients_environment() {
     PATH=$PWD/$place/bin:$PATH quietly npm install --prefix $place --no-audit --no-fund --no-package-lock &&
     unpack prometheus usr/bin/prometheus "$PWD/$place/bin/prometheus" &&
     { unpack docker.io usr/bin/docker "$PWD/$place/bin/docker" || unpack docker-cli usr/bin/docker "$PWD/$place/bin/docker"; } &&
+    unpack docker.io usr/sbin/dockerd "$PWD/$place/bin/dockerd" &&
     cat "${lists[@]}" > $place/installed ||
     { say "no clients to be had: tests/clients is skipped"; rm -rf $place; }
 }

@@ -1,0 +1,142 @@
+"""Other engines in a privileged container: Docker, and a kubelet with containerd, as k3s has it."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.cri.cluster import TUNABLES
+from tests.lab import eventually
+from tests.standalone.box import Box, box
+
+BUILD = Path(__file__).parents[2] / "build"
+DOCKERD, DOCKER = BUILD / "clients/bin/dockerd", BUILD / "clients/bin/docker"
+KUBELET = BUILD / "kubernetes/bin/kubelet"
+BELOW = [shutil.which(name) for name in ("containerd", "containerd-shim-runc-v2", "ctr", "runc")]
+LIBRARIES = [folder for folder in ("/lib", "/lib64") if Path(folder).exists()]
+
+pytestmark = [
+    pytest.mark.level5,
+    pytest.mark.skipif(
+        not (DOCKERD.exists() and all(BELOW)), reason="scripts/test installs the engines"
+    ),
+]
+
+#: As their images begin: with cgroup v2 a group has either processes or groups below it.
+MAKE_ROOM = """
+if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
+  mkdir /sys/fs/cgroup/init && echo $$ > /sys/fs/cgroup/init/cgroup.procs
+  for one in $(cat /sys/fs/cgroup/cgroup.controllers); do
+    echo +$one > /sys/fs/cgroup/cgroup.subtree_control
+  done
+fi
+mount --make-rshared /
+"""
+#: Both would set these for the whole machine.
+SHIELD = "".join(
+    f"echo {value} > /fixed{number}; mount --bind /fixed{number} /proc/sys/{name}\n"
+    for number, (name, value) in enumerate(TUNABLES.items())
+)
+CONTAINERD = """version = 2
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "pause:1"
+restrict_oom_score_adj = true
+"""
+SETTINGS = {
+    "apiVersion": "kubelet.config.k8s.io/v1beta1",
+    "kind": "KubeletConfiguration",
+    "staticPodPath": "/given/pods",
+    "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",
+    "authentication": {"webhook": {"enabled": False}},
+    "authorization": {"mode": "AlwaysAllow"},
+    "failSwapOn": False,
+    "evictionHard": {"nodefs.available": "0%", "imagefs.available": "0%"},
+    "imageGCHighThresholdPercent": 100,
+    "oomScoreAdj": 0,
+}
+LIMIT = "cat /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes 2>/dev/null"
+POD = {
+    "apiVersion": "v1",
+    "kind": "Pod",
+    "metadata": {"name": "limited"},
+    "spec": {
+        "hostNetwork": True,
+        "containers": [
+            {
+                "name": "main",
+                "image": "pause:1",
+                "command": ["/bin/sh", "-c", f"{LIMIT}; sleep 1000"],
+                "resources": {"limits": {"memory": "64Mi"}},
+            }
+        ],
+    },
+}
+
+
+async def run_engine(b: Box, script: str, *programs: Path) -> None:
+    """Run *script* in the container `engine`, with *programs* of this machine."""
+    binds = [f"{path}:/usr/local/bin/{Path(path).name}" for path in (*programs, *BELOW) if path]
+    binds += [f"{folder}:{folder}" for folder in LIBRARIES]
+    binds.append(f"{b.lab.folder}/given:/given")
+    words = [word for bind in binds for word in ("-v", f"{bind}:ro")]
+    await b.docker(
+        *("run", "-d", "--name", "engine", "--privileged", "-v", "/var/lib", *words),
+        *("busybox", "sh", "-ec", f"{SHIELD}{MAKE_ROOM}{script}"),
+    )
+
+
+async def inside(b: Box, script: str) -> str:
+    return (await b.docker("exec", "engine", "sh", "-c", script, check=False)).stdout.strip()
+
+
+async def give_image(b: Box) -> Path:
+    """Return the folder that the engine sees as /given, with `pause.tar`."""
+    given = Path(b.lab.folder) / "given"
+    given.mkdir()
+    rootfs = f"{b.lab.folder}/busybox.tar"
+    await b.docker("import", "-c", 'CMD ["/bin/sleep", "1000"]', rootfs, "pause:1")
+    await b.docker("save", "-o", f"{given}/pause.tar", "pause:1")
+    return given
+
+
+async def test_docker_in_a_container() -> None:
+    async with box() as b:
+        await give_image(b)
+        await run_engine(b, "exec dockerd --iptables=false --userland-proxy=false", DOCKERD, DOCKER)
+        try:
+            await eventually(lambda: inside(b, "docker load -i /given/pause.tar"), until=bool)
+            said = await inside(b, f"docker run --rm -m 64m pause:1 sh -c '{LIMIT}' 2>&1")
+            assert said.endswith(str(64 << 20))
+            await inside(b, "docker run -d pause:1")
+            assert await inside(b, "docker ps --format '{{.State}}'") == "running"
+        finally:
+            print((await b.docker("logs", "--tail", "30", "engine")).stderr)
+        await b.docker("rm", "-fv", "engine")
+        assert not b.host.container_pids()
+
+
+@pytest.mark.skipif(not KUBELET.exists(), reason="scripts/test installs the kubelet")
+async def test_a_kubelet_and_containerd_in_a_container() -> None:
+    async with box() as b:
+        given = await give_image(b)
+        (given / "containerd.toml").write_text(CONTAINERD)
+        (given / "kubelet.json").write_text(json.dumps(SETTINGS))
+        (given / "pods").mkdir()
+        (given / "pods/limited.json").write_text(json.dumps(POD))
+        script = """
+            containerd -c /given/containerd.toml &
+            until ctr -n k8s.io image import /given/pause.tar; do sleep 0.1; done
+            exec kubelet --config /given/kubelet.json
+        """
+        await run_engine(b, script, KUBELET)
+        try:
+            logs = "cat /var/log/pods/*/main/0.log"
+            said = await eventually(lambda: inside(b, logs), until=bool)
+            assert said.endswith(f"stdout F {64 << 20}")
+        finally:
+            print((await b.docker("logs", "--tail", "30", "engine")).stderr)
+        await b.docker("rm", "-fv", "engine")
+        assert not b.host.container_pids()
