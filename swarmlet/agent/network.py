@@ -125,6 +125,7 @@ class HostNetwork:
         self._failures: dict[str, str] = {}
         self._left_out: dict[str, str] = {}  # own tasks whose records are faulty, and why
         self._configs: Mapping[str, str] = {}
+        self._link_kinds: set[str] = set()  # of interfaces that the kernel is known to make
         self._off_lan: dict[str, str] = {}  # sandboxes whose LAN this host is not on, and why
         self._faults = Faults()
         self.topology: Topology | None = None  # the latest that the kernel was to have
@@ -503,7 +504,7 @@ class HostNetwork:
 
     async def _look_at_wires(self) -> Wires:
         """What this host has for the LANs of the assignment, as that is when this returns."""
-        known: set[str] = set()
+        known = self._link_kinds  # what is missing is asked for again: its module may have come
         asked: set[str] = set()
         while True:
             networks = self._assignment.all(Kind.NETWORK, NetworkView)
@@ -511,7 +512,7 @@ class HostNetwork:
             if not kinds:
                 return Wires({name for _, name in socket.if_nameindex()} if asked else (), known)
             asked |= kinds
-            known |= {kind for kind in kinds if await trio.to_thread.run_sync(knows, kind)}
+            known |= {kind for kind in kinds - known if await trio.to_thread.run_sync(knows, kind)}
 
     async def _topology(self) -> Topology:
         # As of now: they may change while the disk is written.

@@ -86,6 +86,8 @@ def write_compose(
 
 def duration_text(nanoseconds: int) -> str:
     """The duration in the largest unit that gives a whole number."""
+    if not nanoseconds:
+        return "0s"
     units = sorted(DURATION_UNITS.items(), key=lambda unit: -unit[1])
     return next(f"{nanoseconds // size}{u}" for u, size in units if nanoseconds % size == 0)
 

@@ -13,6 +13,7 @@ from swarmlet.agent.entry import companion_id
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.cluster.logs import ORDER_SECONDS, Line, Merge, Source
+from swarmlet.api.containers.logoptions import LogOptions, write_head
 from swarmlet.docker.multiplexing import STDERR, STDOUT, FrameReader
 from swarmlet.model import (
     NodeId,
@@ -84,6 +85,11 @@ async def test_details_name_node_service_and_task(web: Api) -> None:
         f"com.docker.swarm.node.id={H2},com.docker.swarm.service.id={service},"
         f"com.docker.swarm.task.id={task.id} hello"
     ]
+
+
+def test_details_are_quoted_so_that_the_client_can_split_them() -> None:
+    head = write_head(LogOptions(details=True), "", {"team": "a, b=c", "path": "/x y"})
+    assert head == b"path=%2Fx+y,team=a%2C+b%3Dc "
 
 
 async def test_node_that_is_away_is_named_and_holds_nothing_up(web: Api) -> None:

@@ -18,7 +18,7 @@ import trio
 
 import overlay.upstream
 from overlay import Resolver, dns, views
-from overlay.resolver import WAITING_PER_SANDBOX_MAX
+from overlay.resolver import QUESTIONS_AT_ONCE, WAITING_PER_SANDBOX_MAX
 from overlay.topology import Name, SandboxId
 from overlay.upstream import read_resolv_conf, receive_message, send_message
 from tests.lab import eventually
@@ -323,6 +323,20 @@ async def test_questions_that_nobody_answers_do_not_pile_up(
     assert await ask(a, "web") == "NOERROR 10.1.0.100", "our own names need no waiting"
     assert await ask(lab.hosts[0].sandbox("b"), "example.org") == "NOERROR 192.0.2.1"
     assert resolver.statistics().waiting >= WAITING_PER_SANDBOX_MAX
+
+
+async def test_a_burst_of_questions_is_answered_whole(lab: Lab, resolver: Resolver) -> None:
+    """Also those that are left over from a turn, with no later packet to wake the resolver."""
+    numbers = list(range(3 * QUESTIONS_AT_ONCE + 1))
+    plain = socket_in(lab.hosts[0].sandbox("a"), socket.SOCK_DGRAM)
+    for number in numbers:  # all before the resolver's first turn
+        question = dnslib.DNSRecord.question("web")
+        question.header.id = number
+        plain.sendto(question.pack(), (ADDRESS, PORT))
+    with trio.socket.from_stdlib_socket(plain) as sock, trio.fail_after(PATIENCE):
+        answers = [dnslib.DNSRecord.parse(await sock.recv(512)) for _ in numbers]
+    assert sorted(answer.header.id for answer in answers) == numbers
+    assert {str(answer.a.rdata) for answer in answers} == {"10.1.0.100"}
 
 
 async def test_a_question_that_comes_back_is_not_asked_again(

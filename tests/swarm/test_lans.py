@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+import yaml
 
 from tests.lab import Host, eventually
 from tests.swarm.cluster import SERVE_NAME, Swarm, swarm
@@ -132,3 +133,20 @@ async def test_tasks_on_the_lan_find_each_other_and_a_node_that_is_not_on_it_say
         assert 'configuration network "here" is in use by lan' in refused.stderr
         refused = await h3.run(*run, check=False)
         assert "no interface 'lan9'" in refused.stderr
+
+
+async def test_a_stack_has_a_network_on_the_lan_and_is_exported_with_it() -> None:
+    async with swarm(1, 0) as s:
+        fixed = on_lan(s, 53)
+        pool = {"subnet": f"{on_lan(s, 0)}/24", "ip_range": f"{fixed}/32"}
+        lan = {"driver": "macvlan", "driver_opts": {"parent": "eth0"}, "ipam": {"config": [pool]}}
+        web = {"image": "busybox", "command": ["httpd", "-f"], "stop_grace_period": "0s"}
+        stack = {"services": {"web": web | {"networks": ["lan"]}}, "networks": {"lan": lan}}
+        file = s.first.folder / "plant.yaml"
+        file.write_text(json.dumps(stack))
+        await s.first.run("swarmlet", "stack", "deploy", "-c", str(file), "plant")
+        await eventually(partial(ask, s, fixed), until=lambda said: "404" in said)
+        exported = (await s.first.run("swarmlet", "export", "--as", "compose", "plant")).stdout
+        back = yaml.safe_load(exported)
+        assert lan.items() <= back["networks"]["lan"].items()
+        assert back["services"]["web"]["stop_grace_period"] == "0s"

@@ -33,7 +33,7 @@ from swarmlet.manager.allocator import INGRESS_NAME
 from swarmlet.manager.containerendpoints import on_network
 from swarmlet.manager.hosts import address_faults
 from swarmlet.manager.view import View
-from swarmlet.model import Network, NetworkId, NetworkSpec, Service, Table, TaskState
+from swarmlet.model import Network, NetworkId, NetworkSpec, Table, TaskState
 
 
 async def list_networks(call: Call) -> Answer:
@@ -112,15 +112,15 @@ async def _prune(call: Call) -> None:
 
 
 def _services_on(network: Network, view: View) -> dict[str, Any]:
-    found: list[tuple[Service, str]] = [
-        (service, vip.address)
-        for service in view.state.services.values()
-        for vip in service.virtual_addresses
-        if vip.network == network.id
-    ]
+    services = view.state.services.values()
     if network.spec.is_lan:
+        found = [(service, "") for service in services if service.is_on(network)]
+    else:
         found = [
-            (service, "") for service in view.state.services.values() if service.is_on(network)
+            (service, vip.address)
+            for service in services
+            for vip in service.virtual_addresses
+            if vip.network == network.id
         ]
     running: dict[str, list[str]] = {service.id: [] for service, _ in found}
     for task in view.state.tasks.values():
