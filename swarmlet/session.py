@@ -424,6 +424,7 @@ class EndpointView:
     ports: tuple[PortConfig, ...] = ()
     names: tuple[str, ...] = ()
     hostname: str = ""  # as the task's spec has it, which may be a template
+    address_ipv6: str = ""  # of a container that has asked for one
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

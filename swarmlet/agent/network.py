@@ -187,13 +187,13 @@ class HostNetwork:
     async def wait_wished(self, beyond: int) -> None:
         await self._wish.wait_beyond(beyond)
 
-    async def wait_endpoint(self, id_: str, mac: str) -> None:
-        """Return when this node has been told of the endpoint with that *mac*."""
+    async def wait_endpoint(self, id_: str, mac: str) -> EndpointView:
+        """Return the endpoint with that *mac*, when this node has been told of it."""
         while True:
             wish = self._wish.rung
             found = self._assignment.find(Kind.ENDPOINT, id_, EndpointView)
             if found is not None and found.mac == mac:
-                return
+                return found
             await self._wish.wait_beyond(wish)
 
     # Tasks.

@@ -199,7 +199,7 @@ def build(
                 vtep=vteps[endpoint.node],
             )
             for endpoint in endpoints
-            for address in _both(networks[endpoint.network], endpoint.address)
+            for address in _addresses_of(endpoint, networks)
         ),
         sandboxes=made,
         virtual_ips=tuple(_virtual_ips(services, networks, ready)),
@@ -245,6 +245,12 @@ def _both(network: NetworkView, address: str) -> tuple[IPAddress, ...]:
     own = ip(address)
     other = _ipv6_of(network, own)
     return (own,) if other is None else (own, other)
+
+
+def _addresses_of(endpoint: EndpointView, networks: _Networks) -> tuple[IPAddress, ...]:
+    if endpoint.address_ipv6:
+        return ip(endpoint.address), ip(endpoint.address_ipv6)
+    return _both(networks[endpoint.network], endpoint.address)
 
 
 def _data_path_port(assignment: Assignment) -> int:
@@ -545,7 +551,7 @@ def _names(
 def _name_of(
     endpoint: EndpointView, name: str, networks: _Networks, *, canonical: bool = False
 ) -> Name:
-    addresses = _both(networks[endpoint.network], endpoint.address)
+    addresses = _addresses_of(endpoint, networks)
     network = NetworkId(endpoint.network)
     canonical = canonical and len(name) <= NAME_LENGTH_MAX
     return Name(network=network, name=name, addresses=addresses, canonical=canonical)

@@ -63,6 +63,8 @@ class SwarmNetworks:
             "Address": asked.asked_address,
             "Mac": asked.asked_mac.lower().replace("-", ":"),
         }
+        if asked.asked_ipv6 not in ("", asked.asked_address):
+            body["AddressIPv6"] = asked.asked_ipv6
         path = f"/swarmlet/endpoints/{container}"
         given = await self._ask(asked.name, "PUT", path, body=body)
         return given["Address"], given["Mac"]

@@ -138,23 +138,30 @@ class Allocator:
     def endpoint(self, network: NetworkId) -> Endpoint:
         return Endpoint(network=network, address=self.address(network), mac=self._mac())
 
-    def endpoint_as_asked(self, network: Network, asked: Endpoint) -> Endpoint:
+    def endpoint_as_asked(self, network: Network, asked: Endpoint, ipv6: str = "") -> Endpoint:
         """An endpoint with the address and the MAC of *asked*, or with free ones where it has none.
 
+        *ipv6* is what it is to have in place of the address of IPv6 beside its own.
+
         Raises:
-            SpecError: the address is taken, or is none of *network*.
+            SpecError: an address is taken, or is none of *network*.
         """
+        if ipv6:
+            self._check_ipv6(network, ipv6)
         address, subnets = asked.address, [_subnet(one.subnet) for one in network.subnets]
         if address:
             parsed = ipaddress.ip_address(address)
             if not any(parsed in subnet and parsed not in _ends(subnet) for subnet in subnets):
                 known = " or ".join(map(str, subnets))
                 raise SpecError("IPv4Address", f"{address} is not in {known}: give one that is")
+            name = network.spec.name
             if address in self._taken(network):
-                name = network.spec.name
                 raise SpecError(
                     "IPv4Address", f"{address} is taken on network {name}: ask for another"
                 )
+            if not ipv6 and address in self._chosen_ipv6.get(network.id, {}):
+                reason = f"the address of IPv6 that goes with {address} is taken on network {name}"
+                raise SpecError("IPv4Address", f"{reason}: choose one with --ip6")
             self._taken(network).add(address)
         return Endpoint(
             network=network.id,
@@ -162,16 +169,40 @@ class Allocator:
             mac=asked.mac or self._mac(),
         )
 
+    def _check_ipv6(self, network: Network, asked: str) -> None:
+        name, subnet = network.spec.name, network.subnet_ipv6
+        if not subnet:
+            raise SpecError("IPv6Address", f"network {name} has no IPv6: create it with --ipv6")
+        if ipaddress.ip_address(asked) not in _subnet(subnet):
+            raise SpecError("IPv6Address", f"{asked} is not in {subnet}: give one that is")
+        chosen, place = self._chosen_ipv6.get(network.id, {}), _beside(network, asked)
+        broadcasts = (str(_ends(_subnet(one.subnet))[1]) for one in network.subnets)
+        if place in chosen or place in self._taken(network) - {*chosen.values(), *broadcasts}:
+            raise SpecError("IPv6Address", f"{asked} is taken on network {name}: ask for another")
+
+    @cached_property
+    def _chosen_ipv6(self) -> dict[NetworkId, dict[str, str]]:
+        """Of containers that have chosen an address of IPv6: its place, and their address of IPv4.
+
+        Nobody else gets the address at that place, since it would come with theirs.
+        """
+        found: dict[NetworkId, dict[str, str]] = {}
+        for row in self._state.rows(Table.CONTAINER_ENDPOINT).values():
+            if row.address_ipv6 and (network := self._state.networks.get(row.endpoint.network)):
+                place = _beside(network, row.address_ipv6)
+                found.setdefault(network.id, {})[place] = row.endpoint.address
+        return found
+
     def address(self, network: NetworkId) -> str:
         """Raises Exhausted."""
         row = self._state.networks.get(network)
         if row is None:
             raise Exhausted(f"network {network} was removed")
-        taken = self._taken(row)
+        taken, shunned = self._taken(row), self._chosen_ipv6.get(network, {})
         pools = [_subnet(one.ip_range or one.subnet) for one in row.subnets]
         for parsed in _next_fit(pools, self._cursor[network]):
             address = str(parsed)
-            if address not in taken:
+            if address not in taken and address not in shunned:
                 taken.add(address)
                 self._cursor[network] = parsed
                 return address

@@ -12,7 +12,7 @@ from collections.abc import Collection
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.encrypting import WHAT_TO_DO, can_join
 from swarmlet.manager.errors import Denied
-from swarmlet.manager.levels import unknown_of
+from swarmlet.manager.levels import CHOSEN_IPV6, require_of_nodes, unknown_of
 from swarmlet.manager.rows import find_row, is_away
 from swarmlet.model import ContainerEndpoint, Network, NetworkId, Node, NodeId, Table
 from swarmlet.state import ClusterState, Draft
@@ -42,9 +42,13 @@ def put(
     if known is not None and known.node != asked.node and not is_away(state, known.node):
         raise Denied(f"container {asked.container[:12]} is one of another node")
     if known is not None and asked.endpoint.address in ("", known.endpoint.address):
-        given = dataclasses.replace(asked, endpoint=known.endpoint, created_at=known.created_at)
+        given = dataclasses.replace(
+            known, node=asked.node, names=asked.names, updated_at=asked.updated_at
+        )
     else:
-        endpoint = allocator.endpoint_as_asked(network, asked.endpoint)
+        if asked.address_ipv6:
+            require_of_nodes(state, CHOSEN_IPV6, "addresses of --ip6")
+        endpoint = allocator.endpoint_as_asked(network, asked.endpoint, asked.address_ipv6)
         given = dataclasses.replace(asked, endpoint=endpoint)
     draft.put(given)
     return given

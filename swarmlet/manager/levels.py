@@ -45,6 +45,8 @@ CHECKS = 16
 PORTS_OF_IPV6 = 17
 #: The level of networks on the nodes' LAN: an older node would make an overlay with its addresses.
 LANS = 18
+#: Since when a container may choose its address of IPv6: an older node would look for another one.
+CHOSEN_IPV6 = 19
 
 
 def next_step(view: View) -> Step:
@@ -72,6 +74,13 @@ def require(state: ClusterState, level: int, what: str) -> None:
     raise ControlError(f"{what} can be used once every manager knows them: {whom}")
 
 
+def require_of_nodes(state: ClusterState, level: int, what: str) -> None:
+    """Refuse *what*, which came with *level*, while any node is older. Raises ControlError."""
+    if older := sorted(_name(node) for node in state.nodes.values() if node.facts.schema < level):
+        reason = f"once every node knows them: upgrade {', '.join(older)} first"
+        raise ControlError(f"{what} can be used {reason}")
+
+
 def check_service(state: ClusterState, spec: ServiceSpec) -> None:
     """Refuse a service that an older manager could not see to. Raises ControlError."""
     if spec.is_job:
@@ -83,10 +92,7 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
     if has_checks(spec.task):
         require(state, CHECKS, "start checks, ready checks, and checks by HTTPS or gRPC")
     if any(":" in port.ip for port in spec.endpoint.ports):
-        nodes = state.nodes.values()
-        if older := sorted(_name(node) for node in nodes if node.facts.schema < PORTS_OF_IPV6):
-            reason = f"once every node knows them: upgrade {', '.join(older)} first"
-            raise ControlError(f"ports at an IPv6 address can be used {reason}")
+        require_of_nodes(state, PORTS_OF_IPV6, "ports at an IPv6 address")
 
 
 def has_checks(template: TaskTemplate) -> bool:

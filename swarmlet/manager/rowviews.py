@@ -82,6 +82,7 @@ def container_endpoint_view(row: ContainerEndpoint) -> EndpointView:
         mac=row.endpoint.mac,
         ready=True,
         names=row.names,
+        address_ipv6=row.address_ipv6,
     )
 
 

@@ -445,6 +445,7 @@ class ContainerEndpoint:
     node: NodeId = NodeId("")
     endpoint: Endpoint = Endpoint(network=NetworkId(""))
     names: tuple[str, ...] = ()  # on that network; the container's own is the first
+    address_ipv6: str = ""  # if it has asked for one; else it has the one beside its address
 
 
 def endpoint_id(container: str, network: str) -> str:

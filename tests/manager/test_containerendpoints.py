@@ -9,7 +9,7 @@ import pytest
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import containerendpoints, networks
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.errors import Conflicting, Denied
+from swarmlet.manager.errors import Conflicting, ControlError, Denied
 from swarmlet.model import (
     ContainerEndpoint,
     Endpoint,
@@ -20,7 +20,7 @@ from swarmlet.model import (
     endpoint_id,
 )
 from swarmlet.session import EndpointView, ItemKey, Kind
-from swarmlet.state import Draft
+from swarmlet.state import SCHEMA, Draft
 from tests.manager.test_assignments import told
 from tests.manager.world import World
 
@@ -36,7 +36,7 @@ def with_shop(*, attachable: bool = True) -> tuple[World, Network]:
 
 
 def join(
-    world: World, network: Network, container: str, node: str, *, address: str = ""
+    world: World, network: Network, container: str, node: str, *, address: str = "", ipv6: str = ""
 ) -> ContainerEndpoint:
     asked = ContainerEndpoint(
         id=endpoint_id(container, network.id),
@@ -44,6 +44,7 @@ def join(
         node=NodeId(node),
         endpoint=Endpoint(network=network.id, address=address),
         names=("db", container[:12]),
+        address_ipv6=ipv6,
     )
     draft = Draft(world.state)
     given = containerendpoints.put(
@@ -75,6 +76,43 @@ def test_an_address_is_given_once_and_kept() -> None:
         with pytest.raises(SpecError):
             join(world, shop, CACHE, "n2", address=taken)
     assert join(world, shop, CACHE, "n2").endpoint.address != first.address
+
+
+def with_both_families() -> tuple[World, Network]:
+    world, shop = with_shop()
+    row = dataclasses.replace(world.state.networks[shop.id], subnet_ipv6="fd00::/64")
+    world.write(dataclasses.replace(row, subnet="10.5.0.0/24", gateway="10.5.0.1"))
+    for node in world.state.nodes.values():
+        world.write(dataclasses.replace(node, facts=dataclasses.replace(node.facts, schema=SCHEMA)))
+    return world, world.state.networks[shop.id]
+
+
+def test_a_chosen_address_of_ipv6_is_nobody_elses() -> None:
+    world, shop = with_both_families()
+    join(world, shop, DB, "n1", address="10.5.0.10", ipv6="fd00::10")
+    # The decimal 16 is the hexadecimal 10, as users who number both alike come to see.
+    with pytest.raises(SpecError, match="choose one with --ip6"):
+        join(world, shop, CACHE, "n2", address="10.5.0.16")
+    join(world, shop, CACHE, "n2", address="10.5.0.16", ipv6="fd00::12")
+    join(world, shop, "e" * 64, "n2", address="10.5.0.9", ipv6="fd00::a")  # DB does not use it
+    join(world, shop, "f" * 64, "n2", address="10.5.0.17")
+    assert join(world, shop, "a" * 64, "n2").endpoint.address == "10.5.0.19"
+    join(world, shop, "b" * 64, "n3", ipv6="fd00::1:0:0:1")
+    for taken in ("fd00::", "fd00::1", "fd00::10", "fd00::11", "fd00::1:0:0:1"):
+        with pytest.raises(SpecError, match="is taken"):
+            join(world, shop, "0" * 64, "n3", ipv6=taken)
+    for outside in ("fd01::5", "10.5.0.5"):
+        with pytest.raises(SpecError, match="is not in fd00::/64"):
+            join(world, shop, "0" * 64, "n3", ipv6=outside)
+    assert join(world, shop, DB, "n1").address_ipv6 == "fd00::10"
+
+
+def test_an_address_of_ipv6_is_chosen_once_all_nodes_would_find_it() -> None:
+    world, shop = with_both_families()
+    node = world.state.nodes[NodeId("n3")]
+    world.write(dataclasses.replace(node, facts=dataclasses.replace(node.facts, schema=18)))
+    with pytest.raises(ControlError, match="once every node knows them"):
+        join(world, shop, DB, "n1", ipv6="fd00::10")
 
 
 def test_a_node_speaks_for_its_own_containers_on_attachable_networks() -> None:

@@ -31,7 +31,7 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         h1, h2 = s.hosts
         await s.load_busybox(h2)
         subnets = ["--subnet", "10.130.0.0/29", "--subnet", "10.128.0.0/24"]
-        dual = ["--ipv6", "--attachable", *subnets, "shop"]
+        dual = ["--ipv6", "--attachable", *subnets, "--subnet", "fd00:20::/64", "shop"]
         # By our own command: Docker's client sends several subnets in a random order.
         await h1.run("swarmlet", "network", "create", "-d", "overlay", *dual)
         await h1.run("swarmlet", "network", "create", "-d", "overlay", "closed")
@@ -42,7 +42,8 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         await h1.run("swarmlet", "run", "-d", "--name", "one", "busybox", "sleep", "1000")
         refused = await h1.run("docker", "network", "connect", "closed", "one", check=False)
         assert "not manually attachable" in refused.stderr
-        await h1.run("docker", "network", "connect", "--ip", "10.128.0.77", "shop", "one")
+        chosen = "--ip", "10.128.0.77", "--ip6", "fd00:20::77"
+        await h1.run("docker", "network", "connect", *chosen, "shop", "one")
         assert await address_of(h1, "one", "shop") == "10.128.0.77"
         assert ip_address(await address_of(h2, "db", "shop")) in ip_network("10.130.0.0/29")
         shown = json.loads((await h1.run("docker", "network", "inspect", "shop")).stdout)[0]
@@ -52,6 +53,8 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         assert await fetch(h1, "one", "db") == await fetch(h1, "one", "store") == "db"
         assert await fetch(h2, "db", "web") == await fetch(h2, "db", "web-1") == "web-1"
         await h2.run("docker", "exec", "db", "ping", "-c", "1", "one")
+        said = await h2.run("docker", "exec", "db", "ping", "-6", "-c", "1", "one")
+        assert "bytes from fd00:20::77:" in said.stdout
         service = json.loads((await h1.run("docker", "service", "inspect", "web")).stdout)[0]
         virtual = [v["Addr"].partition("/")[0] for v in service["Endpoint"]["VirtualIPs"]]
         assert [":" in address for address in virtual] == [True, False]

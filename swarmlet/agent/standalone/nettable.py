@@ -396,12 +396,8 @@ class NetworkTable:
         if asked.network in BUILT_IN:
             raise Conflict(f"container cannot be connected to {asked.network} and another network")
         if (known := swarm.get(asked.network)) is not None:
-            has_ipv4 = known.swarm is None or ":" not in known.swarm.subnet
-            if asked.asked_ipv6 and has_ipv4:
-                raise Invalid(
-                    "--ip decides about the address of IPv6, too, on networks of the swarm"
-                )
-            asked = replace(asked, asked_address=asked.asked_address or asked.asked_ipv6)
+            if known.swarm is not None and ":" in known.swarm.subnet:  # it has IPv6 alone
+                asked = replace(asked, asked_address=asked.asked_address or asked.asked_ipv6)
             return replace(asked, network=known.network, name=known.name, swarm=known.swarm)
         network = self.find(asked.network)
         if asked.asked_mac and network.driver == IPVLAN:

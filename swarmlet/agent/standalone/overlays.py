@@ -87,25 +87,23 @@ class Overlays:
         id_, names = endpoint_id(record.id, asked.network), _dns_names(record, asked)
         known = self._told.get(id_)
         if known is not None and known.names == names:
-            return _with_address(asked, known.address, known.mac)
+            return _with_address(asked, known)
         try:
-            address, mac = await self._swarm.join_network(record.id, asked, names)
+            _, mac = await self._swarm.join_network(record.id, asked, names)
         except NoSuch:
             # It was removed while the container was stopped; another one may have its name.
             new = await self._swarm.find_network(asked.name)
             asked = replace(asked, network=new.network, swarm=new.swarm)
             id_ = endpoint_id(record.id, asked.network)
-            address, mac = await self._swarm.join_network(record.id, asked, names)
+            _, mac = await self._swarm.join_network(record.id, asked, names)
         self._left.discard(id_)
-        with trio.move_on_after(TOLD_PATIENCE) as patience:
-            await self._host.wait_endpoint(id_, mac)
-        if patience.cancelled_caught:
-            raise Refused(
-                f"this node was not told of network {asked.name} within {TOLD_PATIENCE:g} s: see "
-                "`swarmlet node ls` on a manager, and try again",
-                503,
-            )
-        return _with_address(asked, address, mac)
+        with trio.move_on_after(TOLD_PATIENCE):
+            return _with_address(asked, await self._host.wait_endpoint(id_, mac))
+        raise Refused(
+            f"this node was not told of network {asked.name} within {TOLD_PATIENCE:g} s: see "
+            "`swarmlet node ls` on a manager, and try again",
+            503,
+        )
 
     async def rename(self, record: ContainerRecord) -> None:
         """Have the container found by its new name. Where that fails, it is at its next start."""
@@ -205,12 +203,15 @@ class Overlays:
         }
 
 
-def _with_address(asked: Attachment, address: str, mac: str) -> Attachment:
-    has = replace(asked, address=address, mac=mac)
+def _with_address(asked: Attachment, told: EndpointView) -> Attachment:
+    """Raises Refused."""
+    has = replace(asked, address=told.address, mac=told.mac)
+    if asked.asked_ipv6 not in ("", asked.asked_address) and not told.address_ipv6:
+        raise Refused("the leader's release gives no addresses of --ip6: upgrade it first", 409)
     if asked.swarm is None or not asked.swarm.subnet_ipv6:
         return has
-    beside = ipv6_beside(address, asked.swarm.subnet, asked.swarm.subnet_ipv6)
-    return replace(has, address_ipv6=str(beside))
+    beside = ipv6_beside(told.address, asked.swarm.subnet, asked.swarm.subnet_ipv6)
+    return replace(has, address_ipv6=told.address_ipv6 or str(beside))
 
 
 def _dns_names(record: ContainerRecord, attachment: Attachment) -> tuple[str, ...]:

@@ -48,6 +48,7 @@ async def put_endpoint(call: Call) -> None:
             node=_node_of(call),
             endpoint=Endpoint(network=network, address=_address(address), mac=mac),
             names=names,
+            address_ipv6=_address(fields.text("AddressIPv6")),
             created_at=now,
             updated_at=now,
         )
@@ -56,7 +57,8 @@ async def put_endpoint(call: Call) -> None:
 
 def _address(text: str) -> str:
     try:
-        return str(ipaddress.ip_address(text)) if text else ""
+        # Without a zone, such as %eth0: with one it would not count as the address that it is.
+        return str(ipaddress.ip_address(text.partition("%")[0])) if text else ""
     except ValueError:
         raise ApiError(400, f"{text[:40]!r} is not an address") from None
 
