@@ -316,7 +316,8 @@ class _Builder:
         yield PortSettings(
             namespace=namespace, name=device, learning=False, flood=True, locked=False
         )
-        if any(subnet.version == 6 for subnet in network.subnets):
+        has_ipv6 = any(subnet.version == 6 for subnet in network.subnets)
+        if has_ipv6:
             # Only so it answers for neighbours of IPv6. It needs no address of its own.
             yield _sysctl_of(namespace, device, "ipv6", "addr_gen_mode", "1")
             yield _sysctl_of(namespace, device, "ipv6", "disable_ipv6", "0")
@@ -334,6 +335,9 @@ class _Builder:
             yield Neighbour(namespace, device, address, mac)
         for mac, vtep in remote.items():
             yield FdbEntry(namespace, device, mac, vtep)
+            if network.multicast and has_ipv6:
+                # A search by multicast comes from this address, and is answered there.
+                yield Neighbour(namespace, device, naming.link_local_of(mac), mac)
         if network.multicast:
             for vtep in set(remote.values()):
                 yield FdbEntry(namespace, device, EVERYBODY, vtep)

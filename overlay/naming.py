@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network, ip_address
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
 from overlay.topology import IPAddress, IPNetwork, NetworkId, SandboxId
 
@@ -137,3 +137,11 @@ def derived_mac(*words: str) -> str:
 def short_digest(text: str) -> str:
     """Return ten hexadecimal digits that stand for *text* where a name has no room for it."""
     return hashlib.sha256(text.encode()).hexdigest()[:10]
+
+
+def link_local_of(mac: str) -> IPv6Address:
+    """Return the address that the kernel gives an interface with *mac* (RFC 4291, appendix A)."""
+    first, *rest = bytes.fromhex(mac.replace(":", ""))
+    return IPv6Address(
+        b"\xfe\x80" + bytes(6) + bytes([first ^ 2, *rest[:2], 0xFF, 0xFE, *rest[2:]])
+    )

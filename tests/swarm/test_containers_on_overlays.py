@@ -31,7 +31,8 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         h1, h2 = s.hosts
         await s.load_busybox(h2)
         subnets = ["--subnet", "10.130.0.0/29", "--subnet", "10.128.0.0/24"]
-        dual = ["--ipv6", "--attachable", *subnets, "--subnet", "fd00:20::/64", "shop"]
+        dual = ["--ipv6", "--attachable", *subnets, "--subnet", "fd00:20::/64"]
+        dual += ["--opt", "multicast=true", "shop"]
         # By our own command: Docker's client sends several subnets in a random order.
         await h1.run("swarmlet", "network", "create", "-d", "overlay", *dual)
         await h1.run("swarmlet", "network", "create", "-d", "overlay", "closed")
@@ -55,6 +56,13 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         await h2.run("docker", "exec", "db", "ping", "-c", "1", "one")
         said = await h2.run("docker", "exec", "db", "ping", "-6", "-c", "1", "one")
         assert "bytes from fd00:20::77:" in said.stdout
+        # What is asked of all by IPv6 is answered at the link-local address.
+        of_db = (await h2.run("docker", "exec", "db", "ip", "-6", "address", "show", "eth0")).stdout
+        (near,) = (word.partition("/")[0] for word in of_db.split() if word.startswith("fe80:"))
+        search = "docker", "exec", "one", "ping", "-c", "9", "-i", "0.1", "-W", "1", "ff02::1%eth1"
+        await eventually(
+            lambda: h1.run(*search, check=False), until=lambda said: near in said.stdout
+        )
         service = json.loads((await h1.run("docker", "service", "inspect", "web")).stdout)[0]
         virtual = [v["Addr"].partition("/")[0] for v in service["Endpoint"]["VirtualIPs"]]
         assert [":" in address for address in virtual] == [True, False]
