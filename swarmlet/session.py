@@ -357,6 +357,7 @@ class NodeView:
     tunnel_keys: tuple[str, ...] = ()  # as in NodeFacts, like what follows
     detour_address: str = ""
     detour_key: str = ""
+    data_address: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -60,9 +60,18 @@ def choose_address(own: NodeId, nodes: Iterable[NodeView]) -> str:
 
 def place_of(node: NodeView, own: IPAddress) -> str:
     """Return where the networks' packets for *node* go from the host that others know by *own*."""
-    if isinstance(own, IPv4Address) and own in DETOURS:
+    if is_detour(own):
         return node.detour_address or node.address
-    return node.address
+    return vtep_of(node)
+
+
+def vtep_of(node: NodeView) -> str:
+    """Return the address that *node* itself has the networks' packets at."""
+    return node.data_address or node.address
+
+
+def is_detour(address: IPAddress) -> bool:
+    return isinstance(address, IPv4Address) and address in DETOURS
 
 
 def detour_peers(

@@ -118,7 +118,7 @@ class NetCheck:
 
     async def _check_host(self, vtep: str, node: NodeView) -> None:
         """The node itself, by the port that its swarm has."""
-        if node.address == self._own:
+        if vtep == self._own:
             return
         failure = await _connect(node.address, node.port)
         if failure:

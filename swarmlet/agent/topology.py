@@ -44,7 +44,7 @@ from overlay.topology import (
     VirtualIp,
 )
 from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.detours import needs_detour, place_of
+from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.gateways import ipv6_beyond, mac_of, way_out_6
 from swarmlet.agent.hostnames import host_names
 from swarmlet.agent.netadmin import manages_network
@@ -58,6 +58,7 @@ from swarmlet.model import (
     detour_port,
     tunnel_port,
 )
+from swarmlet.model.attachments import endpoint_settings
 from swarmlet.model.subnets import ipv6_beside
 from swarmlet.quickclass import dataclass
 from swarmlet.session import (
@@ -138,6 +139,8 @@ def build(
     drafts.turn()
     nodes = {node.id: node for node in assignment.all(Kind.NODE, NodeView)}
     here = ip(address)
+    if own in nodes and nodes[own].data_address and not is_detour(here):
+        here = ip(nodes[own].data_address)  # as the others were told
     vteps = {id_: ip(place_of(node, here)) for id_, node in nodes.items() if node.address}
     vteps[own] = here
     # Hosts that reach each other by IPv4 and by IPv6 have no network in common.
@@ -341,6 +344,7 @@ def _sandbox(
         (e for e in task.endpoints if e.network in networks),
         key=lambda endpoint: networks[endpoint.network].ingress,
     )
+    options = {network.target: network.options for network in task.template.networks}
     attachments = tuple(
         Attachment(
             network=NetworkId(endpoint.network),
@@ -348,6 +352,7 @@ def _sandbox(
             mac=endpoint.mac,
             interface=f"eth{position}",
             address_ipv6=_ipv6_of(networks[endpoint.network], ip(endpoint.address)),
+            settings=endpoint_settings(options.get(endpoint.network, {})),
         )
         for position, endpoint in enumerate(attached)
     )

@@ -20,7 +20,7 @@ from ipaddress import ip_address
 from overlay.naming import tunnel_address
 from overlay.topology import IPAddress
 from overlay.tunnel import Device, Peer
-from swarmlet.agent.detours import place_of
+from swarmlet.agent.detours import place_of, vtep_of
 from swarmlet.model import NodeId, tunnel_port
 from swarmlet.quickclass import dataclass
 from swarmlet.session import NodeView
@@ -92,7 +92,7 @@ def peers(nodes: Iterable[NodeView], own: NodeId, address: IPAddress) -> tuple[P
         where = place_of(node, address)
         for text in node.tunnel_keys:
             number, key = _parts(text)
-            inner = str(tunnel_address(ip_address(node.address), number))
+            inner = str(tunnel_address(ip_address(vtep_of(node)), number))
             port = tunnel_port(node.port, number)
             peer = Peer(key=key, endpoint=where, port=port, address=inner)
             found.setdefault(key, peer)
@@ -104,7 +104,7 @@ def tunnels(
 ) -> Mapping[IPAddress, IPAddress]:
     """To which address in the tunnel each host is sent to."""
     return {
-        vteps[node.id]: tunnel_address(ip_address(node.address), _parts(node.tunnel_keys[0])[0])
+        vteps[node.id]: tunnel_address(ip_address(vtep_of(node)), _parts(node.tunnel_keys[0])[0])
         for node in nodes
         if node.id in vteps and node.address and node.tunnel_keys
     }

@@ -112,9 +112,11 @@ class InitRequest:
 
     advertise: str = ""
     listen: str = ""
+    data_path: str = ""
     data_path_port: int = 0
     availability: Availability = Availability.ACTIVE
     spec: ClusterSpec = DEFAULT_SPEC
+    recovers: bool = False  # a manager of a swarm goes on alone with it
 
     @property
     def pools(self) -> tuple[str, ...]:
@@ -131,6 +133,7 @@ class JoinRequest:
     token: str
     advertise: str = ""
     listen: str = ""
+    data_path: str = ""
     availability: Availability = Availability.ACTIVE
 
 

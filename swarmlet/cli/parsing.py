@@ -285,8 +285,12 @@ def parse_network(text: str) -> dict[str, Any]:
             network["Target"] = value
         elif key == "alias":
             network.setdefault("Aliases", []).append(value)
+        elif key == "driver-opt":
+            option, _, setting = value.partition("=")
+            network.setdefault("DriverOpts", {})[option] = setting
         else:
-            raise ValueError(f"{key!r} is not known in {text!r}; known are name and alias")
+            known = "name, alias and driver-opt"
+            raise ValueError(f"{key!r} is not known in {text!r}; known are {known}")
     if not network.get("Target"):
         raise ValueError(f"{text!r} names no network; write name=shop,alias=front")
     return network

@@ -54,7 +54,12 @@ _availability = option(
     default="active",
     help="Whether this node runs tasks.",
 )
-_no_data_path = refused_option("--data-path-addr", reason="one address carries all traffic here")
+_data_path = option(
+    "--data-path-addr",
+    default="",
+    metavar="ADDRESS|INTERFACE",
+    help="Address or interface for traffic between containers (default: the advertised one).",
+)
 _autolock = option(
     "--autolock",
     bare="true",
@@ -122,7 +127,7 @@ def _no_raft_settings(function: F) -> F:
 @_task_history
 @_daemon_grace
 @_image_copies
-@_no_data_path
+@_data_path
 @_autolock
 @refused_flag("--force-new-cluster", reason="a survivor goes on alone with `swarmlet recover`")
 @refused_option("--external-ca", reason="the cluster has a CA of its own")
@@ -138,6 +143,7 @@ def init(app: App, **options: Any) -> None:
     body = {
         "AdvertiseAddr": options["advertise_addr"],
         "ListenAddr": options["listen_addr"],
+        "DataPathAddr": options["data_path_addr"],
         "DataPathPort": options["data_path_port"],
         "Availability": options["availability"],
         "DefaultAddrPool": list(options["pools"]),
@@ -188,7 +194,7 @@ def join_command(app: App, role: str, token: str = "") -> str:
 @ADVERTISE
 @LISTEN
 @_availability
-@_no_data_path
+@_data_path
 @argument("addresses", metavar="MANAGER[:PORT]...", nargs=-1)
 @pass_app
 def join(app: App, addresses: tuple[str, ...], **options: Any) -> None:
@@ -210,6 +216,7 @@ def join(app: App, addresses: tuple[str, ...], **options: Any) -> None:
         "JoinToken": options["token"],
         "AdvertiseAddr": options["advertise_addr"],
         "ListenAddr": options["listen_addr"],
+        "DataPathAddr": options["data_path_addr"],
         "Availability": options["availability"],
     }
     with Meter("Joining") as meter:

@@ -127,6 +127,7 @@ class Membership:
     follows_address: bool = False
     interface: str = ""
     settings: list[str] = field(default_factory=list)  # Settings.where when the above was found
+    data_address: str = ""  # as in NodeFacts
 
     @staticmethod
     def path(state_dir: Path) -> Path:
@@ -148,6 +149,8 @@ class Membership:
 
     def store(self, state_dir: Path) -> None:
         document = {"swarmlet-node": FORMAT, **asdict(self)}
+        if not self.data_address:
+            del document["data_address"]  # an earlier release would not start with it
         write_atomically(self.path(state_dir), json.dumps(document, indent=1).encode())
 
     @classmethod
@@ -286,6 +289,19 @@ def reach_of(listen: str, advertise: str, toward: str | None) -> Reach:
     return Reach(
         listen=listen, advertise=address, follows_address=bool(interface), interface=interface
     )
+
+
+def data_address_of(text: str, reach: Reach) -> str:
+    """Return the address for the packets of networks that *text* names; "" for that of *reach*.
+
+    Raises ValueError: this host cannot have them there.
+    """
+    if text in ("", reach.advertise, reach.interface):
+        return ""
+    address = text if _is_public(text) else _given(text)[0]
+    if (":" in address) != (":" in reach.advertise):
+        raise ValueError(f"{address} and {reach.advertise} must both be of IPv4, or both of IPv6")
+    return "" if address == reach.advertise else address
 
 
 def _is_public(text: str) -> bool:

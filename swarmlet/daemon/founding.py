@@ -15,7 +15,7 @@ import trio
 from raft.replica import Replica
 from swarmlet.api.backend import InitRequest
 from swarmlet.daemon.config import RAFT_FOLDER, Membership, Settings
-from swarmlet.daemon.joining import adopt_identity, find_reach
+from swarmlet.daemon.joining import adopt_identity, find_data_address, find_reach
 from swarmlet.daemon.logkeys import keys_for_raft
 from swarmlet.daemon.manager import cluster_bytes
 from swarmlet.identity import (
@@ -54,6 +54,7 @@ async def found_cluster(
     check_cluster(request.spec)
     spec = settle_gossip(request.spec, ClusterSpec(), read_settings)
     reach = await find_reach(settings, request.listen, request.advertise, None)
+    data_address = await find_data_address(request.data_path, reach)
     now = time.time()
     cluster = new_cluster_id()
     authority = CertificateAuthority.create(cluster, now=now)
@@ -80,7 +81,13 @@ async def found_cluster(
         public_key=key.public_key,
         data_path_port=request.data_path_port or settings.data_path_port,
     )
-    membership = Membership(cluster=cluster, node=node, settings=settings.where, **asdict(reach))
+    membership = Membership(
+        cluster=cluster,
+        node=node,
+        settings=settings.where,
+        data_address=data_address,
+        **asdict(reach),
+    )
     return membership, credentials, founding
 
 

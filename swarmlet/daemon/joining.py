@@ -20,7 +20,15 @@ from swarmlet import VERSION
 from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.journal import Journal
 from swarmlet.api.backend import JoinRequest
-from swarmlet.daemon.config import JOURNAL, RAFT_FOLDER, Membership, Reach, Settings, parse_address
+from swarmlet.daemon.config import (
+    JOURNAL,
+    RAFT_FOLDER,
+    Membership,
+    Reach,
+    Settings,
+    data_address_of,
+    parse_address,
+)
 from swarmlet.identity import (
     Credentials,
     Issued,
@@ -65,6 +73,7 @@ async def join_cluster(
     if not managers:
         raise BadRequest("name the address of a manager to join: HOST:PORT")
     reach = await find_reach(settings, request.listen, request.advertise, managers[0][0])
+    data_address = await find_data_address(request.data_path, reach)
     vault.begin()
     key = await trio.to_thread.run_sync(vault.pending_key)
     facts = JoinFacts(
@@ -85,6 +94,7 @@ async def join_cluster(
         node=credentials.node,
         managers=list(dict.fromkeys([*issued.managers, *asked])),
         settings=settings.where,
+        data_address=data_address,
         **asdict(reach),
     )
     await trio.to_thread.run_sync(membership.store, settings.state_dir)
@@ -177,6 +187,13 @@ async def find_reach(settings: Settings, listen: str, advertise: str, toward: st
         return await trio.to_thread.run_sync(settings.reach, listen, advertise, toward)
     except (ValueError, OSError) as exc:
         raise BadRequest(str(exc)) from exc
+
+
+async def find_data_address(text: str, reach: Reach) -> str:
+    try:
+        return await trio.to_thread.run_sync(data_address_of, text, reach)
+    except ValueError as exc:
+        raise BadRequest(f"--data-path-addr: {exc}") from exc
 
 
 async def adopt_identity(vault: Vault, chain: tuple[bytes, ...], trust: TrustBundle) -> Credentials:

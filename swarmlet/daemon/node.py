@@ -433,6 +433,7 @@ class Node:
             tunnel_keys=self.agent.network.tunnel_keys or (own.tunnel_keys if own else ()),
             detour_address=detour_address,
             detour_key=detour_key,
+            data_address=self._membership.data_address,
         )
 
     # What the assignment says.

@@ -15,6 +15,7 @@ from swarmlet.manager.errors import ControlError
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
 from swarmlet.model import Network, Node, Role, ServiceSpec, TaskTemplate
+from swarmlet.model.attachments import SYSCTLS_OPTION
 from swarmlet.state import SCHEMA, SINCE, ClusterState, Draft
 
 #: The level that brought jobs: an older manager cannot read such a service.
@@ -47,6 +48,8 @@ PORTS_OF_IPV6 = 17
 LANS = 18
 #: Since when a container may choose its address of IPv6: an older node would look for another one.
 CHOSEN_IPV6 = 19
+#: Since when a service may set sysctls of an interface: an older node would run it without.
+INTERFACE_SYSCTLS = 19
 
 
 def next_step(view: View) -> Step:
@@ -91,6 +94,8 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         require(state, COMPANIONS, "tasks of several containers")
     if has_checks(spec.task):
         require(state, CHECKS, "start checks, ready checks, and checks by HTTPS or gRPC")
+    if any(SYSCTLS_OPTION in network.options for network in spec.task.networks):
+        require_of_nodes(state, INTERFACE_SYSCTLS, "sysctls of a task's interface")
     if any(":" in port.ip for port in spec.endpoint.ports):
         require_of_nodes(state, PORTS_OF_IPV6, "ports at an IPv6 address")
 

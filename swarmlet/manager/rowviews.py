@@ -39,6 +39,7 @@ def node_view(node: Node) -> NodeView:
         tunnel_keys=node.facts.tunnel_keys,
         detour_address=node.facts.detour_address,
         detour_key=node.facts.detour_key,
+        data_address=node.facts.data_address,
     )
 
 

@@ -26,6 +26,8 @@ def usable_facts(facts: NodeFacts) -> NodeFacts:
         ipaddress.ip_address(facts.address)
     except ValueError:
         facts = dataclasses.replace(facts, address="")
+    if facts.address == facts.detour_address or not _is_beside(facts.data_address, facts.address):
+        facts = dataclasses.replace(facts, data_address="")
     keys = facts.tunnel_keys
     if len({key[:1] for key in keys}) < len(keys) or not all(map(TUNNEL_KEY.fullmatch, keys)):
         facts = dataclasses.replace(facts, tunnel_keys=())
@@ -34,6 +36,14 @@ def usable_facts(facts: NodeFacts) -> NodeFacts:
     if facts.underlay_mtu < MTU_MIN + VXLAN_BYTES:
         facts = dataclasses.replace(facts, underlay_mtu=0)
     return facts
+
+
+def _is_beside(other: str, address: str) -> bool:
+    """Whether *other* is an address of the same family."""
+    try:
+        return ipaddress.ip_address(other).version == ipaddress.ip_address(address).version
+    except ValueError:
+        return False
 
 
 def _is_detour(address: str, key: str) -> bool:

@@ -150,6 +150,7 @@ class NodeFacts:
     #: the public half of a WireGuard key. Empty while no node needs one.
     detour_address: str = ""
     detour_key: str = ""
+    data_address: str = ""  # where the packets of networks reach it, if that is not *address*
 
 
 def tunnel_port(port: int, number: int) -> int:

@@ -239,6 +239,9 @@ class NetworkAttachment:
 
     target: str
     aliases: tuple[str, ...] = ()
+    options: Mapping[str, str] = field(
+        default_factory=dict
+    )  # attachments.py; others have no effect
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -233,7 +233,8 @@ class _Writer:
                 )
                 said |= {} if shown.get("EnableIPv4", True) else {"enable_ipv4": False}
             aliases = [alias for alias in network.get("Aliases") or () if alias != service]
-            found[self._name("networks", target, said)] = given({"aliases": aliases}) or None
+            own = given({"aliases": aliases, "driver_opts": network.get("DriverOpts")})
+            found[self._name("networks", target, said)] = own or None
         if found == {DEFAULT: None} and self.sections["networks"].get(DEFAULT) is None:
             self.sections["networks"].pop(DEFAULT, None)
             return {}

@@ -263,6 +263,8 @@ def _networks(stack: str, name: str, spot: Spot, networks: Spot) -> list[dict[st
         entry: dict[str, Any] = {"Target": target}
         if target not in ("host", "none", "bridge"):
             entry["Aliases"] = list(dict.fromkeys(aliases))
+        if options := own.at("driver_opts").pairs():
+            entry["DriverOpts"] = options
         found.append(entry)
     return sorted(found, key=lambda entry: str(entry["Target"]))
 

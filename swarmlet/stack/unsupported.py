@@ -40,7 +40,6 @@ REFUSED = {
 }
 #: Keys of a service's attachment to a network.
 REFUSED_ATTACHED = {
-    "driver_opts": "an attachment has no options; leave it out",
     "interface_name": "interfaces have the swarm's names; leave it out",
     "ipv4_address": "the swarm gives out the addresses; use the name of the service",
     "ipv6_address": "the swarm gives out the addresses; use the name of the service",

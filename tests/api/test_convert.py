@@ -481,13 +481,8 @@ def test_docker_init_and_join_mean_the_daemons_own_address() -> None:
     assert read_init({"AutoLockManagers": True}).spec.autolock
     spec = {"EncryptionConfig": {"AutoLockManagers": True}}
     assert read_init({"AutoLockManagers": False, "Spec": spec}).spec.autolock
-    for body, path in (
-        ({"ForceNewCluster": True}, "ForceNewCluster"),
-        ({"DataPathPort": 70000}, "DataPathPort"),
-    ):
-        with pytest.raises(SpecError) as caught:
-            read_init(body)
-        assert caught.value.path.startswith(path)
+    with pytest.raises(SpecError, match="DataPathPort"):
+        read_init({"DataPathPort": 70000})
     with pytest.raises(SpecError, match="JoinToken: is missing"):
         read_join({"RemoteAddrs": ["10.0.0.1"]})
 

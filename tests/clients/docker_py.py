@@ -290,9 +290,13 @@ def files() -> None:
     assert {"Path": "/tmp/a", "Kind": 1} in box.diff()
     assert status_of(lambda: box.get_archive("/nosuch")) == 404
     assert len(b"".join(box.export())) > 1000
-    image = box.commit(
-        "made", "1", conf={"Cmd": ["echo", "made"], "Env": ["X=y"]}, changes="USER 1"
-    )
+    check = {"Test": ["CMD", "true"], "Interval": 5 * 10**9}
+    conf = {"Cmd": ["echo", "made"], "Env": ["X=y"], "Healthcheck": check}
+    image = box.commit("made", "1", conf=conf, changes="USER 1")
+    assert image.attrs["Config"]["Healthcheck"] == check
+    # As programs do that make a container again from an image's configuration.
+    again = {"Image": "made:1", "Shell": ["/bin/sh", "-c"], "OnBuild": ["RUN true"]}
+    client.api.remove_container(client.api.create_container_from_config(again)["Id"])
     assert image.attrs["Config"]["Cmd"] == ["echo", "made"]
     assert "X=y" in image.attrs["Config"]["Env"]
     assert client.containers.run("made:1", remove=True) == b"made\n"

@@ -24,6 +24,7 @@ from swarmlet.agent.standalone.records import (
     ContainerRecord,
     LocalNetwork,
 )
+from swarmlet.model.attachments import NAME_OPTION
 from tests.lab import eventually
 from tests.overlay.lab import socket_in
 from tests.standalone.box import Box, box
@@ -49,7 +50,7 @@ def test_a_network_that_was_made_anew_is_the_one_of_its_name() -> None:
 
 def test_interfaces_are_called_as_their_networks_say() -> None:
     lan = replace(YARD, id="b" * 64, name="lan", options={nets.PREFIX_OPTION: "lan"})
-    named = Attachment(network=DEFAULT_NETWORK, options={nets.NAME_OPTION: "eth0"})
+    named = Attachment(network=DEFAULT_NETWORK, options={NAME_OPTION: "eth0"})
     asked = record(named, Attachment(network=YARD.id), Attachment(network=lan.id))
     found = nets.attach(asked, {YARD.id: YARD, lan.id: lan}, ()).config.attachments
     assert [a.interface for a in found] == ["eth0", "eth1", "lan0"]

@@ -48,8 +48,8 @@ from swarmlet.agent.standalone.records import (
     PublishedPort,
 )
 from swarmlet.agent.topology import LocalSandbox, LocalTopology
+from swarmlet.model.attachments import NAME_OPTION, endpoint_settings
 from swarmlet.model.subnets import free_subnet
-from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 
 #: A range of addresses, and the length of the subnets that new networks get of it.
@@ -75,12 +75,8 @@ PREFIX_OPTION = "com.docker.network.container_iface_prefix"
 TOGETHER_OPTION = "com.docker.network.bridge.enable_icc"
 MASQUERADE_OPTION = "com.docker.network.bridge.enable_ip_masquerade"
 BINDING_OPTION = "com.docker.network.bridge.host_binding_ipv4"
-SYSCTLS_OPTION = "com.docker.network.endpoint.sysctls"
-NAME_OPTION = "com.docker.network.endpoint.ifname"
 #: As Go's strconv.ParseBool has it.
 NO = ("0", "f", "F", "FALSE", "false", "False")
-#: Docker's client writes the option in small letters, whatever one types.
-_SYSCTL = re.compile(r"net\.(ipv4|ipv6|mpls)\.(conf|neigh)\.(?:IFNAME|ifname)\.([a-z0-9_]{1,60})")
 
 
 class Taken(ValueError):
@@ -362,18 +358,6 @@ def free_address(network: LocalNetwork, pool: Pool, used: Collection[str], asked
         if address not in used and address not in others:
             return address
     raise Taken(f"network {network.name} has no free address left in {chosen}")
-
-
-def endpoint_settings(options: Mapping[str, str]) -> tuple[tuple[str, str, str], ...]:
-    """What Docker's option for one endpoint sets of its interface. Raises ValueError."""
-    found = []
-    for text in filter(None, options.get(SYSCTLS_OPTION, "").split(",")):
-        name, _, value = text.partition("=")
-        match = _SYSCTL.fullmatch(name.strip())
-        if match is None or not is_number(value.strip().removeprefix("-")):
-            raise ValueError(f"{text[:60]!r} is not such as net.ipv4.conf.IFNAME.log_martians=1")
-        found.append((f"{match[1]}/{match[2]}", match[3], value.strip()))
-    return tuple(found)
 
 
 def check_address(network: LocalNetwork, address: str) -> None:

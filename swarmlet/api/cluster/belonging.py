@@ -5,6 +5,9 @@ Loaded before the swarm's other calls, which a host that joins as a worker may n
 
 from __future__ import annotations
 
+from contextlib import suppress
+from ipaddress import ip_address
+
 from swarmlet.api.backend import LocalState, LocalStatus
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, json_response
@@ -15,7 +18,12 @@ from swarmlet.fields.reader import Fields
 
 async def init_swarm(call: Call) -> Answer:
     request = read_init(await call.request.body.json())
-    _refuse_second(call.node.status, "init")
+    here = call.node.status
+    if request.recovers and here.in_swarm:
+        _refuse_moving(here, request.advertise)
+        await call.node.recovery.recover(force=False)
+        return json_response(here.node_id)
+    _refuse_second(here, "init")
     return json_response(await call.node.init(request))
 
 
@@ -38,6 +46,19 @@ async def unlock_swarm(call: Call) -> Answer:
     key = fields.text("UnlockKey")
     await call.node.unlock(key)
     return Response(200)
+
+
+def _refuse_moving(here: LocalStatus, advertise: str) -> None:
+    """Docker's manual has the node's address in this command, with a port or as an interface."""
+    for host in (advertise, advertise.rpartition(":")[0].strip("[]")):
+        with suppress(ValueError):
+            if ip_address(host) != ip_address(here.address):
+                raise ApiError(
+                    400,
+                    f"This node is reached at {here.address}, and a recovery keeps that. Leave "
+                    "--advertise-addr out; the daemon's setting `advertise` moves a node.",
+                )
+            return
 
 
 def _refuse_second(here: LocalStatus, verb: str) -> None:

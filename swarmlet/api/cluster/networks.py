@@ -141,7 +141,9 @@ def _peers_on(network: Network, view: View) -> list[dict[str, str]]:
     }
     nodes |= {row.node for row in on_network(view.state, network.id)}
     rows = [view.state.nodes[node] for node in sorted(nodes) if node in view.state.nodes]
-    return [{"Name": node.id[:12], "IP": node.facts.address} for node in rows]
+    return [
+        {"Name": node.id[:12], "IP": node.facts.data_address or node.facts.address} for node in rows
+    ]
 
 
 def _used_networks(view: View) -> frozenset[NetworkId]:

@@ -8,16 +8,21 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.api.convert.create import read_command, read_env, read_exposed, read_volumes
+from swarmlet.api.convert.create import (
+    read_command,
+    read_env,
+    read_exposed,
+    read_known_healthcheck,
+    read_volumes,
+)
 from swarmlet.fields.reader import Fields
-from swarmlet.images.config import ImageConfig
+from swarmlet.images.config import Healthcheck, ImageConfig
 
 
 def with_given(image: ImageConfig, body: Any) -> ImageConfig:
     """Return *image* with what *body* says. Raises SpecError."""
     fields = Fields(body)
     entrypoint, cmd = read_command(fields, "Entrypoint"), read_command(fields, "Cmd")
-    fields.refuse("Healthcheck", "give it as a change: HEALTHCHECK CMD ...")
     env = read_env(fields)
     names = {entry.partition("=")[0] for entry in env}
     kept = tuple(entry for entry in image.env if entry.partition("=")[0] not in names)
@@ -33,4 +38,18 @@ def with_given(image: ImageConfig, body: Any) -> ImageConfig:
         exposed_ports=tuple(dict.fromkeys((*image.exposed_ports, *read_exposed(fields)))),
         volumes=tuple(dict.fromkeys((*image.volumes, *read_volumes(fields)))),
         stop_signal=fields.text("StopSignal") or image.stop_signal,
+        healthcheck=_healthcheck(fields, image.healthcheck),
+    )
+
+
+def _healthcheck(fields: Fields, known: Healthcheck | None) -> Healthcheck | None:
+    given = read_known_healthcheck(fields.child("Healthcheck"))
+    if given is None:
+        return known
+    known = known or Healthcheck(())
+    times = ("interval", "timeout", "start_period", "start_interval")
+    return Healthcheck(
+        test=given.test or known.test,
+        retries=given.retries or known.retries,
+        **{name: round(getattr(given, name) * 1e9) or getattr(known, name) for name in times},
     )

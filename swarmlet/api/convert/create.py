@@ -15,8 +15,6 @@ from typing import Any
 
 from swarmlet.agent.checking import check_command
 from swarmlet.agent.standalone.networks import (
-    SYSCTLS_OPTION,
-    endpoint_settings,
     expand_exposed,
     has_own_network,
 )
@@ -39,6 +37,7 @@ from swarmlet.api.convert.containerspec import read_healthcheck
 from swarmlet.api.convert.devices import read_devices
 from swarmlet.api.convert.limits import merge_limits, read_limits, read_storage
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs
+from swarmlet.api.convert.network import read_driver_options
 from swarmlet.api.convert.options import read_options
 from swarmlet.api.convert.security import read_security
 from swarmlet.fields.errors import SpecError
@@ -84,9 +83,8 @@ def read_create(body: Any) -> ContainerConfig:
     if config.directory and not config.directory.startswith("/"):
         raise SpecError("WorkingDir", f"{config.directory!r} is not an absolute path")
     mac = fields.text("MacAddress")
-    fields.refuse("OnBuild", "has a meaning in an image only")
-    fields.refuse("Shell", "has a meaning in an image only")
-    fields.ignore("ArgsEscaped")
+    # They have a meaning in an image only, whose configuration some clients send along.
+    fields.ignore("OnBuild", "Shell", "ArgsEscaped")
     config = _read_host_config(config, host)
     if fields.flag("NetworkDisabled"):
         config = replace(config, network=NO_NETWORK)
@@ -435,11 +433,7 @@ def read_endpoint(network: str, fields: Fields) -> Attachment:
         address, address_ipv6 = _own_address(ipam, 4), _own_address(ipam, 6)
         link_local = tuple(dict.fromkeys(_link_local(ipam)))
     aliases, mac = fields.texts("Aliases"), fields.text("MacAddress")
-    options = fields.text_map("DriverOpts")
-    try:
-        endpoint_settings(options)
-    except ValueError as exc:
-        raise SpecError(fields.at(f"DriverOpts.{SYSCTLS_OPTION}"), str(exc)) from None
+    options = read_driver_options(fields)
     fields.ignore(
         "GwPriority",  # the way out is the host's own bridge, whatever the networks are
         "NetworkID",

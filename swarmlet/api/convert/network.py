@@ -16,6 +16,7 @@ from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model import Network, NetworkSpec
+from swarmlet.model.attachments import SYSCTLS_OPTION, endpoint_settings
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import ipv6_beside, length_of
@@ -148,6 +149,16 @@ def write_network(network: Network) -> dict[str, Any]:
 
 def _write_vni(network: Network) -> dict[str, str]:
     return {} if network.spec.is_lan else {VXLAN_OPTION: str(network.vni)}
+
+
+def read_driver_options(endpoint: Fields) -> dict[str, str]:
+    """The options of a container's or a service's *endpoint* on a network. Raises SpecError."""
+    options = dict(endpoint.text_map("DriverOpts"))
+    try:
+        endpoint_settings(options)
+    except ValueError as exc:
+        raise SpecError(endpoint.at(f"DriverOpts.{SYSCTLS_OPTION}"), str(exc)) from None
+    return options
 
 
 def write_asked(network: Network) -> dict[str, Any]:

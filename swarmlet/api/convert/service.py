@@ -39,7 +39,7 @@ from swarmlet.api.convert.containerspec import (
 )
 from swarmlet.api.convert.devices import read_generic
 from swarmlet.api.convert.limits import read_bandwidth, read_task_limit, write_task_limit
-from swarmlet.api.convert.network import addresses_on
+from swarmlet.api.convert.network import addresses_on, read_driver_options
 from swarmlet.api.convert.options import keep_options, read_options, write_options
 from swarmlet.api.convert.replication import (
     read_autoscale,
@@ -80,6 +80,7 @@ from swarmlet.model import (
     UpdateOrder,
     UpdateStatus,
 )
+from swarmlet.model.attachments import NAME_OPTION
 
 # Reading.
 
@@ -215,9 +216,11 @@ def _read_attachments(fields: Fields) -> tuple[NetworkAttachment, ...]:
 def _read_attachment(fields: Fields) -> NetworkAttachment:
     # Docker's client sends the id, also of `host` and `none`.
     target = name_of_built_in(fields.text("Target"))
-    attachment = NetworkAttachment(target=target, aliases=fields.texts("Aliases"))
-    fields.refuse("DriverOpts", "options of an attachment are not supported; leave them out")
-    return attachment
+    options = read_driver_options(fields)
+    if NAME_OPTION in options:
+        reason = "a task's interfaces are eth0, eth1 and so on; leave it out"
+        raise SpecError(fields.at(f"DriverOpts.{NAME_OPTION}"), reason)
+    return NetworkAttachment(target=target, aliases=fields.texts("Aliases"), options=options)
 
 
 def _read_log_driver(fields: Fields | None) -> LogDriver | None:
@@ -462,7 +465,8 @@ def write_task_template(task: TaskTemplate) -> dict[str, Any]:
         },
         "Placement": without_empty(placement),
         "Networks": [
-            {"Target": n.target, **without_empty({"Aliases": list(n.aliases)})}
+            {"Target": n.target}
+            | without_empty({"Aliases": list(n.aliases), "DriverOpts": dict(n.options)})
             for n in task.networks
         ],
         "ForceUpdate": task.force_update,

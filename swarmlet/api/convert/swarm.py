@@ -31,16 +31,15 @@ def read_init(body: Any) -> InitRequest:
     """Raises SpecError."""
     fields = Fields(body)
     listen = fields.text("ListenAddr")
-    request = InitRequest(
+    return InitRequest(
         advertise=fields.text("AdvertiseAddr"),
         listen="" if listen in LISTEN_DEFAULTS else listen,
+        data_path=fields.text("DataPathAddr"),
         data_path_port=_port(fields, "DataPathPort"),
         availability=fields.choice("Availability", Availability, Availability.ACTIVE),
         spec=_read_init_spec(fields),
+        recovers=fields.flag("ForceNewCluster"),
     )
-    fields.refuse("DataPathAddr", "one address carries all traffic here; leave it out")
-    fields.refuse("ForceNewCluster", "a surviving manager goes on alone with `swarmlet recover`")
-    return request
 
 
 def _read_init_spec(fields: Fields) -> ClusterSpec:
@@ -65,8 +64,8 @@ def read_join(body: Any) -> JoinRequest:
         advertise=fields.text("AdvertiseAddr"),
         listen="" if listen in LISTEN_DEFAULTS else listen,
         availability=fields.choice("Availability", Availability, Availability.ACTIVE),
+        data_path=fields.text("DataPathAddr"),
     )
-    fields.refuse("DataPathAddr", "one address carries all traffic here; leave it out")
     if not request.addresses:
         raise SpecError("RemoteAddrs", "give the address of a manager, such as 10.0.0.1")
     if len(request.addresses) > ADDRESSES_MAX:
