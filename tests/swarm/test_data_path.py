@@ -46,6 +46,11 @@ async def test_networks_take_the_data_path() -> None:
             await s.load_busybox()
             await h1.run("swarmlet", "network", "create", "shop")
             await h1.run("swarmlet", "network", "create", "--opt", "encrypted", "vault")
+            misspelt = f"--network=name=shop,driver-opt={SYSCTL.replace('martians', 'marsians')}"
+            refused = await h1.run(
+                "swarmlet", "service", "create", misspelt, "busybox", check=False
+            )
+            assert "no sysctl log_marsians" in refused.stderr
             networks = "--network", f"name=shop,driver-opt={SYSCTL}", "--network", "vault"
             await s.create("web", "--mode", "global", "-p", "8080:80", *networks)
             tasks = await s.running("web")

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import field
 from hashlib import sha256
 from ipaddress import IPv6Network, ip_address, ip_network
+from pathlib import Path
 from typing import Any
 
 from swarmlet.agent.standalone.records import Pool
@@ -155,7 +156,13 @@ def read_driver_options(endpoint: Fields) -> dict[str, str]:
     """The options of a container's or a service's *endpoint* on a network. Raises SpecError."""
     options = dict(endpoint.text_map("DriverOpts"))
     try:
-        endpoint_settings(options)
+        for folder, name, _ in endpoint_settings(options):
+            # The networks pass over what a kernel lacks, so a typing error would do nothing.
+            known = Path(f"/proc/sys/net/{folder}/lo")
+            if known.exists() and not (known / name).exists():
+                raise ValueError(
+                    f"the kernel has no sysctl {name} in net.{folder.replace('/', '.')}"
+                )
     except ValueError as exc:
         raise SpecError(endpoint.at(f"DriverOpts.{SYSCTLS_OPTION}"), str(exc)) from None
     return options
