@@ -1,6 +1,6 @@
 """Networks: Docker's JSON to a NetworkSpec, and the record of a Network as JSON.
 
-Pure.
+Pure, but for a look at which sysctls the kernel has.
 """
 
 from __future__ import annotations
