@@ -292,8 +292,10 @@ async def test_a_lan_may_have_several_subnets_with_a_gateway_each() -> None:
     async with box("docker") as b:
         first = ("--subnet", "192.0.2.0/24", "--ip-range", "192.0.2.9/32")
         second = ("--subnet", "198.51.100.0/25", "--gateway", "198.51.100.126")
-        more = ("--aux-address", "printer=198.51.100.1", "--ipam-opt", "a=b", "-o", "parent=eth0")
-        await b.docker("network", "create", "-d", "macvlan", *first, *second, *more, "lan")
+        more = ("--aux-address", "printer=198.51.100.1", "-o", "parent=eth0")
+        # By our own command: Docker's client sends several subnets in a random order.
+        await b.swarmlet("network", "create", "-d", "macvlan", *first, *second, *more, "lan")
+        await b.docker("network", "create", "--ipam-opt", "a=b", "with-options")
         await b.docker("run", "-d", "--name", "one", "--network", "lan", "busybox", "sleep", "99")
         assert "default via 192.0.2.1 " in await b.out("exec", "one", "ip", "route")
         await b.docker("run", "-d", "--name", "two", "--network", "lan", "busybox", "sleep", "99")
