@@ -19,6 +19,7 @@ from typing import TypeAlias
 import trio
 
 from swarmlet.boundary import Boundary
+from swarmlet.codec import pack
 from swarmlet.manager import gossipkeys, levels, orchestrator, reaper, rootrotation, scheduler
 from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.changes import changes_of
@@ -29,6 +30,7 @@ from swarmlet.manager.observations import Observations
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, TaskId
+from swarmlet.session import in_pieces
 from swarmlet.state import STEP_BYTES_MAX, Draft
 from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown, Store
 from swarmlet.waiting import wait_any
@@ -39,8 +41,6 @@ logger = logging.getLogger(__name__)
 DEBOUNCE = 0.01
 #: Seconds after which the loop looks again though nothing woke it.
 RESYNC = 30.0
-#: Rows that get another stamp in one change.
-ROWS_AT_ONCE = 64
 #: Seconds between looks while the log does not take changes.
 RETRY = 0.2
 #: The same after a look that failed for another reason.
@@ -160,9 +160,9 @@ class Leadership:
         if not (ahead := self.time.went_back):
             return
         rows = list(restamped(self.store.state, now, ahead))
-        for first in range(0, len(rows), ROWS_AT_ONCE):
+        for piece in in_pieces(rows, lambda row: len(pack(row))) if rows else ():
             draft = Draft(self.store.state)
-            for row in rows[first : first + ROWS_AT_ONCE]:
+            for row in piece:
                 draft.put(row)
             await self.commit(draft)
         self.observations.put_right(now, ahead)

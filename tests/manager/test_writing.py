@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 import trio
 
@@ -45,6 +47,10 @@ async def test_a_change_after_the_clock_was_set_back_finds_no_stamp_in_the_futur
     world.now += 86400
     leadership = lead(world)
     await put(leadership, "ahead", "r1")
+    for number in range(3):  # more than one change holds
+        draft = Draft(leadership.store.state)
+        draft.put(replace(config(f"large{number}"), data=bytes(500_000), created_at=world.now))
+        await leadership.commit(draft)
     world.now -= 86400
     await put(leadership, "after", "r2")
     requests = leadership.store.state.rows(Table.REQUEST)
