@@ -84,7 +84,7 @@ SINCE: Final[Mapping[Table, int]] = {Table.IMAGE_TAG: 9, Table.CONTAINER_ENDPOIN
 #: Bytes of a change that a user asks for, and of one that the managers need themselves: a record
 #: that a user has filled to the limit must still take its next state, or its removal.
 CHANGE_BYTES_MAX: Final = 512 * 1024
-STEP_BYTES_MAX: Final = 1000 * 1024  # below raft.proposals.COMMAND_BYTES_MAX
+STEP_BYTES_MAX: Final = 1016 * 1024  # below raft.proposals.COMMAND_BYTES_MAX
 #: The size of a service's spec. An update writes three: the new one, the one before, and its
 #: revision.
 SPEC_BYTES_MAX: Final = 320 * 1024

@@ -43,7 +43,7 @@ from swarmlet.quickclass import dataclass
 logger = logging.getLogger(__name__)
 
 CALL, DUE, TRIES = "com.openfaas.call", "com.openfaas.call.due", "com.openfaas.call.tries"
-#: A config has 500 KiB, and the call its headers.
+#: Every release takes a config of 500 KiB, and the call has its headers.
 BODY_BYTES_MAX = 400 * 1024
 #: Calls that wait, in all: the managers hold them in memory.
 WAITING_MAX = 1000

@@ -288,18 +288,9 @@ class Control:
         templating: str,
     ) -> P:
         id_, now = new_id(self._leadership.rng), self._leadership.now()
-        made = await self._write(
-            partial(
-                payloads.create,
-                cls=cls,
-                id_=id_,
-                name=name,
-                data=data,
-                labels=labels,
-                now=now,
-                templating=templating,
-            )
-        )
+        create = partial(payloads.create, cls=cls, id_=id_, now=now, templating=templating)
+        write = partial(create, name=name, data=data, labels=labels)
+        made = await self._write(write, bytes_max=STEP_BYTES_MAX)
         logger.info("%s created id=%s name=%s", cls.table.value, id_, name)
         return made
 
@@ -307,9 +298,8 @@ class Control:
         self, cls: type[P], id_: str, labels: Mapping[str, str], *, version: int
     ) -> P:
         now = self._leadership.now()
-        return await self._write(
-            partial(payloads.relabel, cls=cls, id_=id_, labels=labels, version=version, now=now)
-        )
+        write = partial(payloads.relabel, cls=cls, id_=id_, labels=labels, version=version, now=now)
+        return await self._write(write, bytes_max=STEP_BYTES_MAX)
 
     async def remove_payload(self, cls: type[P], id_: str) -> None:
         removed = await self._remove(partial(payloads.remove, cls=cls, id_=id_))

@@ -19,8 +19,8 @@ from swarmlet.state import ClusterState, Draft
 
 P = TypeVar("P", Secret, Config)
 
-#: The largest content; a change of the state holds little more (state.CHANGE_BYTES_MAX).
-DATA_BYTES_MAX = 500 * 1024
+#: The largest content, as with Docker; a change of the state holds little more (STEP_BYTES_MAX).
+DATA_BYTES_MAX = {Secret: 500 * 1024, Config: 1000 * 1024}
 #: The languages in which their content may be a template.
 TEMPLATINGS = ("golang",)
 
@@ -41,8 +41,9 @@ def create(
     kind = cls.table.value
     check_name(name, "Name", kind)
     check_labels(labels, "Labels")
-    if not 0 < len(data) <= DATA_BYTES_MAX:
-        raise SpecError("Data", f"{len(data)} bytes; a {kind} has 1 to {DATA_BYTES_MAX}")
+    most = DATA_BYTES_MAX[cls]
+    if not 0 < len(data) <= most:
+        raise SpecError("Data", f"{len(data)} bytes; a {kind} has 1 to {most}")
     if any(row.name == name for row in state.rows(cls.table).values()):
         raise Conflicting(f"{kind} {name} already exists; choose another name")
     if templating not in ("", *TEMPLATINGS):

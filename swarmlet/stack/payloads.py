@@ -22,7 +22,7 @@ from swarmlet.stack.tree import Spot
 
 #: The label of a config that is a whole ConfigMap, and that of what is one key: NAME/KEY.
 CONFIG_MAP, FILE = "swarmlet.kubernetes.configmap", "swarmlet.kubernetes.file"
-#: The largest config or secret (manager/payloads.py).
+#: The largest secret (manager/payloads.py), and the largest config that every release takes.
 KEPT_BYTES_MAX = 500 * 1024
 #: Namespace and name of an object.
 Key = tuple[str, str]

@@ -83,10 +83,10 @@ def test_what_cannot_be_kept_is_refused() -> None:
     add(world, "token")
     with pytest.raises(Conflicting, match="secret token already exists"):
         add(world, "token")
-    for data in (b"", bytes(payloads.DATA_BYTES_MAX + 1)):
+    for data in (b"", bytes(payloads.DATA_BYTES_MAX[Secret] + 1)):
         with pytest.raises(SpecError, match="a secret has 1 to 512000"):
             add(world, "other", data)
-    add(world, "largest", bytes(payloads.DATA_BYTES_MAX))
+    add(world, "largest", bytes(payloads.DATA_BYTES_MAX[Secret]))
     draft = Draft(world.state)
     config = payloads.create(
         world.state, draft, Config, id_="c", name="token", data=b"x", labels={}, now=1.0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import random
 from functools import partial
 
 import pytest
@@ -75,3 +76,20 @@ async def files_with(host: Host, text: str) -> list[str]:
     # With 2 it ends if a file went that it had just found: the daemon lives.
     found = await eventually(search, until=lambda done: done.code in (0, 1))
     return found.stdout.split()
+
+
+async def test_the_largest_config_goes_through_the_log_to_every_node() -> None:
+    async with swarm(3, 0) as s:
+        h1, h2, _ = s.hosts
+        file, content = h1.folder / "large", random.Random(1).randbytes(1000 * 1024)
+        file.write_bytes(content)
+        await h2.run("docker", "config", "create", "--label", "a=b", "large", str(file))
+        command = ("sh", "-c", "sha256sum /large; sleep 1000")
+        await s.create("sum", "--mode", "global", "--config", "large", "--detach", command=command)
+        await eventually(
+            lambda: h1.run("swarmlet", "service", "logs", "sum"),
+            until=lambda done: done.stdout.count(hashlib.sha256(content).hexdigest()) == 3,
+        )
+        file.write_bytes(content + b"!")
+        refused = await h1.run("docker", "config", "create", "larger", str(file), check=False)
+        assert "a config has 1 to 1024000" in refused.stderr
