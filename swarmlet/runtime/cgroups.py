@@ -10,8 +10,8 @@ Two drivers with one set of names. Each container has the group `<parent>/<conta
 | bytes read and written | io.stat | what the processes say, as v1 misses most writes |
 | kill, freeze, emptiness, pressure, devices | cgroup.kill and so on, eBPF | in the unified tree |
 
-Joining a v1 hierarchy costs each process, so only those with a limit are joined, and SIZING with a
-limit of memory or processors; into the cgroup2 the child is born (CLONE_INTO_CGROUP).
+Joining a v1 hierarchy costs each process, so only those with a limit are joined, and those that
+programs look for (plan.controllers); into the cgroup2 the child is born (CLONE_INTO_CGROUP).
 
 The planning methods are pure; reading and changing a running group is sync: call it in a thread.
 """
@@ -58,12 +58,12 @@ FREEZE_TIMEOUT = 10.0
 V1_UNLIMITED = 1 << 62
 
 
-#: Controllers of cgroup v1 that engines read their figures from, and those that an engine needs
-#: which runs in a container.
-COUNTED = ("cpu", "cpuacct", "pids", "blkio")
-ALL = (*COUNTED, "cpuset", "devices", "freezer", "hugetlb", "net_cls", "net_prio", "perf_event")
 #: Java reads no limit at all unless it finds these, and then sizes its heap by the host's memory.
 SIZING = ("cpu", "cpuacct", "cpuset")
+#: Controllers of cgroup v1 that engines read their figures from, and those that an engine needs
+#: which runs in a container.
+COUNTED = (*SIZING, "pids", "blkio")
+ALL = (*COUNTED, "devices", "freezer", "hugetlb", "net_cls", "net_prio", "perf_event")
 
 
 class Driver(ABC):
@@ -348,9 +348,6 @@ class HybridDriver(Driver):
         for controller, field in wanted.items():
             if self.host.hierarchy(controller) is None:
                 raise self._missing(field, controller)
-        sizes = resources.cpu_quota_us, resources.cpu_shares, resources.cpuset_cpus
-        if any(size is not None for size in (resources.memory_bytes, *sizes)):
-            wanted |= {name: name for name in SIZING if self.host.hierarchy(name)}
         return list(wanted)
 
     def path(self, controller: str, container_id: str) -> str:

@@ -124,7 +124,7 @@ def apply_limits(writes: Sequence[SetLimit]) -> None:
 
 
 def without_missing_groups(birth: Sequence[S]) -> list[S]:
-    """*birth* of a further process, in a container that an earlier release gave fewer groups."""
+    """*birth* of a further process, in a container that began with fewer groups."""
     return [step for step in birth if not isinstance(step, JoinCgroup) or os.path.isdir(step.path)]
 
 

@@ -20,7 +20,7 @@ import posixpath
 from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import defaults, rootfs
 from swarmlet.runtime import syscalls as linux
-from swarmlet.runtime.cgroups import ALL, Driver
+from swarmlet.runtime.cgroups import ALL, SIZING, Driver
 from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.light import cache
@@ -199,8 +199,19 @@ def prepare(spec: ContainerSpec, driver: Driver, place: Place) -> list[HostStep]
 
 
 def controllers(spec: ContainerSpec) -> tuple[str, ...]:
-    """Those of cgroup v1 that the container has whatever its limits are."""
-    return ALL if spec.writable_system else ()
+    """Those of cgroup v1 that the container has beside those of its limits."""
+    if spec.writable_system:
+        return ALL
+    limits, process = spec.resources, spec.process
+    sizes = limits.memory_bytes, limits.cpu_quota_us, limits.cpu_shares, limits.cpuset_cpus
+    if all(size is None for size in sizes):
+        return ()
+    # In a group of `cpu` a kernel may refuse real-time priorities, which this one may ask for.
+    may_hurry = "CAP_SYS_NICE" in process.capabilities.bounding or any(
+        limit.type == "RLIMIT_RTPRIO" and limit.hard for limit in process.rlimits
+    )
+    has_cpu = limits.cpu_quota_us is not None or limits.cpu_shares is not None
+    return () if may_hurry and not has_cpu else SIZING
 
 
 def clone_into(namespaces: Namespaces, **more: Any) -> Clone:

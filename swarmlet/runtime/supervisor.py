@@ -41,7 +41,7 @@ from swarmlet.runtime.logrequest import found_address
 from swarmlet.runtime.logs import Entries, read_logs
 from swarmlet.runtime.makers import Maker, Own
 from swarmlet.runtime.others.programs import Programs
-from swarmlet.runtime.plan import Plan, map_text, reduction
+from swarmlet.runtime.plan import Plan, controllers, map_text, reduction
 from swarmlet.runtime.sessions import Pipes, Session, TerminalStream, close_all
 from swarmlet.runtime.spec import (
     ContainerSpec,
@@ -473,8 +473,8 @@ class Supervisor:
             state = record.state
             if not state.status.alive:
                 raise RuntimeFailure(container_id, f"the container is {state.status.value}")
-            old = state.spec.resources
-            joined = set(filter(os.path.isdir, self.driver.joins(container_id, old)))
+            old, more = state.spec.resources, controllers(state.spec)
+            joined = set(filter(os.path.isdir, self.driver.joins(container_id, old, more=more)))
             await self.table.execute(container_id, self.driver.groups(container_id, resources))
             joins = [p for p in self.driver.joins(container_id, resources) if p not in joined]
             limits = [

@@ -10,13 +10,12 @@ import pytest
 
 from tests.cri.cluster import TUNABLES
 from tests.lab import eventually
-from tests.standalone.box import Box, box
+from tests.standalone.box import LIBRARIES, Box, box
 
 BUILD = Path(__file__).parents[2] / "build"
 DOCKERD, DOCKER = BUILD / "clients/bin/dockerd", BUILD / "clients/bin/docker"
 KUBELET = BUILD / "kubernetes/bin/kubelet"
 BELOW = [shutil.which(name) for name in ("containerd", "containerd-shim-runc-v2", "ctr", "runc")]
-LIBRARIES = [folder for folder in ("/lib", "/lib64") if Path(folder).exists()]
 
 pytestmark = [
     pytest.mark.level5,

@@ -405,9 +405,7 @@ async def test_limits_change_while_it_runs(lab: Lab) -> None:
     assert host_picture(lab) == before
 
 
-async def test_a_container_with_the_fewer_groups_of_an_earlier_release_is_entered_and_changed(
-    lab: Lab, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_container_that_began_with_fewer_groups_is_entered_and_changed(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         if not supervisor.host.hybrid:
             pytest.skip("this host has cgroup v2, and one group for all")
@@ -419,9 +417,7 @@ async def test_a_container_with_the_fewer_groups_of_an_earlier_release_is_entere
                 return await read_all(session.stdout)
 
         await running(supervisor, lab)
-        with monkeypatch.context() as earlier:
-            earlier.setattr(cgroups, "SIZING", ())
-            await supervisor.update("c", Resources(memory_bytes=64 << 20))
+        await supervisor.update("c", Resources(memory_bytes=64 << 20))
         assert "cpuset" not in await shown()
         await supervisor.update("c", Resources(memory_bytes=64 << 20, cpuset_cpus="0"))
         assert "cpuset" in await shown()

@@ -16,6 +16,8 @@ from tests.lab.waiting import PATIENCE
 
 #: Stories that are told with both: what Docker's client does, ours does as well.
 both_clients = pytest.mark.parametrize("client", ["docker", "swarmlet"])
+#: What a container needs bound to run a program of this machine.
+LIBRARIES = [folder for folder in ("/lib", "/lib64") if Path(folder).exists()]
 
 
 class Box:
@@ -111,4 +113,4 @@ async def box(client: str = "docker", *, image: bool = True) -> AsyncIterator[Bo
             raise
 
 
-__all__ = ["Box", "LabError", "both_clients", "box"]
+__all__ = ["LIBRARIES", "Box", "LabError", "both_clients", "box"]

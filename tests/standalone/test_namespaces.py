@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab import eventually
-from tests.standalone.box import box
+from tests.standalone.box import LIBRARIES, box
 
 pytestmark = pytest.mark.level5
 
@@ -107,6 +107,16 @@ async def test_a_privileged_container_makes_groups_of_its_own() -> None:
         await b.docker("rm", "-f", "init")
         script = "cd /sys/fs/cgroup; test -d unified && cd unified; mkdir own"
         await b.refused("run", "--rm", "busybox", "sh", "-c", script, code=1)
+
+
+async def test_a_limit_of_memory_takes_no_real_time_priority_away() -> None:
+    """On cgroup v1 a group of `cpu` may have none, though Java looks for one."""
+    async with box() as b:
+        if (await b.host.run("chrt", "-f", "1", "true", check=False)).code:
+            pytest.skip("this machine gives no real-time priorities")
+        binds = [f"--volume={path}:{path}:ro" for path in ("/usr/bin/chrt", *LIBRARIES)]
+        limited = "run", "--rm", "--memory", "64m", "--cap-add", "SYS_NICE", *binds, "busybox"
+        await b.docker(*limited, "/usr/bin/chrt", "-f", "1", "true")
 
 
 async def test_a_bind_that_will_miss_the_hosts_later_mounts_is_warned_of() -> None:
