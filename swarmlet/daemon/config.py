@@ -301,6 +301,9 @@ def data_address_of(text: str, reach: Reach) -> str:
     address = text if _is_public(text) else _given(text)[0]
     if (":" in address) != (":" in reach.advertise):
         raise ValueError(f"{address} and {reach.advertise} must both be of IPv4, or both of IPv6")
+    data, advertised = map(ipaddress.ip_address, (address, reach.advertise))
+    if data.is_loopback and not advertised.is_loopback:
+        raise ValueError(f"other hosts cannot reach {address}: name a card that leads to them")
     return "" if address == reach.advertise else address
 
 

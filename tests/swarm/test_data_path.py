@@ -38,6 +38,8 @@ async def test_networks_take_the_data_path() -> None:
             init = "docker", "swarm", "init", "--advertise-addr", h1.address, "--data-path-addr"
             refused = await h1.run(*init, "192.168.77.9", check=False)
             assert "192.168.77.9 is not an address of this host" in refused.stderr
+            refused = await h1.run(*init, "lo", check=False)
+            assert "other hosts cannot reach 127.0.0.1" in refused.stderr
             await h1.run(*init, "192.168.77.1")
             token = await s.token("worker")
             await h2.run(
