@@ -239,9 +239,8 @@ class NetworkAttachment:
 
     target: str
     aliases: tuple[str, ...] = ()
-    options: Mapping[str, str] = field(
-        default_factory=dict
-    )  # attachments.py; others have no effect
+    #: Those of attachments.py; others have no effect.
+    options: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

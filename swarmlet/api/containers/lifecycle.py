@@ -62,7 +62,8 @@ async def create_container(call: Call) -> Answer:
         raise ApiError(400, str(exc)) from exc
     warnings = discarded(config.limits, call.node.supervisor.host.controls)
     warnings += notices(config.runtime)
-    warnings += await trio.to_thread.run_sync(propagation_notices, config.mounts)
+    if any(point.propagation for point in config.mounts):
+        warnings += await trio.to_thread.run_sync(propagation_notices, config.mounts)
     if config.ports and config.network in (HOST_NETWORK, NO_NETWORK):
         warnings.append(f"Published ports are discarded when using {config.network} network mode")
     host = Fields(body).child("HostConfig")
