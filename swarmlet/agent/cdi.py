@@ -165,7 +165,8 @@ class Registry:
             there = ", ".join(self.kinds) or "none; vendors' tools write them to /etc/cdi"
             broken = "".join(f"; {path} cannot be read: {why}" for path, why in self.faults.items())
             raise NoDevice(
-                f"{request}: this host has no such kind of device; there are {there}{broken}"
+                f"could not select device driver for {request}: this host has no such kind of "
+                f"device; there are {there}{broken}"
             )
         devices, singles = self.kinds[kind], self.singles(kind)
         if match["count"]:

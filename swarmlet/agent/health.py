@@ -124,17 +124,19 @@ async def ask(
         asked = address_of(check.test)
     except UnusableTemplate as refused:  # the image's, or accepted by an older release
         return 1, str(refused)
+    late = f"Health check exceeded timeout ({check.timeout:g}s)"
     if asked is not None:
         state = supervisor.state_of(container)
         if state is None or not state.status.running:
             return 1, "the container does not run"
         with trio.move_on_after(check.timeout):
             return await ask_url(state.pid, asked)
-        return -1, f"no answer within {check.timeout:g} s"
+        return -1, late
     process = dataclasses.replace(
         spec.process, args=command_of(check.test), terminal=False, stdin=False
     )
-    return await run_inside(supervisor, container, process, check.timeout)
+    code, output = await run_inside(supervisor, container, process, check.timeout)
+    return code, late if code == -1 else output
 
 
 async def run_inside(

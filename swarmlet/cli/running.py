@@ -101,7 +101,7 @@ def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, An
 
     query = {"name": options["name"], "platform": options["platform"]}
     if options["pull"] == "always":
-        _pull(app, image, quiet=options["quiet"])
+        _pull(app, image, options)
     try:
         return app.client.call("POST", "/containers/create", body, query=query)
     except Refused as exc:
@@ -110,7 +110,7 @@ def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, An
     from swarmlet.cli.pulling import with_tag
 
     progress(f"Unable to find image {with_tag(image)!r} locally")
-    _pull(app, image, quiet=options["quiet"])
+    _pull(app, image, options)
     return app.client.call("POST", "/containers/create", body, query=query)
 
 
@@ -124,10 +124,10 @@ def start(app: App, id_: str) -> None:
         raise Failure(str(exc), start_code(str(exc))) from None
 
 
-def _pull(app: App, image: str, *, quiet: bool) -> None:
+def _pull(app: App, image: str, options: Mapping[str, Any]) -> None:
     from swarmlet.cli.pulling import pull  # most containers need none
 
-    pull(app, image, quiet=quiet, out=progress)
+    pull(app, image, platform=options["platform"] or "", quiet=options["quiet"], out=progress)
 
 
 def start_code(text: str) -> int:

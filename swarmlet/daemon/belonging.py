@@ -404,7 +404,8 @@ class Belonging:
                 raise Unavailable("this node is not part of a swarm")
             if node is not None and node.role is Role.MANAGER and not force:
                 raise Unavailable(
-                    "this node is a manager: leaving takes its vote and its copy of the cluster's "
+                    "You are attempting to leave the swarm on a node that is participating as a "
+                    "manager: that takes its vote and its copy of the cluster's "
                     "state away. Demote it first (`swarmlet node demote` on another manager), or "
                     "leave with --force; if it is the last manager, the cluster ends with it"
                 )
@@ -420,7 +421,7 @@ class Belonging:
     async def unlock(self, key: str) -> None:
         """Open this manager's log with the unlock key, and take part again."""
         if self.node is None or not self.node.lock:
-            raise Conflicting("this node is not locked")
+            raise Conflicting("swarm is not locked: this node needs no key")
         try:
             await trio.to_thread.run_sync(self._vault.unlock, parse_unlock_key(key))
         except (MistypedKey, Locked) as exc:

@@ -57,7 +57,8 @@ def _changes(was: Any, now: Any) -> dict[str, str]:
     """The new and the old value of the fields that are asked for most often."""
     old, new = _watched(was), _watched(now)
     changed = [name for name in new if new[name] != old[name]]
-    return {f"{n}.new": new[n] for n in changed} | {f"{n}.old": old[n] for n in changed}
+    olds = {f"{name}.old": old[name] for name in changed if old[name]}
+    return {f"{name}.new": new[name] for name in changed} | olds
 
 
 def _watched(row: Any) -> dict[str, str]:

@@ -68,7 +68,9 @@ async def join_cluster(
     try:
         token = parse_token(request.token)
         managers = [parse_address(text) for text in request.addresses]
-    except (MistypedToken, ValueError) as exc:
+    except MistypedToken as exc:
+        raise BadRequest(f"invalid join token: {exc}") from exc
+    except ValueError as exc:
         raise BadRequest(str(exc)) from exc
     if not managers:
         raise BadRequest("name the address of a manager to join: HOST:PORT")

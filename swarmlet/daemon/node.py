@@ -556,7 +556,8 @@ class Node:
         """Open an sl-api/1 stream to *node*, or to the leader (None). Raises Unavailable."""
         target = node or self.leader
         if target is None:
-            raise Unavailable(why_no_leader(self.manager, self.gossip.alive))
+            why = why_no_leader(self.manager, self.gossip.alive)
+            raise Unavailable(f"The swarm does not have a leader; {why}")
         view = self.agent.find_node(target)
         state = self._state()
         if state is not None and target in state.nodes:

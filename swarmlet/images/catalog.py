@@ -263,20 +263,22 @@ def plan_removal(
     stays = any(kept.tag and kept not in gone for kept in image.names)
     if name is None and len(image.references) > 1 and not force:
         raise ImageInUse(
-            f"conflict: unable to delete {text} (must be forced): the image is referenced"
+            f"conflict: unable to delete {text} (must be forced) - image is referenced"
             f" in multiple repositories, as {', '.join(image.references)};"
             " remove those, or use force to remove all"
         )
     if name is None and is_pinned(image, running):
         raise ImageInUse(
-            f"conflict: unable to delete {text} (cannot be forced): a running container"
-            " uses the image; stop it first, or remove single names"
+            f"conflict: unable to delete {text} (cannot be forced) - image is being used by"
+            " running container; stop it first, or remove single names"
         )
     pinned = is_pinned(image, pins)
     if pinned and not stays and not force:
+        what = f'remove repository reference "{text}" (must force)'
+        what = what if name else f"delete {text} (must be forced)"
         raise ImageInUse(
-            f"conflict: unable to remove {text} (must be forced): it is needed by a"
-            " container, or by a service's current or previous version; remove those"
-            " first, or use force to take the name away only"
+            f"conflict: unable to {what} - it is needed by a container, or by a service's"
+            " current or previous version; remove those first, or use force to take the name"
+            " away only"
         )
     return gone, not (stays or pinned)

@@ -356,7 +356,7 @@ def select_platform(index: Index, host: Platform) -> Descriptor:
         return plain[0]
     there = sorted({str(entry.platform) for entry in plain if entry.platform})
     raise NoPlatform(
-        f"the image is not made for {host}; it is for {', '.join(there) or 'nothing at all'}"
+        f"no matching manifest for {host}: it is for {', '.join(there) or 'nothing at all'}"
     )
 
 

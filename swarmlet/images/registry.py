@@ -317,7 +317,10 @@ class Registry:
         if response.status == 404:
             if is_digest(what):
                 raise BlobNotFound(f"{self._host} has no {what} of {name}")
-            raise ImageNotFound(f"{self._host} has no {name}:{what}; check the name and the tag")
+            raise ImageNotFound(
+                f"{self._host} has no {name}:{what} (manifest unknown, not found); check the name "
+                "and the tag"
+            )
         words = await _words_of(response)
         if response.status in (401, 403):
             raise RegistryDenied(

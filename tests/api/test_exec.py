@@ -160,7 +160,7 @@ async def test_calls_refuse_what_cannot_be(api: Api) -> None:
     state = supervisor.add("t1", "web.1.t1")
     target = f"/containers/{state.id}/exec"
     for body, words in (
-        ({}, "Cmd: names no command"),
+        ({}, "No exec command specified"),
         ({"Cmd": "a"}, "Cmd: must be a list"),
         ({"Cmd": ["a"], "DetachKeys": "ctrl-"}, "is not a key"),
     ):

@@ -338,7 +338,7 @@ async def test_image_that_a_spec_needs_stays(api: Api) -> None:
 async def test_bad_archives_and_names_are_refused(api: Api) -> None:
     for target, body, words in (
         ("/images/load", b"garbage" * 500, "error"),
-        ("/images/create?fromSrc=-&repo=box", b"garbage" * 500, "error"),
+        ("/images/create?fromSrc=-&repo=box", b"garbage" * 500, "not a tar archive"),
         ("/images/create?fromSrc=-&repo=BIG", rootfs(), "capitals"),
         ("/images/create?fromImage=x&platform=linux/vax", b"", "this processor is not known"),
         ("/images/create?fromImage=x&platform={", b"", "platform: "),

@@ -49,7 +49,8 @@ async def test_image_is_pulled_by_name_and_by_digest(api: Api, tmp_path: Path) -
         assert "error" not in told((await api.call("POST", target)).text)[-1]
         assert (await api.call("GET", f"/images/{name}@{IMAGE.digest}/json")).status == 200
         reply = await api.call("POST", f"/images/create?fromImage={name}&tag=none")
-        assert "team/web:none" in told(reply.text)[-1]["error"]
+        assert reply.status == 404, "many clients read nothing but the status"
+        assert "team/web:none (manifest unknown, not found)" in reply.json["message"]
         push(archive, f"{registry.host}/team/web:2")
         await api.call("DELETE", f"/images/{name}:1?force=1")
         reply = await api.call("POST", f"/images/create?fromImage={name}")  # docker pull -a
@@ -67,7 +68,11 @@ async def test_credentials_of_the_client_are_used(api: Api, tmp_path: Path) -> N
     with running_registry(tmp_path / "registry", auth=auth) as registry:
         push(archive, f"{registry.host}/web:1", "--dest-creds", "max:hunter2")
         target = f"/images/create?fromImage={registry.host}/web:1"
-        assert "error" in told((await api.call("POST", target)).text)[-1]
+        denied = await api.call("POST", target)
+        assert denied.status == 404
+        assert (
+            f"pull access denied for {registry.host}/web, repository does" in denied.text.decode()
+        )
         document = json.dumps({"username": "max", "password": "hunter2"}).encode()
         headers = (("X-Registry-Auth", base64.urlsafe_b64encode(document).decode()),)
         lines = told((await api.call("POST", target, headers=headers)).text)

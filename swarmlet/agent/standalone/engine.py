@@ -24,12 +24,13 @@ from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Attacher, Container, Phase
 from swarmlet.agent.standalone.devices import io_limits
-from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError, NoSuch
+from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError, NoSuch, not_running
 from swarmlet.agent.standalone.holdings import Holdings
 from swarmlet.agent.standalone.lifecycle import Stage, Streak
 from swarmlet.agent.standalone.loops import Loops
 from swarmlet.agent.standalone.mounting import mounted, remove_volume
 from swarmlet.agent.standalone.names import generate, is_name, new_id
+from swarmlet.agent.standalone.platforms import choose_image
 from swarmlet.agent.standalone.records import (
     OF_CONTAINER,
     Attachment,
@@ -43,9 +44,8 @@ from swarmlet.agent.standalone.records import (
 from swarmlet.agent.standalone.rootfs import Subject
 from swarmlet.agent.standalone.starting import check_cpus
 from swarmlet.fields.errors import SpecError
-from swarmlet.images.catalog import NO_SUCH
 from swarmlet.images.config import ImageConfig
-from swarmlet.images.errors import ImageNotFound
+from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.logs import Entries, read_logs
@@ -80,19 +80,16 @@ class Engine(Holdings):
 
     # Creating.
 
-    async def create(self, config: ContainerConfig, *, name: str = "") -> Container:
+    async def create(
+        self, config: ContainerConfig, *, name: str = "", platform: Platform | None = None
+    ) -> Container:
         """Make a container, which is not started.
 
         Raises:
             LocalError, UnusableTemplate: it cannot be as asked.
             ImageError: the image is not here.
         """
-        image = self.images.resolve(config.image)
-        if image.lacks_own:
-            raise ImageNotFound(
-                f"{NO_SUCH}: {config.image} for this host, only for {image.config.platform}; bring "
-                "it with `image pull`"
-            )
+        image = await choose_image(self.images, config.image, platform)
         merged = merge(config, image.config)
         if len(self.table) >= CONTAINERS_MAX:
             raise Conflict(f"{CONTAINERS_MAX} containers are here already: remove some first")
@@ -280,7 +277,7 @@ class Engine(Holdings):
     async def pause(self, container: Container, *, passing: bool = False) -> None:
         """Have its processes stand still; a *passing* pause ends with this daemon."""
         if container.phase is not Phase.RUNNING:
-            raise Conflict(f"container {container.name} is {container.phase}, not running")
+            raise not_running(container.name, container.phase)
         await self.supervisor.pause(container.id, passing=passing)
         container.bell.ring()
         self.tell(container, "pause")

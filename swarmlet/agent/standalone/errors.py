@@ -80,6 +80,15 @@ class Conflict(LocalError):
     status = 409
 
 
+def not_running(name: str, status: str) -> Conflict:
+    """Refuse what needs a running container. Clients tell by Docker's words whether to wait."""
+    if status == "restarting":
+        return Conflict(f"Container {name} is restarting, wait until the container is running")
+    if status == "paused":
+        return Conflict(f"Container {name} is already paused")
+    return Conflict(f"container {name} is not running")
+
+
 class Refused(LocalError):
     """The managers of the swarm do not do it, or cannot be asked: their reason and its status."""
 

@@ -348,7 +348,7 @@ def free_address(network: LocalNetwork, pool: Pool, used: Collection[str], asked
     others = {pool.gateway, *network.reserved.values()}
     if asked:
         if asked in used or asked in others:
-            raise Taken(f"address {asked} is taken on network {network.name}: ask for another")
+            raise Taken(f"Address already in use: {asked} is taken on network {network.name}")
         return asked
     subnet = ipaddress.ip_network(pool.subnet)
     others |= {str(subnet.network_address), str(subnet.broadcast_address)}
@@ -357,7 +357,7 @@ def free_address(network: LocalNetwork, pool: Pool, used: Collection[str], asked
         address = str(host)
         if address not in used and address not in others:
             return address
-    raise Taken(f"network {network.name} has no free address left in {chosen}")
+    raise Taken(f"no available IPv{chosen.version} addresses on network {network.name} in {chosen}")
 
 
 def check_address(network: LocalNetwork, address: str) -> None:
@@ -388,7 +388,9 @@ def choose_subnet(pools: Iterable[SubnetPool], taken: Collection[IPNetwork]) -> 
         subnet = free_subnet(pool, length, taken)
         if subnet is not None:
             return subnet
-    raise Taken("no subnet is free for another network: remove one, or give --subnet")
+    raise Taken(
+        "all predefined address pools have been fully subnetted: remove a network, or give --subnet"
+    )
 
 
 # Ports.

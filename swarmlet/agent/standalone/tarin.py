@@ -65,6 +65,8 @@ def extract(
     except BadLayer as exc:
         raise Invalid(f"the archive cannot be read: {exc}") from exc
     except OSError as exc:
+        if exc.errno == errno.EROFS:
+            raise Forbidden("mounted volume or container rootfs is marked read-only") from exc
         if exc.errno in REFUSALS:
             raise Forbidden(f"the place cannot be written to: {exc.strerror}") from exc
         if exc.errno in IMPOSSIBLE:

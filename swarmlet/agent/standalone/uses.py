@@ -25,4 +25,5 @@ def uses_of_assignment(assignment: Assignment) -> Iterator[Use]:
 def uses_of_programs(listeners: Iterable[Listener]) -> Iterator[Use]:
     for one in listeners:
         address = str(one.address or "")
-        yield Use(one.protocol.value, address, one.port, "another program of this host")
+        who = "another program of this host (address already in use)"
+        yield Use(one.protocol.value, address, one.port, who)

@@ -178,7 +178,8 @@ class Streamed:
     """*produce* is cancelled when the client goes away; *close* is called in any case.
 
     With *reads_body* it reads the request while it answers; until all of that is read the client's
-    going away shows as a body that ends too early.
+    going away shows as a body that ends too early. With *may_refuse* the head waits for the first
+    chunk, and an ApiError before that is the answer.
     """
 
     status: int
@@ -186,6 +187,7 @@ class Streamed:
     headers: Headers = ()
     close: Callable[[], Awaitable[None]] | None = None
     reads_body: bool = False
+    may_refuse: bool = False
 
 
 @dataclass(frozen=True, slots=True)

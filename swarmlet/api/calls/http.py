@@ -262,25 +262,38 @@ class _Connection:
 
     async def _send_streamed(self, request: Request, answer: Streamed) -> bool:
         """Return False when the client is gone, or the body broke off."""
-        await self._send_head(answer.status, answer.headers)
+        complete, has_head = False, False
+        refusal: ApiError | None = None
+
+        async def send(chunk: bytes) -> None:
+            nonlocal has_head
+            if not has_head:
+                has_head = True
+                await self._send_head(answer.status, answer.headers)
+            if chunk:
+                await self._send(h11.Data(data=chunk))
+
+        if not answer.may_refuse or request.method == "HEAD":
+            await send(b"")
         if request.method == "HEAD":
             await self._send(h11.EndOfMessage())
             return True
-        complete = False
-
-        async def send(chunk: bytes) -> None:
-            if chunk:
-                await self._send(h11.Data(data=chunk))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch, nursery.cancel_scope, answer.reads_body)
             try:
                 await answer.produce(send)
+                await send(b"")
                 complete = True
             except ApiError as exc:
-                # The head is out: all that is left is to break off, which the client notices.
-                logger.warning("answer broken off path=%s reason=%s", request.path, exc)
+                refusal = exc
             nursery.cancel_scope.cancel()
+        if refusal is not None and not has_head:
+            await self._send_whole(request, error_response(refusal.status, str(refusal)))
+            return True
+        if refusal is not None:
+            # The head is out: all that is left is to break off, which the client notices.
+            logger.warning("answer broken off path=%s reason=%s", request.path, refusal)
         if complete:
             await self._send(h11.EndOfMessage())
         return complete

@@ -103,9 +103,9 @@ def _decide_for_client(right: Right, here: LocalStatus, *, forwarded: bool) -> D
         case LocalState.LOCKED:
             return Refuse(
                 503,
-                "This manager has been locked since its start: its tasks run, and before `swarmlet "
-                "unlock` it can be asked nothing of the swarm. `swarmlet unlock-key` on another "
-                "manager shows the key.",
+                "Swarm is encrypted and needs to be unlocked. This manager has been locked since "
+                "its start: its tasks run, and before `swarmlet unlock` it can be asked nothing of "
+                "the swarm. `swarmlet unlock-key` on another manager shows the key.",
             )
         case LocalState.PENDING:
             reason = f" ({here.error})" if here.error else ""

@@ -180,10 +180,9 @@ class Router:
         match answer:
             case Response(status, body, headers):
                 return Response(status, body, (*_besides(headers, common), *common))
-            case Streamed(status, produce, headers, close, reads_body):
+            case Streamed(_, produce, headers):
                 both = (*_besides(headers, common), *common)
-                guarded = _guarded(produce, request)
-                return Streamed(status, guarded, both, close, reads_body)
+                return replace(answer, produce=_guarded(produce, request), headers=both)
             case Upgraded(run):
                 return replace(answer, run=_guarded(run, request))
 
@@ -257,6 +256,8 @@ def as_api_error(exc: Exception, request: Request) -> ApiError:
             return ApiError(409, str(exc))
         case NetworkFailed():
             return ApiError(500, str(exc))
+        case BadReference():
+            return ApiError(400, f"invalid reference format: {exc}")
         case ImageError():
             return ApiError(image_status(exc), str(exc))
         case NoSuchContainer():

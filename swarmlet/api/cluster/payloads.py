@@ -24,6 +24,8 @@ from swarmlet.model import CERTIFICATE, Config, Secret
 
 FILTERS = ("id", "label", "name", "names")
 
+UNCHANGEABLE = "only updates to Labels are allowed; create another one, and name that"
+
 
 class Payloads(Generic[P]):
     """The calls about one of the two kinds."""
@@ -68,11 +70,11 @@ class Payloads(Generic[P]):
         fields = Fields(await call.request.body.json())
         labels = fields.text_map("Labels")
         if fields.text("Name", current.name) != current.name:
-            raise SpecError("Name", "cannot be changed; create another one")
+            raise SpecError("Name", UNCHANGEABLE)
         if fields.has("Data") and fields.blob("Data") not in (b"", current.data):
-            raise SpecError("Data", "cannot be changed; create another one, and name that")
+            raise SpecError("Data", UNCHANGEABLE)
         if _read_templating(fields) not in ("", current.templating):
-            raise SpecError("Templating", "cannot be changed; create another one, and name that")
+            raise SpecError("Templating", UNCHANGEABLE)
         await call.control.relabel_payload(self._cls, current.id, labels, version=version)
 
     async def remove(self, call: Call) -> None:

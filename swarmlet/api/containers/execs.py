@@ -18,7 +18,7 @@ from typing import Any
 import trio
 
 from swarmlet.agent.building import all_capabilities, exec_env
-from swarmlet.agent.standalone.errors import NoSuch, command_failure, exec_refusal
+from swarmlet.agent.standalone.errors import NoSuch, command_failure, exec_refusal, not_running
 from swarmlet.agent.standalone.records import CONSOLE
 from swarmlet.api.calls.call import Call, Handler, Route
 from swarmlet.api.calls.exchange import (
@@ -38,7 +38,6 @@ from swarmlet.api.containers.streams import CHUNK_BYTES, Wanted, carry, read_key
 from swarmlet.api.convert.create import CONSOLE_SIDE_MAX, read_console
 from swarmlet.docker.multiplexing import STDOUT, content_type, encode_frame
 from swarmlet.fields.reader import Fields
-from swarmlet.manager.errors import SpecError
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import User
@@ -56,11 +55,12 @@ async def create_exec(call: Call) -> Answer:
     rows, columns = read_console(fields, CONSOLE)
     outputs = fields.flag("AttachStdout"), fields.flag("AttachStderr")
     if not args or not args[0]:
-        raise SpecError("Cmd", "names no command")
+        raise ApiError(400, "No exec command specified")
     if not found.runs or found.state is None:
-        raise ApiError(409, f"container {call.params['id']} is not running")
+        raise not_running(call.params["id"], found.status)
     if found.status == "paused":
-        raise ApiError(409, f"Container {call.params['id']} is paused, unpause the container first")
+        advice = "unpause the container before exec"
+        raise ApiError(409, f"Container {call.params['id']} is paused, {advice}")
     own = found.state.spec.process
     process = dataclasses.replace(
         own,
@@ -95,7 +95,7 @@ async def start_exec(call: Call) -> Answer:
     # As with Docker, what is said here decides whether the outputs come in frames.
     framed = not fields.flag("Tty")
     if exec_.was_started:
-        raise ApiError(409, "this exec has run already; create another one")
+        raise ApiError(409, f"Exec command {exec_.id} has already run; create another one")
     if find_container(call.node, exec_.container).status != "running":
         raise ApiError(409, f"container {exec_.container} is not running")
     exec_.was_started = True

@@ -14,8 +14,9 @@ from signal import SIGKILL
 import trio
 
 from swarmlet.agent.standalone.container import Container
-from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.errors import NoSuch, not_running
 from swarmlet.agent.standalone.mounting import propagation_notices
+from swarmlet.agent.standalone.platforms import platform_notices
 from swarmlet.agent.standalone.records import HOST_NETWORK, NO_NETWORK
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
@@ -26,7 +27,7 @@ from swarmlet.api.containers.found import Found, find_container
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.create import read_create, read_restart
 from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
-from swarmlet.api.host.images import check_platform
+from swarmlet.api.host.images import read_asked_platform
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.images.errors import ImageNotFound
@@ -42,10 +43,10 @@ async def create_container(call: Call) -> Answer:
     query = call.request.query
     body = await call.request.body.json()
     config = with_tasks_found(call.node, read_create(body))
-    platform = query.text("platform")
-    if platform:
-        check_platform(call, platform)
-    create = partial(call.node.standalone.create, config, name=query.text("name"))
+    platform, images = read_asked_platform(call), call.node.images
+    create = partial(
+        call.node.standalone.create, config, name=query.text("name"), platform=platform
+    )
     try:
         try:
             container = await create()
@@ -62,6 +63,8 @@ async def create_container(call: Call) -> Answer:
         raise ApiError(400, str(exc)) from exc
     warnings = discarded(config.limits, call.node.supervisor.host.controls)
     warnings += notices(config.runtime)
+    if platform is None:
+        warnings += platform_notices(images.platform, images.resolve(container.record.image))
     if any(point.propagation for point in config.mounts):
         warnings += await trio.to_thread.run_sync(propagation_notices, config.mounts)
     if config.ports and config.network in (HOST_NETWORK, NO_NETWORK):
@@ -256,7 +259,7 @@ async def resize_container(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     rows, columns = terminal_size(call)
     if not found.runs:
-        raise ApiError(409, f"container {call.params['id']} is not running")
+        raise not_running(call.params["id"], found.status)
     session = await call.node.supervisor.attach(found.id)
     async with session:
         session.resize(rows, columns)

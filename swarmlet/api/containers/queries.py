@@ -94,12 +94,22 @@ async def list_containers(call: Call) -> Answer:
     around = around_of(node)
     sizes = await sizes_of(node, containers) if query.flag("size") else {}
     shown = containers[:limit] if limit > 0 else containers
-    rows = []
+    rows, aliases = [], _link_names(node)
     for number, found in enumerate(shown, 1):
-        rows.append(write_row(found, around) | sizes.get(found.id, {}))
+        rows.append(write_row(found, around, aliases.get(found.name, ())) | sizes.get(found.id, {}))
         if number % ROWS_AT_ONCE == 0:
             await trio.lowlevel.checkpoint()
     return json_response(rows)
+
+
+def _link_names(node: LocalNode) -> dict[str, list[str]]:
+    """Return `/web/db` and the like by the names of the containers that such links lead to."""
+    names: dict[str, list[str]] = {}
+    for container in node.standalone.containers.values():
+        for link in container.record.config.links:
+            target, _, alias = link.partition(":")
+            names.setdefault(target, []).append(f"/{container.name}/{alias}")
+    return names
 
 
 async def sizes_of(node: LocalNode, containers: list[Found]) -> dict[str, dict[str, int]]:

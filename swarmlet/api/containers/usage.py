@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.errors import NoSuch, not_running
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed, json_response
 from swarmlet.api.calls.rights import Right
@@ -95,7 +95,7 @@ async def _read_all(call: Call, containers: Sequence[Found]) -> dict[str, Readin
 async def container_top(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     if not found.runs:
-        raise ApiError(409, f"Container {found.id} is not running")
+        raise not_running(found.id, found.status)
     asked = call.request.query.text("ps_args") or FULL
     pids = await trio.to_thread.run_sync(call.node.supervisor.driver.processes, found.id)
     if asked == FULL:

@@ -63,13 +63,13 @@ def command_text(words: Iterable[str]) -> str:
     return " ".join(f"'{word}'" if " " in word else word for word in words)[:COMMAND_CHARACTERS]
 
 
-def write_row(container: Found, around: Around) -> dict[str, Any]:
-    """A row of `docker ps`."""
+def write_row(container: Found, around: Around, aliases: Iterable[str] = ()) -> dict[str, Any]:
+    """A row of `docker ps`. *aliases* are its names in containers with a `--link` to it."""
     record, config = container.record, container.config
     is_renamed = container.standalone is not None and around.image_of(config.image) != record.image
     return {
         "Id": record.id,
-        "Names": [f"/{record.name}"],
+        "Names": [f"/{record.name}", *aliases],
         # A name that means another image by now would mislead.
         "Image": record.image_id if is_renamed else config.image,
         "ImageID": record.image_id,
@@ -264,7 +264,7 @@ def write_host_config(record: ContainerRecord, around: Around) -> dict[str, Any]
         "AutoRemove": config.auto_remove,
         "VolumeDriver": "",
         "VolumesFrom": list(config.volumes_from) or None,
-        "ConsoleSize": list(config.console),
+        "ConsoleSize": list(config.console) if config.tty else [0, 0],
         "Annotations": dict(config.annotations) or None,
         "CgroupnsMode": config.cgroup or "private",
         "Dns": list(config.dns),
@@ -310,6 +310,7 @@ def write_host_config(record: ContainerRecord, around: Around) -> dict[str, Any]
         "MemorySwappiness": limits.swappiness,
         "OomKillDisable": False,
         "PidsLimit": max(limits.pids, 0) or None,
+        **dict.fromkeys(("CpuCount", "CpuPercent", "IOMaximumIOps", "IOMaximumBandwidth"), 0),
         "NetworkIn": max(limits.network_in, 0),
         "NetworkOut": max(limits.network_out, 0),
         "HugePages": [{"PageSize": s, "Limit": n} for s, n in limits.huge_pages.items()],
@@ -356,6 +357,11 @@ def _write_network_settings(container: Found, around: Around) -> dict[str, Any]:
         "Ports": write_ports(container.record, up=container.is_up),
         "EndpointID": default.get("EndpointID", ""),
         "Gateway": default.get("Gateway", ""),
+        "HairpinMode": False,
+        "LinkLocalIPv6Address": "",
+        "LinkLocalIPv6PrefixLen": 0,
+        "SecondaryIPAddresses": None,
+        "SecondaryIPv6Addresses": None,
         "GlobalIPv6Address": "",
         "GlobalIPv6PrefixLen": 0,
         "IPAddress": default.get("IPAddress", ""),

@@ -113,4 +113,7 @@ def _write_blkio(reading: Reading) -> dict[str, Any]:
         group = reading.stats.group
         for operation, value in (("read", group.read_bytes), ("write", group.written_bytes)):
             rows.append({"major": 0, "minor": 0, "op": operation, "value": value})
-    return {"io_service_bytes_recursive": rows or None}
+    # Docker has these as null on cgroup v2, and scripts ask for them without looking.
+    others = ("io_serviced", "io_queue", "io_service_time", "io_wait_time", "io_merged", "io_time")
+    unknown = dict.fromkeys(f"{name}_recursive" for name in (*others, "sectors"))
+    return {"io_service_bytes_recursive": rows or None, **unknown}

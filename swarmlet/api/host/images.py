@@ -24,7 +24,13 @@ from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.images.catalog import SHORT_ID, ImageRecord
 from swarmlet.images.config import ImageConfig, moment_of
-from swarmlet.images.errors import BlobNotFound, ImageError, ImageNotFound
+from swarmlet.images.errors import (
+    BlobNotFound,
+    ImageError,
+    ImageNotFound,
+    RegistryDenied,
+    RegistryUnavailable,
+)
 from swarmlet.images.manifest import WASI, Descriptor, Platform, read_platform
 from swarmlet.images.reference import (
     DEFAULT_REGISTRY,
@@ -76,7 +82,7 @@ async def inspect_image(call: Call) -> Answer:
 
         auth = call.request.headers.get("x-registry-auth", "")
         reference = parse_reference(call.params["name"])
-        platform = _read_platform(call) or store.platform
+        platform = read_asked_platform(call) or store.platform
         image = await look_up(reference, store.registries, auth, platform)
         return json_response(_write_image(image, replace(store.summary(image), size=image.size)))
     image = _find_image(call)
@@ -85,7 +91,7 @@ async def inspect_image(call: Call) -> Answer:
 
 def _find_image(call: Call) -> ImageRecord:
     """Return the image that is asked for, as it is on the platform that is asked for."""
-    image, platform = call.node.images.resolve(call.params["name"]), _read_platform(call)
+    image, platform = call.node.images.resolve(call.params["name"]), read_asked_platform(call)
     return image.on(platform) if platform else image
 
 
@@ -137,7 +143,7 @@ async def create_image(call: Call) -> Answer:
     reference = f"{repository}:{tag}" if repository and tag else repository
     name = parse_reference(reference).familiar if reference else ""
     changes = [part for change in query.all("changes") for part in change.split("\n") if part]
-    platform = _read_platform(call)
+    platform = read_asked_platform(call)
 
     async def take() -> list[dict[str, Any]]:
         async with aclosing(_body(call)) as body:
@@ -145,7 +151,7 @@ async def create_image(call: Call) -> Answer:
                 body,
                 reference=reference or None,
                 changes=changes,
-                message=query.text("message"),
+                message=query.text("message") or "Imported from -",
                 platform=platform,
             )
         if name:
@@ -153,10 +159,10 @@ async def create_image(call: Call) -> Answer:
         _tell(call, "import", image.id)
         return [{"status": image.id}]
 
-    return _progress(call, take)
+    return _progress(call, take, may_refuse=True)
 
 
-def _read_platform(call: Call) -> Platform | None:
+def read_asked_platform(call: Call) -> Platform | None:
     """Return the platform that is asked for: `linux/arm64`, or a JSON object as in OCI indexes.
 
     Raises ApiError.
@@ -175,23 +181,12 @@ def _read_platform(call: Call) -> Platform | None:
         raise ApiError(400, f"platform: {exc}") from exc
 
 
-def check_platform(call: Call, text: str) -> None:
-    """Raises ApiError for a platform whose programs this node does not run."""
-    own = call.node.images.platform
-    parts = text.split("/")
-    if parts[0] in WASI:
-        return
-    if parts[0] != own.os or (len(parts) > 1 and parts[1] != own.architecture):
-        reason = f"this host runs {own.os}/{own.architecture} only"
-        raise ApiError(404, f"platform {text[:60]!r}: {reason}")
-
-
 def _pull(call: Call) -> Answer:
     query = call.request.query
     name, tag = query.text("fromImage").removesuffix(":"), query.text("tag")
     if not name:
         raise ApiError(400, "fromImage: the name of the image is missing")
-    platform = _read_platform(call)
+    platform = read_asked_platform(call)
     text = name if not tag else f"{name}{'@' if tag.startswith('sha256:') else ':'}{tag}"
     reference = parse_reference(text)
     # Loaded when it is used: it brings TLS and much else with it.
@@ -202,6 +197,16 @@ def _pull(call: Call) -> Answer:
     now = reference  # the one that is on its way
 
     async def take() -> list[dict[str, Any]]:
+        try:
+            return await take_all()
+        except RegistryDenied as exc:
+            # Registries refuse what they do not have, too: clients take this for a missing image.
+            denied = f"pull access denied for {reference.familiar_name}, repository does not exist"
+            raise ApiError(404, f"{denied} or may require 'docker login': {exc}") from exc
+        except RegistryUnavailable as exc:
+            raise ApiError(500, str(exc)) from exc  # with 503 clients blame the swarm
+
+    async def take_all() -> list[dict[str, Any]]:
         nonlocal now
         wanted, lines = [reference], []
         if not (tag or reference.digest or ":" in name.rpartition("/")[2]):  # all that it has
@@ -222,7 +227,7 @@ def _pull(call: Call) -> Answer:
         return [_write_arrival(*row) for row in store.arrivals.of(str(now))]
 
     first = {"status": f"Pulling from {reference.repository}", "id": reference.tag or ""}
-    return _progress(call, take, first, tell)
+    return _progress(call, take, first, tell, may_refuse=True)
 
 
 def _write_arrival(blob: Descriptor, count: int) -> dict[str, Any]:
@@ -243,39 +248,56 @@ def _progress(
     take: Callable[[], Awaitable[list[dict[str, Any]]]],
     first: dict[str, Any] | None = None,
     tell: Callable[[], list[dict[str, Any]]] = list,
+    *,
+    may_refuse: bool = False,
 ) -> Answer:
-    """Docker's stream of JSON lines: the head goes out at once, an error is a line as well.
+    """Docker's stream of JSON lines, in which an error is a line as well.
 
     While *take* works, *tell* says how far it is; what has not changed is not sent again.
+    With *may_refuse*, an error before any progress is the answer's status: many clients read
+    nothing else.
     """
 
     async def produce(send: Send) -> None:
+        waiting = [first] if first is not None else []
+        has_begun = not may_refuse
+        result: list[dict[str, Any]] | ApiError = []
+
         async def send_lines(lines: Iterable[dict[str, Any]]) -> None:
+            nonlocal waiting, has_begun
+            lines, waiting, has_begun = [*waiting, *lines], [], True
             for line in lines:
                 await send(json.dumps(line).encode() + b"\r\n")
 
-        async def work(done: trio.Event, lines: list[dict[str, Any]]) -> None:
+        async def work(done: trio.Event) -> None:
+            nonlocal result
             try:
-                lines += await take()
+                result = await take()
             except Exception as exc:
-                error = as_api_error(exc, call.request)
+                result = as_api_error(exc, call.request)
                 await drain(call)
-                lines.append({"errorDetail": {"message": str(error)}, "error": str(error)})
             done.set()
 
-        await send_lines([first] if first is not None else ())
-        done, lines, told = trio.Event(), list[dict[str, Any]](), list[dict[str, Any]]()
+        if has_begun:
+            await send_lines(())
+        done, told = trio.Event(), list[dict[str, Any]]()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(work, done, lines)
+            nursery.start_soon(work, done)
             while not done.is_set():
                 with trio.move_on_after(PROGRESS_SECONDS):
                     await done.wait()
                 now = tell()
-                await send_lines(line for line in now if line not in told)
+                if news := [line for line in now if line not in told]:
+                    await send_lines(news)
                 told = now
-        await send_lines(lines)
+        if not isinstance(result, ApiError):
+            await send_lines(result)
+        elif has_begun:
+            await send_lines([{"errorDetail": {"message": str(result)}, "error": str(result)}])
+        else:
+            raise result
 
-    return Streamed(200, produce, JSON_STREAM, reads_body=True)
+    return Streamed(200, produce, JSON_STREAM, reads_body=True, may_refuse=may_refuse)
 
 
 async def drain(call: Call) -> None:
@@ -362,7 +384,7 @@ async def save_bundle(call: Call) -> Answer:
 async def _save(call: Call, names: list[str], *, whole: bool = False) -> Answer:
     for name in names:
         await complete_image(call.node.images, name)
-    archive = call.node.images.save(names, whole=whole, platform=_read_platform(call))
+    archive = call.node.images.save(names, whole=whole, platform=read_asked_platform(call))
 
     async def produce(send: Send) -> None:
         async with aclosing(archive) as chunks:
@@ -522,7 +544,7 @@ async def find_shared(call: Call) -> Answer:
 async def push_image(call: Call) -> Answer:
     """`docker push`: one tag, or all that the name has here if none is given."""
     query, name = call.request.query, call.params["name"]
-    platform, tag = _read_platform(call), query.text("tag")
+    platform, tag = read_asked_platform(call), query.text("tag")
     reference = parse_reference(f"{name}:{tag}" if tag else name)
     if reference.digest:
         raise ApiError(400, "cannot push a digest reference; give the image a tag")

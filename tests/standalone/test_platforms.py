@@ -1,0 +1,48 @@
+"""`run --platform`: the image for that processor, also where a name stands for several."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from swarmlet.images.manifest import OCI_INDEX
+from tests.images.busybox import busybox_rootfs
+from tests.images.making import make_image, make_index, oci_archive, tar_of
+from tests.standalone.box import both_clients, box
+
+pytestmark = pytest.mark.level5
+
+
+@both_clients
+async def test_each_platform_gets_its_own_files(client: str, tmp_path: Path) -> None:
+    busybox_rootfs(tmp_path / "base.tar")
+    base = (tmp_path / "base.tar").read_bytes()
+    # The programs are this host's in all of them, so that no emulator is needed.
+    images = [
+        (make_image(base, tar_of(("for", name.encode())), compress=False, architecture=name), name)
+        for name in ("amd64", "386", "arm64")
+    ]
+    (tmp_path / "all").write_bytes(oci_archive(make_index(*images), "app:1", media_type=OCI_INDEX))
+    (tmp_path / "pi").write_bytes(oci_archive(images[2][0], "pi:1"))
+    async with box(image=False, client=client) as b:
+        await b.docker("load", "-i", str(tmp_path / "all"))
+        run = ("run", "--rm", "--pull", "never")
+        for asked, files in (
+            ("linux/386", "386"),
+            ("linux/x86_64", "amd64"),
+            ("amd64", "amd64"),
+            ("linux/aarch64", "arm64"),
+        ):
+            assert await b.out(*run, "--platform", asked, "app:1", "cat", "/for") == files
+        assert await b.out(*run, "app:1", "cat", "/for") == "amd64"
+
+        await b.docker("create", "--name", "kept", "--platform", "arm64", "app:1", "cat", "/for")
+        await b.docker("image", "prune", "-f")
+        assert await b.out("start", "-a", "kept") == "arm64"
+
+        await b.docker("load", "-i", str(tmp_path / "pi"))
+        other = await b.refused(*run, "--platform", "linux/amd64", "pi:1", "true", code=125)
+        assert "was found but does not match the specified platform" in other
+        warned = await b.docker(*run, "pi:1", "true")
+        assert "platform (linux/arm64) does not match the detected host platform" in warned.stderr

@@ -1,0 +1,86 @@
+"""Refusals have Docker's words where clients and scripts search for them."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.lab import eventually
+from tests.standalone.box import Box, box
+
+pytestmark = pytest.mark.level5
+
+
+async def lacking(b: Box, expected: dict[str, str]) -> dict[str, str]:
+    """Type each command, which must fail; return what those said that lack their words."""
+    found = {}
+    for command, words in expected.items():
+        done = await b.docker(*command.split(), check=False)
+        if not done.code or words not in done.stderr:
+            found[command] = done.stderr
+    return found
+
+
+async def test_refusals_of_containers_images_and_networks() -> None:
+    async with box() as b:
+        await b.docker("network", "create", "--subnet", "10.5.0.0/30", "tiny")
+        for options in ("web --read-only --network tiny", "frozen"):
+            await b.docker("run", "-d", "--name", *options.split(), "busybox", "sleep", "1000")
+        await b.docker("pause", "frozen")
+        id_ = await b.out("images", "-q", "busybox")
+        run = "run --rm --network tiny"
+        expected = {
+            "pause frozen": "is already paused",
+            "exec frozen true": "is paused, unpause the container before exec",
+            "cp /etc/passwd web:/": "container rootfs is marked read-only",
+            "rmi busybox": 'unable to remove repository reference "busybox" (must force)',
+            f"rmi -f {id_}": "(cannot be forced) - image is being used by running container",
+            "history UPPER": "invalid reference format",
+            f"{run} busybox true": "no available IPv4 addresses",
+            f"{run} --ip 10.5.0.2 busybox true": "Address already in use",
+            "run --rm --gpus all busybox true": "could not select device driver",
+            "import /etc/passwd": "Error response from daemon",  # a status, not a line of progress
+            "swarm join --token x 127.0.0.1": "invalid join token",
+        }
+        assert await lacking(b, expected) == {}
+
+
+async def test_a_container_that_waits_for_its_restart_says_so() -> None:
+    async with box() as b:
+        await b.docker("run", "-d", "--name", "again", "--restart", "always", "busybox", "false")
+
+        async def is_between_two_runs() -> bool:
+            commands = ("exec again true", "top again", "pause again")
+            return not await lacking(b, dict.fromkeys(commands, "is restarting, wait until"))
+
+        await b.wait_state("again", "restarting")
+        await eventually(is_between_two_runs)
+
+
+async def test_refusals_of_a_swarm() -> None:
+    async with box() as b:
+        await b.docker("swarm", "init", "--advertise-addr", b.host.address)
+        await b.docker("secret", "create", "pw", "/etc/hostname")
+        create = "service create -d --no-resolve-image --name idle --replicas 0 --secret pw busybox"
+        await b.docker(*create.split())
+        expected = {
+            "secret rm pw": "is in use by the following service: idle",
+            "service rollback idle": "does not have a previous spec",
+            "swarm leave": "You are attempting to leave the swarm on a node that is participating",
+        }
+        assert await lacking(b, expected) == {}
+
+
+async def test_fields_that_scripts_read_without_looking() -> None:
+    async with box() as b:
+        await b.docker("run", "-d", "--name", "db", "busybox", "sleep", "1000")
+        await b.docker("create", "--name", "web", "--link", "db:store", "busybox", "true")
+        assert await b.names("--no-trunc") == ["db,web/store"]
+        found = await b.inspect("db")
+        assert found["NetworkSettings"]["SecondaryIPAddresses"] is None
+        assert (found["HostConfig"]["CpuCount"], found["HostConfig"]["ConsoleSize"]) == (0, [0, 0])
+        socket = str(b.host.run_dir / "swarmlet.sock")
+        url = "http://d/containers/db/stats?stream=0&one-shot=1"
+        stats = json.loads((await b.host.run("curl", "-s", "--unix-socket", socket, url)).stdout)
+        assert stats["blkio_stats"]["io_serviced_recursive"] is None
