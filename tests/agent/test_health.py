@@ -122,7 +122,9 @@ async def test_a_check_that_hangs_leaves_nothing_in_the_container(
                 )
                 watching = watch_health(supervisor, "c", lab.spec("true"), check)
                 async with aclosing(watching) as verdicts:
-                    assert (await anext(verdicts)).output == f"Health check exceeded timeout ({timeout:g}s)"
+                    assert (
+                        await anext(verdicts)
+                    ).output == f"Health check exceeded timeout ({timeout:g}s)"
             await eventually(
                 lambda: trio.to_thread.run_sync(supervisor.driver.processes, "c"),
                 until=lambda found: len(found) == 1,

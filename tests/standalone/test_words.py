@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
 import pytest
 
@@ -80,7 +81,13 @@ async def test_fields_that_scripts_read_without_looking() -> None:
         found = await b.inspect("db")
         assert found["NetworkSettings"]["SecondaryIPAddresses"] is None
         assert (found["HostConfig"]["CpuCount"], found["HostConfig"]["ConsoleSize"]) == (0, [0, 0])
-        socket = str(b.host.run_dir / "swarmlet.sock")
-        url = "http://d/containers/db/stats?stream=0&one-shot=1"
-        stats = json.loads((await b.host.run("curl", "-s", "--unix-socket", socket, url)).stdout)
+
+        async def get(path: str) -> Any:
+            return json.loads((await b.host.api("GET", path)).body)
+
+        stats = await get("/containers/db/stats?stream=0&one-shot=1")
         assert stats["blkio_stats"]["io_serviced_recursive"] is None
+        assert (await get("/v1.38/images/busybox/json"))["ContainerConfig"]["Volumes"] is None
+        assert "ContainerConfig" not in await get("/images/busybox/json")
+        assert len(await get("/v1.38/images/json?filter=busybox")) == 1
+        assert await get("/v1.38/images/json?filter=other") == []

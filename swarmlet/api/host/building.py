@@ -27,7 +27,8 @@ from swarmlet.api.calls.exchange import (
 )
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import as_api_error
-from swarmlet.api.host.images import JSON_STREAM, TAR_STREAM, drain, registry_host
+from swarmlet.api.host.images import TAR_STREAM, registry_host
+from swarmlet.api.host.progress import JSON_STREAM, drain
 from swarmlet.api.host.prunefilters import tell_prune
 
 if TYPE_CHECKING:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -16,9 +15,9 @@ from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.calls.filters import parse_filters
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import as_api_error
 from swarmlet.api.containers.found import users_of_images
 from swarmlet.api.host.imagefilters import IMAGE_FILTERS, choose
+from swarmlet.api.host.progress import progress
 from swarmlet.api.sharing import write_shared
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields, without_empty
@@ -46,17 +45,14 @@ from swarmlet.images.whole import complete_image
 if TYPE_CHECKING:
     from swarmlet.images.pushing import Departure
 
-JSON_STREAM = (("Content-Type", "application/json"),)
 TAR_STREAM = (("Content-Type", "application/x-tar"),)
 IMAGES_SAVED_MAX = 100
-#: Seconds between two reports of a pull's progress.
-PROGRESS_SECONDS = 0.25
-#: How long the rest of a refused upload is read.
-DRAIN_SECONDS = 30.0
 
 
 async def list_images(call: Call) -> Answer:
     filters, store = parse_filters(call.request.query, IMAGE_FILTERS), call.node.images
+    if name := call.request.query.text("filter"):  # of clients before API 1.41
+        filters = {**filters, "reference": (name,)}
 
     def created_at(text: str) -> float:
         return store.resolve(text).config.created_at
@@ -86,7 +82,10 @@ async def inspect_image(call: Call) -> Answer:
         image = await look_up(reference, store.registries, auth, platform)
         return json_response(_write_image(image, replace(store.summary(image), size=image.size)))
     image = _find_image(call)
-    return json_response(_write_image(image, store.summary(image)))
+    document = _write_image(image, store.summary(image))
+    if (0, 0) < call.request.version < (1, 45):  # docker-compose 1 recreates nothing without it
+        document |= {"Container": "", "ContainerConfig": document["Config"]}
+    return json_response(document)
 
 
 def _find_image(call: Call) -> ImageRecord:
@@ -119,7 +118,7 @@ async def image_history(call: Call) -> Answer:
 
 async def load_images(call: Call) -> Answer:
     """An archive of `docker save`, or an OCI layout."""
-    return _progress(call, lambda: _load(call))
+    return progress(call, lambda: _load(call))
 
 
 async def _load(call: Call) -> list[dict[str, Any]]:
@@ -159,7 +158,7 @@ async def create_image(call: Call) -> Answer:
         _tell(call, "import", image.id)
         return [{"status": image.id}]
 
-    return _progress(call, take, may_refuse=True)
+    return progress(call, take, may_refuse=True)
 
 
 def read_asked_platform(call: Call) -> Platform | None:
@@ -227,7 +226,7 @@ def _pull(call: Call) -> Answer:
         return [_write_arrival(*row) for row in store.arrivals.of(str(now))]
 
     first = {"status": f"Pulling from {reference.repository}", "id": reference.tag or ""}
-    return _progress(call, take, first, tell, may_refuse=True)
+    return progress(call, take, first, tell, may_refuse=True)
 
 
 def _write_arrival(blob: Descriptor, count: int) -> dict[str, Any]:
@@ -241,70 +240,6 @@ def _write_arrival(blob: Descriptor, count: int) -> dict[str, Any]:
 
 def _short(digest: str) -> str:
     return digest.removeprefix("sha256:")[:SHORT_ID]
-
-
-def _progress(
-    call: Call,
-    take: Callable[[], Awaitable[list[dict[str, Any]]]],
-    first: dict[str, Any] | None = None,
-    tell: Callable[[], list[dict[str, Any]]] = list,
-    *,
-    may_refuse: bool = False,
-) -> Answer:
-    """Docker's stream of JSON lines, in which an error is a line as well.
-
-    While *take* works, *tell* says how far it is; what has not changed is not sent again.
-    With *may_refuse*, an error before any progress is the answer's status: many clients read
-    nothing else.
-    """
-
-    async def produce(send: Send) -> None:
-        waiting = [first] if first is not None else []
-        has_begun = not may_refuse
-        result: list[dict[str, Any]] | ApiError = []
-
-        async def send_lines(lines: Iterable[dict[str, Any]]) -> None:
-            nonlocal waiting, has_begun
-            lines, waiting, has_begun = [*waiting, *lines], [], True
-            for line in lines:
-                await send(json.dumps(line).encode() + b"\r\n")
-
-        async def work(done: trio.Event) -> None:
-            nonlocal result
-            try:
-                result = await take()
-            except Exception as exc:
-                result = as_api_error(exc, call.request)
-                await drain(call)
-            done.set()
-
-        if has_begun:
-            await send_lines(())
-        done, told = trio.Event(), list[dict[str, Any]]()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(work, done)
-            while not done.is_set():
-                with trio.move_on_after(PROGRESS_SECONDS):
-                    await done.wait()
-                now = tell()
-                if news := [line for line in now if line not in told]:
-                    await send_lines(news)
-                told = now
-        if not isinstance(result, ApiError):
-            await send_lines(result)
-        elif has_begun:
-            await send_lines([{"errorDetail": {"message": str(result)}, "error": str(result)}])
-        else:
-            raise result
-
-    return Streamed(200, produce, JSON_STREAM, reads_body=True, may_refuse=may_refuse)
-
-
-async def drain(call: Call) -> None:
-    """Read what the client still sends: most read the answer only when all is sent."""
-    with trio.move_on_after(DRAIN_SECONDS), contextlib.suppress(ApiError):
-        while await call.request.body.receive():
-            pass
 
 
 async def _body(call: Call) -> AsyncGenerator[bytes, None]:
@@ -572,7 +507,7 @@ async def push_image(call: Call) -> Answer:
         return [_write_departure(*row) for row in departures.layers.items()]
 
     first = {"status": f"The push refers to repository [{reference.name}]"}
-    return _progress(call, take, first, tell)
+    return progress(call, take, first, tell)
 
 
 def _write_departure(digest: str, layer: Departure) -> dict[str, Any]:

@@ -1,0 +1,84 @@
+"""Answers that tell how far a pull, a push or a load is."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
+
+import trio
+
+from swarmlet.api.calls.call import Call
+from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed
+from swarmlet.api.calls.router import as_api_error
+
+JSON_STREAM = (("Content-Type", "application/json"),)
+#: Seconds between two reports of a pull's progress.
+PROGRESS_SECONDS = 0.25
+#: How long the rest of a refused upload is read.
+DRAIN_SECONDS = 30.0
+
+
+def progress(
+    call: Call,
+    take: Callable[[], Awaitable[list[dict[str, Any]]]],
+    first: dict[str, Any] | None = None,
+    tell: Callable[[], list[dict[str, Any]]] = list,
+    *,
+    may_refuse: bool = False,
+) -> Answer:
+    """Docker's stream of JSON lines, in which an error is a line as well.
+
+    While *take* works, *tell* says how far it is; what has not changed is not sent again.
+    With *may_refuse*, an error before any progress is the answer's status: many clients read
+    nothing else.
+    """
+
+    async def produce(send: Send) -> None:
+        waiting = [first] if first is not None else []
+        has_begun = not may_refuse
+        result: list[dict[str, Any]] | ApiError = []
+
+        async def send_lines(lines: Iterable[dict[str, Any]]) -> None:
+            nonlocal waiting, has_begun
+            lines, waiting, has_begun = [*waiting, *lines], [], True
+            for line in lines:
+                await send(json.dumps(line).encode() + b"\r\n")
+
+        async def work(done: trio.Event) -> None:
+            nonlocal result
+            try:
+                result = await take()
+            except Exception as exc:
+                result = as_api_error(exc, call.request)
+                await drain(call)
+            done.set()
+
+        if has_begun:
+            await send_lines(())
+        done, told = trio.Event(), list[dict[str, Any]]()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(work, done)
+            while not done.is_set():
+                with trio.move_on_after(PROGRESS_SECONDS):
+                    await done.wait()
+                now = tell()
+                if news := [line for line in now if line not in told]:
+                    await send_lines(news)
+                told = now
+        if not isinstance(result, ApiError):
+            await send_lines(result)
+        elif has_begun:
+            await send_lines([{"errorDetail": {"message": str(result)}, "error": str(result)}])
+        else:
+            raise result
+
+    return Streamed(200, produce, JSON_STREAM, reads_body=True, may_refuse=may_refuse)
+
+
+async def drain(call: Call) -> None:
+    """Read what the client still sends: most read the answer only when all is sent."""
+    with trio.move_on_after(DRAIN_SECONDS), contextlib.suppress(ApiError):
+        while await call.request.body.receive():
+            pass
