@@ -103,6 +103,20 @@ docker_plugins() {
   rm -rf "$scratch"
 }
 
+# firewall_programs: ufw and firewalld, into build/firewalls. Installed, they would guard this machine from its next start.
+firewall_programs() {
+  [ ! -d build/firewalls ] || return 0
+  packages iptables dbus-daemon python3-dbus python3-gi python3-nftables
+  local scratch file; scratch=$(mktemp -d)
+  say "unpacking ufw and firewalld"
+  (cd "$scratch" && quietly apt-get -q download ufw firewalld python3-firewall &&
+    for file in *.deb; do dpkg -x "$file" tree || exit; done &&
+    cp tree/usr/share/ufw/iptables/*.rules tree/usr/share/ufw/ufw.conf tree/etc/ufw/ &&
+    { [ ! -d tree/lib ] || cp -a tree/lib tree/usr/; }) &&
+    mv "$scratch/tree" build/firewalls || say "no firewalls to be had: their test is skipped"
+  rm -rf "$scratch"
+}
+
 # clients_environment: what others wrote for Docker's API, for tests/clients; remade when its lists changed.
 clients_environment() {
   local folder=tests/clients place=build/clients

@@ -396,7 +396,7 @@ def remove_tables(prefix: str, report: Report) -> list[str]:
         run(f"delete table {family} {prefix}\n")
         report(f"removed the nft table {family} {prefix}")
     if passage.close_to(run, f"{prefix}-*"):
-        report("removed our rules from Docker's chain {passage.CHAIN}")
+        report(f"removed our rules from Docker's chain {passage.CHAIN}")
     return [f"nft table {family} {prefix}" for family in families_of(run, prefix)]
 
 

@@ -1,4 +1,4 @@
-"""The machine around the kernel: rights, libraries, tools, ports, clock, disk, memory, firewall."""
+"""The machine around the kernel: rights, libraries, tools, ports, clock, disk, memory."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from overlay.nftables import open_nft
 from swarmlet.api.client import Client, ClientError
-from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature
+from swarmlet.setup.doctor.findings import Finding, feature
+from swarmlet.setup.doctor.firewalls import firewall
 
 RIGHTS, TOOLS, NETWORK, DISK, CLOCK, MEMORY = (
     "rights",
@@ -182,51 +182,6 @@ def host_name(name: str) -> Finding:
     )
 
 
-def firewall(port: int, data_path_port: int) -> Finding:
-    """Chains that drop what no rule allows."""
-    why = "nodes must reach each other, and clients the published ports"
-    fix = (
-        f"allow {port}/tcp, {port}/udp and {data_path_port}/udp between nodes, and forwarding from "
-        "and to the interfaces swl-gw and swl-ingress"
-    )
-    if os.geteuid() != 0:
-        return feature(NETWORK, "firewall", NOT_TRIED, why=why, fix=fix)
-    try:
-        chains = dropping(open_nft()("list chains\n"))
-    except OSError as failure:
-        return feature(NETWORK, "firewall", f"cannot be read: {failure}", why=why, fix=fix)
-    return feature(
-        NETWORK,
-        "firewall",
-        f"drops by default in {', '.join(chains)}" if chains else None,
-        why=why,
-        fix=fix,
-        optional=True,
-        detail="drops nothing by default",
-    )
-
-
-def dropping(listing: str) -> list[str]:
-    """Base chains of the input and forward hooks whose policy is to drop, in `list chains`. Pure.
-
-    Docker's is none of them: the daemon's interfaces pass by its chain for others.
-    """
-    found: list[tuple[str, str, str]] = []
-    passable: set[str] = set()
-    table = chain = ""
-    for line in listing.splitlines():
-        match line.split():
-            case ["table", family, name, "{"]:
-                table = f"{family} {name}"
-            case ["chain", name, "{"]:
-                chain = name
-                if name == "DOCKER-USER":
-                    passable.add(table)
-            case ["type", _, "hook", "input" | "forward" as hook, *_, "policy", "drop;"]:
-                found.append((table, chain, hook))
-    return [f"{t} {c}" for t, c, hook in found if hook == "input" or t not in passable]
-
-
 def clock(now: float, synchronised: bool | None) -> Finding:
     """Judge the clock: *synchronised* is what the kernel believes, None if it does not say."""
     year = time.gmtime(now).tm_year
@@ -359,7 +314,7 @@ def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> l
         *ports(port, data_path_port, daemon_answers(run_dir)),
         *addresses(run_dir),
         host_name(socket.gethostname()),
-        firewall(port, data_path_port),
+        firewall(NETWORK, port, data_path_port),
         clock(time.time(), is_synchronised()),
         *disk(
             folder,

@@ -1,0 +1,89 @@
+"""The host's firewall: whether it stands in the swarm's way, and the commands that open it.
+
+The firewall is the administrator's, so the daemon makes no hole in it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+
+from overlay.nftables import Nft, open_nft
+from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature
+
+WHY = "nodes must reach each other, containers the outside, and clients the published ports"
+#: The ports after the node's own are WireGuard's: two for encrypted networks, one for detours.
+WIREGUARD_PORTS = 3
+
+
+def firewall(group: str, port: int, data_path_port: int) -> Finding:
+    """Find chains that drop what no rule allows; of ufw and firewalld, read the rules, too."""
+    error: str | None = NOT_TRIED
+    name, detail, optional = "", "drops nothing by default", False
+    if os.geteuid() == 0:
+        try:
+            name, error = _look(open_nft(), port)
+            detail, optional = f"{name} lets the swarm pass" if name else detail, True
+        except OSError as failure:
+            error = f"cannot be read: {failure}"
+    fix = opening(name, port, data_path_port)
+    return feature(group, "firewall", error, why=WHY, fix=fix, optional=optional, detail=detail)
+
+
+def _look(nft: Nft, port: int) -> tuple[str, str | None]:
+    """Return the firewall's name, "" for an unknown one, and how it is in the way."""
+    listing = nft("list chains\n")
+    chains = dropping(listing)
+    if "table inet firewalld " in listing:  # its chains accept by default, and end with a reject
+        name, table = "firewalld", "inet firewalld"
+    elif "chain ufw-user-input " in listing and chains:
+        name, table = "ufw", "ip filter"
+    else:
+        return "", f"drops by default in {', '.join(chains)}" if chains else None
+    rules = nft(f"list table {table}\n")
+    lacking = [] if re.search(rf"dports? .*\b{port}\b", rules) else [f"port {port}"]
+    lacking += [] if '"swl-' in rules else ["the interfaces of containers"]
+    return name, f"{name} has no rule for {' or '.join(lacking)}" if lacking else None
+
+
+def opening(name: str, port: int, data_path_port: int) -> str:
+    """Return what opens the firewall *name* for the swarm: its commands, or else words. Pure."""
+    first, last = port + 1, port + WIREGUARD_PORTS
+    if name == "ufw":
+        rules = [f"allow {port}", f"allow {data_path_port}/udp", f"allow {first}:{last}/udp"]
+        rules += [f"route allow {way} on swl-+" for way in ("in", "out")]
+        return " && ".join(f"ufw {rule}" for rule in rules)
+    if name == "firewalld":
+        ports = f"{port}/tcp", f"{port}-{last}/udp", f"{data_path_port}/udp"
+        added = " ".join(f"--add-port={one}" for one in ports)
+        steps = (
+            f"--permanent {added}",
+            "--permanent --zone=trusted --add-interface=swl-+",
+            "--reload",
+        )
+        return " && ".join(f"firewall-cmd {step}" for step in steps)
+    return (
+        f"allow {port}/tcp, {port}-{last}/udp and {data_path_port}/udp between nodes, and "
+        "forwarding from and to the interfaces whose names begin with swl-"
+    )
+
+
+def dropping(listing: str) -> list[str]:
+    """Base chains of the input and forward hooks whose policy is to drop, in `list chains`. Pure.
+
+    Docker's is none of them: the daemon's interfaces pass by its chain for others.
+    """
+    found: list[tuple[str, str, str]] = []
+    passable: set[str] = set()
+    table = chain = ""
+    for line in listing.splitlines():
+        match line.split():
+            case ["table", family, name, "{"]:
+                table = f"{family} {name}"
+            case ["chain", name, "{"]:
+                chain = name
+                if name == "DOCKER-USER":
+                    passable.add(table)
+            case ["type", _, "hook", "input" | "forward" as hook, *_, "policy", "drop;"]:
+                found.append((table, chain, hook))
+    return [f"{t} {c}" for t, c, hook in found if hook == "input" or t not in passable]

@@ -1,0 +1,78 @@
+"""Nodes behind the real ufw and firewalld, opened as the doctor says, and loaded again."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.lab import Host
+from tests.swarm.cluster import swarm
+
+PACKAGES = Path(__file__).parents[2] / "build/firewalls"
+
+pytestmark = [
+    pytest.mark.level5,
+    pytest.mark.skipif(not PACKAGES.exists(), reason="scripts/test unpacks the firewalls"),
+]
+
+#: Has the packages installed, for the host's processes alone, and their settings in its /run.
+INSTALL = f"""set -e
+mkdir /run/upper /run/work
+mount -t overlay -o lowerdir={PACKAGES}/usr:/usr packages /usr
+mount -t overlay -o lowerdir={PACKAGES}/etc:/etc,upperdir=/run/upper,workdir=/run/work packages /etc
+"""
+BUS = """<busconfig><listen>unix:path=/run/bus</listen>
+<policy context="default"><allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/>
+</policy></busconfig>"""
+VARIABLES = "export PATH=/usr/sbin:/usr/bin DBUS_SYSTEM_BUS_ADDRESS=unix:path=/run/bus; "
+
+
+async def typed(host: Host, line: str) -> None:
+    await host.run("sh", "-c", VARIABLES + line, within=120)
+
+
+async def finding(host: Host) -> dict[str, str]:
+    program = "from swarmlet.setup.doctor.firewalls import firewall; import json; "
+    program += "print(json.dumps(firewall('network', 7947, 4789).as_json()))"
+    return dict(json.loads((await host.run(sys.executable, "-c", program)).stdout))
+
+
+async def test_a_swarm_behind_ufw_and_firewalld() -> None:
+    async with swarm(1, 1) as s:
+        with_ufw, with_firewalld = s.hosts
+        for host in s.hosts:
+            await host.run("sh", "-c", INSTALL)
+        await typed(with_ufw, "ufw --force enable")
+        await typed(with_firewalld, f"echo '{BUS}' > /run/bus.conf")
+        await with_firewalld.popen("dbus-daemon", "--nofork", "--config-file=/run/bus.conf")
+        start = "until [ -S /run/bus ]; do sleep .1; done; exec firewalld --nofork --nopid"
+        await with_firewalld.popen("sh", "-c", f"{VARIABLES}{start} --log-target console")
+        await typed(with_firewalld, "until firewall-cmd --state; do sleep .2; done")
+
+        for host, name in zip(s.hosts, ("ufw", "firewalld"), strict=True):
+            found = await finding(host)
+            assert found["detail"].startswith(f"{name} has no rule for port 7947 or the interfaces")
+            await typed(host, found["fix"])
+            assert (await finding(host))["detail"] == f"{name} lets the swarm pass"
+
+        await s.first.run("swarmlet", "network", "create", "shop")
+        await s.create("web", "--mode", "global", "--network", "shop", "--publish", "8080:80")
+        tasks = [(await host.run("docker", "ps", "-q")).stdout.strip() for host in s.hosts]
+        names = set[str]()
+        for host, task in zip(s.hosts, tasks, strict=True):
+            names.add((await host.run("docker", "exec", task, "hostname")).stdout.strip())
+
+        async def all_arrives() -> None:
+            for host, other, task in zip(s.hosts, reversed(s.hosts), tasks, strict=True):
+                await s.ask_until(host, names)
+                # By name inside the network, and out of the host to a port of the other one.
+                for target in ("web", f"{other.address}:8080"):
+                    await host.run("docker", "exec", task, "wget", "-qO-", f"http://{target}/")
+
+        await all_arrives()
+        await typed(with_ufw, "ufw reload")
+        await typed(with_firewalld, "firewall-cmd --complete-reload")
+        await all_arrives()
