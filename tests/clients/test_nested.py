@@ -1,9 +1,12 @@
-"""Other engines in a privileged container: Docker, and a kubelet with containerd, as k3s has it."""
+"""Other engines in a privileged container: Docker, BuildKit, and a kubelet with containerd."""
 
 from __future__ import annotations
 
 import json
+import re
 import shutil
+import subprocess
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -14,6 +17,7 @@ from tests.standalone.box import LIBRARIES, Box, box
 
 BUILD = Path(__file__).parents[2] / "build"
 DOCKERD, DOCKER = BUILD / "clients/bin/dockerd", BUILD / "clients/bin/docker"
+BUILDX = BUILD / "plugins/docker-buildx"
 KUBELET = BUILD / "kubernetes/bin/kubelet"
 BELOW = [shutil.which(name) for name in ("containerd", "containerd-shim-runc-v2", "ctr", "runc")]
 
@@ -56,6 +60,24 @@ SETTINGS = {
     "imageGCHighThresholdPercent": 100,
     "oomScoreAdj": 0,
 }
+#: No distribution has BuildKit's own daemon, but dockerd has BuildKit in it. `buildctl` is what
+#: buildx calls in the container: to see whether it is ready, and to speak gRPC by an exec.
+BUILDKITD = (
+    f"#!/bin/sh -e\n{SHIELD}{MAKE_ROOM}exec dockerd --iptables=false --data-root /var/lib/buildkit"
+)
+BUILDCTL = r"""#!/bin/sh
+[ "$1" = dial-stdio ] || exec docker ps
+mkfifo /tmp/upgraded$$
+{
+  printf 'POST /grpc HTTP/1.1\r\nHost: d\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n'
+  read nothing < /tmp/upgraded$$
+  exec cat
+} | docker system dial-stdio | {
+  while read line && [ ${#line} -gt 1 ]; do :; done
+  echo > /tmp/upgraded$$
+  exec cat
+}
+"""
 LIMIT = "cat /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes 2>/dev/null"
 POD = {
     "apiVersion": "v1",
@@ -139,3 +161,48 @@ async def test_a_kubelet_and_containerd_in_a_container() -> None:
             print((await b.docker("logs", "--tail", "30", "engine")).stderr)
         await b.docker("rm", "-fv", "engine")
         assert not b.host.container_pids()
+
+
+def add_buildkit(rootfs: Path) -> None:
+    """Add to the tar *rootfs* what stands in for BuildKit's image."""
+    programs = [str(path) for path in (DOCKERD, DOCKER, *BELOW)]
+    needed = subprocess.run(["ldd", *programs], capture_output=True, text=True, check=False).stdout
+    with tarfile.open(rootfs, "a", dereference=True) as tar:
+        for name, text in (("buildkitd", BUILDKITD), ("buildctl", BUILDCTL)):
+            rootfs.with_name(name).write_text(text)
+            rootfs.with_name(name).chmod(0o755)
+            programs.append(str(rootfs.with_name(name)))
+        for program in programs:
+            tar.add(program, f"usr/local/bin/{Path(program).name}")
+        for library in set(re.findall(r"\s(/lib\S+)", needed)):
+            tar.add(library)
+
+
+@pytest.mark.skipif(not BUILDX.exists(), reason="scripts/test unpacks buildx")
+async def test_buildx_builds_in_a_container_of_its_own() -> None:
+    async with box() as b:
+        folder = Path(b.lab.folder)
+        context = folder / "context"
+        context.mkdir()
+        shutil.copy(folder / "busybox.tar", context)
+        (context / "Dockerfile").write_text(
+            "FROM scratch AS base\nADD busybox.tar /\nRUN hostname > /built\n"
+            "FROM scratch\nCOPY --from=base /built /\n"
+        )
+        add_buildkit(folder / "busybox.tar")
+        image, entry = "localhost/buildkit", 'ENTRYPOINT ["buildkitd"]'
+        await b.docker("import", "-c", entry, str(folder / "busybox.tar"), image)
+
+        async def buildx(*words: str) -> str:
+            done = await b.host.run(str(BUILDX), *words, env={"HOME": str(folder)}, within=180)
+            return done.stdout
+
+        driver = ("--driver", "docker-container", "--driver-opt", f"image={image},memory=1g")
+        await buildx("create", "--name", "own", "--use", *driver)
+        await buildx("build", "--output", str(folder / "out"), str(context))
+        assert (folder / "out/built").read_text() == "buildkitsandbox\n"
+        assert await b.names() == ["buildx_buildkit_own0"]
+        await buildx("stop")
+        assert "running" in await buildx("inspect", "--bootstrap")
+        await buildx("rm")
+        assert (await b.names("-a"), await b.out("volume", "ls", "-q")) == ([], "")
