@@ -318,8 +318,8 @@ class Registry:
             if is_digest(what):
                 raise BlobNotFound(f"{self._host} has no {what} of {name}")
             raise ImageNotFound(
-                f"{self._host} has no {name}:{what} (manifest unknown, not found); check the name "
-                "and the tag"
+                f"manifest for {name}:{what} not found: manifest unknown at {self._host}; check "
+                "the name and the tag"
             )
         words = await _words_of(response)
         if response.status in (401, 403):

@@ -35,11 +35,14 @@ async def test_image_is_pulled_by_name_and_by_digest(api: Api, tmp_path: Path) -
     with running_registry(tmp_path / "registry") as registry:
         push(archive, f"{registry.host}/team/web:1")
         name = f"{registry.host}/team/web"
-        first, *_, last = told(
+        first, *between, last = told(
             (await api.call("POST", f"/images/create?fromImage={name}&tag=1")).text
         )
         assert first == {"status": "Pulling from team/web", "id": "1"}
-        assert last == {"status": f"Status: Downloaded image for {name}:1"}
+        assert last == {"status": f"Status: Downloaded newer image for {name}:1"}
+        assert between[-2]["status"] == "Pull complete"
+        again = told((await api.call("POST", f"/images/create?fromImage={name}&tag=1")).text)
+        assert again[-1] == {"status": f"Status: Image is up to date for {name}:1"}
         assert (await api.call("GET", f"/images/{name}:1/json")).json["Id"] == IMAGE.id
         await api.call("DELETE", f"/images/{name}:1")
         reply = await api.call("GET", f"/distribution/{name}:1/json")
@@ -50,7 +53,7 @@ async def test_image_is_pulled_by_name_and_by_digest(api: Api, tmp_path: Path) -
         assert (await api.call("GET", f"/images/{name}@{IMAGE.digest}/json")).status == 200
         reply = await api.call("POST", f"/images/create?fromImage={name}&tag=none")
         assert reply.status == 404, "many clients read nothing but the status"
-        assert "team/web:none (manifest unknown, not found)" in reply.json["message"]
+        assert "team/web:none not found: manifest unknown" in reply.json["message"]
         push(archive, f"{registry.host}/team/web:2")
         await api.call("DELETE", f"/images/{name}:1?force=1")
         reply = await api.call("POST", f"/images/create?fromImage={name}")  # docker pull -a

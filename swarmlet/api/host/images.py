@@ -34,10 +34,12 @@ from swarmlet.images.manifest import WASI, Descriptor, Platform, read_platform
 from swarmlet.images.reference import (
     DEFAULT_REGISTRY,
     LEGACY_REGISTRY,
+    Digest,
     Reference,
     is_digest,
     parse_reference,
 )
+from swarmlet.images.store import ImageStore
 from swarmlet.images.summaries import ImageSummary, Removal
 from swarmlet.images.tags import REGISTRY_PATIENCE
 from swarmlet.images.whole import complete_image
@@ -194,6 +196,7 @@ def _pull(call: Call) -> Answer:
     store = call.node.images
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     now = reference  # the one that is on its way
+    all_tags = not (tag or reference.digest or ":" in name.rpartition("/")[2])
 
     async def take() -> list[dict[str, Any]]:
         try:
@@ -208,25 +211,48 @@ def _pull(call: Call) -> Answer:
     async def take_all() -> list[dict[str, Any]]:
         nonlocal now
         wanted, lines = [reference], []
-        if not (tag or reference.digest or ":" in name.rpartition("/")[2]):  # all that it has
+        if all_tags:
             async with Registry(
                 reference, credentials=credentials, policy=store.registries
             ) as registry:
                 wanted = [replace(reference, tag=one) for one in await registry.tags()]
         for now in wanted:
+            before = _content_of(store, now)
             image = await pull(store, now, credentials=credentials, platform=platform)
             _tell(call, "pull", now.familiar)
-            lines += [
-                {"status": f"Digest: {image.digest}"},
-                {"status": f"Status: Downloaded image for {now.familiar}"},
-            ]
+            lines += _write_pulled(now, image, before)
         return lines
 
     def tell() -> list[dict[str, Any]]:
         return [_write_arrival(*row) for row in store.arrivals.of(str(now))]
 
-    first = {"status": f"Pulling from {reference.repository}", "id": reference.tag or ""}
+    which = "" if all_tags else reference.tag or reference.digest or ""
+    first = {"status": f"Pulling from {reference.repository}", "id": which}
     return progress(call, take, first, tell, may_refuse=True)
+
+
+def _content_of(store: ImageStore, name: Reference) -> set[Digest]:
+    """Return the blobs of what *name* means here; none if it means nothing."""
+    try:
+        return {blob.digest for blob in store.resolve(str(name)).content}
+    except ImageNotFound:
+        return set()
+
+
+def _write_pulled(name: Reference, image: ImageRecord, before: set[Digest]) -> list[dict[str, Any]]:
+    """The end of a pull in Docker's words, by which scripts know whether to restart anything."""
+    digest = {"status": f"Digest: {image.digest}"}
+    if {blob.digest for blob in image.content} <= before:
+        return [digest, {"status": f"Status: Image is up to date for {name.familiar}"}]
+    layers = [
+        {
+            "status": "Already exists" if layer.digest in before else "Pull complete",
+            "progressDetail": {},
+            "id": _short(layer.digest),
+        }
+        for layer in image.manifest.layers
+    ]
+    return [*layers, digest, {"status": f"Status: Downloaded newer image for {name.familiar}"}]
 
 
 def _write_arrival(blob: Descriptor, count: int) -> dict[str, Any]:
