@@ -85,7 +85,9 @@ async def inspect_image(call: Call) -> Answer:
         return json_response(_write_image(image, replace(store.summary(image), size=image.size)))
     image = _find_image(call)
     document = _write_image(image, store.summary(image))
-    if (0, 0) < call.request.version < (1, 45):  # docker-compose 1 recreates nothing without it
+    # Debian 12's docker-compose asks for the newest API, and recreates nothing without this.
+    is_old_compose = call.request.headers.get("user-agent", "").startswith("docker-compose/1.")
+    if is_old_compose or (0, 0) < call.request.version < (1, 45):
         document |= {"Container": "", "ContainerConfig": document["Config"]}
     return json_response(document)
 
