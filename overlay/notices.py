@@ -2,6 +2,7 @@
 
 A firewall that is loaded again (`nft flush ruleset`, firewalld, ufw) takes our table with it, and a
 Docker that starts shuts the way for others. Published ports must not be dead until the next look.
+Nor may packets be too large until then, when one of the host's own interfaces gets another MTU.
 
 Sync, but for waiting. The sockets stay in the namespace that their thread was in when it made them.
 """
@@ -18,9 +19,18 @@ from dataclasses import dataclass
 import trio
 
 from overlay.naming import Naming
-from overlay.netlink import FRA_PROTOCOL, IFA_ADDRESS, PROTOCOL
+from overlay.netlink import FRA_PROTOCOL, IFA_ADDRESS, IFLA_MTU, PROTOCOL, read_links
 from overlay.passage import CHAIN, TABLES
-from overlay.rtnetlink import NETFILTER, RECEIVE_BYTES, ROUTE, attributes, number, string
+from overlay.resources import HOST
+from overlay.rtnetlink import (
+    NETFILTER,
+    RECEIVE_BYTES,
+    ROUTE,
+    NetlinkSocket,
+    attributes,
+    number,
+    string,
+)
 
 # linux/rtnetlink.h: groups as a mask (RTMGRP_*, and RTNLGRP_IPV4_RULE), and kinds of messages
 LINKS, ADDRESSES, ROUTES, RULES = 0x1, 0x10, 0x40, 0x80
@@ -65,6 +75,9 @@ class Notices:
                     (NETFILTER, 1 << (NFNLGRP_NFTABLES - 1)),
                 )
             )
+            with NetlinkSocket() as sock:
+                links = read_links(sock, HOST)
+            self._mtus = {name: link.settings.mtu_bytes for name, link in links.items()}
             self._stack = stack.pop_all()
 
     def __enter__(self) -> Notices:
@@ -97,9 +110,7 @@ class Notices:
             return self._concerns_rules(kind & 0xFF, body)
         prefix = f"{self._naming.prefix}-"
         if kind in (RTM_NEWLINK, RTM_DELLINK):
-            (flags,) = struct.unpack_from("=I", body, 8)
-            is_down = kind == RTM_DELLINK or not flags & IFF_UP
-            return is_down and string(attributes(body[16:]).get(IFLA_IFNAME)).startswith(prefix)
+            return self._concerns_link(kind, body, prefix)
         if kind == RTM_DELADDR and body[0] == socket.AF_INET6:
             # It does not come with the name of its link: any unique local one may be ours.
             return attributes(body[8:]).get(IFA_ADDRESS, b"")[:1] == b"\xfd"
@@ -112,6 +123,17 @@ class Notices:
         if kind == RTM_DELROUTE:
             return body[5] == PROTOCOL
         return kind == RTM_DELRULE and number(attributes(body[12:]).get(FRA_PROTOCOL)) == PROTOCOL
+
+    def _concerns_link(self, kind: int, body: bytes, prefix: str) -> bool:
+        (flags,) = struct.unpack_from("=I", body, 8)
+        found = attributes(body[16:])
+        name, mtu_bytes = string(found.get(IFLA_IFNAME)), number(found.get(IFLA_MTU))
+        before = self._mtus.pop(name, mtu_bytes)
+        if name.startswith(prefix):
+            return kind == RTM_DELLINK or not flags & IFF_UP
+        if kind == RTM_NEWLINK:
+            self._mtus[name] = mtu_bytes
+        return mtu_bytes != before
 
     def _concerns_rules(self, kind: int, body: bytes) -> bool:
         found = attributes(body[4:])

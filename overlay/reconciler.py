@@ -137,6 +137,7 @@ class Reconciler:
         run_dir: where the namespaces' files are kept (`netns/`); private to this host.
         prefix: of the names of everything that is made in the host's own namespace.
         host: that namespace; by default the process's own (its main thread's).
+        on_other_mtu: is called when the host's interface is found to have another MTU.
     """
 
     def __init__(
@@ -146,7 +147,9 @@ class Reconciler:
         prefix: str = "swl",
         host: Path = OWN_NAMESPACE,
         heal_seconds: float = HEAL_SECONDS,
+        on_other_mtu: Callable[[], None] = lambda: None,
     ) -> None:
+        self._on_other_mtu = on_other_mtu
         self._directory = run_dir / "netns"
         self._host = host
         self._naming = Naming(prefix)
@@ -409,7 +412,9 @@ class Reconciler:
         underlay = self._measured_for = topology.underlay
         address, known = underlay.card or underlay.address, underlay.mtu_bytes
         measured = await self._in_kernel(lambda kernel: kernel.mtu_bytes_of(address))
-        self._measured_mtu_bytes = measured or self._measured_mtu_bytes
+        if measured and measured != self._measured_mtu_bytes:
+            self._measured_mtu_bytes = measured
+            self._on_other_mtu()
         mtu_bytes = min(self._measured_mtu_bytes, known or self._measured_mtu_bytes)
         if address.version == 6:
             mtu_bytes -= IPV6_EXTRA_BYTES

@@ -92,7 +92,7 @@ class HostNetwork:
         self._gateway: IPNetwork = ipaddress.ip_network(gateway)
         self._run_dir = run_dir
         self._places_file = state_dir / PLACES_FILE
-        self._reconciler = Reconciler(run_dir=run_dir)
+        self._reconciler = Reconciler(run_dir=run_dir, on_other_mtu=self._wish_again)
         self._resolver = Resolver(run_dir=run_dir, keeper=keeper)
         self._six_ports = SixPorts()
         self._encryption = Encryption(run_dir, state_dir, self._wish_again)

@@ -90,7 +90,13 @@ async def test_fields_that_scripts_read_without_looking() -> None:
         assert (await get("/v1.38/images/busybox/json"))["ContainerConfig"]["Volumes"] is None
         assert "ContainerConfig" not in await get("/images/busybox/json")
         socket = ("--unix-socket", str(b.host.run_dir / "swarmlet.sock"))
-        as_compose = ("curl", "-A", "docker-compose/1.29.2", *socket, "http://d/images/busybox/json")
+        as_compose = (
+            "curl",
+            "-A",
+            "docker-compose/1.29.2",
+            *socket,
+            "http://d/images/busybox/json",
+        )
         assert "ContainerConfig" in (await b.host.run(*as_compose)).stdout
         assert len(await get("/v1.38/images/json?filter=busybox")) == 1
         assert await get("/v1.38/images/json?filter=other") == []

@@ -31,3 +31,8 @@ async def test_networks_fit_the_narrowest_line_while_it_is_there() -> None:
         await h3.run("swarmlet", "leave")
         await h1.run("swarmlet", "node", "rm", "--force", "h3")
         await story.wait_mtu("web", 1500 - VXLAN_BYTES, h1, h2)
+
+        # All follow an interface, too, although nothing else happens in the swarm.
+        for mtu_bytes in (1400, 1500):
+            await h2.run("ip", "link", "set", "eth0", "mtu", str(mtu_bytes))
+            await story.wait_mtu("web", mtu_bytes - VXLAN_BYTES, h1, h2)

@@ -331,7 +331,7 @@ def _host_address(text: str, path: str) -> str:
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
-        raise SpecError(path, f"{text[:60]!r} is not an address of this host") from None
+        raise SpecError(path, f"{text[:60]!r} is not an IP address") from None
     if "%" in text:  # Python takes any text after it, and nftables none
         raise SpecError(path, f"{text[:60]!r} names an interface; leave out the % and what follows")
     return str(address)

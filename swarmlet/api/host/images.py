@@ -246,7 +246,7 @@ def _write_pulled(name: Reference, image: ImageRecord, before: set[Digest]) -> l
     digest = {"status": f"Digest: {image.digest}"}
     if {blob.digest for blob in image.content} <= before:
         return [digest, {"status": f"Status: Image is up to date for {name.familiar}"}]
-    layers = [
+    layers: list[dict[str, Any]] = [
         {
             "status": "Already exists" if layer.digest in before else "Pull complete",
             "progressDetail": {},
