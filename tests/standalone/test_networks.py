@@ -366,3 +366,27 @@ async def test_a_container_that_may_change_its_network_keeps_what_it_has_changed
         await b.docker("run", "--rm", "busybox", "true")  # so the look is over
         for name in ("vpn", "app"):
             assert (await b.out("exec", name, "ip", "route")).startswith("default dev lo")
+
+
+async def test_a_container_without_a_network_gets_one_later() -> None:
+    async with box() as b:
+        await b.docker("network", "create", "yard")
+        await b.docker("run", "-d", "--name", "db", "--network", "yard", "busybox", "sleep", "1000")
+        alone = ("--network", "none", "busybox", "sleep", "1000")
+        await b.docker("run", "-d", "--name", "runs", *alone)
+        await b.docker("create", "--name", "rests", *alone)
+        for name in ("runs", "rests"):
+            assert "private (none) mode" in await b.refused("network", "connect", "yard", name)
+            await b.docker("network", "disconnect", "none", name)
+            await b.docker("network", "connect", "yard", name)
+        await b.docker("start", "rests")
+
+        async def meet() -> None:
+            for name, other in (("runs", "db"), ("rests", "runs"), ("db", "rests")):
+                await b.docker("exec", name, "ping", "-c1", other)
+
+        await meet()
+        await b.restart_daemon()
+        await meet()
+        await b.docker("restart", "-t0", "runs")
+        await meet()

@@ -568,12 +568,14 @@ class Engine(Holdings):
             others = [r for r in self.table.records() if r.id != record.id]
             joined = await self.overlays.join(record)
             record = nets.attach(joined, self.networks.table, others)
-        container.record = record
-        await self.starter.store(container.record)
-        if container.is_up:
-            self.sandboxes.show()
-            await self.network.wait_attached(record.id)
-            await self.starter.follow_networks(container, before)
+        with self.sandboxes.taking_over(container, record):
+            container.record = record
+            await self.starter.store(container.record)
+            if container.is_up:
+                self.sandboxes.show()
+                if nets.has_sandbox(record):
+                    await self.network.wait_attached(record.id)
+                    await self.starter.follow_networks(container, before)
 
 
 def _endless(grace: float | None) -> float | None:

@@ -426,10 +426,16 @@ class NetworkTable:
         swarm: Mapping[str, Attachment],
     ) -> ContainerRecord:
         """Return *record* with one network more."""
-        if not nets.has_own_network(record.config.network):
+        mode = record.config.network
+        if mode == NO_NETWORK and record.config.attachments:
             raise Forbidden(
-                f"container {record.name} shares the network of {record.config.network}: it cannot "
-                "be connected to another one"
+                "container cannot be connected to multiple networks with one of the networks in "
+                f"private (none) mode: first run `network disconnect none {record.name}`"
+            )
+        if mode != NO_NETWORK and not nets.has_own_network(mode):
+            raise Forbidden(
+                f"container {record.name} shares the network of {mode}: it cannot be connected to "
+                "another one"
             )
         found = self._resolved(replace(asked, network=reference), swarm)
         if any(a.network == found.network for a in record.config.attachments):
@@ -438,7 +444,8 @@ class NetworkTable:
         attachments, links = (*record.config.attachments, found), record.config.links
         if found.network == DEFAULT_NETWORK:
             links = (*links, *found.links)
-        config = replace(record.config, attachments=attachments, links=links)
+        mode = found.network if mode == NO_NETWORK else mode
+        config = replace(record.config, network=mode, attachments=attachments, links=links)
         return record.changed(config=config)
 
     def disconnected(self, record: ContainerRecord, reference: str) -> ContainerRecord:
@@ -446,7 +453,7 @@ class NetworkTable:
         left = tuple(a for a in record.config.attachments if a.network != id_)
         if len(left) == len(record.config.attachments):
             raise Forbidden(f"container {record.name} is not connected to network {reference}")
-        if id_ in (HOST_NETWORK, NO_NETWORK):
+        if id_ == HOST_NETWORK:
             raise Forbidden(f"container cannot be disconnected from {reference} network")
         return record.changed(config=replace(record.config, attachments=left))
 

@@ -7,7 +7,8 @@ another one is in it (`--network container:vpn`): a restart of one does not cut 
 from __future__ import annotations
 
 import os
-from contextlib import AsyncExitStack
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 
 from overlay.drafts import Drafts
 from swarmlet.agent.errors import UnusableTemplate
@@ -21,6 +22,7 @@ from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.lifecycle import Stage, Tie, ended_with
 from swarmlet.agent.standalone.nettable import NetworkTable
 from swarmlet.agent.standalone.overlays import Overlays
+from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.agent.standalone.starting import check_address
 from swarmlet.agent.standalone.table import Table
 from swarmlet.agent.standalone.uses import uses_of_assignment, uses_of_programs
@@ -77,6 +79,18 @@ class Sandboxes:
                 stack.enter_context(self._host.given(record.id, namespace))
             self.show()
             await self._host.wait_attached(record.id)
+
+    @contextmanager
+    def taking_over(self, container: Container, record: ContainerRecord) -> Iterator[None]:
+        """Within the block, a container that runs with the network none keeps its namespace as its
+        sandbox, if it has one by its new *record*."""
+        with ExitStack() as stack:
+            state = container.state if container.runs else None
+            if state and nets.has_sandbox(record) and not nets.has_sandbox(container.record):
+                namespace = os.open(f"/proc/{state.pid}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+                stack.callback(os.close, namespace)
+                stack.enter_context(self._host.given(record.id, namespace))
+            yield
 
     def _give_place(self, container: Container) -> None:
         """Give the container its addresses and ports, unless it has them. Raises Taken, Invalid."""

@@ -441,7 +441,8 @@ class Starter:
     async def follow_networks(self, container: Container, before: Sequence[str]) -> None:
         """Bring the files of a running container up to its networks; it had the addresses *before*.
 
-        With `--dns` and no network with names, it has asked other servers than ours until now.
+        With `--dns` and no network with names, or with the network none, it has asked other servers
+        than ours until now.
         """
         record, state = container.record, container.state
         if state is None or not container.runs:
@@ -451,7 +452,7 @@ class Starter:
             for addresses in (before, self._addresses_of(record))
         )
         changes = {"hosts": partial(with_lines, old=old, new=new)}
-        if record.config.dns and has_names(record.config):
+        if has_names(record.config) if record.config.dns else not before:
             changes["resolv.conf"] = partial(with_resolver, resolver=RESOLVER_ADDRESS)
         for name, change in changes.items():
             await self._edit(record, name, change)
