@@ -6,7 +6,7 @@ exchange publishes ten thousand, for one rule.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_network
 
@@ -20,12 +20,15 @@ from overlay.topology import (
     NetworkId,
     Protocol,
     PublishedPort,
+    Redirect,
     Topology,
 )
 
 #: Where the host's own programs find a port of the mesh that is published at an IPv6 address only:
 #: the one that answers it there needs a way to the backends, which have IPv4.
 RELAY = "127.0.0.6"
+#: So many ports of a protocol have a rule each for clients of IPv6; more share a map.
+REDIRECT_RULES_MAX = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,3 +184,27 @@ def live_backends(
         )
         for address in sorted(set(topology.live(network, addresses)), key=int)
     ]
+
+
+def redirect_rules(redirects: Sequence[Redirect]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the rules that take clients of IPv6 to what answers them, and those that close all
+    other ways there. Pure."""
+    # Only what is for this host: a sandbox's connection to that port of another passes here, too.
+    local = "fib daddr type local"
+    rules: list[str] = []
+    guards: list[str] = []
+    for protocol in dict.fromkeys(one.protocol for one in redirects):
+        port = f"{protocol.value} dport"
+        own = [one for one in redirects if one.protocol is protocol]
+        single = [one for one in own if one.within or len(own) <= REDIRECT_RULES_MAX]
+        for one in single:
+            within = f"ip6 daddr {one.within} " if one.within else ""
+            rules.append(f"{within}{port} {one.port} {local} redirect to :{one.to}")
+        if len(single) < len(own):
+            targets = {one.port: one.to for one in own if not one.within}
+            pairs = ", ".join(f"{number} : {to}" for number, to in targets.items())
+            match = f"{port} {{ {', '.join(map(str, targets))} }} {local}"
+            # A packet that finds the map empty, as a port comes or goes, is sent again.
+            rules += [f"{match} redirect to :{port} map {{ {pairs} }}", f"{match} drop"]
+        guards.append(f"{port} {{ {', '.join(str(one.to) for one in own)} }} ct status ! dnat drop")
+    return tuple(rules), tuple(guards)

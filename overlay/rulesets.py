@@ -34,7 +34,13 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from overlay.balancing import translations
 from overlay.naming import DETOURS, MARK_BASE, MARK_MASK, Naming, return_mark
-from overlay.publishing import PortRange, kept_by_programs, live_backends, port_ranges
+from overlay.publishing import (
+    PortRange,
+    kept_by_programs,
+    live_backends,
+    port_ranges,
+    redirect_rules,
+)
 from overlay.tables import Chain
 from overlay.topology import (
     IPAddress,
@@ -183,14 +189,7 @@ def host_ruleset_6(topology: Topology, naming: Naming) -> tuple[Chain, ...]:
 
     Where the hosts reach each other by IPv6, it drops foreign VXLAN frames, too.
     """
-    redirects = topology.redirects
-    # Only what is for this host: a sandbox's connection to that port of another passes here, too.
-    rules = tuple(
-        f"{f'ip6 daddr {one.within} ' if one.within else ''}{one.protocol.value} dport {one.port} "
-        f"fib daddr type local redirect to :{one.to}"
-        for one in redirects
-    )
-    answering = [f"{one.protocol.value} dport {one.to} ct status ! dnat drop" for one in redirects]
+    rules, answering = redirect_rules(topology.redirects)
     nat = "type nat hook {} priority {}"
     return (
         Chain("prerouting", rules, hook=nat.format("prerouting", "dstnat")),

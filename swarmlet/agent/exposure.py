@@ -6,6 +6,8 @@ A firewall of the host may let less through: its rules are its own.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Set
+from dataclasses import replace
+from itertools import groupby
 
 import trio
 
@@ -23,23 +25,41 @@ EVERY_ADDRESS = "*"
 
 @dataclass(frozen=True, slots=True, order=True)
 class Exposed:
-    """*rule*: what lets it in. *target*: what answers. *port* 0 means all of them."""
+    """*rule*: what lets it in. *target*: what answers. *port* 0 means all of them.
+
+    Of a range *last* is the last port.
+    """
 
     port: int
     protocol: str
     address: str
     target: str
     rule: str
+    last: int = 0
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class _Published:
+    """A port of *owner*, which leads to the port *shift* further of what *answers*."""
+
+    owner: str
+    answers: str
+    protocol: str
+    address: str
+    is_of_task: bool
+    shift: int
+    port: int
 
 
 async def exposed(host: HostNetwork, records: Iterable[ContainerRecord]) -> list[Exposed]:
     records = list(records)
-    found = {*_of_services(host), *_of_containers(records), *_on_lans(host, records)}
-    taken = {(one.protocol, one.port) for one in found}
+    published = {*_of_services(host), *_of_containers(records)}
+    taken = {(one.protocol, one.port) for one in published}
     programs = await trio.to_thread.run_sync(_programs, host.surroundings.own_sockets())
     swarm = dict(_of_swarm(host))
     # A program's port is the program's, whatever is published there.
-    found = {one for one in found if (one.protocol, one.port) not in programs}
+    free = (one for one in published if (one.protocol, one.port) not in programs)
+    found = {*_as_ranges(free), *_on_lans(host, records)}
     for (protocol, port), (addresses, program) in programs.items():
         rule = "the program listens there"
         if (protocol, port) in taken:
@@ -51,30 +71,46 @@ async def exposed(host: HostNetwork, records: Iterable[ContainerRecord]) -> list
     return sorted(found)
 
 
-def _of_services(host: HostNetwork) -> Iterator[Exposed]:
-    for service in host.assignment.all(Kind.SERVICE, ServiceView):
-        for port in service.ports:
-            address = port.ip or port.iface or EVERY_ADDRESS
-            rule = f"service {service.name}: --publish {port.published}:{port.target}"
-            target = f"tasks of {service.name}, port {port.target}"
-            yield Exposed(port.published, port.protocol.value, address, target, rule)
-    for task in host.assignment.all(Kind.TASK, TaskAssignment):
-        for port in task.ports:
-            address = port.ip or port.iface or EVERY_ADDRESS
-            rule = f"service {task.service_name}: --publish mode=host,target={port.target}"
-            target = f"{task.name}, port {port.target}"
-            yield Exposed(port.published, port.protocol.value, address, target, rule)
+def _as_ranges(ports: Iterable[_Published]) -> Iterator[Exposed]:
+    """Neighbours that lead to neighbours are one row."""
+    for _, numbered in groupby(
+        enumerate(sorted(ports)), lambda pair: replace(pair[1], port=pair[1].port - pair[0])
+    ):
+        first, *more = (one for _, one in numbered)
+        outer, inner = (
+            f"{start}-{start + len(more)}" if more else str(start)
+            for start in (first.port, first.port + first.shift)
+        )
+        flag = f"mode=host,target={inner}" if first.is_of_task else f"{outer}:{inner}"
+        target, rule = f"{first.answers}, port {inner}", f"{first.owner}: --publish {flag}"
+        last = more[-1].port if more else 0
+        yield Exposed(first.port, first.protocol, first.address, target, rule, last)
 
 
-def _of_containers(records: Iterable[ContainerRecord]) -> Iterator[Exposed]:
+def _of_services(host: HostNetwork) -> Iterator[_Published]:
+    owners = [
+        (f"service {service.name}", f"tasks of {service.name}", service.ports, False)
+        for service in host.assignment.all(Kind.SERVICE, ServiceView)
+    ]
+    owners += [
+        (f"service {task.service_name}", task.name, task.ports, True)
+        for task in host.assignment.all(Kind.TASK, TaskAssignment)
+    ]
+    for owner, answers, ports, is_of_task in owners:
+        for port in ports:
+            address, shift = port.ip or port.iface or EVERY_ADDRESS, port.target - port.published
+            protocol = port.protocol.value
+            yield _Published(owner, answers, protocol, address, is_of_task, shift, port.published)
+
+
+def _of_containers(records: Iterable[ContainerRecord]) -> Iterator[_Published]:
     for record in records:
+        owner = f"container {record.name}"
         for port in record.ports:
             if port.address.startswith("127.") or port.address == "::1":
                 continue
-            rule = f"container {record.name}: --publish {port.port}:{port.target}"
-            target = f"{record.name}, port {port.target}"
-            address = port.address or EVERY_ADDRESS
-            yield Exposed(port.port, port.protocol, address, target, rule)
+            address, shift = port.address or EVERY_ADDRESS, port.target - port.port
+            yield _Published(owner, record.name, port.protocol, address, False, shift, port.port)
 
 
 def _on_lans(host: HostNetwork, records: Iterable[ContainerRecord]) -> Iterator[Exposed]:
@@ -134,6 +170,7 @@ def write_exposed(found: Iterable[Exposed]) -> list[Mapping[str, object]]:
     return [
         {
             "Port": one.port,
+            **({"LastPort": one.last} if one.last else {}),
             "Protocol": one.protocol,
             "Address": one.address,
             "Target": one.target,

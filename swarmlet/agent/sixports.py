@@ -15,6 +15,7 @@ import errno
 import logging
 import os
 import socket
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import field
@@ -34,6 +35,8 @@ logger = logging.getLogger(__name__)
 
 #: Ports that are answered: each is a socket. Of ten thousand most have clients of IPv4 only.
 PORTS_MAX = 500
+#: So many ports in a row are neighbours.
+CROWD = 100
 #: Connections, and clients of UDP, of one port at a time.
 CLIENTS_MAX = 500
 BACKLOG = 128
@@ -71,12 +74,15 @@ def doors(topology: Topology) -> frozenset[Door]:
             # The host's own table finds the service's task, as for any client of this host.
             target = RELAY if port.within else "127.0.0.1"
             found.setdefault((port.protocol, port.port, address), (target, port.port))
-    all_of_them = (
+    all_of_them = [
         Door(port, protocol.value, address, *target)
         for (protocol, port, address), target in found.items()
         if (protocol, port) not in programs and protocol is not Protocol.SCTP
-    )
-    return frozenset(sorted(all_of_them)[:PORTS_MAX])
+    ]
+    # Those that stand alone come first, so that one container's range leaves the others theirs.
+    crowds = Counter((door.protocol, door.port // CROWD) for door in all_of_them)
+    all_of_them.sort(key=lambda door: (crowds[door.protocol, door.port // CROWD], door))
+    return frozenset(all_of_them[:PORTS_MAX])
 
 
 def _addresses(port: HostPort | PublishedPort) -> Iterator[str]:

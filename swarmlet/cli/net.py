@@ -66,11 +66,16 @@ def exposed(app: App, format_: str) -> None:
     On a manager it lists those of all nodes. A firewall may let less through.
     """
     rows = [
-        {**row, "Node": name, "Port": f"{row['Port']}/{row['Protocol']}" if row["Port"] else "all"}
+        {**row, "Node": name, "Port": _ports_of(row)}
         for name, found in _ask_nodes(app, "exposed")
         for row in found
     ]
     show(rows, EXPOSED, format_)
+
+
+def _ports_of(row: dict[str, Any]) -> str:
+    last = f"-{row['LastPort']}" if "LastPort" in row else ""
+    return f"{row['Port']}{last}/{row['Protocol']}" if row["Port"] else "all"
 
 
 def _ask_nodes(app: App, what: str, **query: Any) -> Any:

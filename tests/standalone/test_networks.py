@@ -390,3 +390,18 @@ async def test_a_container_without_a_network_gets_one_later() -> None:
         await meet()
         await b.docker("restart", "-t0", "runs")
         await meet()
+
+
+async def test_a_range_of_ports_costs_few_rules_and_leaves_ipv6_to_others() -> None:
+    async with box() as b:
+        for ports, port in (("10000-19999:10000-19999", 10001), ("30080:80", 80)):
+            command = f"echo hello > /tmp/index.html; exec httpd -f -h /tmp -p {port}"
+            await b.docker("run", "-d", "-p", ports, "busybox", "sh", "-c", command)
+        for port in (10001, 30080):
+            fetch = ("curl", "-sS", "--retry", "20", "--retry-all-errors", f"http://[::1]:{port}")
+            assert (await b.host.run(*fetch)).stdout == "hello\n"
+        rules = (await b.host.run("nft", "list", "ruleset")).stdout
+        assert rules.count(" dport ") < 30
+        exposed = (await b.swarmlet("net", "exposed")).stdout
+        assert "10000-19999/tcp" in exposed
+        assert len(exposed.splitlines()) < 10
