@@ -39,3 +39,11 @@ def test_frames_of_many_lines_are_those_of_each() -> None:
     lines = [b"", b"a\n", bytes(KEPT_BYTES), b"b\n", bytes(70_000)]
     for stream in (STDOUT, STDERR):
         assert encode_frames(stream, lines) == b"".join(encode_frame(stream, x) for x in lines)
+
+
+def test_lines_of_one_time_are_known_in_part() -> None:
+    place = LogPlace()
+    assert [place.known("1", 2), place.known("2", 3)] == [0, 0]
+    place.resume()
+    again = [("1", 2), ("2", 2), ("2", 4), ("2", 1), ("3", 1)]
+    assert [place.known(at, count) for at, count in again] == [2, 2, 1, 0, 0]

@@ -102,14 +102,20 @@ class LogPlace:
 
     def is_new(self, time_text: str) -> bool:
         """Take the next line; return whether it was not read before."""
+        return not self.known(time_text, 1)
+
+    def known(self, time_text: str, count: int) -> int:
+        """Take the next *count* lines, which have one time; return how many were read before."""
+        known = 0
         if self._is_resuming:
             if time_text < self.time:
-                return False
-            if time_text == self.time and self._to_skip:
-                self._to_skip -= 1
-                return False
-            self._is_resuming = False
+                return count
+            if time_text == self.time:
+                known = min(self._to_skip, count)
+                self._to_skip -= known
+            self._is_resuming = known == count
         if time_text > self.time:
             self.time, self._seen = time_text, 0
-        self._seen += time_text == self.time
-        return True
+        if time_text == self.time:
+            self._seen += count - known
+        return known

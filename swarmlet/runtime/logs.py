@@ -19,7 +19,7 @@ import re
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
-from typing import BinaryIO, TypeAlias, cast
+from typing import BinaryIO, ClassVar, TypeAlias, cast
 
 import trio
 
@@ -34,6 +34,9 @@ from swarmlet.waiting import run_stoppable
 READ_BYTES = 120 * 1024
 #: So many reads for one visit to the worker thread, which costs as much as parsing what one brings.
 READS_AT_ONCE = 8
+#: What all readers of a process read ahead together, and what each may all the same: the logs of
+#: a service with hundreds of tasks are read side by side.
+AHEAD_BYTES, AHEAD_BYTES_MIN = 2 << 20, 16 * 1024
 #: Entries of fewer bytes are no run: to look for its end would cost more than to parse each.
 RUN_BYTES_MIN = 8192
 #: A line of a log file: 16 KiB of text, each byte at most six in JSON, and the rest.
@@ -404,7 +407,10 @@ class _Reader:
     Unless it is to *follow*, it ends where the set ended at the start.
     """
 
+    _all: ClassVar[set[_Reader]] = set()  # that are not closed
+
     def __init__(self, path: str, *, follow: bool) -> None:
+        self._all.add(self)
         self._path = path
         self._follow = follow
         self._file: _File | None = None
@@ -446,11 +452,16 @@ class _Reader:
     def read_some(self) -> list[bytes]:
         """Return the next whole lines, as several reads gave them; none when there are none yet."""
         texts: list[bytes] = []
-        while len(texts) < READS_AT_ONCE and (text := self.read()):
+        reads = min(READS_AT_ONCE, max(1, self._share // READ_BYTES))
+        while len(texts) < reads and (text := self.read()):
             texts.append(text)
             if len(text) < READ_BYTES // 2:
                 break  # most likely there is no more
         return texts
+
+    @property
+    def _share(self) -> int:
+        return max(AHEAD_BYTES_MIN, AHEAD_BYTES // max(1, len(self._all)))
 
     def read(self) -> bytes:
         """Return the next whole lines, none when there are none yet."""
@@ -490,9 +501,10 @@ class _Reader:
     def _readable(self) -> int:
         """Return how many bytes of the file at hand may be read now."""
         assert self._file is not None
+        size = min(READ_BYTES, self._share)
         if not self._is_last:
-            return READ_BYTES
-        return max(0, min(READ_BYTES, self._end - self._file.stream.tell()))
+            return size
+        return max(0, min(size, self._end - self._file.stream.tell()))
 
     def _is_at_end(self) -> bool:
         return not self._readable()
@@ -501,6 +513,7 @@ class _Reader:
         return self._last.place_in(files) if self._last is not None else -1
 
     def close(self) -> None:
+        self._all.discard(self)
         for file in (self._file, self._last):
             if file is not None:
                 file.stream.close()

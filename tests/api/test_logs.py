@@ -12,8 +12,15 @@ import trio.testing
 from swarmlet.agent.entry import companion_id
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.upstream import Upstream
-from swarmlet.api.cluster.logs import ORDER_SECONDS, Line, Merge, Source
-from swarmlet.api.containers.logoptions import LogOptions, write_head
+from swarmlet.api.cluster.logs import ORDER_SECONDS, Merge, Source
+from swarmlet.api.containers.logoptions import (
+    LogOptions,
+    read_details_untrusted,
+    read_run,
+    write_entries,
+    write_head,
+    write_runs,
+)
 from swarmlet.docker.multiplexing import STDERR, STDOUT, FrameReader
 from swarmlet.model import (
     NodeId,
@@ -85,6 +92,23 @@ async def test_details_name_node_service_and_task(web: Api) -> None:
         f"com.docker.swarm.node.id={H2},com.docker.swarm.service.id={service},"
         f"com.docker.swarm.task.id={task.id} hello"
     ]
+
+
+@pytest.mark.parametrize("details", [False, True])
+def test_the_leader_reads_runs_as_it_reads_the_single_lines_of_older_nodes(details: bool) -> None:
+    options, said = LogOptions(timestamps=True, details=details), {"tag": "a b,c"}
+    written = [
+        ("stdout", "1", [b"one two\n", b"\n", b"three\rfour\n"]),
+        ("stderr", "2", [b"cut", b" off\n"]),
+    ]
+    in_runs = FrameReader().feed(write_runs(options, written, said))
+    singly = FrameReader().feed(write_entries(options, written, said, terminal=False))
+    assert (len(in_runs), len(singly)) == (3, 5)
+    for sent in (in_runs, singly):
+        runs = [read_run(options, frame) for _, frame in sent]
+        found = [(at, line) for at, _, some in runs for line in some]
+        assert found == [(at, line) for _, at, some in written for line in some]
+        assert read_details_untrusted(runs[0][1]) == (said if details else {})
 
 
 def test_details_are_quoted_so_that_the_client_can_split_them() -> None:
@@ -275,8 +299,8 @@ def _source() -> Source:
     return Source(Task(id=TaskId("t"), service=ServiceId("s"), spec_version=1), "t")
 
 
-def _line(at: str) -> Line:
-    return Line(at, "stdout", b"")
+def _line(at: str) -> tuple[str, str, list[bytes]]:
+    return "stdout", at, [b""]
 
 
 async def test_merge_waits_for_certainty_when_nothing_is_followed() -> None:
@@ -293,7 +317,7 @@ async def test_merge_waits_for_certainty_when_nothing_is_followed() -> None:
         async def collect() -> None:
             while await merge.wait():
                 while merged := merge.take():
-                    found.append(merged[1].time_text)
+                    found.append(merged[1][1])
 
         nursery.start_soon(collect)
         await trio.testing.wait_all_tasks_blocked()
@@ -315,7 +339,7 @@ async def test_merge_that_follows_waits_once_for_a_silent_source(
     for number in range(50):
         while (merged := merge.take()) is None:
             assert await merge.wait()
-        assert merged[1].time_text == f"{number:02}"
+        assert merged[1][1] == f"{number:02}"
     assert trio.current_time() - began == pytest.approx(ORDER_SECONDS)
 
 

@@ -8,11 +8,12 @@ the last lines that it wrote, and how it ended.
 
 from __future__ import annotations
 
+import heapq
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, Iterable, Sequence
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import field, replace
+from dataclasses import replace
 
 import trio
 
@@ -24,7 +25,9 @@ from swarmlet.api.cluster.lookup import find_row, find_service
 from swarmlet.api.containers.logoptions import (
     LogOptions,
     parse_log_options,
-    write_line,
+    read_details_untrusted,
+    read_run,
+    write_entries,
     write_query,
 )
 from swarmlet.api.containers.queries import containers_of_task, open_logs
@@ -34,8 +37,8 @@ from swarmlet.docker.times import parse_timestamp, timestamp
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.view import View
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, Node, Service, Task, TaskId
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.logs import Entries
 from swarmlet.state import ClusterState
 from swarmlet.waiting import wait_any
 
@@ -59,11 +62,9 @@ CONTAINER = "swarmlet.container"
 NO_CONTAINER = "its node has no container of the task"
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Line:
-    time_text: str
-    stream: str = field(compare=False)
-    data: bytes = field(compare=False)
+def _note(text: str, at: str = "") -> Entries:
+    """Return a line of our own for standard error."""
+    return "stderr", at or timestamp(time.time()), [f"{text}\n".encode()]
 
 
 class NoContainer(Exception):
@@ -71,7 +72,7 @@ class NoContainer(Exception):
 
 
 class Source:
-    """The lines of one container of a task, in their order; they come in pieces.
+    """What one container of a task wrote, in its order; it comes in pieces.
 
     Its node knows what is asked for as *id_*: the task, or one of the containers that it had. With
     a *name* it is the companion of that name.
@@ -83,16 +84,17 @@ class Source:
         self.name = name
         self.is_over = False
         self.empty_since = float("inf")
-        self.sender, self._receiver = trio.open_memory_channel[Sequence[Line]](SOURCE_PIECES_MAX)
-        self._lines: deque[Line] = deque()
+        self.sender, self._receiver = trio.open_memory_channel[Sequence[Entries]](SOURCE_PIECES_MAX)
+        self._lines: deque[Entries] = deque()
+        self.attributes: Mapping[str, str] = {}  # what its log's options add to the details
         self.place = LogPlace()  # what its node has sent
 
     @property
-    def head(self) -> Line | None:
-        """The next line that was not merged yet."""
+    def head(self) -> Entries | None:
+        """The next lines that were not merged yet."""
         return self._lines[0] if self._lines else None
 
-    def take(self) -> Line:
+    def take(self) -> Entries:
         return self._lines.popleft()
 
     def take_ready(self) -> None:
@@ -125,6 +127,8 @@ class Merge:
     def __init__(self, *, patience: float) -> None:
         self._patience = patience
         self._sources: list[Source] = []
+        #: A heap of the sources by their heads' times, until one of them has used up its piece.
+        self._heads: list[tuple[str, int, Source]] = []
         self._more = trio.Event()
         self._closed = False
 
@@ -134,6 +138,7 @@ class Merge:
 
     def add(self, source: Source) -> None:
         self._sources.append(source)
+        self._heads = []
         self._more.set()
 
     def close(self) -> None:
@@ -141,17 +146,28 @@ class Merge:
         self._closed = True
         self._more.set()
 
-    def take(self) -> tuple[Source, Line] | None:
-        """Return the oldest line if it is certain that it is."""
+    def take(self) -> tuple[Source, Entries] | None:
+        """Return the oldest lines if it is certain that they are."""
+        if not self._heads:
+            self._look()
+        if not self._heads:
+            return None
+        _, place, source = self._heads[0]
+        entries = source.take()
+        if source.head is None:
+            self._heads = []
+        else:
+            heapq.heapreplace(self._heads, (source.head[1], place, source))
+        return source, entries
+
+    def _look(self) -> None:
         for source in self._sources:
             if source.head is None and not source.is_over:
                 source.take_ready()
         self._sources = [s for s in self._sources if s.head is not None or not s.is_over]
-        heads = [(s.head, s) for s in self._sources if s.head is not None]
-        if not heads or self._undecided():
-            return None
-        _, source = min(heads, key=lambda pair: pair[0])
-        return source, source.take()
+        if not self._undecided():
+            self._heads = [(s.head[1], n, s) for n, s in enumerate(self._sources) if s.head]
+            heapq.heapify(self._heads)
 
     async def wait(self) -> bool:
         """Wait until take() may have more; False when all sources are over and none can come."""
@@ -219,8 +235,7 @@ class ServiceLogs:
             waiting = bytearray()
             while True:
                 while len(waiting) < SEND_BYTES and (merged := self._merge.take()) is not None:
-                    source, line = merged
-                    waiting += self._write(source.task, line, source.name)
+                    waiting += self._write(*merged)
                 if waiting:
                     await send(bytes(waiting))
                     waiting.clear()
@@ -228,8 +243,8 @@ class ServiceLogs:
                     break
             nursery.cancel_scope.cancel()
         if shown < len(tasks):
-            text = f"warning: only the newest {shown} of {len(tasks)} tasks are shown\n"
-            await send(self._write(tasks[0], Line(timestamp(time.time()), "stderr", text.encode())))
+            text = f"warning: only the newest {shown} of {len(tasks)} tasks are shown"
+            await send(self._write(Source(tasks[0], ""), _note(text)))
 
     def _start(self, nursery: trio.Nursery, task: Task, of: str = "") -> None:
         self._asked.add(task.id)
@@ -277,7 +292,12 @@ class ServiceLogs:
         try:
             async with aclosing(self._read(source)) as lines:
                 async for piece in lines:
-                    if new := [line for line in piece if source.place.is_new(line.time_text)]:
+                    new = [
+                        (stream, at, some[known:] if known else some)
+                        for stream, at, some in piece
+                        if (known := source.place.known(at, len(some))) < len(some)
+                    ]
+                    if new:
                         await source.sender.send(new)
         except NoContainer:
             return NO_CONTAINER
@@ -299,8 +319,7 @@ class ServiceLogs:
         if node is None:
             problem = "the node was removed from the swarm"
         text = f"warning: the log on {_described(node, source.task)} is not whole: {problem}"
-        line = Line(timestamp(time.time()), "stderr", f"{text}\n".encode())
-        await source.sender.send([line])
+        await source.sender.send([_note(text)])
 
     def _may_come(self, task: Task) -> bool:
         """Whether a follower waits for the container that is not there."""
@@ -324,16 +343,16 @@ class ServiceLogs:
         if self._options.tail is not None:
             kept = kept[max(0, len(kept) - self._options.tail) :]
         if self._options.stdout and kept:
-            await source.sender.send([Line(at, "stdout", f"{text}\n".encode()) for text in kept])
+            await source.sender.send([("stdout", at, [f"{text}\n".encode() for text in kept])])
         if self._options.stderr and kept_of.log_tail:
             code = f" with exit code {kept_of.exit_code}" if kept_of.exit_code is not None else ""
             text = (
                 f"note: the container is gone; these were its last lines. It ended{code}: "
                 f"{kept_of.error or kept_of.message}"
             )
-            await source.sender.send([Line(at, "stderr", f"{text}\n".encode())])
+            await source.sender.send([_note(text, at)])
 
-    def _read(self, source: Source) -> AsyncGenerator[list[Line], None]:
+    def _read(self, source: Source) -> AsyncGenerator[list[Entries], None]:
         """What the task's log has, in pieces; the last of what is known goes out at once."""
         options = self._options
         if source.place.time:
@@ -346,22 +365,19 @@ class ServiceLogs:
 
     async def _read_here(
         self, source: Source, options: LogOptions
-    ) -> AsyncGenerator[list[Line], None]:
+    ) -> AsyncGenerator[list[Entries], None]:
         states = containers_of_task(self._call.node, source.id, source.name)
         if not states:
             raise NoContainer
+        source.attributes = states[-1].spec.log.attributes
         for log in await open_logs(self._call.node, states, options):
             async with aclosing(log) as pieces:
                 async for piece in pieces:
-                    yield [
-                        Line(time_text, stream, line)
-                        for stream, time_text, lines in piece
-                        for line in lines
-                    ]
+                    yield piece
 
     async def _read_there(
         self, source: Source, options: LogOptions
-    ) -> AsyncGenerator[list[Line], None]:
+    ) -> AsyncGenerator[list[Entries], None]:
         with trio.fail_after(NODE_SECONDS):
             upstream = Upstream(await self._call.node.dial_api(source.task.node))
         try:
@@ -381,17 +397,20 @@ class ServiceLogs:
                     return
                 piece = []
                 for stream, data in reader.feed(chunk):
-                    time_text, _, text = data.partition(b" ")
-                    name = "stderr" if stream == STDERR else "stdout"
-                    piece.append(Line(time_text.decode("ascii", "replace"), name, text))
+                    time_text, details, lines = read_run(options, data)
+                    if details and not source.attributes:
+                        source.attributes = read_details_untrusted(details)
+                    piece.append(("stderr" if stream == STDERR else "stdout", time_text, lines))
                 if piece:
                     yield piece
         finally:
             with trio.CancelScope(shield=True):
                 await upstream.aclose()
 
-    def _write(self, task: Task, line: Line, name: str = "") -> bytes:
+    def _write(self, source: Source, entries: Entries) -> bytes:
+        task, name = source.task, source.name
         details = {
+            **source.attributes,
             f"{PREFIX}node.id": task.node,
             f"{PREFIX}service.id": task.service,
             f"{PREFIX}task.id": task.id,
@@ -399,13 +418,8 @@ class ServiceLogs:
         }
         # Docker's client knows of one container in a task, and says nothing of others.
         mark = f"{name} | " if name and self._options.container is None else ""
-        return write_line(
-            self._options,
-            line.stream,
-            line.time_text,
-            mark.encode() + line.data,
-            details=details,
-            terminal=self._terminal,
+        return write_entries(
+            self._options, [entries], details, terminal=self._terminal, mark=mark.encode()
         )
 
 

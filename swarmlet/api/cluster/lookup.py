@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 from swarmlet.api.cluster.history import Row, rows_of
+from swarmlet.api.convert.task import task_name
 from swarmlet.manager.errors import Ambiguous, NotFound
 from swarmlet.manager.payloads import P
 from swarmlet.manager.view import View
@@ -47,7 +48,10 @@ def find_row(view: View, reference: str, *, masked: bool = False) -> Row:
     else:
         tasks = list(view.state.tasks.values())
     rows = {row.task.id: row for row in rows_of(view, tasks, masked=masked)}
-    return _find(rows, "task", reference, lambda row: [])
+    services = view.state.services
+    return _find(
+        rows, "task", reference, lambda row: [task_name(row.task, services.get(row.task.service))]
+    )
 
 
 def _find(

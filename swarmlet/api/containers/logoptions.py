@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
+from functools import lru_cache
+from io import BytesIO
 from itertools import groupby
 from operator import itemgetter
-from urllib.parse import urlencode
+from urllib.parse import parse_qsl, urlencode
 
 from swarmlet.api.calls.exchange import ApiError, Query
-from swarmlet.docker.multiplexing import STDOUT, STREAMS, encode_frame, encode_frames
+from swarmlet.docker.multiplexing import STDOUT, STREAMS, encode_frames
 from swarmlet.quickclass import dataclass
 
 #: More lines than that are "all".
@@ -77,6 +79,8 @@ def write_query(options: LogOptions) -> str:
         "until": f"{options.until:.6f}" if options.until else "",
         "tail": "all" if options.tail is None else str(options.tail),
         "timestamps": 1,
+        "details": int(options.details),
+        "runs": 1,  # older nodes do not know it, and send a frame for each line
         "container": options.container or "",
     }
     return urlencode({name: value for name, value in values.items() if value != ""})
@@ -84,24 +88,17 @@ def write_query(options: LogOptions) -> str:
 
 def write_head(options: LogOptions, time_text: str, details: Mapping[str, str]) -> bytes:
     """What stands before a line's text."""
-    head = f"{time_text} " if options.timestamps else ""
-    if options.details:
-        head += ",".join(urlencode([pair]) for pair in sorted(details.items())) + " "
-    return head.encode()
+    head = f"{time_text} ".encode() if options.timestamps else b""
+    return head + write_details(details) if options.details else head
 
 
-def write_line(
-    options: LogOptions,
-    stream: str,
-    time_text: str,
-    data: bytes,
-    *,
-    details: Mapping[str, str] | None = None,
-    terminal: bool = False,
-) -> bytes:
-    """One line as the client reads it: time, details, text; in a frame if there is no terminal."""
-    text = write_head(options, time_text, details or {}) + data
-    return text if terminal else encode_frame(STREAMS.get(stream, 1), text)
+def write_details(details: Mapping[str, str]) -> bytes:
+    return _write_pairs(tuple(details.items()))
+
+
+@lru_cache(maxsize=1024)
+def _write_pairs(pairs: tuple[tuple[str, str], ...]) -> bytes:
+    return (",".join(urlencode([pair]) for pair in sorted(pairs)) + " ").encode()
 
 
 def write_entries(
@@ -110,18 +107,47 @@ def write_entries(
     details: Mapping[str, str],
     *,
     terminal: bool,
+    mark: bytes = b"",
 ) -> bytes:
-    """What one container wrote as the client reads it: the stream, time and lines of each write."""
+    """What one container wrote as the client reads it: the stream, time and lines of each write.
+
+    *mark* stands before the text of each line.
+    """
     pieces: list[bytes] = []
-    has_head = options.timestamps or options.details
+    has_head = options.timestamps or options.details or mark
     for stream, written in groupby(entries, itemgetter(0)):
         together: list[bytes] = []
         for _, time_text, lines in written:
             if has_head:
-                head = write_head(options, time_text, details)
+                head = write_head(options, time_text, details) + mark
                 lines = [head + line for line in lines]
             together += lines
         if not terminal:
             together = [encode_frames(STREAMS.get(stream, STDOUT), together)]
         pieces += together
     return b"".join(pieces)
+
+
+def write_runs(
+    options: LogOptions, entries: Iterable[tuple[str, str, list[bytes]]], details: Mapping[str, str]
+) -> bytes:
+    """As write_entries(), for the leader: lines that were written at once share frame and head."""
+    said = write_details(details) if options.details else b""
+    frames = []
+    for stream, time_text, lines in entries:
+        head, text = b"%b %b" % (time_text.encode(), said), b"".join(lines)
+        is_whole = text.count(b"\n") == len(lines)  # else read_run() would not find the same ones
+        texts = [head + text] if is_whole else [head + line for line in lines]
+        frames.append(encode_frames(STREAMS.get(stream, STDOUT), texts))
+    return b"".join(frames)
+
+
+def read_run(options: LogOptions, frame: bytes) -> tuple[str, bytes, list[bytes]]:
+    """Return time, details and lines of a frame of write_runs(), or of an older node's one line."""
+    time_text, _, text = frame.partition(b" ")
+    details, _, text = text.partition(b" ") if options.details else (b"", b"", text)
+    return time_text.decode("ascii", "replace"), details, BytesIO(text).readlines() or [b""]
+
+
+def read_details_untrusted(text: bytes) -> dict[str, str]:
+    return dict(parse_qsl(text.decode(errors="replace"), keep_blank_values=True, separator=","))

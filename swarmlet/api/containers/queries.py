@@ -31,7 +31,12 @@ from swarmlet.api.calls.filters import (
 )
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, all_containers, find_container
-from swarmlet.api.containers.logoptions import LogOptions, parse_log_options, write_entries
+from swarmlet.api.containers.logoptions import (
+    LogOptions,
+    parse_log_options,
+    write_entries,
+    write_runs,
+)
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.containers import Around, write_container, write_row
 from swarmlet.docker.multiplexing import content_type
@@ -196,7 +201,8 @@ async def task_logs(call: Call) -> Answer:
         raise NotFound("container of task", call.params["id"])
     # Opened before the head is sent, so that "no log" can still be an error.
     logs = await open_logs(call.node, states, options)
-    return _stream_logs(call, logs, options, states[-1], terminal=False)
+    in_runs = call.request.query.flag("runs")
+    return _stream_logs(call, logs, options, states[-1], terminal=False, in_runs=in_runs)
 
 
 def containers_of_task(node: LocalNode, id_: str, name: str = "") -> list[ContainerState]:
@@ -220,14 +226,16 @@ def _stream_logs(
     state: ContainerState | None,
     *,
     terminal: bool,
+    in_runs: bool = False,
 ) -> Answer:
     details = state.spec.log.attributes if state is not None else {}
+    write = write_runs if in_runs else partial(write_entries, terminal=terminal)
 
     async def produce(send: Send) -> None:
         for log in logs:
             async with aclosing(log) as pieces:
                 async for piece in pieces:
-                    await send(write_entries(options, piece, details, terminal=terminal))
+                    await send(write(options, piece, details))
 
     type_ = content_type(call.request.version, terminal=terminal)
     return Streamed(200, produce, (("Content-Type", type_),))
