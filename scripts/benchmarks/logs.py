@@ -23,11 +23,15 @@ from tests.lab import Lab
 #: Lines of 100 bytes, which are 180 in the file.
 LINES, LINES_QUICK = 600_000, 100_000
 WRITERS = 10
+#: Of a service, which write that many lines together.
+TASKS = 100
 #: While the others write: starts and execs, one after the other.
 RUNS, RUNS_QUICK = 20, 5
 TEXT = "0123456789" * 10
 #: Between two looks of the user who only wants a list.
 LOOK_EVERY = 0.01
+#: What that user asks for: a short list, whose own cost does not count much.
+LISTS = {"containers": "/containers/json", "services": "/services"}
 RECEIVE_BYTES = 256 * 1024
 
 
@@ -44,6 +48,7 @@ async def measure(report: Report, side: str, *, quick: bool) -> None:
         await bench.read("the last tenth of the lines", f"tail={lines // 10}")
         await bench.read("the last second", f"since={bench.written_at - 1:.3f}")
         await bench.read("everything", "tail=all")
+        await bench.read_service(TASKS // share, lines)
         await bench.beside(WRITERS // share, RUNS_QUICK if quick else RUNS)
 
 
@@ -79,9 +84,18 @@ class Bench:
         document = await self._call("GET", "/containers/writer/json")
         self.written_at = parse_time(document["State"]["FinishedAt"]).timestamp()
 
-    async def read(self, row: str, query: str) -> None:
-        async with self._costs(f"logs: {row}"):
-            target = f"/containers/writer/logs?stdout=1&stderr=1&{query}"
+    async def read_service(self, tasks: int, lines: int) -> None:
+        await self._host.run("swarmlet", "init")
+        script = f"yes {TEXT} | head -n {lines // tasks}; exec sleep 1000"
+        create = ("service", "create", "--no-resolve-image", "--stop-grace-period", "0s")
+        options = ("--name", "many", "--replicas", str(tasks), IMAGE, "sh", "-c", script)
+        await self._host.run("swarmlet", *create, *options, within=300)
+        await self.read("of a service's tasks", "details=1", "services/many")
+        await self._host.run("swarmlet", "leave", "--force", within=300)
+
+    async def read(self, row: str, query: str, what: str = "containers/writer") -> None:
+        async with self._costs(f"logs: {row}", what.partition("/")[0]):
+            target = f"/{what}/logs?stdout=1&stderr=1&{query}"
             request = f"GET {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
             async with await trio.open_unix_socket(str(self._host.socket)) as stream:
                 await stream.send_all(request.encode())
@@ -89,7 +103,7 @@ class Bench:
                     pass
 
     @contextlib.asynccontextmanager
-    async def _costs(self, row: str) -> AsyncIterator[None]:
+    async def _costs(self, row: str, listed: str = "containers") -> AsyncIterator[None]:
         """Note the processor's time, the daemon's memory above rest, and another user's wait."""
         assert self._host.daemon is not None
         daemon = Path(f"/proc/{self._host.daemon.pid}")
@@ -97,7 +111,7 @@ class Bench:
         rest = fields_of(str(daemon / "status"))["VmRSS"]
         used, waits = account(self._host).cpu_seconds, [0.0]
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._look, waits)
+            nursery.start_soon(self._look, LISTS[listed], waits)
             yield
             nursery.cancel_scope.cancel()
         self._add(f"{row}: CPU", "s", account(self._host).cpu_seconds - used)
@@ -105,10 +119,10 @@ class Bench:
         self._add(f"{row}: memory above rest", "MiB", (peak - rest) * 1024 / MIB)
         self._add(f"{row}: longest wait for a list", "ms", max(waits) * 1000)
 
-    async def _look(self, waits: list[float]) -> None:
+    async def _look(self, target: str, waits: list[float]) -> None:
         while True:
             watch = Stopwatch()
-            await self._call("GET", "/containers/json")
+            await self._call("GET", target)
             waits.append(watch.seconds())
             await trio.sleep(LOOK_EVERY)
 

@@ -154,9 +154,8 @@ def logs(
     swarmlet logs --follow --tail 20 web
     """
     from swarmlet.api.client import Refused
-    from swarmlet.cli.following import read_log
+    from swarmlet.cli.following import print_log
     from swarmlet.cli.service_logs import show_logs
-    from swarmlet.docker.multiplexing import STDERR
 
     asked: dict[str, Any] = {"follow": follow, "tail": tail, "timestamps": timestamps, "part": part}
     asked |= {"since": since, "until": until}
@@ -191,10 +190,7 @@ def logs(
             sys.stdout.buffer.write(piece)
             sys.stdout.buffer.flush()
         return
-    for stream, line in read_log(app.client, path, query):
-        out = sys.stderr.buffer if stream == STDERR else sys.stdout.buffer
-        out.write(line if timestamps else line.partition(b" ")[2])
-        out.flush()
+    print_log(app.client, path, query, lambda at, text: at + b" " + text if timestamps else text)
 
 
 def moment(text: str) -> str | None:

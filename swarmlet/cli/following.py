@@ -7,11 +7,11 @@ import time
 
 from swarmlet.api.client import Client, ClientError, Refused, Unreachable
 from swarmlet.docker.loglines import read_frames, read_unframed
-from swarmlet.docker.multiplexing import LogPlace
+from swarmlet.docker.multiplexing import STDERR, LogPlace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
     from typing import Any
 
 
@@ -20,21 +20,40 @@ BACK_WITHIN = 60.0
 LOOK_EVERY = 0.25
 
 
-def read_log(
-    client: Client, path: str, query: Mapping[str, Any], *, terminal: bool = False
-) -> Iterator[tuple[int, bytes]]:
-    """Yield each line with its stream, and its time before the text. Raises ClientError.
+def print_log(
+    client: Client,
+    path: str,
+    query: Mapping[str, Any],
+    show: Callable[[bytes, bytes], bytes],
+    *,
+    terminal: bool = False,
+) -> None:
+    """Print what *show* makes of the time and the rest of each line. Raises ClientError.
 
     What was written to a *terminal* comes without frames.
     """
+    out = sys.stdout.buffer
+
+    def pieces() -> Iterator[bytes]:
+        for piece in client.stream("GET", path, query=query):
+            yield piece
+            out.flush()  # before the wait for the next one, and not for each line
+
     read = read_unframed if terminal else read_frames
     query = {**query, "timestamps": True}
     place = LogPlace()
     while True:
         try:
-            for stream, line in read(client.stream("GET", path, query=query)):
-                if place.is_new(line.partition(b" ")[0].decode("ascii", "replace")):
-                    yield stream, line
+            for stream, line in read(pieces()):
+                time_text, _, rest = line.partition(b" ")
+                if place.is_new(time_text.decode("ascii", "replace")):
+                    if (
+                        own := sys.stderr.buffer if stream == STDERR else sys.stdout.buffer
+                    ) is not out:
+                        out.flush()
+                        out = own
+                    out.write(show(time_text, rest))
+            out.flush()
             return
         except Unreachable as exc:
             if not query.get("follow"):

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import sys
+from functools import cache
 
 from swarmlet.api.client import Refused
 from swarmlet.cli.app import App
 from swarmlet.cli.container import moment
 from swarmlet.cli.declare import Option, add_options, argument, command, pass_app
-from swarmlet.cli.following import read_log
+from swarmlet.cli.following import print_log
 from swarmlet.cli.tasks import place_of
-from swarmlet.docker.loglines import split_details
-from swarmlet.docker.multiplexing import STDERR
+from swarmlet.docker.loglines import read_details
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -48,7 +47,11 @@ log_options = add_options(
         metavar="NAME",
         help="Only this container of each task.",
     ),
-    Option("--details", is_flag=True, help="Show the ids of service, task and node."),
+    Option(
+        "--details",
+        is_flag=True,
+        help="Show the ids of service, task and node, and what --log-opt names.",
+    ),
     Option("--no-resolve", is_flag=True, help="Show ids instead of names."),
     Option("--no-task-ids", is_flag=True, help="Do not show the ids of tasks."),
     Option("--no-trunc", is_flag=True, help="Do not shorten ids."),
@@ -109,16 +112,24 @@ def show_logs(
     }
     terminal = bool(template.get("ContainerSpec", {}).get("TTY"))
     names = _Names(app, options)
-    for stream, line in read_log(app.client, path, query, terminal=terminal):
-        time_text, details, text = split_details(line, timestamps=True)
-        head = "" if options.get("raw") else f"{names.of(details):<{names.width}} | "
-        if options.get("details") and not options.get("raw"):
-            head += ",".join(f"{key}={value}" for key, value in sorted(details.items())) + " "
-        if timestamps:
-            head = f"{time_text} {head}"
-        out = sys.stderr.buffer if stream == STDERR else sys.stdout.buffer
-        out.write(head.encode() + text)
-        out.flush()
+
+    @cache
+    def head_of(said: bytes) -> tuple[bytes, bytes]:
+        """Return the task's name, and what follows it on each of its lines."""
+        details = read_details(said)
+        pairs = ",".join(f"{key}={value}" for key, value in sorted(details.items()))
+        return names.of(details).encode(), f" | {pairs} ".encode() if options.get(
+            "details"
+        ) else b" | "
+
+    def show(time_text: bytes, rest: bytes) -> bytes:
+        said, _, text = rest.partition(b" ")
+        if not options.get("raw"):
+            name, behind = head_of(said)
+            text = name.ljust(names.width) + behind + text
+        return time_text + b" " + text if timestamps else text
+
+    print_log(app.client, path, query, show, terminal=terminal)
 
 
 class _Names:

@@ -18,14 +18,17 @@ def read_frames(pieces: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
 
 def split_details(line: bytes, *, timestamps: bool) -> tuple[str, dict[str, str], bytes]:
     """Split a line with details into its time, the details and the text."""
-    from urllib.parse import unquote  # `run` comes here for a constant
-
     time_text = b""
     if timestamps:
         time_text, _, line = line.partition(b" ")
     details, _, text = line.partition(b" ")
-    pairs = (pair.partition("=") for pair in details.decode("utf-8", "replace").split(",") if pair)
-    return time_text.decode("ascii", "replace"), {unquote(k): unquote(v) for k, _, v in pairs}, text
+    return time_text.decode("ascii", "replace"), read_details(details), text
+
+
+def read_details(text: bytes) -> dict[str, str]:
+    from urllib.parse import parse_qsl  # `run` comes here for a constant
+
+    return dict(parse_qsl(text.decode(errors="replace"), keep_blank_values=True, separator=","))
 
 
 def read_unframed(pieces: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:

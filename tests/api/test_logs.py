@@ -15,12 +15,12 @@ from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.cluster.logs import ORDER_SECONDS, Merge, Source
 from swarmlet.api.containers.logoptions import (
     LogOptions,
-    read_details_untrusted,
     read_run,
     write_entries,
     write_head,
     write_runs,
 )
+from swarmlet.docker.loglines import read_details
 from swarmlet.docker.multiplexing import STDERR, STDOUT, FrameReader
 from swarmlet.model import (
     NodeId,
@@ -108,7 +108,7 @@ def test_the_leader_reads_runs_as_it_reads_the_single_lines_of_older_nodes(detai
         runs = [read_run(options, frame) for _, frame in sent]
         found = [(at, line) for at, _, some in runs for line in some]
         assert found == [(at, line) for _, at, some in written for line in some]
-        assert read_details_untrusted(runs[0][1]) == (said if details else {})
+        assert read_details(runs[0][1]) == (said if details else {})
 
 
 def test_details_are_quoted_so_that_the_client_can_split_them() -> None:

@@ -25,13 +25,13 @@ from swarmlet.api.cluster.lookup import find_row, find_service
 from swarmlet.api.containers.logoptions import (
     LogOptions,
     parse_log_options,
-    read_details_untrusted,
     read_run,
     write_entries,
     write_query,
 )
 from swarmlet.api.containers.queries import containers_of_task, open_logs
 from swarmlet.api.convert.node import node_name
+from swarmlet.docker.loglines import read_details
 from swarmlet.docker.multiplexing import STDERR, BadFrame, FrameReader, LogPlace, content_type
 from swarmlet.docker.times import parse_timestamp, timestamp
 from swarmlet.manager.errors import ControlError
@@ -399,7 +399,7 @@ class ServiceLogs:
                 for stream, data in reader.feed(chunk):
                     time_text, details, lines = read_run(options, data)
                     if details and not source.attributes:
-                        source.attributes = read_details_untrusted(details)
+                        source.attributes = read_details(details)
                     piece.append(("stderr" if stream == STDERR else "stdout", time_text, lines))
                 if piece:
                     yield piece

@@ -24,7 +24,7 @@ from swarmlet.model import CERTIFICATE, Config, Secret
 
 FILTERS = ("id", "label", "name", "names")
 
-UNCHANGEABLE = "only updates to Labels are allowed; create another one, and name that"
+UNCHANGEABLE = "cannot be changed, only updates to Labels are allowed; create another one"
 
 
 class Payloads(Generic[P]):

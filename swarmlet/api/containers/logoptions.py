@@ -8,7 +8,7 @@ from functools import lru_cache
 from io import BytesIO
 from itertools import groupby
 from operator import itemgetter
-from urllib.parse import parse_qsl, urlencode
+from urllib.parse import urlencode
 
 from swarmlet.api.calls.exchange import ApiError, Query
 from swarmlet.docker.multiplexing import STDOUT, STREAMS, encode_frames
@@ -147,7 +147,3 @@ def read_run(options: LogOptions, frame: bytes) -> tuple[str, bytes, list[bytes]
     time_text, _, text = frame.partition(b" ")
     details, _, text = text.partition(b" ") if options.details else (b"", b"", text)
     return time_text.decode("ascii", "replace"), details, BytesIO(text).readlines() or [b""]
-
-
-def read_details_untrusted(text: bytes) -> dict[str, str]:
-    return dict(parse_qsl(text.decode(errors="replace"), keep_blank_values=True, separator=","))
