@@ -89,9 +89,8 @@ def remove(state: ClusterState, draft: Draft, cls: type[P], *, id_: str) -> P:
     if users:
         kind = cls.table.value
         raise Conflicting(
-            f"{kind} {current.name} is in use by the following service: {', '.join(users)}; "
-            f"take it out there first, with `service update --{kind}-rm {current.name}`, and let "
-            "that update end"
+            f"{kind} {current.name} is in use by service {', '.join(users)}; take it out there "
+            f"first, with `service update --{kind}-rm {current.name}`, and let that update end"
         )
     draft.delete(current)
     return current

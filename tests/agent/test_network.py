@@ -28,7 +28,7 @@ class SlowKernel:
 
     refused: Resource = Namespace("broken")
 
-    def __init__(self, run_dir: Path) -> None: ...
+    def __init__(self, run_dir: Path, **_: object) -> None: ...
 
     def statistics(self) -> Statistics:
         return Statistics(0, 0, 0, 0, 1500, 0.0, 1500)

@@ -112,7 +112,7 @@ async def test_rollback_needs_a_previous_spec(api: Api) -> None:
     reply = await api.call("POST", target, SPEC)
     assert (reply.status, reply.message) == (
         400,
-        "service web does not have a previous spec to go back to",
+        "service web has no earlier spec to go back to",
     )
 
 

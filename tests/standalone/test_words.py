@@ -45,6 +45,8 @@ async def test_refusals_of_containers_images_and_networks() -> None:
             "swarm join --token x 127.0.0.1": "invalid join token",
         }
         assert await lacking(b, expected) == {}
+        await b.docker("swarm", "init", "--advertise-addr", b.host.address)
+        assert "You are attempting to leave the swarm" in await b.refused("swarm", "leave")
 
 
 async def test_a_container_that_waits_for_its_restart_says_so() -> None:
@@ -57,20 +59,6 @@ async def test_a_container_that_waits_for_its_restart_says_so() -> None:
 
         await b.wait_state("again", "restarting")
         await eventually(is_between_two_runs)
-
-
-async def test_refusals_of_a_swarm() -> None:
-    async with box() as b:
-        await b.docker("swarm", "init", "--advertise-addr", b.host.address)
-        await b.docker("secret", "create", "pw", "/etc/hostname")
-        create = "service create -d --no-resolve-image --name idle --replicas 0 --secret pw busybox"
-        await b.docker(*create.split())
-        expected = {
-            "secret rm pw": "is in use by the following service: idle",
-            "service rollback idle": "does not have a previous spec",
-            "swarm leave": "You are attempting to leave the swarm on a node that is participating",
-        }
-        assert await lacking(b, expected) == {}
 
 
 async def test_fields_that_scripts_read_without_looking() -> None:

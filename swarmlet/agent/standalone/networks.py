@@ -357,7 +357,10 @@ def free_address(network: LocalNetwork, pool: Pool, used: Collection[str], asked
         address = str(host)
         if address not in used and address not in others:
             return address
-    raise Taken(f"no available IPv{chosen.version} addresses on network {network.name} in {chosen}")
+    raise Taken(
+        f"no available IPv{chosen.version} addresses: network {network.name} has no free address "
+        f"left in {chosen}"
+    )
 
 
 def check_address(network: LocalNetwork, address: str) -> None:

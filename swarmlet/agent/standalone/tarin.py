@@ -31,6 +31,8 @@ from swarmlet.images.tarstream import Blocks, Entry, Kind, TarReader, split_path
 ENTRIES_MAX = 2_000_000
 #: Folders whose times are remembered until all is in them; those of more are the copy's own.
 FOLDERS_MAX = 20_000
+#: Docker's words, which clients search for.
+MARKED_READ_ONLY = "the mounted volume or container rootfs is marked read-only"
 #: Errors of a place that cannot be written to, and of an archive that does not fit there.
 REFUSALS = (errno.EROFS, errno.EPERM, errno.EACCES, errno.EOVERFLOW)
 IMPOSSIBLE = (errno.ENOTEMPTY, errno.ENOTDIR, errno.ELOOP, errno.EISDIR, errno.ENAMETOOLONG)
@@ -65,10 +67,9 @@ def extract(
     except BadLayer as exc:
         raise Invalid(f"the archive cannot be read: {exc}") from exc
     except OSError as exc:
-        if exc.errno == errno.EROFS:
-            raise Forbidden("mounted volume or container rootfs is marked read-only") from exc
         if exc.errno in REFUSALS:
-            raise Forbidden(f"the place cannot be written to: {exc.strerror}") from exc
+            why = f" ({MARKED_READ_ONLY})" if exc.errno == errno.EROFS else ""
+            raise Forbidden(f"the place cannot be written to: {exc.strerror}{why}") from exc
         if exc.errno in IMPOSSIBLE:
             raise Invalid(
                 f"the archive does not fit there: {exc.filename}: {exc.strerror}"

@@ -103,7 +103,7 @@ async def update_service(call: Call) -> Sequence[str]:
         if service.previous_spec is None:
             raise ApiError(
                 400,
-                f"service {service.spec.name} does not have a previous spec to go back to",
+                f"service {service.spec.name} has no earlier spec to go back to",
             )
         spec = service.previous_spec
     else:
