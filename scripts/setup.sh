@@ -11,9 +11,10 @@ die() { printf '%s: %s\n' "${0##*/}" "$*" >&2; exit 1; }
 packages_needed="nftables libnftables1 libseccomp2 conntrack iproute2 util-linux procps
   busybox-static curl ca-certificates python3 python3-venv"
 # What some tests hold us to besides: a registry, the tools that others make images with, other
-# runtimes and an init for them, the WireGuard for kernels without one, and a compiler for a stand-in.
+# runtimes and an init for them, the WireGuard for kernels without one, a compiler for a stand-in,
+# and a file system by FUSE.
 packages_of_tests="wireguard-go docker-registry skopeo umoci podman crun runc containerd tini gcc
-  libc6-dev"
+  libc6-dev bindfs"
 
 # packages NAME...: install those of these Debian packages that are missing.
 packages() {

@@ -195,6 +195,12 @@ async def test_tasks_are_filtered_by_service_node_state_and_version(api: Api) ->
         assert (reply.status, reply.message) == (400, f"invalid filter '{name}=x'")
 
 
+async def test_a_task_is_found_by_its_full_name(api: Api) -> None:
+    await create(api)
+    (task,) = (await api.call("GET", "/tasks")).json
+    assert (await api.call("GET", f"/tasks/web.1.{task['ID']}")).json["ID"] == task["ID"]
+
+
 async def test_task_shows_why_it_is_pending(api: Api) -> None:
     for node in api.fake.cluster.state.nodes:
         api.fake.cluster.set_down(node)

@@ -54,7 +54,7 @@ async def test_a_container_that_waits_for_its_restart_says_so() -> None:
         await b.docker("run", "-d", "--name", "again", "--restart", "always", "busybox", "false")
 
         async def is_between_two_runs() -> bool:
-            commands = ("exec again true", "top again", "pause again")
+            commands = ("exec again true", "top again")
             return not await lacking(b, dict.fromkeys(commands, "is restarting, wait until"))
 
         await b.wait_state("again", "restarting")

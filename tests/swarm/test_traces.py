@@ -58,3 +58,14 @@ async def test_each_end_is_listed_and_its_log_is_read_also_after_a_power_cut() -
 
 async def listing(folder: str) -> list[str]:
     return os.listdir(folder)
+
+
+async def test_details_of_a_service_s_log_have_what_its_options_name_on_every_node() -> None:
+    async with swarm(1, 1) as s:
+        options = ("--log-driver", "json-file", "--log-opt", "env=SITE", "--env", "SITE=hall 2")
+        await s.create(
+            "web", "--mode", "global", *options, command=("sh", "-c", "echo up; sleep 999")
+        )
+        for client in ("docker", "swarmlet"):
+            shown = (await s.first.run(client, "service", "logs", "--details", "web")).stdout
+            assert ["SITE=hall 2" in line for line in shown.splitlines()] == [True, True], shown

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 
 import pytest
@@ -88,3 +89,18 @@ async def test_a_task_writes_where_owners_cannot_be_mapped() -> None:
         script = ("sh", "-c", "echo a > /x/plain && echo b > /x/merged/file; sleep 1000")
         await s.create("web", "--mount", mount, command=script)
         await eventually(lambda: (base / "upper/file").exists(), until=bool)
+
+
+@pytest.mark.skipif(
+    not (shutil.which("bindfs") and Path("/dev/fuse").exists()), reason="needs bindfs and FUSE"
+)
+async def test_a_task_writes_to_a_file_system_by_fuse() -> None:
+    async with swarm(1, 0) as s:
+        base = Path(s.lab.folder)
+        for name in ("real", "mounted"):
+            (base / name).mkdir()
+        await s.first.run("bindfs", f"{base}/real", f"{base}/mounted")
+        mount = f"type=bind,src={base}/mounted,dst=/x"
+        await s.create("web", "--mount", mount, command=("sh", "-c", "touch /x/file; sleep 1000"))
+        await eventually(lambda: (base / "real/file").exists(), until=bool)
+        assert (base / "real/file").stat().st_uid == 0
