@@ -47,9 +47,8 @@ def print_log(
             for stream, line in read(pieces()):
                 time_text, _, rest = line.partition(b" ")
                 if place.is_new(time_text.decode("ascii", "replace")):
-                    if (
-                        own := sys.stderr.buffer if stream == STDERR else sys.stdout.buffer
-                    ) is not out:
+                    own = sys.stderr.buffer if stream == STDERR else sys.stdout.buffer
+                    if own is not out:
                         out.flush()
                         out = own
                     out.write(show(time_text, rest))

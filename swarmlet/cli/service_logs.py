@@ -114,40 +114,35 @@ def show_logs(
     names = _Names(app, options)
 
     @cache
-    def head_of(said: bytes) -> tuple[bytes, bytes]:
+    def head_of(said: bytes) -> tuple[str, str]:
         """Return the task's name, and what follows it on each of its lines."""
         details = read_details(said)
         pairs = ",".join(f"{key}={value}" for key, value in sorted(details.items()))
-        return names.of(details).encode(), f" | {pairs} ".encode() if options.get(
-            "details"
-        ) else b" | "
+        return names.of(details), f" | {pairs} " if options.get("details") else " | "
 
     def show(time_text: bytes, rest: bytes) -> bytes:
         said, _, text = rest.partition(b" ")
         if not options.get("raw"):
             name, behind = head_of(said)
-            text = name.ljust(names.width) + behind + text
+            text = f"{name:<{names.width}}{behind}".encode() + text
         return time_text + b" " + text if timestamps else text
 
     print_log(app.client, path, query, show, terminal=terminal)
 
 
 class _Names:
-    """`web.1.0jmk2z4ne5rd@h2` for the ids in the details of a line; each is asked for once."""
+    """`web.1.0jmk2z4ne5rd@h2` for the ids in the details of a line."""
 
     def __init__(self, app: App, options: Mapping[str, bool]) -> None:
         self._app = app
         self._options = options
-        self._found: dict[tuple[str, str], str] = {}
         self.width = 0
 
     def of(self, details: dict[str, str]) -> str:
         task, part = details.get(f"{PREFIX}task.id", ""), details.get(CONTAINER, "")
-        key = task, part
-        if key not in self._found:
-            self._found[key] = self._resolve(task, part, details)
-            self.width = max(self.width, len(self._found[key]))
-        return self._found[key]
+        name = self._resolve(task, part, details)
+        self.width = max(self.width, len(name))
+        return name
 
     def _resolve(self, task: str, part: str, details: dict[str, str]) -> str:
         node = details.get(f"{PREFIX}node.id", "")

@@ -77,7 +77,7 @@ class Intake:
             tar, lambda source, pulse: import_layer(source, self.blobs, hold, self.limits, pulse)
         )
         moment = datetime.now(UTC).isoformat().replace("+00:00", "Z")
-        history = History(created=moment, comment=message or "Imported from a root file system")
+        history = History(created=moment, comment=message or "Imported from -")
         config = replace(config, created=moment, diff_ids=(facts.diff_id,), history=(history,))
         return await self.make(config, [layer], names, hold)
 

@@ -154,7 +154,7 @@ async def create_image(call: Call) -> Answer:
                 body,
                 reference=reference or None,
                 changes=changes,
-                message=query.text("message") or "Imported from -",
+                message=query.text("message"),
                 platform=platform,
             )
         if name:
