@@ -29,7 +29,7 @@ from functools import partial
 from ipaddress import IPv4Address, ip_network
 from typing import TypeAlias
 
-from overlay import naming
+from overlay import naming, wiring
 from overlay.drafts import Drafts
 from overlay.naming import Naming
 from overlay.resources import (
@@ -42,7 +42,6 @@ from overlay.resources import (
     Namespace,
     Neighbour,
     Passage,
-    PortEntry,
     PortSettings,
     Resource,
     Route,
@@ -51,7 +50,6 @@ from overlay.resources import (
     Shaper,
     Sublink,
     Sysctl,
-    Veth,
     Vxlan,
 )
 from overlay.rulesets import (
@@ -67,7 +65,6 @@ from overlay.topology import (
     VXLAN_OVERHEAD_BYTES,
     WIREGUARD_OVERHEAD_BYTES,
     Attachment,
-    GatewayPort,
     IPAddress,
     Network,
     NetworkId,
@@ -81,17 +78,12 @@ MAIN_TABLE = 254
 #: multicast themselves, do not meet ours there.
 LOCAL_TABLE = 255
 MULTICAST, BROADCAST = ip_network("224.0.0.0/4"), ip_network("255.255.255.255/32")
-#: Of 169.254.0.0/16 (RFC 3927).
-LINK_LOCAL_LENGTH = 16
 #: Modes of ipvlan in which the host's interface routes for those on it.
 ROUTED_MODES = "l3", "l3s"
 #: The host's switch for forwarding IPv6; kernel.py sees to what else it changes.
 FORWARDING_6 = "ipv6/conf/all/forwarding"
 #: What every wire takes, whatever the underlay does.
 ETHERNET_MTU_BYTES = 1500
-#: rp_filter that accepts an answer by another interface than the question came from: the client
-#: of a published port is reached through the gateway, and asks through the ingress network.
-LOOSE = "2"
 
 
 #: A sandbox's links, its rules, a network, or the host's own: what, and its id.
@@ -312,15 +304,15 @@ class _Builder:
             # The tunnel's route says from which of its addresses packets come.
             device, local = naming.ENCRYPTED_VXLAN, IPv4Address(0)
         yield Vxlan(namespace, device, network.vni, local, underlay.port)
-        yield _settings(namespace, device, mtu_bytes, naming.BRIDGE)
+        yield wiring.settings(namespace, device, mtu_bytes, naming.BRIDGE)
         yield PortSettings(
             namespace=namespace, name=device, learning=False, flood=True, locked=False
         )
         has_ipv6 = any(subnet.version == 6 for subnet in network.subnets)
         if has_ipv6:
             # Only so it answers for neighbours of IPv6. It needs no address of its own.
-            yield _sysctl_of(namespace, device, "ipv6", "addr_gen_mode", "1")
-            yield _sysctl_of(namespace, device, "ipv6", "disable_ipv6", "0")
+            yield wiring.sysctl_of(namespace, device, "ipv6", "addr_gen_mode", "1")
+            yield wiring.sysctl_of(namespace, device, "ipv6", "disable_ipv6", "0")
         remote: dict[str, IPAddress] = {}
         for address, mac in self._macs[network.id].items():
             # vtep_of has the last word: an endpoint that moved here is not elsewhere as well.
@@ -354,8 +346,8 @@ class _Builder:
                 yield from self._on_wire(sandbox, network, attachment)
                 continue
             bridge = naming.overlay_namespace(network.id)
-            yield from _shapers(sandbox, bridge, port, interface)
-            yield from _pair(
+            yield from wiring.shapers(sandbox, bridge, port, interface)
+            yield from wiring.pair(
                 bridge,
                 port,
                 namespace,
@@ -365,8 +357,8 @@ class _Builder:
                 isolated=network.apart,
                 has_ipv6=attachment.has_ipv6,
             )
-            yield from _own_settings(namespace, attachment)
-            yield from _link_local(namespace, attachment)
+            yield from wiring.own_settings(namespace, attachment)
+            yield from wiring.link_local(namespace, attachment)
             for part in (*network.more_subnets, network.subnet):
                 if part == network.subnet_of(attachment.address):
                     length = part.prefixlen
@@ -388,8 +380,8 @@ class _Builder:
                     # packet costs a look at the routes.
                     yield Sysctl(namespace, "ipv4/tcp_early_demux", "0")
         if gateway := sandbox.gateway:
-            yield from _shapers(sandbox, naming.GATEWAY_NAMESPACE, port, gateway.interface)
-            yield from _pair(
+            yield from wiring.shapers(sandbox, naming.GATEWAY_NAMESPACE, port, gateway.interface)
+            yield from wiring.pair(
                 naming.GATEWAY_NAMESPACE,
                 port,
                 namespace,
@@ -399,7 +391,7 @@ class _Builder:
                 isolated=True,
                 has_ipv6=gateway.address_ipv6 is not None,
             )
-            yield from _own_settings(namespace, gateway)
+            yield from wiring.own_settings(namespace, gateway)
             # A host route only: other tasks on the bridge are not on the link for it, since the
             # bridge isolates its ports; whatever it may reach there goes through the host.
             networks = [self._networks[a.network] for a in sandbox.attachments]
@@ -432,9 +424,9 @@ class _Builder:
         yield Sublink(namespace, interface, network.parent, network.wire, network.mode)
         mac = attachment.mac if network.wire == "macvlan" else ""
         yield LinkSettings(namespace=namespace, name=interface, mac=mac, mtu_bytes=mtu_bytes)
-        yield from _ipv6_of(namespace, interface, attachment.has_ipv6)
-        yield from _own_settings(namespace, attachment)
-        yield from _link_local(namespace, attachment)
+        yield from wiring.ipv6_of(namespace, interface, attachment.has_ipv6)
+        yield from wiring.own_settings(namespace, attachment)
+        yield from wiring.link_local(namespace, attachment)
         if sandbox.bytes_out:
             yield Shaper(namespace, interface, sandbox.bytes_out)
         own = network.subnet_of(attachment.address)
@@ -479,15 +471,17 @@ class _Builder:
         yield Sysctl(namespace, "ipv6/conf/all/disable_ipv6", "1")
         yield Sysctl(namespace, "ipv6/conf/default/disable_ipv6", "1")
         yield Bridge(namespace, naming.BRIDGE)
-        yield _settings(namespace, naming.BRIDGE, mtu_bytes)
+        yield wiring.settings(namespace, naming.BRIDGE, mtu_bytes)
 
     def _own_link(
         self, bridge: str, link: str, mac: str, mtu_bytes: int, *, has_ipv6: bool = False
     ) -> Iterator[Resource]:
         """The host's own interface on the bridge in the namespace *bridge*."""
-        yield from _pair(bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=has_ipv6)
+        yield from wiring.pair(
+            bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=has_ipv6
+        )
         # Published ports answer 127.0.0.1 too, and the answers come back by this link.
-        yield _sysctl_of(HOST, link, "ipv4", "route_localnet", "1")
+        yield wiring.sysctl_of(HOST, link, "ipv4", "route_localnet", "1")
 
     def _return_paths(self, namespace: str, interface: str, network: Network) -> Iterator[Resource]:
         """Answers go back through the host that the connection came in by, whichever it was."""
@@ -513,70 +507,9 @@ def _tunnel() -> Iterator[Resource]:
         yield Sysctl(naming.TUNNEL_NAMESPACE, f"ipv4/conf/{name}/rp_filter", "0")
 
 
-def _pair(
-    bridge: str,
-    port: str,
-    namespace: str,
-    interface: str,
-    mac: str,
-    mtu_bytes: int,
-    *,
-    isolated: bool = False,
-    has_ipv6: bool = False,
-) -> Iterator[Resource]:
-    """A veth from the bridge in the namespace *bridge* to *interface* in *namespace*."""
-    yield Veth(bridge, port, namespace, interface)
-    yield _settings(bridge, port, mtu_bytes, naming.BRIDGE)
-    yield LinkSettings(namespace=namespace, name=interface, mac=mac, mtu_bytes=mtu_bytes)
-    yield _sysctl_of(namespace, interface, "ipv4", "rp_filter", LOOSE)
-    yield from _ipv6_of(namespace, interface, has_ipv6)
-    # Locked with its own MAC in the table: no task can speak as another one, or as an entry
-    # host of the mesh, although it may open packet sockets.
-    yield PortSettings(
-        namespace=bridge, name=port, learning=False, flood=False, isolated=isolated, locked=True
-    )
-    yield PortEntry(bridge, port, mac)
-
-
-def _ipv6_of(namespace: str, interface: str, has_ipv6: bool) -> Iterator[Resource]:
-    yield _sysctl_of(namespace, interface, "ipv6", "disable_ipv6", "0" if has_ipv6 else "1")
-    if has_ipv6:
-        # The address is unique, so it can be used at once; and the way out is known.
-        yield _sysctl_of(namespace, interface, "ipv6", "accept_dad", "0")
-        yield _sysctl_of(namespace, interface, "ipv6", "accept_ra", "0")
-
-
 def _router(network: Network, version: int) -> IPAddress | None:
     """By which those on a LAN go out; the unspecified address where all is on the link."""
     router = network.router if version == 4 else network.router_ipv6
     if router is None or network.mode not in ROUTED_MODES:
         return router
     return type(router)(0)
-
-
-def _link_local(namespace: str, attachment: Attachment) -> Iterator[Resource]:
-    for address in attachment.link_local:
-        yield InterfaceAddress(namespace, attachment.interface, address, LINK_LOCAL_LENGTH)
-
-
-def _own_settings(namespace: str, port: Attachment | GatewayPort) -> Iterator[Resource]:
-    for folder, name, value in port.settings:
-        yield Sysctl(namespace, f"{folder}/{port.interface}/{name}", value, port.interface)
-
-
-def _shapers(sandbox: Sandbox, bridge: str, port: str, interface: str) -> Iterator[Resource]:
-    """Each end of the veth shapes what it sends: the bridge's what comes in, its own what goes."""
-    if sandbox.bytes_in:
-        yield Shaper(bridge, port, sandbox.bytes_in)
-    if sandbox.bytes_out:
-        yield Shaper(str(sandbox.id), interface, sandbox.bytes_out)
-
-
-def _settings(namespace: str, name: str, mtu_bytes: int, master: str = "") -> LinkSettings:
-    """The settings of an interface that no frame is sent to: its MAC only has to stay the same."""
-    mac = naming.derived_mac(namespace, name)
-    return LinkSettings(namespace=namespace, name=name, mac=mac, mtu_bytes=mtu_bytes, master=master)
-
-
-def _sysctl_of(namespace: str, link: str, family: str, name: str, value: str) -> Sysctl:
-    return Sysctl(namespace, f"{family}/conf/{link}/{name}", value, link)

@@ -45,13 +45,13 @@ from overlay.resources import (
     Veth,
     Vxlan,
 )
-from overlay.retirement import Survivors
+from overlay.retirement import Survivors, reached
 from overlay.rtnetlink import NETFILTER, Message, NetlinkError, NetlinkSocket
 from overlay.rulesets import KEEPING_APART
 from overlay.savedsettings import PROC_SYS_NET, SavedSettings
 from overlay.sublinks import alias_of, create_sublink, read_sublink
 from overlay.tables import Chain
-from overlay.topology import IPAddress, IPNetwork, Topology
+from overlay.topology import IPAddress, Topology
 
 #: Interface indexes that the kernel itself does not get to: it counts up from 1.
 INDEX_MIN, INDEX_MAX = 1 << 24, 1 << 30
@@ -464,7 +464,7 @@ class Pass:
         Raises:
             OSError: some of it could not be done.
         """
-        for namespace, subnets in _reached(topology).items():
+        for namespace, subnets in reached(topology).items():
             if versions := {subnet.version for subnet in survivors.concerned & subnets}:
                 self._end_flows(namespace, survivors, versions)
         links = [
@@ -548,21 +548,6 @@ class Pass:
                 raise NetlinkError(errno.EPERM, f"interface {name} is there and is not ours")
             self._indexes[key] = link.index
         return self._indexes[key]
-
-
-def _reached(topology: Topology) -> dict[str, set[IPNetwork]]:
-    """Return the subnets to whose addresses each namespace translates."""
-    subnets = {network.id: network.subnets for network in topology.networks}
-    reached = {
-        str(sandbox.id): {
-            s for attachment in sandbox.attachments for s in subnets[attachment.network]
-        }
-        for sandbox in topology.sandboxes
-    }
-    reached[HOST] = {topology.gateway, *(n.subnet for n in topology.networks if n.host_address)}
-    if topology.ingress:
-        reached[HOST].update(subnets[topology.ingress.network])
-    return reached
 
 
 def _new_index() -> int:

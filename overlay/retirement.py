@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 
+from overlay.resources import HOST
 from overlay.rulesets import NOBODY, NOBODY_6
 from overlay.topology import IPAddress, IPNetwork, NetworkId, Protocol, Sandbox, Topology
 
@@ -157,3 +158,18 @@ def _open_ports(topology: Topology) -> frozenset[tuple[Protocol, int, IPNetwork 
         for port in topology.published_ports
         if topology.live(network, port.backends)
     )
+
+
+def reached(topology: Topology) -> dict[str, set[IPNetwork]]:
+    """Return the subnets to whose addresses each namespace translates."""
+    subnets = {network.id: network.subnets for network in topology.networks}
+    reached = {
+        str(sandbox.id): {
+            s for attachment in sandbox.attachments for s in subnets[attachment.network]
+        }
+        for sandbox in topology.sandboxes
+    }
+    reached[HOST] = {topology.gateway, *(n.subnet for n in topology.networks if n.host_address)}
+    if topology.ingress:
+        reached[HOST].update(subnets[topology.ingress.network])
+    return reached

@@ -1,0 +1,85 @@
+"""The resources of one interface, or of one pair of them: what desired.py builds with. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from overlay import naming
+from overlay.resources import (
+    InterfaceAddress,
+    LinkSettings,
+    PortEntry,
+    PortSettings,
+    Resource,
+    Shaper,
+    Sysctl,
+    Veth,
+)
+from overlay.topology import Attachment, GatewayPort, Sandbox
+
+#: Of 169.254.0.0/16 (RFC 3927).
+LINK_LOCAL_LENGTH = 16
+#: rp_filter that accepts an answer by another interface than the question came from: the client
+#: of a published port is reached through the gateway, and asks through the ingress network.
+LOOSE = "2"
+
+
+def pair(
+    bridge: str,
+    port: str,
+    namespace: str,
+    interface: str,
+    mac: str,
+    mtu_bytes: int,
+    *,
+    isolated: bool = False,
+    has_ipv6: bool = False,
+) -> Iterator[Resource]:
+    """A veth from the bridge in the namespace *bridge* to *interface* in *namespace*."""
+    yield Veth(bridge, port, namespace, interface)
+    yield settings(bridge, port, mtu_bytes, naming.BRIDGE)
+    yield LinkSettings(namespace=namespace, name=interface, mac=mac, mtu_bytes=mtu_bytes)
+    yield sysctl_of(namespace, interface, "ipv4", "rp_filter", LOOSE)
+    yield from ipv6_of(namespace, interface, has_ipv6)
+    # Locked with its own MAC in the table: no task can speak as another one, or as an entry
+    # host of the mesh, although it may open packet sockets.
+    yield PortSettings(
+        namespace=bridge, name=port, learning=False, flood=False, isolated=isolated, locked=True
+    )
+    yield PortEntry(bridge, port, mac)
+
+
+def ipv6_of(namespace: str, interface: str, has_ipv6: bool) -> Iterator[Resource]:
+    yield sysctl_of(namespace, interface, "ipv6", "disable_ipv6", "0" if has_ipv6 else "1")
+    if has_ipv6:
+        # The address is unique, so it can be used at once; and the way out is known.
+        yield sysctl_of(namespace, interface, "ipv6", "accept_dad", "0")
+        yield sysctl_of(namespace, interface, "ipv6", "accept_ra", "0")
+
+
+def link_local(namespace: str, attachment: Attachment) -> Iterator[Resource]:
+    for address in attachment.link_local:
+        yield InterfaceAddress(namespace, attachment.interface, address, LINK_LOCAL_LENGTH)
+
+
+def own_settings(namespace: str, port: Attachment | GatewayPort) -> Iterator[Resource]:
+    for folder, name, value in port.settings:
+        yield Sysctl(namespace, f"{folder}/{port.interface}/{name}", value, port.interface)
+
+
+def shapers(sandbox: Sandbox, bridge: str, port: str, interface: str) -> Iterator[Resource]:
+    """Each end of the veth shapes what it sends: the bridge's what comes in, its own what goes."""
+    if sandbox.bytes_in:
+        yield Shaper(bridge, port, sandbox.bytes_in)
+    if sandbox.bytes_out:
+        yield Shaper(str(sandbox.id), interface, sandbox.bytes_out)
+
+
+def settings(namespace: str, name: str, mtu_bytes: int, master: str = "") -> LinkSettings:
+    """The settings of an interface that no frame is sent to: its MAC only has to stay the same."""
+    mac = naming.derived_mac(namespace, name)
+    return LinkSettings(namespace=namespace, name=name, mac=mac, mtu_bytes=mtu_bytes, master=master)
+
+
+def sysctl_of(namespace: str, link: str, family: str, name: str, value: str) -> Sysctl:
+    return Sysctl(namespace, f"{family}/conf/{link}/{name}", value, link)
