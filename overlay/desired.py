@@ -59,6 +59,7 @@ from overlay.rulesets import (
     host_ruleset_6,
     virtual_chains,
 )
+from overlay.shortcuts import shortcuts_for
 from overlay.tables import Chain
 from overlay.topology import (
     IPV6_MTU_BYTES_MIN,
@@ -144,8 +145,10 @@ class Designer:
         self._drafts = Drafts()
         #: Whether the kernel takes rulesets.KEEPING_APART; to be set before the first design.
         self.keeps_apart = True
-        #: Whether its NAT undoes a wrong choice of tcp_early_demux (modules.undoes_early_demux).
+        #: Whether its NAT undoes a wrong choice of tcp_early_demux (modules.UNDOES_EARLY_DEMUX).
         self.undoes_early_demux = False
+        #: Whether it can take frames past the bridges (shortcuts.py).
+        self.has_shortcuts = False
 
     def design(self, topology: Topology, underlay_mtu_bytes: int) -> Parts:
         """Return everything that must exist on this host."""
@@ -159,14 +162,22 @@ class Designer:
             self.keeps_apart,
             self.undoes_early_demux,
         )
+        finish = partial(_with_shortcuts, topology) if self.has_shortcuts else _resources
         return {
-            part: drafts.make(part, basis, partial(_resources, make))
+            part: drafts.make(part, basis, partial(finish, make))
             for part, basis, make in builder.parts()
         }
 
 
 def _resources(make: Callable[[], Iterator[Resource]]) -> frozenset[Resource]:
     return frozenset(make())
+
+
+def _with_shortcuts(
+    topology: Topology, make: Callable[[], Iterator[Resource]]
+) -> frozenset[Resource]:
+    found = list(make())
+    return frozenset([*found, *shortcuts_for(found, topology.local_macs)])
 
 
 def overlay_mtu_bytes(underlay_mtu_bytes: int, network: Network | None = None) -> int:

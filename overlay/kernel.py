@@ -40,6 +40,9 @@ from overlay.resources import (
     Rule,
     Ruleset,
     Shaper,
+    Shortcut,
+    ShortcutPort,
+    ShortcutProgram,
     Sublink,
     Sysctl,
     Veth,
@@ -49,6 +52,7 @@ from overlay.retirement import Survivors, reached
 from overlay.rtnetlink import NETFILTER, Message, NetlinkError, NetlinkSocket
 from overlay.rulesets import KEEPING_APART
 from overlay.savedsettings import PROC_SYS_NET, SavedSettings
+from overlay.shortcuts import Shortcuts, port_request
 from overlay.sublinks import alias_of, create_sublink, read_sublink
 from overlay.tables import Chain
 from overlay.topology import IPAddress, Topology
@@ -57,7 +61,7 @@ from overlay.topology import IPAddress, Topology
 INDEX_MIN, INDEX_MAX = 1 << 24, 1 << 30
 LINKS = (Bridge, Vxlan, Veth, Sublink)
 #: What cannot be batched: it concerns more than one namespace, or is not netlink.
-DONE_SINGLY = (Namespace, Sysctl, Passage, Ruleset, *LINKS)
+DONE_SINGLY = (Namespace, Sysctl, Passage, Ruleset, ShortcutProgram, Shortcut, *LINKS)
 #: Links that go in one request. Meanwhile no process on the host can change an interface.
 LINKS_DELETED_MAX = 100
 #: What a request may answer because things already are as it wants them. It may hide another
@@ -110,6 +114,7 @@ class Pass:
         self._descriptors: dict[str, int] = {}
         self._sockets: dict[str, NetlinkSocket] = {}
         self._indexes: dict[tuple[str, str], int] = {}
+        self._shortcuts: dict[str, Shortcuts] = {}
         self._here: str | None = None
         #: namespaces that the last read() could not read, and why
         self.unread: dict[str, str] = {}
@@ -161,7 +166,10 @@ class Pass:
                 table = netlink.read(self._socket(namespace), namespace, self._naming)
                 here: set[Resource] = set()
                 here.update(self._read_sysctls(namespace, sysctls.get(namespace, []), table))
-                if not holds_bridge(namespace):
+                if holds_bridge(namespace):
+                    names = {link.index: name for name, link in table.links.items()}
+                    here.update(self._shortcuts_of(namespace).read(names))
+                else:
                     here.update(self._read_rulesets(namespace, rulesets))
             except Exception as exc:
                 if namespace == HOST:
@@ -344,6 +352,14 @@ class Pass:
                 (passage.open_to if create else passage.close_to)(nftables.open_nft(), links)
             case Ruleset(namespace, table, chains):
                 self._change_ruleset(namespace, table, chains if create else None)
+            case ShortcutProgram(namespace):
+                self._shortcuts_of(namespace).set_program(create)
+            case Shortcut(namespace, mac, port) as shortcut:
+                if create:
+                    self._enter(namespace)
+                    self._shortcuts_of(namespace).put(shortcut, self._index(namespace, port))
+                else:
+                    self._shortcuts_of(namespace).remove(mac)
             case (Bridge() | Vxlan() | Veth() | Sublink()) as link:
                 if create:
                     self._create_link(link)
@@ -439,6 +455,8 @@ class Pass:
                 return netlinkwrites.apply_port(port, self._index(port.namespace, port.name))
             case Shaper(namespace, link, rate):
                 return shaping.request(self._index(namespace, link), rate if create else 0)
+            case ShortcutPort(namespace, link):
+                return port_request(self._index(namespace, link), create=create)
             case InterfaceAddress() as address:
                 index = self._index(address.namespace, address.link)
                 return netlinkwrites.address_request(address, index, create=create)
@@ -528,9 +546,16 @@ class Pass:
             self._sockets[namespace] = self._stack.enter_context(NetlinkSocket())
         return self._sockets[namespace]
 
+    def _shortcuts_of(self, namespace: str) -> Shortcuts:
+        if namespace not in self._shortcuts:
+            self._shortcuts[namespace] = Shortcuts(self._socket(namespace), namespace)
+            self._stack.callback(self._shortcuts[namespace].close)
+        return self._shortcuts[namespace]
+
     def _forget(self, namespace: str) -> None:
         """Nothing that is known of *namespace* holds any more (its descriptors close later)."""
         self._descriptors.pop(namespace, None)
+        self._shortcuts.pop(namespace, None)
         if sock := self._sockets.pop(namespace, None):
             sock.close()
         self._indexes = {key: i for key, i in self._indexes.items() if key[0] != namespace}

@@ -11,6 +11,8 @@ from pathlib import Path
 FOLDER = Path("/lib/modules")
 #: Since then NAT lets TCP look for the socket again when it has changed a connection's port.
 UNDOES_EARLY_DEMUX = (6, 7)
+#: Since then an interface counts the frames that eBPF puts there, which `stats` shows.
+COUNTS_SHORTCUTS = (6, 7)
 
 
 def reason(folder: Path = FOLDER, release: str = "") -> str:
@@ -25,10 +27,10 @@ def reason(folder: Path = FOLDER, release: str = "") -> str:
     return f"the modules of the running kernel {release} are gone, since it was upgraded: reboot"
 
 
-def undoes_early_demux(release: str) -> bool:
-    """Whether a kernel of *release* is as UNDOES_EARLY_DEMUX says."""
+def is_since(version: tuple[int, int], release: str) -> bool:
+    """Whether a kernel of *release* is that *version* or a later one."""
     numbers = re.match(r"(\d+)\.(\d+)", release)
-    return numbers is not None and (int(numbers[1]), int(numbers[2])) >= UNDOES_EARLY_DEMUX
+    return numbers is not None and (int(numbers[1]), int(numbers[2])) >= version
 
 
 @cache

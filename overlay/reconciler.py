@@ -29,13 +29,14 @@ from overlay.apart import run_apart
 from overlay.desired import Designer, Parts, changes, links_of, within
 from overlay.kernel import Failure, Memory, Pass
 from overlay.leeway import Leeway
-from overlay.modules import undoes_early_demux
+from overlay.modules import UNDOES_EARLY_DEMUX, is_since
 from overlay.naming import Naming
 from overlay.netns import run_in_netns
 from overlay.notices import Notices
 from overlay.plan import Create, Operation, doubtful, plan, touched
 from overlay.resources import HOST, Namespace, Resource, Ruleset
 from overlay.retirement import survivors
+from overlay.shortcuts import can_cut_short
 from overlay.topology import (
     IPV6_EXTRA_BYTES,
     MTU_BYTES_MIN,
@@ -138,6 +139,7 @@ class Reconciler:
         prefix: of the names of everything that is made in the host's own namespace.
         host: that namespace; by default the process's own (its main thread's).
         on_other_mtu: is called when the host's interface is found to have another MTU.
+        shortcuts: whether frames go past the bridges where the kernel can do that (shortcuts.py).
     """
 
     def __init__(
@@ -148,7 +150,9 @@ class Reconciler:
         host: Path = OWN_NAMESPACE,
         heal_seconds: float = HEAL_SECONDS,
         on_other_mtu: Callable[[], None] = lambda: None,
+        shortcuts: bool = True,
     ) -> None:
+        self._may_cut = shortcuts
         self._on_other_mtu = on_other_mtu
         self._directory = run_dir / "netns"
         self._host = host
@@ -367,7 +371,8 @@ class Reconciler:
     async def _converge(self, topology: Topology) -> list[Operation]:
         if self._desired is None:
             self._designer.keeps_apart = await self._in_kernel(Pass.keeps_apart)
-            self._designer.undoes_early_demux = undoes_early_demux(os.uname().release)
+            self._designer.undoes_early_demux = is_since(UNDOES_EARLY_DEMUX, os.uname().release)
+            self._designer.has_shortcuts = self._may_cut and await self._in_thread(can_cut_short)
         if self._unsure is None or topology.underlay != self._measured_for:
             await self._measure(topology)
         known, unsure = self._desired, self._unsure

@@ -240,6 +240,49 @@ class PortEntry:
 
 
 @dataclass(frozen=True, slots=True)
+class ShortcutPort:
+    """What arrives at *link* meets the ShortcutProgram of its namespace, before the bridge."""
+
+    namespace: str
+    link: str
+
+    @property
+    def key(self) -> Key:
+        return ("shortcut port", self.namespace, self.link)
+
+
+@dataclass(frozen=True, slots=True)
+class ShortcutProgram:
+    """What takes frames past the bridge (shortcuts.py), with its table; *edition* tells which."""
+
+    namespace: str
+    edition: str
+
+    @property
+    def key(self) -> Key:
+        return ("shortcut program", self.namespace)
+
+
+@dataclass(frozen=True, slots=True)
+class Shortcut:
+    """That table says that *mac* is behind *port*, which may be *isolated* as in PortSettings.
+
+    Frames for a *queued* one are sent by the port; others appear at the far end of its veth. Unlike
+    a PortEntry, it does not go when its port does.
+    """
+
+    namespace: str
+    mac: str
+    port: str
+    isolated: bool = False
+    queued: bool = False
+
+    @property
+    def key(self) -> Key:
+        return ("shortcut", self.namespace, self.mac)
+
+
+@dataclass(frozen=True, slots=True)
 class Neighbour:
     """*address* has *mac* on *link*: what ARP would find out."""
 
@@ -298,6 +341,9 @@ Resource: TypeAlias = (
     | Rule
     | FdbEntry
     | PortEntry
+    | ShortcutPort
+    | ShortcutProgram
+    | Shortcut
     | Neighbour
     | Passage
     | Ruleset
@@ -318,6 +364,9 @@ BUILD_ORDER: tuple[type[Resource], ...] = (
     Rule,
     FdbEntry,
     PortEntry,
+    ShortcutPort,
+    ShortcutProgram,
+    Shortcut,
     Neighbour,
     Passage,
     Ruleset,
@@ -330,6 +379,7 @@ REPLACED_IN_PLACE = (
     Shaper,
     Route,
     FdbEntry,
+    Shortcut,
     Neighbour,
     Passage,
     Ruleset,

@@ -37,7 +37,7 @@ TCA_TBF_PARMS, TCA_TBF_RATE64, TCA_TBF_BURST = 1, 4, 6
 TC_LINKLAYER_ETHERNET = 1
 U32_MAX = 0xFFFFFFFF
 
-_TCMSG = struct.Struct("=BxxxiIII")  # family, index, handle, parent, info
+TCMSG = struct.Struct("=BxxxiIII")  # family, index, handle, parent, info
 #: struct tc_tbf_qopt: two of tc_ratespec (cell_log, linklayer, overhead, cell_align, mpu, rate),
 #: then limit, buffer, mtu.
 _TBF = struct.Struct("=BBHhHIBBHhHIIII")
@@ -46,7 +46,7 @@ _RATE = 5
 
 def request(index: int, bytes_per_second: int) -> Message:
     """Let interface *index* send so much at most; 0 takes the limit away."""
-    body = _TCMSG.pack(socket.AF_UNSPEC, index, 0, TC_H_ROOT, 0)
+    body = TCMSG.pack(socket.AF_UNSPEC, index, 0, TC_H_ROOT, 0)
     if not bytes_per_second:
         return Message(RTM_DELQDISC, 0, body)
     queue = max(QUEUE_BYTES_MIN, bytes_per_second // QUEUE_SHARE)
@@ -65,9 +65,9 @@ def request(index: int, bytes_per_second: int) -> Message:
 def read(sock: NetlinkSocket) -> dict[int, int]:
     """Return the bytes a second that interfaces with a bucket send, by their index."""
     found = {}
-    for body in sock.dump(RTM_GETQDISC, _TCMSG.pack(socket.AF_UNSPEC, 0, 0, 0, 0)):
-        _, index, _, parent, _ = _TCMSG.unpack_from(body)
-        values = attributes(body[_TCMSG.size :])
+    for body in sock.dump(RTM_GETQDISC, TCMSG.pack(socket.AF_UNSPEC, 0, 0, 0, 0)):
+        _, index, _, parent, _ = TCMSG.unpack_from(body)
+        values = attributes(body[TCMSG.size :])
         if parent == TC_H_ROOT and string(values.get(TCA_KIND)) == KIND:
             options = attributes(values.get(TCA_OPTIONS, b""))
             plain = _TBF.unpack_from(options[TCA_TBF_PARMS])[_RATE]

@@ -461,6 +461,12 @@ class Topology:
         return table
 
     @cached_property
+    def local_macs(self) -> frozenset[str]:
+        """Those that this host and its sandboxes have on networks."""
+        own = (self.own_ingress.mac,) if self.own_ingress else ()
+        return frozenset([*own, *(a.mac for s in self.sandboxes for a in s.attachments)])
+
+    @cached_property
     def _with_host(self) -> Mapping[NetworkId, Network]:
         return {n.id: n for n in self.networks if n.host_address or n.host_address_ipv6}
 

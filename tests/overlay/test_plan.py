@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from overlay.desired import Designer, Parts, changes, together, within
-from overlay.modules import undoes_early_demux
+from overlay.modules import UNDOES_EARLY_DEMUX, is_since
 from overlay.plan import Create, Delete, doubtful, plan
 from overlay.resources import (
     HOST,
@@ -174,7 +174,7 @@ def test_only_where_a_wrong_socket_is_kept_none_is_looked_for_early(
     release: str, *, is_new: bool
 ) -> None:
     designer = Designer(model.NAMES)
-    designer.undoes_early_demux = undoes_early_demux(release)
+    designer.undoes_early_demux = is_since(UNDOES_EARLY_DEMUX, release)
     wanted = together(designer.design(cluster(), 1500))
     settings = {resource.name for resource in wanted if isinstance(resource, Sysctl)}
     assert ("ipv4/tcp_early_demux" in settings) is not is_new
