@@ -149,6 +149,8 @@ class Designer:
         self.undoes_early_demux = False
         #: Whether it can take frames past the bridges (shortcuts.py).
         self.has_shortcuts = False
+        #: Whether the host has a firewall, which may ask for the state of VXLAN's packets.
+        self.tracks_vxlan = True
 
     def design(self, topology: Topology, underlay_mtu_bytes: int) -> Parts:
         """Return everything that must exist on this host."""
@@ -161,6 +163,7 @@ class Designer:
             drafts,
             self.keeps_apart,
             self.undoes_early_demux,
+            self.tracks_vxlan,
         )
         finish = partial(_with_shortcuts, topology) if self.has_shortcuts else _resources
         return {
@@ -202,10 +205,12 @@ class _Builder:
         drafts: Drafts,
         keeps_apart: bool,
         undoes_early_demux: bool,
+        tracks_vxlan: bool,
     ) -> None:
         self._topology = topology
         self._keeps_apart = keeps_apart
         self._undoes_early_demux = undoes_early_demux
+        self._tracks_vxlan = tracks_vxlan
         self._names = names
         self._underlay_mtu_bytes = underlay_mtu_bytes
         self._same = drafts.same
@@ -251,12 +256,15 @@ class _Builder:
         mtu_bytes = self._ingress_mtu_bytes
         yield Sysctl(HOST, "ipv4/ip_forward", "1")
         yield Passage(HOST, names.links)
-        yield Ruleset(HOST, names.table, host_ruleset(topology, names, mtu_bytes))
+        tracks = self._tracks_vxlan
+        yield Ruleset(
+            HOST, names.table, host_ruleset(topology, names, mtu_bytes, tracks_vxlan=tracks)
+        )
         gateway_ipv6 = topology.gateway_ipv6
         if gateway_ipv6:
             yield Sysctl(HOST, FORWARDING_6, "1")
         if topology.redirects or gateway_ipv6 or topology.underlay.address.version == 6:
-            yield Ruleset(HOST, names.table_6, host_ruleset_6(topology, names))
+            yield Ruleset(HOST, names.table_6, host_ruleset_6(topology, names, tracks_vxlan=tracks))
         yield from self._bridge(naming.GATEWAY_NAMESPACE, self._underlay_mtu_bytes)
         mac = naming.derived_mac(HOST, names.gateway_link)
         link = names.gateway_link

@@ -61,6 +61,11 @@ class Naming:
         return f"{self.prefix}-ingress"
 
     @property
+    def inner_links(self) -> str:
+        """Both of those, as a set of nft."""
+        return f'{{ "{self.gateway_link}", "{self.ingress_link}" }}'
+
+    @property
     def tunnel_link(self) -> str:
         """The WireGuard device, which is in the host's own namespace for a moment only."""
         return f"{self.prefix}-wg"

@@ -21,19 +21,25 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
+from pathlib import Path
 from typing import Protocol
 
 from overlay import modules, netns, tables
 from overlay.apart import apart, own_descriptors
-from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attributes
+from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attributes, string
 from overlay.tables import Chain
 
 LIBRARY = "libnftables.so.1"
 # nftables/libnftables.h: no counters in listings, but the rules' numbers.
 NFT_CTX_OUTPUT_STATELESS, NFT_CTX_OUTPUT_HANDLE = 1 << 2, 1 << 3
 # linux/netfilter/nfnetlink.h, nf_tables.h
-NFT_MSG_GETGEN = (10 << 8) | 16
-NFTA_GEN_ID = 1
+NFT_MSG_GETTABLE, NFT_MSG_GETGEN = (10 << 8) | 1, (10 << 8) | 16
+NFTA_GEN_ID = NFTA_TABLE_NAME = 1
+#: The tables of iptables-legacy in the thread's namespace; no file where it was never used.
+LEGACY_TABLES = (
+    Path("/proc/thread-self/net/ip_tables_names"),
+    Path("/proc/thread-self/net/ip6_tables_names"),
+)
 _NFGENMSG = bytes(4)
 _ADDED = re.compile(r"(flags dynamic[^{}]*?)\n\t\telements = \{[^{}]*\}")
 GENERATIONS = 1 << 32
@@ -99,6 +105,17 @@ def replace(nft: Nft, table: str, chains: tuple[Chain, ...], known: Known | None
 def remove(nft: Nft, table: str) -> None:
     """Delete *table*; no error if there is none."""
     nft(f"add table {table}\ndelete table {table}\n")
+
+
+def has_others(own: str) -> bool:
+    """Whether there are tables of another name than *own*, or any of iptables-legacy."""
+    with NetlinkSocket(NETFILTER) as sock:
+        found = [
+            attributes(body[len(_NFGENMSG) :]) for body in sock.dump(NFT_MSG_GETTABLE, _NFGENMSG)
+        ]
+    if any(string(table.get(NFTA_TABLE_NAME)) != own for table in found):
+        return True
+    return any(path.exists() and path.read_text() for path in LEGACY_TABLES)
 
 
 def read(nft: Nft, table: str) -> str | None:

@@ -2,6 +2,7 @@
 
 A firewall that is loaded again (`nft flush ruleset`, firewalld, ufw) takes our table with it, and a
 Docker that starts shuts the way for others. Published ports must not be dead until the next look.
+A first firewall may ask for the state of packets that were not tracked before.
 Nor may packets be too large until then, when one of the host's own interfaces gets another MTU.
 
 Sync, but for waiting. The sockets stay in the namespace that their thread was in when it made them.
@@ -46,7 +47,7 @@ ALL_INTERFACES = 0xFFFFFFFF
 # linux/netfilter/nfnetlink.h, nf_tables.h: the table's name is the first attribute of everything
 NFNLGRP_NFTABLES = 7
 NFNL_SUBSYS_NFTABLES = 10
-NFT_MSG_NEWCHAIN = 3
+NFT_MSG_NEWTABLE, NFT_MSG_NEWCHAIN = 0, 3
 #: NFT_MSG_DELTABLE, DELCHAIN, DELRULE, DELSET, DELSETELEM
 DELETIONS = (2, 5, 8, 11, 14)
 TABLE, RULE_CHAIN, CHAIN_NAME = 1, 2, 3
@@ -140,6 +141,8 @@ class Notices:
         table = string(found.get(TABLE))
         if table == self._naming.prefix:
             return kind in DELETIONS
+        if kind == NFT_MSG_NEWTABLE:
+            return True  # a firewall, perhaps the first (underlay.vxlan_rules)
         others = {name.split()[1] for name in TABLES}
         named = {string(found.get(RULE_CHAIN)), string(found.get(CHAIN_NAME))}
         return table in others and CHAIN in named and kind in (NFT_MSG_NEWCHAIN, *DELETIONS)

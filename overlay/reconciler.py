@@ -32,6 +32,7 @@ from overlay.leeway import Leeway
 from overlay.modules import UNDOES_EARLY_DEMUX, is_since
 from overlay.naming import Naming
 from overlay.netns import run_in_netns
+from overlay.nftables import has_others
 from overlay.notices import Notices
 from overlay.plan import Create, Operation, doubtful, plan, touched
 from overlay.resources import HOST, Namespace, Resource, Ruleset
@@ -375,6 +376,8 @@ class Reconciler:
             self._designer.has_shortcuts = self._may_cut and await self._in_thread(can_cut_short)
         if self._unsure is None or topology.underlay != self._measured_for:
             await self._measure(topology)
+        if self._unsure is None or HOST in self._unsure:
+            self._designer.tracks_vxlan = await self._in_thread(self._has_firewall)
         known, unsure = self._desired, self._unsure
         # Runs in a worker thread while the loop waits for it: with many tasks it takes a while, in
         # which the daemon must not miss its heartbeats.
@@ -392,6 +395,12 @@ class Reconciler:
             done += await self._reach(within(wanted, unsure), unsure)
         self._unsure = frozenset()
         return done
+
+    def _has_firewall(self) -> bool:
+        try:
+            return run_in_netns(self._host, partial(has_others, self._naming.prefix))
+        except OSError:
+            return True
 
     async def _change(
         self, stale: frozenset[Resource], missing: frozenset[Resource], unsure: frozenset[str]

@@ -12,7 +12,7 @@ In the host's namespace (connections from outside):
     prerouting, output   a published port of this host is sent to a backend, unless a program of
                          the host has it itself
     forward              only such connections, and answers, reach our interfaces; and those
-                         between containers on the default bridge
+                         between containers on the default bridge. No VXLAN leaves a sandbox
     input                a port without backends is refused; foreign VXLAN frames are dropped
     postrouting          sandboxes leave under the host's address; loopback clients too
 
@@ -33,7 +33,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from overlay.balancing import translations
-from overlay.naming import DETOURS, MARK_BASE, MARK_MASK, Naming, return_mark
+from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import (
     PortRange,
     kept_by_programs,
@@ -48,6 +48,7 @@ from overlay.topology import (
     Sandbox,
     Topology,
 )
+from overlay.underlay import detour_rules, vxlan_rules
 
 #: Where a sandbox's programs expect the resolver (Docker's address), and where it listens. A
 #: container may bind 0.0.0.0:53 itself (a DNS server does), so 53 must stay free there; ours
@@ -61,12 +62,15 @@ NOBODY_6 = "::1"
 TCP_HEADERS_BYTES = 40
 
 
-def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> tuple[Chain, ...]:
+def host_ruleset(
+    topology: Topology, naming: Naming, overlay_mtu_bytes: int, *, tracks_vxlan: bool = True
+) -> tuple[Chain, ...]:
     """Return the table in the host's own namespace."""
     ports = port_ranges(topology)
-    ours = f'{{ "{naming.gateway_link}", "{naming.ingress_link}" }}'
+    ours = naming.inner_links
     gateway, ingress = f'"{naming.gateway_link}"', f'"{naming.ingress_link}"'
-    detour = _detour_rules(topology, f'"{naming.detour_link}"')
+    detour = detour_rules(topology, f'"{naming.detour_link}"')
+    vxlan = vxlan_rules(topology, naming, 4, tracks=tracks_vxlan)
     clamp = _clamp(overlay_mtu_bytes)
     open_ports = [(port, f"goto {port.chain}") for port in ports if port.backends]
     closed = [port for port in ports if not port.backends]
@@ -110,10 +114,10 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
             "type nat hook output priority -100",
         ),
         Chain(
-            "spoofed",
+            "arrived",
             # route_localnet lets loopback addresses in on our interfaces, for answers that are
             # translated back to 127.0.0.1. Nothing on the wire may have one (CVE-2020-8558).
-            (f"ip daddr 127.0.0.0/8 iifname {ours} drop",),
+            (f"ip daddr 127.0.0.0/8 iifname {ours} drop", *detour["arrived"], *vxlan["arrived"]),
             "type filter hook prerouting priority raw",
         ),
         Chain(
@@ -122,8 +126,8 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
                 # Tasks on the ingress network have no business with the host's own services, and
                 # other hosts on the detour only with the swarm's.
                 f"iifname {ingress} ct state new drop",
-                *detour.get("input", ()),
-                *_vxlan_guard(topology, 4),
+                *detour["input"],
+                *vxlan["input"],
                 *kept,
                 *(
                     f"{local} {port.match} goto refuse"
@@ -134,28 +138,24 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
             ),
             "type filter hook input priority filter",
         ),
-        *(
-            Chain(name, detour[name], f"type filter hook {hook} priority raw")
-            for name, hook in (("sources", "output"), ("arrived", "prerouting"))
-            if detour
-        ),
         *_bridge_chains(topology),
         Chain(
             # Containers on the default bridge reach each other through the host only: the kernel
             # must not tell them of a shorter way.
-            "redirects",
-            (f"icmp type redirect oifname {gateway} drop",),
-            "type filter hook output priority filter",
+            "sent",
+            (f"icmp type redirect oifname {gateway} drop", *vxlan["sent"], *detour["sent"]),
+            "type filter hook output priority raw",
         ),
         Chain(
             "forward",
             (
+                *vxlan["forward"],
                 "ct state established,related accept",
                 f"oifname {ours} ct status dnat accept",
                 f"iifname {gateway} oifname {gateway} jump from_bridge",
                 f"oifname {ours} drop",
                 f"iifname {ingress} drop",
-                *detour.get("forward", ()),
+                *detour["forward"],
             ),
             "type filter hook forward priority filter",
         ),
@@ -176,14 +176,16 @@ def host_ruleset(topology: Topology, naming: Naming, overlay_mtu_bytes: int) -> 
                 f"ip saddr {_inside(topology, 4, hidden=True)} oifname != {gateway} masquerade",
                 f"ip saddr {_inside(topology, 4)} oifname {gateway} ct status dnat masquerade",
                 f"ip saddr 127.0.0.0/8 oifname {ours} masquerade",
-                *detour.get("postrouting", ()),
+                *detour["postrouting"],
             ),
             "type nat hook postrouting priority srcnat",
         ),
     )
 
 
-def host_ruleset_6(topology: Topology, naming: Naming) -> tuple[Chain, ...]:
+def host_ruleset_6(
+    topology: Topology, naming: Naming, *, tracks_vxlan: bool = True
+) -> tuple[Chain, ...]:
     """Return the table for IPv6 there: published ports, the only way to what answers them, and the
     way out of sandboxes.
 
@@ -191,19 +193,25 @@ def host_ruleset_6(topology: Topology, naming: Naming) -> tuple[Chain, ...]:
     """
     rules, answering = redirect_rules(topology.redirects)
     nat = "type nat hook {} priority {}"
+    vxlan = vxlan_rules(topology, naming, 6, tracks=tracks_vxlan)
     return (
         Chain("prerouting", rules, hook=nat.format("prerouting", "dstnat")),
         Chain("output", rules, hook=nat.format("output", "-100")),
         Chain(
             "input",
-            (*answering, *_vxlan_guard(topology, 6)),
+            (*answering, *vxlan["input"]),
             hook="type filter hook input priority filter",
         ),
-        *(_way_out_6(topology, naming) if topology.gateway_ipv6 else ()),
+        *(
+            Chain(name, vxlan[name], f"type filter hook {hook} priority raw")
+            for name, hook in (("sent", "output"), ("arrived", "prerouting"))
+            if vxlan[name]
+        ),
+        *(_way_out_6(topology, naming, vxlan["forward"]) if topology.gateway_ipv6 else ()),
     )
 
 
-def _way_out_6(topology: Topology, naming: Naming) -> Iterator[Chain]:
+def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> Iterator[Chain]:
     gateway, inside = f'"{naming.gateway_link}"', _inside(topology, 6)
     hidden = _inside(topology, 6, hidden=True)
     yield Chain(
@@ -214,7 +222,7 @@ def _way_out_6(topology: Topology, naming: Naming) -> Iterator[Chain]:
     )
     yield Chain(
         "forward",
-        ("ct state established,related accept", f"oifname {gateway} drop"),
+        (*guard, "ct state established,related accept", f"oifname {gateway} drop"),
         "type filter hook forward priority filter",
     )
     yield Chain(
@@ -428,50 +436,6 @@ def _keeping_apart(arrived: str, marks: Mapping[str, int]) -> tuple[Chain, str]:
         f"update @{name} {{ {client} }} drop"
     )
     return chain, notice
-
-
-def _vxlan_guard(topology: Topology, version: int) -> tuple[str, ...]:
-    """Drop frames for our networks that no host of the cluster sent, and be done with the others.
-
-    Only for our own VNIs: another program may use the port for networks of its own. The VNI
-    stands in bits 96 to 119 from the start of the UDP header (RFC 7348 section 5).
-    """
-    numbers = sorted(network.vni for network in topology.networks if network.vni)
-    if not numbers or topology.underlay.address.version != version:
-        return ()
-    family = "ip" if version == 4 else "ip6"
-    vnis = ", ".join(map(str, numbers))
-    vteps = {endpoint.vtep for endpoint in topology.endpoints}
-    if topology.ingress:
-        vteps |= {gateway.vtep for gateway in topology.ingress.gateways}
-    known = ", ".join(map(str, sorted(vteps | {topology.underlay.address}, key=int)))
-    frames = f"udp dport {topology.underlay.port}"
-    return (
-        f"{frames} {family} saddr != {{ {known} }} @th,96,24 {{ {vnis} }} drop",
-        f"{frames} accept",
-    )
-
-
-def _detour_rules(topology: Topology, link: str) -> dict[str, tuple[str, ...]]:
-    """Return, by chain, the rules for packets of the detour; none where there is none."""
-    if topology.detour is None:
-        return {}
-    ports = ", ".join(map(str, topology.detour.ports))
-    # What another host answers must come back by the detour, so it has to come from there.
-    arriving = f"iifname {link} ct state new"
-    leaving = f"oifname {link} ip saddr != {DETOURS}"
-    own, vxlan = topology.detour.address, f"udp dport {topology.underlay.port}"
-    return {
-        # Let in what the nodes say to each other, and pings.
-        "input": (f"{arriving} meta l4proto {{ tcp, udp }} th dport != {{ {ports} }} drop",),
-        "forward": (f"iifname {link} oifname != {link} drop",),
-        "postrouting": (f"{leaving} masquerade",),
-        # Each VXLAN packet by itself: masquerading would keep a flow for each source port.
-        "sources": (f"{leaving} {vxlan} ip saddr set {own}",),
-        # With another source its checksum is wrong where the kernel had yet to make the inner one.
-        # WireGuard has seen that nothing was changed on the way; its program does not say so.
-        "arrived": (f"iifname {link} {vxlan} udp checksum set 0",),
-    }
 
 
 def _clamp(mtu_bytes: int) -> str:

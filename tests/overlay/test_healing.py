@@ -192,6 +192,8 @@ async def test_what_is_not_ours_is_not_touched(lab: Lab, host: Host) -> None:
         await host.reconciler.converge(wanted(lab, host))
         await rest(host)
         before = picture(host)
+        run_in(host.namespace, "nft", "add table ip swlx")
+        await rest(host)  # that may be a firewall, for which VXLAN is tracked
         for where, command in (
             (HOST, "ip link add swl-strange type bridge"),
             (HOST, "ip link add swl-0123456789 type veth peer name swl-9876543210"),
@@ -199,7 +201,6 @@ async def test_what_is_not_ours_is_not_touched(lab: Lab, host: Host) -> None:
             (HOST, "ip link set swl-strange up"),
             (HOST, "ip route add 10.98.0.0/24 via 10.99.0.7"),
             (HOST, "ip rule add fwmark 0x53000001 table 77 pref 83"),
-            (HOST, "nft add table ip swlx"),
             (HOST, "nft add table inet swl"),
             (SANDBOX, "ip tuntap add tun0 mode tun"),
             (SANDBOX, "ip address add 10.97.0.1/24 dev tun0"),
@@ -224,6 +225,7 @@ async def test_what_is_not_ours_is_not_touched(lab: Lab, host: Host) -> None:
             (SANDBOX, "nft delete table ip vpn"),
         ):
             run_in(namespace(host, where), *shlex.split(command))
+        await rest(host)
         assert picture(host) == before
 
 

@@ -15,9 +15,10 @@ from hypothesis import given
 
 from overlay import NotConverged, netns, nftables
 from overlay.naming import Naming
+from overlay.reconciler import HEAL_SECONDS
 from overlay.rulesets import host_ruleset, sandbox_ruleset, virtual_chains
 from overlay.tables import Chain, difference, whole
-from overlay.topology import MTU_BYTES_MIN, Topology
+from overlay.topology import MTU_BYTES_MIN, VXLAN_PORT, Topology
 from tests.overlay.clusters import FEW, topologies
 from tests.overlay.lab import (
     INGRESS,
@@ -64,12 +65,10 @@ def send_udp(namespace: Path, address: object, data: bytes) -> None:
         sock.sendto(data, (str(address), PORT))
 
 
-def send_frame(
-    namespace: Path, link: str, *, to_mac: str, from_mac: str, source: str, target: str
-) -> None:
-    """Send a hand-made UDP datagram from a packet socket, as a task with CAP_NET_RAW can."""
-    data = b"forged"
-    udp = struct.pack("!HHHH", PORT, PORT, 8 + len(data), 0) + data
+def frame_of(
+    to_mac: str, from_mac: str, source: str, target: str, data: bytes = b"forged", port: int = PORT
+) -> bytes:
+    udp = struct.pack("!HHHH", PORT, port, 8 + len(data), 0) + data
     header = struct.pack(
         "!BBHHHBBH4s4s",
         *(0x45, 0, 20 + len(udp), 1, 0, 64, socket.IPPROTO_UDP, 0),
@@ -79,7 +78,22 @@ def send_frame(
     total = sum(struct.unpack("!10H", header))
     checksum = ~((total & 0xFFFF) + (total >> 16)) & 0xFFFF
     header = header[:10] + checksum.to_bytes(2, "big") + header[12:]
-    frame = bytes.fromhex((to_mac + from_mac).replace(":", "")) + b"\x08\x00" + header + udp
+    return bytes.fromhex((to_mac + from_mac).replace(":", "")) + b"\x08\x00" + header + udp
+
+
+def send_frame(
+    namespace: Path,
+    link: str,
+    *,
+    to_mac: str,
+    from_mac: str,
+    source: str,
+    target: str,
+    data: bytes = b"forged",
+    port: int = PORT,
+) -> None:
+    """Send a hand-made UDP datagram from a packet socket, as a task with CAP_NET_RAW can."""
+    frame = frame_of(to_mac, from_mac, source, target, data, port)
 
     def send() -> None:
         with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as sock:
@@ -184,6 +198,45 @@ async def test_frames_from_outside_of_the_cluster_are_dropped(cluster: Lab) -> N
         send_udp(stranger, target, b"from a stranger")
         send_udp(place(cluster, WEB[1]), target, b"as it should")
         assert await listener.first() == b"as it should"
+
+
+@pytest.mark.parametrize("way", ["behind its host", "as another host", "to its own host"])
+async def test_no_task_gets_into_a_network_by_vxlan_of_its_own(cluster: Lab, way: str) -> None:
+    """What a task sends out has its host's address, which the other hosts trust."""
+    first, second, third = cluster.hosts
+    victim, host = (WEB[0], first) if way == "to its own host" else (WEB[1], second)
+    desk, target = place(cluster, DESK), str(victim.address(SHOP))
+    inner = frame_of(
+        mac_on(place(cluster, victim), "eth1"), "02:00:00:00:00:77", "10.1.0.77", target
+    )
+    async with Listener(place(cluster, victim)) as listener:
+        for neighbour in (second, third):  # so that nothing waits for ARP, and comes late
+            await ask_tcp(first.namespace, neighbour.address, 8080)
+        send_frame(
+            desk,
+            "gw0",
+            to_mac=mac_on(first.namespace, "swl-gw"),
+            from_mac=mac_on(desk, "gw0"),
+            source=f"172.30.0.{DESK.number}" if way == "behind its host" else str(third.address),
+            target=str(host.address),
+            data=struct.pack("!II", 1 << 27, SHOP.vni << 8) + inner,
+            port=VXLAN_PORT,
+        )
+        send_udp(place(cluster, WEB[2]), target, b"as it should")
+        assert await listener.first() == b"as it should"
+
+
+async def test_vxlan_is_tracked_only_for_a_firewall(cluster: Lab) -> None:
+    """One that lets in new connections alone would drop what is not tracked."""
+    host, client, server = cluster.hosts[0], place(cluster, WEB[0]), WEB[1].address(SHOP)
+    count = host.namespace, "sysctl", "-n", "net.netfilter.nf_conntrack_count"
+    assert await ask_udp(client, server, 80)
+    assert run_in(*count) == "0\n"
+    rules = "policy drop; ct state established accept; udp dport 4789 ct state new accept;"
+    chain = f"chain input {{ type filter hook input priority 0; {rules} }}"
+    run_in(host.namespace, "nft", f"table inet own {{ {chain}; }}")
+    assert await ask_tcp(client, server, 80, HEAL_SECONDS / 2)
+    assert run_in(*count) != "0\n"
 
 
 async def test_neither_arp_nor_broadcasts_cross_the_underlay(cluster: Lab) -> None:

@@ -25,6 +25,7 @@ from tests.overlay.lab import (
     answering,
     ask_tcp,
     ask_udp,
+    rest,
     run_in,
     socket_in,
 )
@@ -42,6 +43,8 @@ async def test_tasks_of_one_network_reach_each_other_on_any_host(cluster: Lab) -
 
 async def test_many_connections_are_few_flows_for_the_hosts(cluster: Lab) -> None:
     """A small box tracks some thousand flows, and drops all new ones when it has so many."""
+    run_in(cluster.hosts[0].namespace, "nft", "add table inet firewall")  # else it tracks none
+    await rest(cluster.hosts[0])
     for _ in range(200):
         await ask_tcp(place(cluster, WEB[0]), WEB[-1].address(SHOP), 80)
     flows = run_in(cluster.hosts[0].namespace, "cat", "/proc/sys/net/netfilter/nf_conntrack_count")

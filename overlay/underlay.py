@@ -1,0 +1,70 @@
+"""The host's rules for what hosts send to each other: VXLAN's packets and the detour's. Pure."""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+from overlay.naming import DETOURS, Naming
+from overlay.topology import Topology
+
+#: The chains that rules are for. The first two come before connections are tracked.
+PLACES = "arrived", "sent", "input", "forward", "postrouting"
+Rules: TypeAlias = dict[str, tuple[str, ...]]
+
+
+def vxlan_rules(topology: Topology, naming: Naming, version: int, *, tracks: bool) -> Rules:
+    """Let only hosts of the cluster send frames of our networks, and be done with those at once.
+
+    Another program may use the port for networks of its own, so only our VNIs are guarded: bits 96
+    to 119 from the start of the UDP header (RFC 7348 section 5). A sandbox may send nothing to that
+    port of any host: it would go out under this host's address, which the others trust, and we do
+    not know all their addresses and networks.
+
+    Unless the host *tracks* them, the packets pass by its table of connections, where nothing of
+    ours looks for them.
+    """
+    rules: Rules = dict.fromkeys(PLACES, ())
+    numbers = sorted(network.vni for network in topology.networks if network.vni)
+    if not numbers or topology.underlay.address.version != version:
+        return rules
+    family = "ip" if version == 4 else "ip6"
+    vnis = ", ".join(map(str, numbers))
+    vteps = {endpoint.vtep for endpoint in topology.endpoints}
+    if topology.ingress:
+        vteps |= {gateway.vtep for gateway in topology.ingress.gateways}
+    known = ", ".join(map(str, sorted(vteps | {topology.underlay.address}, key=int)))
+    frames, inside = f"udp dport {topology.underlay.port}", naming.inner_links
+    rules["input"] = (
+        f"{frames} iifname {inside} drop",
+        f"{frames} {family} saddr != {{ {known} }} @th,96,24 {{ {vnis} }} drop",
+        f"{frames} accept",
+    )
+    rules["forward"] = (f"{frames} iifname {inside} oifname != {inside} drop",)
+    if not tracks:
+        # Not what is for a sandbox, from another one or from outside: answers need the table.
+        own = topology.underlay.card or topology.underlay.address
+        rules["arrived"] = (f"{frames} {family} daddr {own} notrack",)
+        rules["sent"] = (f"{frames} {family} saddr {own} notrack",)
+    return rules
+
+
+def detour_rules(topology: Topology, link: str) -> Rules:
+    """Return, by chain, the rules for packets of the detour; none where there is none."""
+    if topology.detour is None:
+        return dict.fromkeys(PLACES, ())
+    ports = ", ".join(map(str, topology.detour.ports))
+    # What another host answers must come back by the detour, so it has to come from there.
+    arriving = f"iifname {link} ct state new"
+    leaving = f"oifname {link} ip saddr != {DETOURS}"
+    own, vxlan = topology.detour.address, f"udp dport {topology.underlay.port}"
+    return {
+        # Let in what the nodes say to each other, and pings.
+        "input": (f"{arriving} meta l4proto {{ tcp, udp }} th dport != {{ {ports} }} drop",),
+        "forward": (f"iifname {link} oifname != {link} drop",),
+        "postrouting": (f"{leaving} masquerade",),
+        # Each VXLAN packet by itself: masquerading would keep a flow for each source port.
+        "sent": (f"{leaving} {vxlan} ip saddr set {own}",),
+        # With another source its checksum is wrong where the kernel had yet to make the inner one.
+        # WireGuard has seen that nothing was changed on the way; its program does not say so.
+        "arrived": (f"iifname {link} {vxlan} udp checksum set 0",),
+    }
