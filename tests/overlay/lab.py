@@ -65,9 +65,9 @@ class Host:
     address: IPv4Address
     reconciler: Reconciler
 
-    def restarted(self) -> Host:
+    def restarted(self, *, shortcuts: bool = True) -> Host:
         """The same host with another daemon, which knows nothing of the one before."""
-        reconciler = Reconciler(run_dir=self.run_dir, host=self.namespace)
+        reconciler = Reconciler(run_dir=self.run_dir, host=self.namespace, shortcuts=shortcuts)
         return replace(self, reconciler=reconciler)
 
     def sandbox(self, sandbox: str) -> Path:
@@ -115,7 +115,9 @@ class Lab:
         namespace = self.directory / f"swl-host{number}"
         run_dir = self.directory / f"run{number}"
         run_dir.mkdir()
-        host = Host(namespace, run_dir, address, Reconciler(run_dir=run_dir, host=namespace))
+        # The second is as on a kernel without them, so that both ways of a frame stay tested.
+        reconciler = Reconciler(run_dir=run_dir, host=namespace, shortcuts=number != 2)
+        host = Host(namespace, run_dir, address, reconciler)
         self.hosts.append(host)
         self.make_namespace(namespace)
         self.plug(namespace, "eth0", "under", f"{address}/24", mtu_bytes)
