@@ -43,8 +43,10 @@ Task a on host 1 connects to `http://web/`. The resolver says 10.1.0.100, a virt
 namespace the nft table (rulesets.py) makes it the next backend's address (balancing.py): 10.1.0.12
 on host 2. a asks for its MAC by ARP; on host 1's bridge of the network, vx0 answers from its
 neighbour table. The frame goes to vx0, whose forwarding table knows the VTEP of the MAC, and over
-the underlay to host 2, where the bridge's static table knows the port. The backend sees a's own
-address, and its answer comes back the same way; a's namespace turns the source into the virtual IP.
+the underlay to host 2, where the bridge's static table knows the port. (Where the kernel can, a
+program of eBPF with the same table takes the frame past both bridges: shortcuts.py.) The
+backend sees a's own address, and its answer comes back the same way; a's namespace turns the source
+into the virtual IP.
 
 A client outside connects to port 8080 of host 3. The host's table picks a backend's address on
 the ingress network and sends the packet there through `swl-ingress`, source unchanged. In the
@@ -67,7 +69,8 @@ Invariants
 - No frame is learned from, and none is flooded beyond its host but on networks for multicast; no
   ARP request that has an answer crosses the underlay.
 - A sandbox's port accepts its own MAC only; the mesh accepts entry hosts' MACs only; VXLAN frames
-  of our networks are accepted from the cluster's VTEPs only; nothing on the wire reaches 127/8.
+  of our networks are accepted from the cluster's VTEPs only, and no sandbox can send any
+  (underlay.py); nothing on the wire reaches 127/8.
 - A port or virtual IP without backends refuses at once; it never hangs.
 - A port that a program of the host listens on (sockets.py) is left to it, whatever is published.
 - What an encrypted network sends to other hosts leaves through WireGuard or not at all (tunnel.py).
@@ -111,7 +114,8 @@ way out under the host's address, and answers for neighbours are the same.
 
 A network with VNI 0 stays on this host: the same bridge, without a VXLAN device. Its members may
 have an address of IPv6, too, and they and the host reach each other: by the gateway's link, so that
-the host needs no further interface.
+the host needs no further interface. For members that set their own routes a veth joins the two
+bridges, so that they find the network's gateway on the network's own interface, too.
 
 When a host leaves: stop run(), then `await reconciler.remove_all()`.
 """

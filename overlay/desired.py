@@ -278,6 +278,7 @@ class _Builder:
         for subnet in filter(None, (topology.gateway, gateway_ipv6)):
             yield InterfaceAddress(HOST, link, subnet[1], subnet.prefixlen)
         yield from self._ways_to_local_networks()
+        yield from self._uplinks(mac)
         vlans = {network.parent: network.vlan for network in topology.networks if network.vlan}
         for parent, vlan in vlans.items():
             yield Sublink(HOST, parent, parent.rpartition(".")[0], "vlan", str(vlan))
@@ -308,6 +309,27 @@ class _Builder:
                 for address in filter(None, (attachment.address, attachment.address_ipv6)):
                     if router := by[address.version]:
                         yield Route(HOST, MAIN_TABLE, ip_network(address), router, link)
+
+    def _uplinks(self, host_mac: str) -> Iterator[Resource]:
+        """A sandbox that sets its own routes may send to its network's gateway by that network.
+
+        Not where a member has no way out: a kernel that cannot lock ports would give it one.
+        """
+        sandboxes = self._topology.sandboxes
+        if not any(sandbox.manages_itself for sandbox in sandboxes):
+            return
+        shut = {a.network for s in sandboxes if not s.gateway for a in s.attachments}
+        # A bridge has one port for a MAC, and users may give the same on several networks.
+        taken = {host_mac, *(sandbox.gateway.mac for sandbox in sandboxes if sandbox.gateway)}
+        members: dict[NetworkId, list[str]] = {}
+        for a in (a for s in sandboxes if s.manages_itself for a in s.attachments):
+            is_local = self._networks[a.network].host_address and a.network not in shut
+            if is_local and a.mac not in taken:
+                taken.add(a.mac)
+                members.setdefault(a.network, []).append(a.mac)
+        for network, macs in members.items():
+            own = overlay_mtu_bytes(self._underlay_mtu_bytes, self._networks[network])
+            yield from wiring.uplink(network, macs, host_mac, (own, self._underlay_mtu_bytes))
 
     def _network(self, network: Network) -> Iterator[Resource]:
         if network.parent:
@@ -429,6 +451,12 @@ class _Builder:
                 of_host = (ip_network(a) for a in host if a.version == address.version)
                 for destination in (everything, *of_host):
                     yield Route(namespace, MAIN_TABLE, destination, by, gateway.interface, source)
+                if sandbox.manages_itself:
+                    # Else the kernel refuses `ip route add … via` the gateway of the default route.
+                    direct = type(by)(0)
+                    yield Route(
+                        namespace, MAIN_TABLE, ip_network(by), direct, gateway.interface, source
+                    )
 
     def _first_for_multicast(self, sandbox: Sandbox) -> Network | None:
         networks = (self._networks[attachment.network] for attachment in sandbox.attachments)

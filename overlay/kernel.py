@@ -388,7 +388,7 @@ class Pass:
                 )
                 self._do(link.namespace, messages)
                 # A crash before this leaves a pair that reads as lost, and is made again.
-                self._do(peer, [netlinkwrites.set_alias(peer_index, f"{self._naming.alias}veth")])
+                self._do(peer, [netlinkwrites.set_alias(peer_index, self._naming.second_end)])
             case Sublink():
                 if link.namespace != HOST:
                     with suppress(OSError):  # one that a crash left without its alias

@@ -18,6 +18,8 @@ VXLAN = "vx0"
 #: The same of an encrypted network. The name says in which namespace its UDP socket is.
 ENCRYPTED_VXLAN = "vx1"
 HOST_PORT = "host"
+#: Of a local network's bridge, to that of the gateway.
+UPLINK = "uplink"
 
 #: Longest prefix: an interface name has 15 characters, of which 11 are ours.
 PREFIX_LENGTH_MAX = 4
@@ -95,10 +97,20 @@ class Naming:
         """What the alias of every interface of ours begins with."""
         return f"{self.prefix}:"
 
+    @property
+    def second_end(self) -> str:
+        """The alias of a veth's second end; that of the first names the second."""
+        return f"{self.alias}veth"
+
 
 def sandbox_port(sandbox: SandboxId) -> str:
     """The bridge's end of a sandbox's interface, whatever bridge it is."""
     return f"p-{short_digest(sandbox)}"
+
+
+def network_port(network: NetworkId) -> str:
+    """The gateway's end of a network's UPLINK."""
+    return f"n-{short_digest(network)}"
 
 
 def overlay_namespace(network: NetworkId) -> str:

@@ -73,7 +73,7 @@ IFLA_LINKINFO, IFLA_IFALIAS, IFLA_GROUP, IFLA_NET_NS_FD, IFLA_EXT_MASK = 18, 20,
 IFLA_INFO_KIND, IFLA_INFO_DATA, IFLA_INFO_SLAVE_KIND, IFLA_INFO_SLAVE_DATA = 1, 2, 4, 5
 IFLA_BR_MCAST_SNOOPING = 23
 IFLA_BRPORT_LEARNING, IFLA_BRPORT_UNICAST_FLOOD = 8, 9
-IFLA_BRPORT_ISOLATED, IFLA_BRPORT_LOCKED = 33, 39
+IFLA_BRPORT_BCAST_FLOOD, IFLA_BRPORT_ISOLATED, IFLA_BRPORT_LOCKED = 30, 33, 39
 IFLA_VXLAN_ID, IFLA_VXLAN_LOCAL, IFLA_VXLAN_LEARNING = 1, 4, 7
 IFLA_VXLAN_PORT_RANGE, IFLA_VXLAN_PROXY, IFLA_VXLAN_PORT, IFLA_VXLAN_LOCAL6 = 10, 11, 15, 17
 VETH_INFO_PEER = IFLA_SUBLINK_MODE = 1
@@ -245,11 +245,11 @@ def pair(namespace: str, link: Link, naming: Naming, tables: Mapping[str, Table]
     if link.kind != "veth" or not is_ours(link, namespace, naming):
         return None
     peer_name, mark, peer_namespace = link.alias.removeprefix(naming.alias).partition("@")
-    if not mark and not holds_bridge(namespace):
+    if not mark and (link.alias == naming.second_end or not holds_bridge(namespace)):
         return None
     lost = Veth(namespace, link.name, "?", "?")
     if not mark:
-        return lost  # only first ends live with a bridge: this one was not finished
+        return lost  # it lives with a bridge and says nothing of its other end: not finished
     if table := tables.get(peer_namespace):
         peer = table.links.get(peer_name)
         if peer is None or not is_ours(peer, peer_namespace, naming):
@@ -300,6 +300,7 @@ def _port(namespace: str, name: str, data: Attributes) -> PortSettings:
         flood=bool(number(data.get(IFLA_BRPORT_UNICAST_FLOOD))),
         isolated=bool(number(data.get(IFLA_BRPORT_ISOLATED))),
         locked=bool(number(data[IFLA_BRPORT_LOCKED])) if IFLA_BRPORT_LOCKED in data else None,
+        broadcast=bool(number(data.get(IFLA_BRPORT_BCAST_FLOOD))),
     )
 
 

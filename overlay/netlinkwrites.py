@@ -23,6 +23,7 @@ from overlay.netlink import (
     IFINFO,
     IFLA_ADDRESS,
     IFLA_BR_MCAST_SNOOPING,
+    IFLA_BRPORT_BCAST_FLOOD,
     IFLA_BRPORT_ISOLATED,
     IFLA_BRPORT_LEARNING,
     IFLA_BRPORT_LOCKED,
@@ -213,6 +214,7 @@ def apply_port(resource: PortSettings, index: int) -> Message:
         u8(IFLA_BRPORT_LEARNING, resource.learning),
         u8(IFLA_BRPORT_UNICAST_FLOOD, resource.flood),
         u8(IFLA_BRPORT_ISOLATED, resource.isolated),
+        u8(IFLA_BRPORT_BCAST_FLOOD, resource.broadcast),
     ]
     if resource.locked is not None:
         data.append(u8(IFLA_BRPORT_LOCKED, resource.locked))

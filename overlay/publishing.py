@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_network
+from itertools import groupby
 
 from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT, Backend, translations
 from overlay.naming import short_digest
@@ -18,6 +19,7 @@ from overlay.topology import (
     IPNetwork,
     Listener,
     NetworkId,
+    Opening,
     Protocol,
     PublishedPort,
     Redirect,
@@ -47,7 +49,7 @@ class PortRange:
 
     @property
     def numbers(self) -> str:
-        return str(self.first) if self.first == self.last else f"{self.first}-{self.last}"
+        return span(self.first, self.last)
 
     @property
     def match(self) -> str:
@@ -184,6 +186,38 @@ def live_backends(
         )
         for address in sorted(set(topology.live(network, addresses)), key=int)
     ]
+
+
+def opening_rules(openings: Iterable[Opening], version: int, link: str) -> Iterator[str]:
+    """Return the rules that let through to *link* what is opened in that *version* of IP."""
+    family, pings = ("ip", "icmp") if version == 4 else ("ip6", "icmpv6")
+    for opening in openings:
+        if opening.address.version != version:
+            continue
+        there = f"{family} daddr {opening.address} oifname {link}"
+        if opening.interfaces:
+            names = ", ".join(f'"{name}"' for name in sorted(set(opening.interfaces)))
+            there += f" iifname {{ {names} }}"
+        if opening.ports is None:
+            yield f"{there} accept"
+            continue
+        yield f"{there} {pings} type echo-request accept"
+        for protocol in Protocol:
+            numbers = runs(port for kind, port in opening.ports if kind is protocol)
+            if ports := ", ".join(span(*run) for run in numbers):
+                yield f"{there} {protocol.value} dport {{ {ports} }} accept"
+
+
+def runs(numbers: Iterable[int]) -> Iterator[tuple[int, int]]:
+    """Return the first and the last of each run of neighbours among *numbers*, in order."""
+    for _, run in groupby(enumerate(sorted(set(numbers))), lambda pair: pair[1] - pair[0]):
+        found = [number for _, number in run]
+        yield found[0], found[-1]
+
+
+def span(first: int, last: int) -> str:
+    """`80`, or `8000-8010`."""
+    return str(first) if first == last else f"{first}-{last}"
 
 
 def redirect_rules(redirects: Sequence[Redirect]) -> tuple[tuple[str, ...], tuple[str, ...]]:

@@ -137,7 +137,8 @@ class PortSettings:
     """How a bridge treats its port *name*.
 
     *isolated* ports talk to the bridge only, not to each other. *locked* ports accept only
-    frames whose source is in the bridge's table (None: the kernel is older than 5.18).
+    frames whose source is in the bridge's table (None: the kernel is older than 5.18). *flood* is
+    about frames for unknown MACs, *broadcast* about those for all.
     """
 
     namespace: str
@@ -146,6 +147,7 @@ class PortSettings:
     flood: bool
     isolated: bool = False
     locked: bool | None = False
+    broadcast: bool = True
 
     @property
     def key(self) -> Key:

@@ -12,7 +12,8 @@ In the host's namespace (connections from outside):
     prerouting, output   a published port of this host is sent to a backend, unless a program of
                          the host has it itself
     forward              only such connections, and answers, reach our interfaces; and those
-                         between containers on the default bridge. No VXLAN leaves a sandbox
+                         between containers on the default bridge, and to what is opened for
+                         clients with a route. No VXLAN leaves a sandbox
     input                a port without backends is refused; foreign VXLAN frames are dropped
     postrouting          sandboxes leave under the host's address; loopback clients too
 
@@ -38,6 +39,7 @@ from overlay.publishing import (
     PortRange,
     kept_by_programs,
     live_backends,
+    opening_rules,
     port_ranges,
     redirect_rules,
 )
@@ -153,6 +155,7 @@ def host_ruleset(
                 "ct state established,related accept",
                 f"oifname {ours} ct status dnat accept",
                 f"iifname {gateway} oifname {gateway} jump from_bridge",
+                *opening_rules(topology.openings, 4, gateway),
                 f"oifname {ours} drop",
                 f"iifname {ingress} drop",
                 *detour["forward"],
@@ -222,7 +225,12 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
     )
     yield Chain(
         "forward",
-        (*guard, "ct state established,related accept", f"oifname {gateway} drop"),
+        (
+            *guard,
+            "ct state established,related accept",
+            *opening_rules(topology.openings, 6, gateway),
+            f"oifname {gateway} drop",
+        ),
         "type filter hook forward priority filter",
     )
     yield Chain(
@@ -239,7 +247,8 @@ def _inside(topology: Topology, version: int, *, hidden: bool = False) -> str:
     """The addresses that sandboxes have for the host: those on the gateway's link, and those on
     networks of this host alone, from which a program may send, too. Some are not to be *hidden*
     outside."""
-    local = (n.subnets for n in topology.networks if n.host_address and not (hidden and n.open))
+    networks = (n for n in topology.networks if not (hidden and version in n.open))
+    local = (network.subnets for network in networks if network.host_address)
     subnets = {topology.gateway, topology.gateway_ipv6, *(s for both in local for s in both)}
     found = sorted(str(subnet) for subnet in subnets if subnet and subnet.version == version)
     return f"{{ {', '.join(found)} }}" if len(found) > 1 else found[0]

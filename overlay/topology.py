@@ -93,7 +93,7 @@ class Network:
 
     What an *encrypted* one sends to other hosts goes through the tunnel (tunnel.py), or nowhere.
     Multicast and broadcast stay on each host unless it is for *multicast*. To the outside its
-    members have the host's address, or their own if it is *open*.
+    members have the host's address, or their own in the versions of IP that are *open*.
 
     With a *parent* it is what the host's interface of that name is on: its members are there beside
     the host, and go out by its *router* and *router_ipv6*; those in *more_subnets* have only their
@@ -120,7 +120,7 @@ class Network:
     vlan: int = 0
     router: IPAddress | None = None
     router_ipv6: IPv6Address | None = None
-    open: bool = False
+    open: tuple[int, ...] = ()
     more_subnets: tuple[IPNetwork, ...] = ()
     more_routers: tuple[IPAddress, ...] = ()
 
@@ -298,6 +298,22 @@ class HostPort:
             _check_interface(self.interface)
 
 
+@dataclass(frozen=True, slots=True)
+class Opening:
+    """A client that routes to a sandbox's *address* by this host reaches *ports* there; None: all.
+
+    With *interfaces* of the host, only one that comes in by those. Pings are answered, too.
+    """
+
+    address: IPAddress
+    ports: frozenset[tuple[Protocol, int]] | None
+    interfaces: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        for interface in self.interfaces:
+            _check_interface(interface)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Redirect:
     """A published port for clients of IPv6: what listens at *to* on this host answers them.
@@ -397,6 +413,7 @@ class Topology:
     virtual_ips: tuple[VirtualIp, ...] = ()
     published_ports: tuple[PublishedPort, ...] = ()
     host_ports: tuple[HostPort, ...] = ()
+    openings: tuple[Opening, ...] = ()
     redirects: tuple[Redirect, ...] = ()
     listeners: frozenset[Listener] = frozenset()
     ingress: Ingress | None = None
@@ -479,7 +496,7 @@ class Topology:
         if (gateway := sandbox.gateway) is None:
             return None
         first = next((a for a in sandbox.attachments if a.network in self._with_host), None)
-        if first and gateway.meets and not self._with_host[first.network].open:
+        if first and gateway.meets and version not in self._with_host[first.network].open:
             first = None
         own = (first.address, first.address_ipv6) if first else ()
         addresses = *own, gateway.address, gateway.address_ipv6

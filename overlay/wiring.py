@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from overlay import naming
 from overlay.resources import (
@@ -15,7 +15,7 @@ from overlay.resources import (
     Sysctl,
     Veth,
 )
-from overlay.topology import Attachment, GatewayPort, Sandbox
+from overlay.topology import Attachment, GatewayPort, NetworkId, Sandbox
 
 #: Of 169.254.0.0/16 (RFC 3927).
 LINK_LOCAL_LENGTH = 16
@@ -47,6 +47,33 @@ def pair(
         namespace=bridge, name=port, learning=False, flood=False, isolated=isolated, locked=True
     )
     yield PortEntry(bridge, port, mac)
+
+
+def uplink(
+    network: NetworkId, macs: Iterable[str], host_mac: str, mtus_bytes: tuple[int, int]
+) -> Iterator[Resource]:
+    """A veth by which *macs* on a local network reach the host, as if it were on their bridge.
+
+    *mtus_bytes* are those of that bridge and of the gateway's.
+    """
+    here = naming.overlay_namespace(network), naming.UPLINK
+    there = naming.GATEWAY_NAMESPACE, naming.network_port(network)
+    yield Veth(*here, *there)
+    for (namespace, name), mtu_bytes in zip((here, there), mtus_bytes, strict=True):
+        yield settings(namespace, name, mtu_bytes, naming.BRIDGE)
+        # The host's ARP is for the gateway's link: a sandbox would answer it by both.
+        is_gateway = (namespace, name) == there
+        yield PortSettings(
+            namespace=namespace,
+            name=name,
+            learning=False,
+            flood=False,
+            isolated=is_gateway,
+            locked=True,
+            broadcast=not is_gateway,
+        )
+    yield PortEntry(*here, host_mac)
+    yield from (PortEntry(*there, mac) for mac in macs)
 
 
 def ipv6_of(namespace: str, interface: str, has_ipv6: bool) -> Iterator[Resource]:

@@ -11,8 +11,9 @@ from itertools import groupby
 
 import trio
 
+from overlay.publishing import runs, span
 from overlay.sockets import read_listeners
-from overlay.topology import IPAddress
+from overlay.topology import IPAddress, Protocol
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.agent.surroundings import programs_of, serves
@@ -59,7 +60,7 @@ async def exposed(host: HostNetwork, records: Iterable[ContainerRecord]) -> list
     swarm = dict(_of_swarm(host))
     # A program's port is the program's, whatever is published there.
     free = (one for one in published if (one.protocol, one.port) not in programs)
-    found = {*_as_ranges(free), *_on_lans(host, records)}
+    found = {*_as_ranges(free), *_on_lans(host, records), *_by_routes(host, records)}
     for (protocol, port), (addresses, program) in programs.items():
         rule = "the program listens there"
         if (protocol, port) in taken:
@@ -73,18 +74,12 @@ async def exposed(host: HostNetwork, records: Iterable[ContainerRecord]) -> list
 
 def _as_ranges(ports: Iterable[_Published]) -> Iterator[Exposed]:
     """Neighbours that lead to neighbours are one row."""
-    for _, numbered in groupby(
-        enumerate(sorted(ports)), lambda pair: replace(pair[1], port=pair[1].port - pair[0])
-    ):
-        first, *more = (one for _, one in numbered)
-        outer, inner = (
-            f"{start}-{start + len(more)}" if more else str(start)
-            for start in (first.port, first.port + first.shift)
-        )
-        flag = f"mode=host,target={inner}" if first.is_of_task else f"{outer}:{inner}"
-        target, rule = f"{first.answers}, port {inner}", f"{first.owner}: --publish {flag}"
-        last = more[-1].port if more else 0
-        yield Exposed(first.port, first.protocol, first.address, target, rule, last)
+    for one, alike in groupby(sorted(ports), lambda port: replace(port, port=0)):
+        for first, last in runs(port.port for port in alike):
+            outer, inner = span(first, last), span(first + one.shift, last + one.shift)
+            flag = f"mode=host,target={inner}" if one.is_of_task else f"{outer}:{inner}"
+            target, rule = f"{one.answers}, port {inner}", f"{one.owner}: --publish {flag}"
+            yield Exposed(first, one.protocol, one.address, target, rule, last * (last != first))
 
 
 def _of_services(host: HostNetwork) -> Iterator[_Published]:
@@ -125,6 +120,26 @@ def _on_lans(host: HostNetwork, records: Iterable[ContainerRecord]) -> Iterator[
                 rule = f"network {lan.name}: {lan.wire} on {lan.parent}"
                 for address in filter(None, (one.address, one.address_ipv6)):
                     yield Exposed(0, "", str(address), names.get(sandbox.id, sandbox.id), rule)
+
+
+def _by_routes(host: HostNetwork, records: Iterable[ContainerRecord]) -> Iterator[Exposed]:
+    on = {
+        address: (record.name, a.name)
+        for record in records
+        for a in record.config.attachments
+        for address in (a.address, a.address_ipv6)
+    }
+    for opening in host.topology.openings if host.topology else ():
+        address = str(opening.address)
+        name, network = on.get(address, ("", ""))
+        rule = f"network {network}: for clients with a route to it"
+        if opening.interfaces:
+            rule += f", by {' or '.join(opening.interfaces)}"
+        if opening.ports is None:
+            yield Exposed(0, "", address, name, rule)
+        for protocol in Protocol:
+            for first, last in runs(port for kind, port in opening.ports or () if kind is protocol):
+                yield Exposed(first, protocol.value, address, name, rule, last * (last != first))
 
 
 def _of_swarm(host: HostNetwork) -> Iterator[tuple[tuple[str, int], str]]:

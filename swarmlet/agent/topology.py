@@ -34,6 +34,7 @@ from overlay.topology import (
     Name,
     Network,
     NetworkId,
+    Opening,
     Protocol,
     PublishedPort,
     Sandbox,
@@ -99,6 +100,7 @@ class LocalTopology:
     networks: tuple[Network, ...] = ()
     sandboxes: tuple[LocalSandbox, ...] = ()
     host_ports: tuple[HostPort, ...] = ()
+    openings: tuple[Opening, ...] = ()
     names: tuple[Name, ...] = ()
 
     @cached_property
@@ -215,6 +217,7 @@ def build(
             *(p for p in _host_ports(tasks) if not _is_taken(p, local.host_ports_by_number)),
             *local.host_ports,
         ),
+        openings=local.openings,
         listeners=_swarm_ports(assignment, nodes.get(own), nodes.values()),
         ingress=_ingress(nodes.values(), networks, vteps),
         names=(

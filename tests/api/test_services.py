@@ -286,6 +286,7 @@ async def test_options_that_mean_nothing_here_are_kept(api: Api) -> None:
 
 
 GATEWAY_MODE = "com.docker.network.bridge.gateway_mode_ipv4"
+TRUSTED = "com.docker.network.bridge.trusted_host_interfaces"
 
 
 async def test_the_network_for_published_ports_may_go_while_there_is_none(api: Api) -> None:
@@ -305,7 +306,9 @@ async def test_networks_that_cannot_be_are_refused_by_path(api: Api) -> None:
         ({"EnableIPv4": False, "EnableIPv6": True, "Ingress": True}, "ingress network has IPv4"),
         ({"Scope": "local"}, "Scope: 'local'"),
         ({"Driver": "bridge", "Scope": "global"}, "Scope: 'global' is not local or swarm"),
-        ({"Driver": "bridge", "Options": {GATEWAY_MODE: "routed"}}, f"{GATEWAY_MODE}: 'routed'"),
+        ({"Driver": "bridge", "Options": {GATEWAY_MODE: "open"}}, f"{GATEWAY_MODE}: 'open'"),
+        ({"Driver": "bridge", "Options": {GATEWAY_MODE: "isolated"}}, "with --internal"),
+        ({"Driver": "bridge", "Options": {TRUSTED: 'a" }'}}, "is not a list of interfaces"),
         ({"Driver": "bridge", "IPAM": {"Config": [{"Subnet": "x"}]}}, "subnet 'x'"),
         ({"IPAM": {"Config": [{"IPRange": "x"}]}}, "an IP range needs a subnet"),
         (

@@ -25,6 +25,7 @@ from overlay.topology import (
     Name,
     Network,
     NetworkId,
+    Opening,
     Protocol,
     SandboxId,
     is_name,
@@ -32,6 +33,7 @@ from overlay.topology import (
 from overlay.topology import Attachment as Interface
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.netadmin import manages_network
+from swarmlet.agent.standalone import routing
 from swarmlet.agent.standalone.errors import Conflict
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
@@ -125,7 +127,7 @@ def topology_of(
                 else None,
                 **(_lan_of(network) if network.parent else {}),
                 multicast=not network.parent,
-                open=network.options.get(MASQUERADE_OPTION, "true") in NO,
+                open=tuple(version for version in (4, 6) if _is_open(network, version)),
             )
             for network in sorted(networks.values(), key=lambda network: network.id)
             if network.id in used
@@ -136,8 +138,22 @@ def topology_of(
             for shared in [r.id in managed]
         ),
         host_ports=tuple(_host_ports(records)),
+        openings=tuple(one for record in attached for one in openings_of(record, networks)),
         names=tuple(_names(attached, networks)),
     )
+
+
+def _is_open(network: LocalNetwork, version: int) -> bool:
+    is_routed = routing.mode_of(network, version) == routing.ROUTED
+    return is_routed or network.options.get(MASQUERADE_OPTION, "true") in NO
+
+
+def openings_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> Iterable[Opening]:
+    """What is reached at the container's own addresses; for most networks nothing."""
+    on = (networks[a.network] for a in record.config.attachments if a.network in networks)
+    if not any(map(routing.is_direct, on)):
+        return ()
+    return routing.openings(record, _requests(record), networks)
 
 
 def _lan_of(network: LocalNetwork) -> dict[str, Any]:
@@ -168,15 +184,10 @@ def _sandbox(
         a for a in record.config.attachments if a.address and (a.swarm or a.network in networks)
     ]
     default = next((a for a in record.config.attachments if a.network == DEFAULT_NETWORK), None)
-    # The way out of a container on the LAN is the LAN's own.
-    shut_in = bool(attached) and all(
-        (a.swarm or networks[a.network]).internal or (not a.swarm and networks[a.network].parent)
-        for a in attached
-    )
     interface = ""
     if default is not None:
         interface = default.interface or "eth0"
-    elif attached and not shut_in:
+    elif not _is_shut_in(attached, networks):
         interface = WAY_OUT
     return LocalSandbox(
         id=record.id,
@@ -201,6 +212,14 @@ def _sandbox(
         aliases=tuple(_aliases(attached)),
         name_servers=tuple(map(ipaddress.ip_address, record.config.dns)),
         manages_itself=is_managed or manages_network(record.config),
+    )
+
+
+def _is_shut_in(attached: Iterable[Attachment], networks: Mapping[str, LocalNetwork]) -> bool:
+    """Whether none of *attached* leads out by the host: on a LAN the way out is the LAN's own."""
+    return all(
+        (a.swarm or networks[a.network]).internal or (not a.swarm and networks[a.network].parent)
+        for a in attached
     )
 
 
@@ -458,23 +477,20 @@ def publish(
     uses: Iterable[Use],
     check_address: Callable[[str], None],
     binding: str = "",
+    routed: Sequence[int] = (),
 ) -> tuple[PublishedPort, ...]:
     """Return the ports of the host that lead to *record*: those that were asked for.
 
-    *uses* are what else answers on this host, *binding* the address of ports that name none.
+    *uses* are what else answers on this host, *binding* the address of ports that name none. In
+    the versions of IP that are *routed* the container needs none.
 
     Raises:
         Taken: a port is in use, or what *check_address* raises for an address of no card here.
     """
-    requests = list(record.config.ports)
-    if record.config.publish_all:
-        asked = {(r.target, r.protocol) for r in requests}
-        for text in record.config.exposed:
-            for target, protocol in expand_exposed(text):
-                if (target, protocol) not in asked:
-                    requests.append(PortRequest(target=target, protocol=protocol))
+    requests = _requests(record)
     if binding:
         requests = [r if r.address else replace(r, address=binding) for r in requests]
+    requests = list(routing.translated(requests, routed))
     taken = Uses(uses)
     for address in {request.address for request in requests} - {"", ANY_IPV4, ANY_IPV6}:
         check_address(address)
@@ -488,6 +504,38 @@ def publish(
             )
         )
     return tuple(found)
+
+
+def _requests(record: ContainerRecord) -> list[PortRequest]:
+    requests = list(record.config.ports)
+    if record.config.publish_all:
+        asked = {(r.target, r.protocol) for r in requests}
+        for text in record.config.exposed:
+            for target, protocol in expand_exposed(text):
+                if (target, protocol) not in asked:
+                    requests.append(PortRequest(target=target, protocol=protocol))
+    return requests
+
+
+def shown_ports(
+    record: ContainerRecord, networks: Mapping[str, LocalNetwork]
+) -> list[PublishedPort]:
+    """Those of a container that is up; a routed one with port 0, as Docker has it.
+
+    One on internal networks alone keeps its ports for the day that it gets another network.
+    """
+    attachments = record.config.attachments
+    is_local = bool(attachments) and all(a.network in networks for a in attachments)
+    if is_local and _is_shut_in(attachments, networks):
+        return []
+    routed = routing.routed_versions(record, networks)
+    direct = (
+        PublishedPort(target=r.target, protocol=r.protocol, address=routing.ANY[version], port=0)
+        for r in (_requests(record) if routed else ())
+        for version in routing.versions_of(r)
+        if version in routed
+    )
+    return [*record.ports, *dict.fromkeys(direct)]
 
 
 def _choose(

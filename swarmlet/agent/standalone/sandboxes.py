@@ -23,6 +23,7 @@ from swarmlet.agent.standalone.lifecycle import Stage, Tie, ended_with
 from swarmlet.agent.standalone.nettable import NetworkTable
 from swarmlet.agent.standalone.overlays import Overlays
 from swarmlet.agent.standalone.records import ContainerRecord
+from swarmlet.agent.standalone.routing import routed_versions
 from swarmlet.agent.standalone.starting import check_address
 from swarmlet.agent.standalone.table import Table
 from swarmlet.agent.standalone.uses import uses_of_assignment, uses_of_programs
@@ -105,7 +106,10 @@ class Sandboxes:
             uses += uses_of_assignment(self._host.assignment)
             uses += uses_of_programs(self._host.surroundings.programs_now())
             binding = nets.binding_of(record, self._networks.table)
-            record = record.changed(ports=nets.publish(record, uses, check_address, binding))
+            routed = routed_versions(record, self._networks.table)
+            record = record.changed(
+                ports=nets.publish(record, uses, check_address, binding, routed)
+            )
             try:
                 check_protocols((port.target, port.protocol) for port in record.ports)
             except UnusableTemplate as exc:

@@ -8,7 +8,7 @@ from typing import Any
 
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.standalone.container import Phase
-from swarmlet.agent.standalone.networks import names_of
+from swarmlet.agent.standalone.networks import names_of, shown_ports
 from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,
@@ -75,7 +75,7 @@ def write_row(container: Found, around: Around, aliases: Iterable[str] = ()) -> 
         "ImageID": record.image_id,
         "Command": command_text(config.argv),
         "Created": int(record.created_at),
-        "Ports": write_ports_row(container),
+        "Ports": write_ports_row(container, around),
         "Labels": dict(config.labels),
         "State": str(container.phase),
         "Status": status_text(container, around.now),
@@ -354,7 +354,7 @@ def _write_network_settings(container: Found, around: Around) -> dict[str, Any]:
         "SandboxID": container.id if container.is_up else "",
         # For scripts that enter the network: `nsenter --net=$(docker inspect -f …SandboxKey…)`.
         "SandboxKey": f"/proc/{container.pid}/ns/net" if container.pid else "",
-        "Ports": write_ports(container.record, up=container.is_up),
+        "Ports": write_ports(container.record, around, up=container.is_up),
         "EndpointID": default.get("EndpointID", ""),
         "Gateway": default.get("Gateway", ""),
         "HairpinMode": False,
@@ -441,31 +441,31 @@ def _write_endpoint(
     }
 
 
-def write_ports(record: ContainerRecord, *, up: bool) -> dict[str, Any]:
+def write_ports(record: ContainerRecord, around: Around, *, up: bool) -> dict[str, Any]:
     """NetworkSettings.Ports: what is exposed, and where it is published."""
     if not up or record.config.network == HOST_NETWORK:
         return {}
     found: dict[str, Any] = dict.fromkeys(record.config.exposed)
-    for port in record.ports:
-        entry = {"HostIp": port.address or "0.0.0.0", "HostPort": str(port.port)}
+    for port in shown_ports(record, around.networks):
+        entry = {"HostIp": port.address or "0.0.0.0", "HostPort": str(port.port or "")}
         key = f"{port.target}/{port.protocol}"
         found[key] = [*(found.get(key) or []), entry]
     return found
 
 
-def write_ports_row(container: Found) -> list[dict[str, Any]]:
+def write_ports_row(container: Found, around: Around) -> list[dict[str, Any]]:
     record = container.record
     if not (container.address or record.ports):
         return []
     rows: list[dict[str, Any]] = []
     published = set()
-    for port in record.ports:
+    for port in shown_ports(record, around.networks):
         published.add((port.target, port.protocol))
         rows.append(
             {
                 "IP": port.address or "0.0.0.0",
                 "PrivatePort": port.target,
-                "PublicPort": port.port,
+                **({"PublicPort": port.port} if port.port else {}),
                 "Type": port.protocol,
             }
         )

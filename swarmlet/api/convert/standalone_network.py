@@ -25,6 +25,13 @@ from swarmlet.agent.standalone.records import (
     NetworkConfig,
     Pool,
 )
+from swarmlet.agent.standalone.routing import (
+    ISOLATED,
+    MODE_OPTIONS,
+    MODES,
+    TRUSTED_OPTION,
+    trusted_of,
+)
 from swarmlet.agent.surroundings import NAMING
 from swarmlet.api.convert.network import Ipam, read_families, read_ipam
 from swarmlet.docker.times import timestamp
@@ -41,11 +48,10 @@ SETTINGS = ("IPAM", "Options", "Labels", "Internal", "EnableIPv6")
 _PREFIX = "com.docker.network.bridge."
 #: With a number behind it, the kernel takes it.
 INTERFACE_PREFIX = re.compile(r"[A-Za-z][\w-]{0,10}(?<!gw)", re.ASCII)
-#: Options that change who reaches whom, with the one value that each has here. Others, such as a
+#: Options that change who reaches whom, with the values that each can have. Others, such as a
 #: bridge's name, are kept and shown: there is nothing that they could mean.
 _AS_IT_IS: Mapping[str, tuple[str, ...]] = {
-    f"{_PREFIX}gateway_mode_ipv4": ("nat",),
-    f"{_PREFIX}trusted_host_interfaces": ("",),
+    **dict.fromkeys(MODE_OPTIONS.values(), MODES),
     **{option: ("", *modes) for option, modes in LAN_MODES.values()},
     "ipvlan_flag": ("", "bridge"),
 }
@@ -145,6 +151,9 @@ def read_local_network(body: Any) -> Asked | None:
         driver=driver if driver in LAN_MODES else BRIDGE,
         attachable=fields.flag("Attachable"),
     )
+    for key in MODE_OPTIONS.values():
+        if options.get(key) == ISOLATED and not asked.internal:
+            raise SpecError(f"Options.{key}", "'isolated' is for a network with --internal")
     if scope not in ("", "local"):
         raise SpecError("Scope", f"{scope[:40]!r} is not local or swarm")
     fields.refuse("Ingress", "the ingress network is the swarm's: say --driver overlay")
@@ -161,6 +170,8 @@ def _read_options(options: Mapping[str, str]) -> int:
             mtu = read_mtu(value, f"Options.{key}")
         elif key == BINDING_OPTION:
             _check_binding(value)
+        elif key == TRUSTED_OPTION:
+            _check_trusted(value)
         elif key == PREFIX_OPTION and not INTERFACE_PREFIX.fullmatch(value):
             reason = f"{value[:40]!r} is not the beginning of an interface's name, such as lan"
             raise SpecError(f"Options.{key}", reason)
@@ -169,6 +180,13 @@ def _read_options(options: Mapping[str, str]) -> int:
             advice = f"write {known}, or leave it out" if known else "leave it out"
             raise SpecError(f"Options.{key}", f"{value[:40]!r} is not supported; {advice}")
     return mtu
+
+
+def _check_trusted(text: str) -> None:
+    try:
+        trusted_of(text)
+    except ValueError as exc:
+        raise SpecError(f"Options.{TRUSTED_OPTION}", str(exc)) from None
 
 
 def _check_binding(text: str) -> None:

@@ -1,0 +1,135 @@
+"""Containers that are reached at their own addresses, and those that set their own routes."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+
+import pytest
+
+from tests.lab import eventually
+from tests.standalone.box import Box, box
+from tests.standalone.test_networks import SERVE
+
+pytestmark = pytest.mark.level5
+
+OPTION = "com.docker.network.bridge."
+SUBNET, SUBNET_6 = "192.0.2.0/24", "fd00:20::/64"
+OWN, OWN_6 = "192.0.2.9", "fd00:20::9"
+HOST_6, CLIENT_6 = "fd00:99::1", "fd00:99::2"
+#: Serves at port 81 as well, which is never published.
+TWO_PORTS = ("sh", "-c", "httpd -p 81 -h /etc; exec httpd -f -h /etc")
+
+
+async def _on_a_lan_with_ipv6(b: Box) -> str:
+    """Give the host and the client addresses of IPv6; return the host's interface."""
+    cards = []
+    for run, other, own in (
+        (b.lab.client, b.host.address, CLIENT_6),
+        (b.host.run, b.lab.client_address, HOST_6),
+    ):
+        cards.append(json.loads((await run("ip", "-j", "route", "get", other)).stdout)[0]["dev"])
+        await run("sysctl", "-w", f"net.ipv6.conf.{cards[-1]}.disable_ipv6=0")
+        await run("ip", "address", "add", f"{own}/64", "dev", cards[-1], "nodad")
+    return str(cards[-1])
+
+
+async def _answers(b: Box, *places: str) -> list[str]:
+    """Those of *places* at which the client gets a page."""
+    script = (
+        'for p; do (curl -gsf -m 2 -o /dev/null "http://$p/hostname" && echo "$p") & done; wait'
+    )
+    said = (await b.lab.client("sh", "-c", script, "sh", *places)).stdout.split()
+    return [place for place in places if place in said]
+
+
+async def _create(b: Box, *options: str) -> None:
+    words = [word for option in options for word in ("-o", OPTION + option)]
+    subnets = "--ipv6", "--subnet", SUBNET, "--subnet", SUBNET_6
+    await b.docker("network", "create", *subnets, *words, "plant")
+
+
+async def test_gateway_modes_say_what_a_route_leads_to() -> None:
+    async with box() as b:
+        card = await _on_a_lan_with_ipv6(b)
+        await b.lab.client("ip", "route", "add", SUBNET, "via", b.host.address)
+        await b.lab.client("ip", "route", "add", SUBNET_6, "via", HOST_6)
+        nat, nat_6 = f"{b.host.address}:8080", f"[{HOST_6}]:8080"
+        own, own_6, more, more_6 = (f"{a}:{port}" for port in (80, 81) for a in (OWN, f"[{OWN_6}]"))
+        places = nat, nat_6, own, own_6, more, more_6
+        for options, reached, shown in (
+            ((), [nat, nat_6], "0.0.0.0:8080"),
+            (("gateway_mode_ipv4=routed",), [nat_6, own], "[::]:8080 0.0.0.0:"),
+            (("gateway_mode_ipv6=routed",), [nat, own_6], "0.0.0.0:8080 [::]:"),
+            (("gateway_mode_ipv4=nat-unprotected",), [nat, nat_6, own, more], "0.0.0.0:8080"),
+            ((f"trusted_host_interfaces=wg9:{card}",), [nat, nat_6, own, own_6], "0.0.0.0:8080"),
+            (("trusted_host_interfaces=wg9",), [nat, nat_6], "0.0.0.0:8080"),
+        ):
+            await _create(b, *options)
+            place = "--network", "plant", "--ip", OWN, "--ip6", OWN_6, "-p", "8080:80"
+            await b.docker("run", "-d", "--name", "web", *place, "busybox", *TWO_PORTS)
+            await eventually(partial(_answers, b, *reached), until=reached.__eq__)
+            assert await _answers(b, *places) == reached, options
+            assert sorted((await b.out("port", "web", "80")).split()) == sorted(shown.split())
+            exposed = (await b.host.run("swarmlet", "net", "exposed")).stdout
+            assert ("network plant: for clients with a route" in exposed) == bool(options)
+            await b.docker("rm", "-f", "web")
+            await b.docker("network", "rm", "plant")
+
+
+async def test_routed_containers_go_out_as_themselves_and_need_no_port_of_the_host() -> None:
+    async with box() as b:
+        await _on_a_lan_with_ipv6(b)
+        await _create(b, "gateway_mode_ipv4=routed", "gateway_mode_ipv6=routed")
+        for name in ("one", "two"):
+            place = "--network", "plant", "-p", "8080:80"
+            await b.docker("run", "-d", "--name", name, *place, "busybox", *SERVE)
+        ping = "exec", "one", "ping", "-c", "1", "-W"
+        for client, subnet, host in (
+            (b.lab.client_address, SUBNET, b.host.address),
+            (CLIENT_6, SUBNET_6, HOST_6),
+        ):
+            await b.refused(*ping, "1", client)
+            await b.lab.client("ip", "route", "add", subnet, "via", host)
+            await b.docker(*ping, "30", client)
+
+
+async def test_ports_on_internal_networks_show_once_there_is_a_way_in() -> None:
+    async with box() as b:
+        await b.docker(
+            "network", "create", "--internal", "-o", f"{OPTION}gateway_mode_ipv4=isolated", "cell"
+        )
+        await b.docker(
+            "run", "-d", "--name", "web", "--network", "cell", "-p", "8080:80", "busybox", *SERVE
+        )
+        assert await b.out("port", "web") == ""
+        await b.docker("network", "connect", "bridge", "web")
+        assert await b.out("port", "web") == "80/tcp -> 0.0.0.0:8080"
+        await eventually(lambda: _answers(b, f"{b.host.address}:8080"), until=bool)
+
+
+async def test_a_container_may_route_by_either_gateway() -> None:
+    """The scripts of VPN clients take the one of the default route, or that of the network."""
+    async with box() as b:
+        await _on_a_lan_with_ipv6(b)
+        await _create(b)
+        await b.docker(
+            "run", "-d", "--name", "plain", "--network", "plant", "-p", "8080:80", "busybox", *SERVE
+        )
+        client = b.lab.client_address
+        for script, address in (
+            (f"set -- $(ip route | grep default); ip route add {client} via $3", client),
+            ("ip route del default; ip route add default via 192.0.2.1", client),
+            ("ip route replace default via 192.0.2.1 dev eth0", client),
+            ("ip -6 route del default; ip -6 route add default via fd00:20::1 dev eth0", CLIENT_6),
+        ):
+            vpn = "run", "--rm", "--network", "plant", "--cap-add", "NET_ADMIN", "busybox"
+            await b.docker(
+                *vpn, "sh", "-ec", f"{script}; ping -c 1 -W 30 {address}; ping -c 1 plain"
+            )
+        # The host still finds the others by their own way out.
+        await b.docker(
+            "run", "-d", "--network", "plant", "--cap-add", "NET_ADMIN", "busybox", *SERVE
+        )
+        await b.host.run("ip", "neighbour", "flush", "dev", "swl-gw")
+        await eventually(lambda: _answers(b, f"{b.host.address}:8080"), until=bool)
