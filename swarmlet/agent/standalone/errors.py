@@ -105,3 +105,7 @@ class StartFailed(LocalError):
     def __init__(self, text: str, code: int) -> None:
         super().__init__(text)
         self.code = code
+
+
+class Taken(ValueError):
+    """A port or an address cannot be had; the text says who has it and what to do."""

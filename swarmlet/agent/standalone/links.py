@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
-from swarmlet.agent.standalone.networks import expand_exposed
+from swarmlet.agent.standalone.ports import expand_exposed
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
 from swarmlet.quickclass import dataclass
 

@@ -22,7 +22,7 @@ from overlay.sublinks import VLAN, knows
 from overlay.topology import IPNetwork
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import networks as nets
-from swarmlet.agent.standalone.errors import Conflict, Forbidden, Invalid, NoSuch
+from swarmlet.agent.standalone.errors import Conflict, Forbidden, Invalid, NoSuch, Taken
 from swarmlet.agent.standalone.names import new_id
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
@@ -103,7 +103,7 @@ class NetworkTable:
         """Raises NoSuch, Invalid."""
         try:
             found = nets.find_network(self.table, reference)
-        except nets.Taken as exc:
+        except Taken as exc:
             raise Invalid(str(exc)) from exc
         if found is None:
             raise NoSuch("network", reference)
@@ -242,7 +242,7 @@ class NetworkTable:
                 return nets.choose_subnet(
                     self._pools, [*taken, *(one.subnet for one in surroundings.networks)]
                 )
-            except nets.Taken as exc:
+            except Taken as exc:
                 raise Conflict(str(exc)) from exc
         try:
             subnet = ipaddress.ip_network(asked)
@@ -407,7 +407,7 @@ class NetworkTable:
         for address in filter(None, (asked.asked_address, asked.asked_ipv6)):
             try:
                 nets.check_address(network, address)
-            except nets.Taken as exc:
+            except Taken as exc:
                 raise Invalid(str(exc)) from exc
         return replace(asked, network=network.id, name=network.name)
 

@@ -1,4 +1,4 @@
-"""Networks and ports of the containers of this host alone.
+"""Networks of the containers of this host alone.
 
 Pure. A container on a network of this host has an address there, chosen at its start and kept while
 it runs, and names that the others on it can ask for. Its way out, and the way in for published
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -19,22 +19,19 @@ from overlay.drafts import Drafts
 from overlay.topology import (
     NAME_LENGTH_MAX,
     Alias,
-    HostPort,
     IPAddress,
     IPNetwork,
     Name,
     Network,
     NetworkId,
-    Opening,
-    Protocol,
-    SandboxId,
     is_name,
 )
 from overlay.topology import Attachment as Interface
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.standalone import routing
-from swarmlet.agent.standalone.errors import Conflict
+from swarmlet.agent.standalone.errors import Conflict, Taken
+from swarmlet.agent.standalone.ports import host_ports, openings_of
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
     DEFAULT_NETWORK,
@@ -46,13 +43,10 @@ from swarmlet.agent.standalone.records import (
     ContainerRecord,
     LocalNetwork,
     Pool,
-    PortRequest,
-    PublishedPort,
 )
 from swarmlet.agent.topology import LocalSandbox, LocalTopology
 from swarmlet.model.attachments import NAME_OPTION, endpoint_settings
 from swarmlet.model.subnets import free_subnet
-from swarmlet.quickclass import dataclass
 
 #: A range of addresses, and the length of the subnets that new networks get of it.
 SubnetPool: TypeAlias = tuple[IPNetwork, int]
@@ -62,27 +56,17 @@ PREFIX_LENGTH = 22
 #: networks; the last one is for hosts where a VPN has all of the others.
 _POOLS = "172.18.0.0/15 172.20.0.0/14 172.24.0.0/13 172.16.0.0/15 192.168.0.0/16 100.64.0.0/10"
 POOLS = tuple((ipaddress.ip_network(text), PREFIX_LENGTH) for text in _POOLS.split())
-#: The kernel's ephemeral ports are left alone: a client of the host may have one.
-EPHEMERAL_FIRST, EPHEMERAL_LAST = 49_153, 65_535
 #: The interface of the way out, beside those on networks.
 WAY_OUT = "gw0"
 SHORT_ID = 12
 FULL_ID = re.compile("[0-9a-f]{64}")
-ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"
-#: Docker's options: of a network, whether its containers reach each other, whether they have the
-#: host's address outside, and the address of the host that their ports are published on; and of one
-#: endpoint, what is set of its interface, and its name. PREFIX_OPTION is how the names of a
-#: network's interfaces begin.
+#: Docker's options: of a network, whether its containers reach each other, and whether they have
+#: the host's address outside. PREFIX_OPTION is how the names of its interfaces begin.
 PREFIX_OPTION = "com.docker.network.container_iface_prefix"
 TOGETHER_OPTION = "com.docker.network.bridge.enable_icc"
 MASQUERADE_OPTION = "com.docker.network.bridge.enable_ip_masquerade"
-BINDING_OPTION = "com.docker.network.bridge.host_binding_ipv4"
 #: As Go's strconv.ParseBool has it.
 NO = ("0", "f", "F", "FALSE", "false", "False")
-
-
-class Taken(ValueError):
-    """A port or an address cannot be had; the text says who has it and what to do."""
 
 
 def has_sandbox(record: ContainerRecord) -> bool:
@@ -137,7 +121,7 @@ def topology_of(
             for r in records
             for shared in [r.id in managed]
         ),
-        host_ports=tuple(_host_ports(records)),
+        host_ports=tuple(host_ports(records)),
         openings=tuple(one for record in attached for one in openings_of(record, networks)),
         names=tuple(_names(attached, networks)),
     )
@@ -146,14 +130,6 @@ def topology_of(
 def _is_open(network: LocalNetwork, version: int) -> bool:
     is_routed = routing.mode_of(network, version) == routing.ROUTED
     return is_routed or network.options.get(MASQUERADE_OPTION, "true") in NO
-
-
-def openings_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> Iterable[Opening]:
-    """What is reached at the container's own addresses; for most networks nothing."""
-    on = (networks[a.network] for a in record.config.attachments if a.network in networks)
-    if not any(map(routing.is_direct, on)):
-        return ()
-    return routing.openings(record, _requests(record), networks)
 
 
 def _lan_of(network: LocalNetwork) -> dict[str, Any]:
@@ -187,7 +163,7 @@ def _sandbox(
     interface = ""
     if default is not None:
         interface = default.interface or "eth0"
-    elif not _is_shut_in(attached, networks):
+    elif not routing.is_shut_in(attached, networks):
         interface = WAY_OUT
     return LocalSandbox(
         id=record.id,
@@ -215,14 +191,6 @@ def _sandbox(
     )
 
 
-def _is_shut_in(attached: Iterable[Attachment], networks: Mapping[str, LocalNetwork]) -> bool:
-    """Whether none of *attached* leads out by the host: on a LAN the way out is the LAN's own."""
-    return all(
-        (a.swarm or networks[a.network]).internal or (not a.swarm and networks[a.network].parent)
-        for a in attached
-    )
-
-
 def _aliases(attached: Iterable[Attachment]) -> Iterator[Alias]:
     """`--link` on these networks: names for whatever bears the other's name at the moment."""
     for a in attached:
@@ -230,25 +198,6 @@ def _aliases(attached: Iterable[Attachment]) -> Iterator[Alias]:
             reference, _, alias = link.partition(":")
             name = reference[:SHORT_ID] if FULL_ID.fullmatch(reference) else reference
             yield Alias(NetworkId(a.network), alias, name)
-
-
-def _host_ports(records: Iterable[ContainerRecord]) -> Iterator[HostPort]:
-    for record in records:
-        for port in record.ports:
-            yield HostPort(
-                protocol=Protocol(port.protocol),
-                port=port.port,
-                sandbox=SandboxId(record.id),
-                target_port=port.target,
-                within=_within(port.address),
-            )
-
-
-def _within(address: str) -> IPNetwork | None:
-    """None for every address of the host; 0.0.0.0 is all that it has of IPv4."""
-    if not address:
-        return None
-    return ipaddress.ip_network(f"{ANY_IPV4}/0" if address == ANY_IPV4 else address)
 
 
 def _names(
@@ -413,164 +362,6 @@ def choose_subnet(pools: Iterable[SubnetPool], taken: Collection[IPNetwork]) -> 
     raise Taken(
         "all predefined address pools have been fully subnetted: remove a network, or give --subnet"
     )
-
-
-# Ports.
-
-
-@dataclass(frozen=True, slots=True)
-class Use:
-    """A port of this host that something answers at."""
-
-    protocol: str
-    address: str  # "": every address; 0.0.0.0 and ::, every one of IPv4, and of IPv6
-    port: int
-    who: str
-
-
-class Uses:
-    """The ports of this host that are in use, and by whom."""
-
-    def __init__(self, uses: Iterable[Use]) -> None:
-        self._by_port: dict[tuple[str, int], list[Use]] = {}
-        for use in uses:
-            self.add(use)
-
-    def add(self, use: Use) -> None:
-        self._by_port.setdefault((use.protocol, use.port), []).append(use)
-
-    def who_has(self, protocol: str, address: str, port: int) -> str:
-        """What has the port at *address* already, "" if it is free; "" for every address."""
-        for use in self._by_port.get((protocol, port), ()):
-            if _meet(use.address, address):
-                return use.who
-        return ""
-
-
-def _meet(one: str, other: str) -> bool:
-    if "" in (one, other) or one == other:
-        return True
-    is_same_family = (":" in one) == (":" in other)
-    return is_same_family and not {ANY_IPV4, ANY_IPV6}.isdisjoint((one, other))
-
-
-def uses_of(record: ContainerRecord) -> Iterator[Use]:
-    for port in record.ports:
-        yield Use(port.protocol, port.address, port.port, f"container {record.name}")
-
-
-def is_on_lan(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> bool:
-    """Whether all of its networks are LANs: its ports are there as they are, as with Docker."""
-    attachments = record.config.attachments
-    return all(a.network in networks and networks[a.network].parent for a in attachments)
-
-
-def binding_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> str:
-    """Return where the ports are published that name no address; "": on all of the host's."""
-    found = (networks[a.network] for a in record.config.attachments if a.network in networks)
-    addresses = (network.options.get(BINDING_OPTION, "") for network in found)
-    return next((address for address in addresses if address not in ("", ANY_IPV4)), "")
-
-
-def publish(
-    record: ContainerRecord,
-    uses: Iterable[Use],
-    check_address: Callable[[str], None],
-    binding: str = "",
-    routed: Sequence[int] = (),
-) -> tuple[PublishedPort, ...]:
-    """Return the ports of the host that lead to *record*: those that were asked for.
-
-    *uses* are what else answers on this host, *binding* the address of ports that name none. In
-    the versions of IP that are *routed* the container needs none.
-
-    Raises:
-        Taken: a port is in use, or what *check_address* raises for an address of no card here.
-    """
-    requests = _requests(record)
-    if binding:
-        requests = [r if r.address else replace(r, address=binding) for r in requests]
-    requests = list(routing.translated(requests, routed))
-    taken = Uses(uses)
-    for address in {request.address for request in requests} - {"", ANY_IPV4, ANY_IPV6}:
-        check_address(address)
-    found = []
-    for request in requests:
-        port = _choose(record, request, taken)
-        taken.add(Use(request.protocol, request.address, port, f"container {record.name}"))
-        found.append(
-            PublishedPort(
-                target=request.target, protocol=request.protocol, address=request.address, port=port
-            )
-        )
-    return tuple(found)
-
-
-def _requests(record: ContainerRecord) -> list[PortRequest]:
-    requests = list(record.config.ports)
-    if record.config.publish_all:
-        asked = {(r.target, r.protocol) for r in requests}
-        for text in record.config.exposed:
-            for target, protocol in expand_exposed(text):
-                if (target, protocol) not in asked:
-                    requests.append(PortRequest(target=target, protocol=protocol))
-    return requests
-
-
-def shown_ports(
-    record: ContainerRecord, networks: Mapping[str, LocalNetwork]
-) -> list[PublishedPort]:
-    """Those of a container that is up; a routed one with port 0, as Docker has it.
-
-    One on internal networks alone keeps its ports for the day that it gets another network.
-    """
-    attachments = record.config.attachments
-    is_local = bool(attachments) and all(a.network in networks for a in attachments)
-    if is_local and _is_shut_in(attachments, networks):
-        return []
-    routed = routing.routed_versions(record, networks)
-    direct = (
-        PublishedPort(target=r.target, protocol=r.protocol, address=routing.ANY[version], port=0)
-        for r in (_requests(record) if routed else ())
-        for version in routing.versions_of(r)
-        if version in routed
-    )
-    return [*record.ports, *dict.fromkeys(direct)]
-
-
-def _choose(
-    record: ContainerRecord,
-    request: PortRequest,
-    taken: Uses,
-) -> int:
-    first, last = request.first or EPHEMERAL_FIRST, request.last or EPHEMERAL_LAST
-    reason = ""
-    for port in range(first, last + 1):
-        user = taken.who_has(request.protocol, request.address, port)
-        if not user:
-            return port
-        address = f"[{request.address}]" if ":" in request.address else request.address or ANY_IPV4
-        where = f"{address}:{port}/{request.protocol}"
-        reason = f"{where} is used by {user}"
-    if first != last:
-        reason = f"no port from {first} to {last} is free"
-    raise Taken(
-        f"port is already allocated: {reason}; publish another one, or stop what has it "
-        f"(container {record.name})"
-    )
-
-
-EXPOSED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp|))?", re.IGNORECASE)
-
-
-def expand_exposed(text: str) -> Iterator[tuple[int, str]]:
-    """Read `80`, `80/udp`, `8000-8010/tcp`. Raises ValueError."""
-    match = EXPOSED.fullmatch(text)
-    low, high = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
-    if match is None or not 0 < low <= high <= 65_535:
-        raise ValueError(f"{text!r} is not a port; write for example 80/tcp")
-    for port in range(low, high + 1):
-        yield port, (match[3] or "tcp").lower()
 
 
 def find_network(networks: Mapping[str, LocalNetwork], reference: str) -> LocalNetwork | None:

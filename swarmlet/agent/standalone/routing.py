@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from overlay.topology import Opening, Protocol, is_interface
-from swarmlet.agent.standalone.records import ContainerRecord, LocalNetwork, PortRequest
+from swarmlet.agent.standalone.records import Attachment, ContainerRecord, LocalNetwork, PortRequest
 
 MODE_OPTIONS = {
     version: f"com.docker.network.bridge.gateway_mode_ipv{version}" for version in (4, 6)
@@ -30,6 +30,14 @@ def mode_of(network: LocalNetwork, version: int) -> str:
     if network.internal or network.parent:
         return ISOLATED
     return network.options.get(MODE_OPTIONS[version], NAT)
+
+
+def is_shut_in(attached: Iterable[Attachment], networks: Mapping[str, LocalNetwork]) -> bool:
+    """Whether none of *attached* leads out by the host: on a LAN the way out is the LAN's own."""
+    return all(
+        (a.swarm or networks[a.network]).internal or (not a.swarm and networks[a.network].parent)
+        for a in attached
+    )
 
 
 def is_direct(network: LocalNetwork) -> bool:

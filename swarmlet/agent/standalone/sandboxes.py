@@ -16,7 +16,7 @@ from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.protocols import check_protocols
 from swarmlet.agent.standalone import networks as nets
-from swarmlet.agent.standalone import recordfiles
+from swarmlet.agent.standalone import ports, recordfiles
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.lifecycle import Stage, Tie, ended_with
@@ -101,14 +101,14 @@ class Sandboxes:
         others = [r for r in self._table.records() if r.id != container.id]
         record = nets.attach(container.record, self._networks.table, others)
         published = nets.has_sandbox(record) and (record.config.ports or record.config.publish_all)
-        if published and not nets.is_on_lan(record, self._networks.table):
-            uses = [use for other in others for use in nets.uses_of(other)]
+        if published and not ports.is_on_lan(record, self._networks.table):
+            uses = [use for other in others for use in ports.uses_of(other)]
             uses += uses_of_assignment(self._host.assignment)
             uses += uses_of_programs(self._host.surroundings.programs_now())
-            binding = nets.binding_of(record, self._networks.table)
+            binding = ports.binding_of(record, self._networks.table)
             routed = routed_versions(record, self._networks.table)
             record = record.changed(
-                ports=nets.publish(record, uses, check_address, binding, routed)
+                ports=ports.publish(record, uses, check_address, binding, routed)
             )
             try:
                 check_protocols((port.target, port.protocol) for port in record.ports)

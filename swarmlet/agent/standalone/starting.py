@@ -40,6 +40,7 @@ from swarmlet.agent.standalone.errors import (
     LocalError,
     NoSuch,
     StartFailed,
+    Taken,
     command_failure,
 )
 from swarmlet.agent.standalone.links import Linked, find_linked, variables
@@ -51,7 +52,7 @@ from swarmlet.agent.standalone.mounting import (
     volumes_of,
     wait_for_servers,
 )
-from swarmlet.agent.standalone.networks import SHORT_ID, Taken, has_sandbox
+from swarmlet.agent.standalone.networks import SHORT_ID, has_sandbox
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.recordfiles import FLEETING, KEPT, forget, is_fleeting
 from swarmlet.agent.standalone.records import (

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from overlay.topology import Listener
 from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.standalone.networks import Use
+from swarmlet.agent.standalone.ports import Use
 from swarmlet.session import ClusterView, Kind, ServiceView, TaskAssignment
 
 

@@ -24,8 +24,7 @@ import trio
 
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.network import NetworkFailed
-from swarmlet.agent.standalone.errors import LocalError
-from swarmlet.agent.standalone.networks import Taken
+from swarmlet.agent.standalone.errors import LocalError, Taken
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import ENDS, Call, Handler, Route
 from swarmlet.api.calls.exchange import (

@@ -15,7 +15,7 @@ from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.entry import attempt_of, companion_of
 from swarmlet.agent.health import Health
 from swarmlet.agent.standalone.errors import NoSuch
-from swarmlet.agent.standalone.networks import expand_exposed
+from swarmlet.agent.standalone.ports import expand_exposed
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed, json_response

@@ -8,7 +8,8 @@ from typing import Any
 
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.standalone.container import Phase
-from swarmlet.agent.standalone.networks import names_of, shown_ports
+from swarmlet.agent.standalone.networks import names_of
+from swarmlet.agent.standalone.ports import shown_ports
 from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,

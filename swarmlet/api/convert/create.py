@@ -15,9 +15,9 @@ from typing import Any
 
 from swarmlet.agent.checking import check_command
 from swarmlet.agent.standalone.networks import (
-    expand_exposed,
     has_own_network,
 )
+from swarmlet.agent.standalone.ports import expand_exposed
 from swarmlet.agent.standalone.records import (
     CONSOLE,
     DEFAULT_NETWORK,

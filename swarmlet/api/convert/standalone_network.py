@@ -10,13 +10,12 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_netw
 from typing import Any
 
 from swarmlet.agent.standalone.networks import (
-    ANY_IPV4,
-    BINDING_OPTION,
     MASQUERADE_OPTION,
     PREFIX_OPTION,
     SHORT_ID,
     TOGETHER_OPTION,
 )
+from swarmlet.agent.standalone.ports import ANY_IPV4, BINDING_OPTION
 from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,

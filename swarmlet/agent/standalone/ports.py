@@ -1,0 +1,207 @@
+"""The ports that containers run by hand publish: which they get, and what leads there. Pure."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from overlay.topology import HostPort, IPNetwork, Opening, Protocol, SandboxId
+from swarmlet.agent.standalone import routing
+from swarmlet.agent.standalone.errors import Taken
+from swarmlet.agent.standalone.records import (
+    ContainerRecord,
+    LocalNetwork,
+    PortRequest,
+    PublishedPort,
+)
+from swarmlet.quickclass import dataclass
+
+ANY_IPV4, ANY_IPV6 = routing.ANY[4], routing.ANY[6]
+#: Docker's option of a network: the address of the host that its ports are published on.
+BINDING_OPTION = "com.docker.network.bridge.host_binding_ipv4"
+#: The kernel's ephemeral ports are left alone: a client of the host may have one.
+EPHEMERAL_FIRST, EPHEMERAL_LAST = 49_153, 65_535
+
+
+@dataclass(frozen=True, slots=True)
+class Use:
+    """A port of this host that something answers at."""
+
+    protocol: str
+    address: str  # "": every address; 0.0.0.0 and ::, every one of IPv4, and of IPv6
+    port: int
+    who: str
+
+
+class Uses:
+    """The ports of this host that are in use, and by whom."""
+
+    def __init__(self, uses: Iterable[Use]) -> None:
+        self._by_port: dict[tuple[str, int], list[Use]] = {}
+        for use in uses:
+            self.add(use)
+
+    def add(self, use: Use) -> None:
+        self._by_port.setdefault((use.protocol, use.port), []).append(use)
+
+    def who_has(self, protocol: str, address: str, port: int) -> str:
+        """What has the port at *address* already, "" if it is free; "" for every address."""
+        for use in self._by_port.get((protocol, port), ()):
+            if _meet(use.address, address):
+                return use.who
+        return ""
+
+
+def _meet(one: str, other: str) -> bool:
+    if "" in (one, other) or one == other:
+        return True
+    is_same_family = (":" in one) == (":" in other)
+    return is_same_family and not {ANY_IPV4, ANY_IPV6}.isdisjoint((one, other))
+
+
+def uses_of(record: ContainerRecord) -> Iterator[Use]:
+    for port in record.ports:
+        yield Use(port.protocol, port.address, port.port, f"container {record.name}")
+
+
+def is_on_lan(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> bool:
+    """Whether all of its networks are LANs: its ports are there as they are, as with Docker."""
+    attachments = record.config.attachments
+    return all(a.network in networks and networks[a.network].parent for a in attachments)
+
+
+def binding_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> str:
+    """Return where the ports are published that name no address; "": on all of the host's."""
+    found = (networks[a.network] for a in record.config.attachments if a.network in networks)
+    addresses = (network.options.get(BINDING_OPTION, "") for network in found)
+    return next((address for address in addresses if address not in ("", ANY_IPV4)), "")
+
+
+def publish(
+    record: ContainerRecord,
+    uses: Iterable[Use],
+    check_address: Callable[[str], None],
+    binding: str = "",
+    routed: Sequence[int] = (),
+) -> tuple[PublishedPort, ...]:
+    """Return the ports of the host that lead to *record*: those that were asked for.
+
+    *uses* are what else answers on this host, *binding* the address of ports that name none. In
+    the versions of IP that are *routed* the container needs none.
+
+    Raises:
+        Taken: a port is in use, or what *check_address* raises for an address of no card here.
+    """
+    requests = _requests(record)
+    if binding:
+        requests = [r if r.address else replace(r, address=binding) for r in requests]
+    requests = list(routing.translated(requests, routed))
+    taken = Uses(uses)
+    for address in {request.address for request in requests} - {"", ANY_IPV4, ANY_IPV6}:
+        check_address(address)
+    found = []
+    for request in requests:
+        port = _choose(record, request, taken)
+        taken.add(Use(request.protocol, request.address, port, f"container {record.name}"))
+        found.append(
+            PublishedPort(
+                target=request.target, protocol=request.protocol, address=request.address, port=port
+            )
+        )
+    return tuple(found)
+
+
+def _requests(record: ContainerRecord) -> list[PortRequest]:
+    requests = list(record.config.ports)
+    if record.config.publish_all:
+        asked = {(r.target, r.protocol) for r in requests}
+        for text in record.config.exposed:
+            for target, protocol in expand_exposed(text):
+                if (target, protocol) not in asked:
+                    requests.append(PortRequest(target=target, protocol=protocol))
+    return requests
+
+
+def shown_ports(
+    record: ContainerRecord, networks: Mapping[str, LocalNetwork]
+) -> list[PublishedPort]:
+    """Those of a container that is up; a routed one with port 0, as Docker has it.
+
+    One on internal networks alone keeps its ports for the day that it gets another network.
+    """
+    attachments = record.config.attachments
+    is_local = bool(attachments) and all(a.network in networks for a in attachments)
+    if is_local and routing.is_shut_in(attachments, networks):
+        return []
+    routed = routing.routed_versions(record, networks)
+    direct = (
+        PublishedPort(target=r.target, protocol=r.protocol, address=routing.ANY[version], port=0)
+        for r in (_requests(record) if routed else ())
+        for version in routing.versions_of(r)
+        if version in routed
+    )
+    return [*record.ports, *dict.fromkeys(direct)]
+
+
+def _choose(
+    record: ContainerRecord,
+    request: PortRequest,
+    taken: Uses,
+) -> int:
+    first, last = request.first or EPHEMERAL_FIRST, request.last or EPHEMERAL_LAST
+    reason = ""
+    for port in range(first, last + 1):
+        user = taken.who_has(request.protocol, request.address, port)
+        if not user:
+            return port
+        address = f"[{request.address}]" if ":" in request.address else request.address or ANY_IPV4
+        where = f"{address}:{port}/{request.protocol}"
+        reason = f"{where} is used by {user}"
+    if first != last:
+        reason = f"no port from {first} to {last} is free"
+    raise Taken(
+        f"port is already allocated: {reason}; publish another one, or stop what has it "
+        f"(container {record.name})"
+    )
+
+
+EXPOSED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp|))?", re.IGNORECASE)
+
+
+def expand_exposed(text: str) -> Iterator[tuple[int, str]]:
+    """Read `80`, `80/udp`, `8000-8010/tcp`. Raises ValueError."""
+    match = EXPOSED.fullmatch(text)
+    low, high = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
+    if match is None or not 0 < low <= high <= 65_535:
+        raise ValueError(f"{text!r} is not a port; write for example 80/tcp")
+    for port in range(low, high + 1):
+        yield port, (match[3] or "tcp").lower()
+
+
+def openings_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> Iterable[Opening]:
+    """What is reached at the container's own addresses; for most networks nothing."""
+    on = (networks[a.network] for a in record.config.attachments if a.network in networks)
+    if not any(map(routing.is_direct, on)):
+        return ()
+    return routing.openings(record, _requests(record), networks)
+
+
+def host_ports(records: Iterable[ContainerRecord]) -> Iterator[HostPort]:
+    for record in records:
+        for port in record.ports:
+            yield HostPort(
+                protocol=Protocol(port.protocol),
+                port=port.port,
+                sandbox=SandboxId(record.id),
+                target_port=port.target,
+                within=_within(port.address),
+            )
+
+
+def _within(address: str) -> IPNetwork | None:
+    """None for every address of the host; 0.0.0.0 is all that it has of IPv4."""
+    if not address:
+        return None
+    return ipaddress.ip_network(f"{ANY_IPV4}/0" if address == ANY_IPV4 else address)
