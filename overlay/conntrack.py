@@ -1,4 +1,4 @@
-"""The kernel's table of connections: find flows by where they were sent, and end them.
+"""The kernel's table of connections: where flows were sent, and how to end them.
 
 Sync; works in the namespace that its socket was opened in. Only flows whose destination was
 translated are looked at, so connections that we have nothing to do with never are.
@@ -13,7 +13,7 @@ from collections.abc import Callable
 from ipaddress import ip_address
 
 from overlay.retirement import Flow
-from overlay.rtnetlink import Message, NetlinkSocket, attribute, attributes, nested
+from overlay.rtnetlink import Message, NetlinkSocket, attribute, attributes, nested, u8
 
 # linux/netfilter/nfnetlink.h, nfnetlink_conntrack.h, nf_conntrack_common.h
 _CTNETLINK = 1 << 8
@@ -21,7 +21,7 @@ CT_GET, CT_DELETE = _CTNETLINK | 1, _CTNETLINK | 2
 CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_ID, CTA_STATUS_MASK = 1, 2, 3, 12, 26
 CTA_TUPLE_IP, CTA_TUPLE_PROTO = 1, 2
 CTA_IP_V4_SRC, CTA_IP_V4_DST, CTA_IP_V6_SRC, CTA_IP_V6_DST = 1, 2, 3, 4
-CTA_PROTO_NUM = 1
+CTA_PROTO_NUM, CTA_PROTO_SRC_PORT, CTA_PROTO_DST_PORT = 1, 2, 3
 IPS_SEEN_REPLY, IPS_DST_NAT = 1 << 1, 1 << 5
 _NFGENMSG = struct.Struct("=BBH")  # family, version, resource id
 
@@ -58,6 +58,31 @@ def end_flows(
         if error.errno != errno.ENOENT:  # it ended by itself meanwhile
             raise error
     return len(requests) - len(errors)
+
+
+def asked_port(
+    sock: NetlinkSocket, protocol: int, own: tuple[bytes, int], client: tuple[bytes, int]
+) -> int:
+    """Return the port that a *client* of IPv6 has sent to, whose packet was taken to our *own*.
+
+    Both are a packed address and a port.
+
+    Raises:
+        NetlinkError: there is no such flow.
+    """
+    addresses = attribute(CTA_IP_V6_SRC, own[0]), attribute(CTA_IP_V6_DST, client[0])
+    ports = (
+        attribute(CTA_PROTO_SRC_PORT, own[1].to_bytes(2, "big")),
+        attribute(CTA_PROTO_DST_PORT, client[1].to_bytes(2, "big")),
+    )
+    reply = nested(
+        CTA_TUPLE_REPLY,
+        nested(CTA_TUPLE_IP, *addresses),
+        nested(CTA_TUPLE_PROTO, u8(CTA_PROTO_NUM, protocol), *ports),
+    )
+    body = sock.ask(Message(CT_GET, 0, _NFGENMSG.pack(socket.AF_INET6, 0, 0) + reply))
+    asked = attributes(attributes(body[_NFGENMSG.size :])[CTA_TUPLE_ORIG])
+    return int.from_bytes(attributes(asked[CTA_TUPLE_PROTO])[CTA_PROTO_DST_PORT], "big")
 
 
 def _flow(found: dict[int, bytes]) -> Flow | None:

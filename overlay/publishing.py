@@ -203,9 +203,8 @@ def opening_rules(openings: Iterable[Opening], version: int, link: str) -> Itera
             continue
         yield f"{there} {pings} type echo-request accept"
         for protocol in Protocol:
-            numbers = runs(port for kind, port in opening.ports if kind is protocol)
-            if ports := ", ".join(span(*run) for run in numbers):
-                yield f"{there} {protocol.value} dport {{ {ports} }} accept"
+            if ports := [port for kind, port in opening.ports if kind is protocol]:
+                yield f"{there} {protocol.value} dport {_set_of(ports)} accept"
 
 
 def runs(numbers: Iterable[int]) -> Iterator[tuple[int, int]]:
@@ -230,15 +229,24 @@ def redirect_rules(redirects: Sequence[Redirect]) -> tuple[tuple[str, ...], tupl
     for protocol in dict.fromkeys(one.protocol for one in redirects):
         port = f"{protocol.value} dport"
         own = [one for one in redirects if one.protocol is protocol]
-        single = [one for one in own if one.within or len(own) <= REDIRECT_RULES_MAX]
-        for one in single:
-            within = f"ip6 daddr {one.within} " if one.within else ""
-            rules.append(f"{within}{port} {one.port} {local} redirect to :{one.to}")
-        if len(single) < len(own):
-            targets = {one.port: one.to for one in own if not one.within}
+        ports: dict[tuple[IPNetwork | None, int], list[int]] = {}
+        for one in own:
+            ports.setdefault((one.within, one.to), []).append(one.port)
+        alone = {some[0]: to for (at, to), some in ports.items() if not at and len(some) == 1}
+        targets = alone if len(alone) > REDIRECT_RULES_MAX else {}
+        # Those of one address first: the same port may be another's at all others.
+        for (at, to), some in sorted(ports.items(), key=lambda item: item[0][0] is None):
+            if at or some[0] not in targets:
+                within = f"ip6 daddr {at} " if at else ""
+                rules.append(f"{within}{port} {_set_of(some)} {local} redirect to :{to}")
+        if targets:
             pairs = ", ".join(f"{number} : {to}" for number, to in targets.items())
-            match = f"{port} {{ {', '.join(map(str, targets))} }} {local}"
+            match = f"{port} {_set_of(targets)} {local}"
             # A packet that finds the map empty, as a port comes or goes, is sent again.
             rules += [f"{match} redirect to :{port} map {{ {pairs} }}", f"{match} drop"]
-        guards.append(f"{port} {{ {', '.join(str(one.to) for one in own)} }} ct status ! dnat drop")
+        guards.append(f"{port} {_set_of(one.to for one in own)} ct status ! dnat drop")
     return tuple(rules), tuple(guards)
+
+
+def _set_of(ports: Iterable[int]) -> str:
+    return f"{{ {', '.join(span(*run) for run in runs(ports))} }}"

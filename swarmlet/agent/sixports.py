@@ -6,7 +6,8 @@ it does with Docker. Connections by IPv4 go through the kernel (overlay/publishi
 only so; what is here ends with the daemon and comes back with the next one.
 
 The published ports themselves are not listened on, or a program of the host that starts later could
-not have them: the host's rules take their connections to other ports (Topology.redirects).
+not have them: the host's rules take their connections to other ports (Topology.redirects). Where
+many lead to one, the kernel's table of connections says which of them a client has asked.
 """
 
 from __future__ import annotations
@@ -15,17 +16,21 @@ import errno
 import logging
 import os
 import socket
+import struct
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, suppress
 from dataclasses import field
+from functools import cache
 from ipaddress import ip_network
 from operator import itemgetter
-from typing import Any
+from typing import Any, TypeAlias
 
 import trio
 
+from overlay.conntrack import asked_port
 from overlay.publishing import RELAY
+from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.topology import HostPort, Protocol, PublishedPort, Redirect, Topology
 from swarmlet.quickclass import dataclass
 from swarmlet.streams.splicing import splice
@@ -33,11 +38,11 @@ from swarmlet.waiting import Bell
 
 logger = logging.getLogger(__name__)
 
-#: Ports that are answered: each is a socket. Of ten thousand most have clients of IPv4 only.
-PORTS_MAX = 500
+#: Ports that have a socket of their own. All further ones share that of the door SHARED.
+PORTS_MAX, SHARED = 500, 0
 #: So many ports in a row are neighbours.
 CROWD = 100
-#: Connections, and clients of UDP, of one port at a time.
+#: Connections, and clients of UDP, of one socket at a time.
 CLIENTS_MAX = 500
 BACKLOG = 128
 #: Seconds until the next client, where one could not be taken.
@@ -46,6 +51,8 @@ PIECE_BYTES = 1 << 16
 #: Seconds of silence after which a client of UDP is forgotten, as by docker-proxy.
 SILENCE = 90.0
 EVERYWHERE = "::"
+#: struct in6_pktinfo: an address of this host, and an interface.
+_PKTINFO = struct.Struct("=16sI")
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -59,7 +66,11 @@ class Door:
     target_port: int
 
 
-def doors(topology: Topology) -> frozenset[Door]:
+#: Gives the door of a client, by the packed address that its packets came to and by its own.
+_DoorOf: TypeAlias = Callable[[bytes, Any], Door | None]
+
+
+def doors(topology: Topology) -> list[Door]:
     """Return what this host answers by IPv6: all ports that are not of an IPv4 address."""
     places = {s.id: str(topology.outer_address(s)) for s in topology.sandboxes if s.gateway}
     programs = {(one.protocol, one.port) for one in topology.listeners}
@@ -79,10 +90,18 @@ def doors(topology: Topology) -> frozenset[Door]:
         for (protocol, port, address), target in found.items()
         if (protocol, port) not in programs and protocol is not Protocol.SCTP
     ]
-    # Those that stand alone come first, so that one container's range leaves the others theirs.
+    # Those that stand alone come first, so that a range leaves the others their sockets.
     crowds = Counter((door.protocol, door.port // CROWD) for door in all_of_them)
-    all_of_them.sort(key=lambda door: (crowds[door.protocol, door.port // CROWD], door))
-    return frozenset(all_of_them[:PORTS_MAX])
+    return sorted(all_of_them, key=lambda door: (crowds[door.protocol, door.port // CROWD], door))
+
+
+def _by_sockets(ranked: list[Door]) -> dict[Door, dict[int, Door]]:
+    """Return the doors that have a socket, each with those that it answers by their ports."""
+    found: dict[Door, dict[int, Door]] = {}
+    for place, door in enumerate(ranked):
+        own = door if place < PORTS_MAX else Door(SHARED, door.protocol, door.address, "", 0)
+        found.setdefault(own, {})[door.port] = door
+    return found
 
 
 def _addresses(port: HostPort | PublishedPort) -> Iterator[str]:
@@ -97,13 +116,13 @@ class _Open:
     port: int
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     is_served: bool = False
+    doors: Mapping[int, Door] = field(default_factory=dict)
 
 
 class SixPorts:
     """Owned by run(); update() may be called from any task, also while nothing runs."""
 
     def __init__(self) -> None:
-        self._wanted: frozenset[Door] = frozenset()
         self._open: dict[Door, _Open] = {}
         self._bell = Bell()
 
@@ -113,25 +132,28 @@ class SixPorts:
 
     def update(self, topology: Topology | None) -> tuple[Redirect, ...]:
         """Open what the ports of *topology* need, and return where each is answered."""
-        self._wanted = doors(topology) if topology is not None else frozenset()
-        for door in self._open.keys() - self._wanted:
+        wanted = _by_sockets(doors(topology)) if topology is not None else {}
+        for door in self._open.keys() - wanted.keys():
             one = self._open.pop(door)
             one.scope.cancel()
             one.socket.close()
-        self._open_missing()
+        self._open_missing(wanted)
+        for door, one in self._open.items():
+            one.doors = wanted[door]
         self._bell.ring()
         return tuple(
             Redirect(
                 protocol=Protocol(door.protocol),
-                port=door.port,
+                port=port,
                 to=one.port,
                 within=None if door.address == EVERYWHERE else ip_network(door.address),
             )
             for door, one in sorted(self._open.items(), key=itemgetter(0))
+            for port in one.doors
         )
 
-    def _open_missing(self) -> None:
-        for door in sorted(self._wanted - self._open.keys()):
+    def _open_missing(self, wanted: Mapping[Door, object]) -> None:
+        for door in sorted(wanted.keys() - self._open.keys()):
             try:
                 sock = _listen(door)
             except OSError as exc:
@@ -166,6 +188,8 @@ def _listen(door: Door) -> trio.socket.SocketType:
         sock.bind((EVERYWHERE, 0))
         if is_stream:
             sock.listen(BACKLOG)
+        else:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         return trio.socket.from_stdlib_socket(sock)
     except BaseException:
         sock.close()
@@ -173,20 +197,40 @@ def _listen(door: Door) -> trio.socket.SocketType:
 
 
 async def _serve(door: Door, one: _Open) -> None:
-    with one.scope:
-        if door.protocol == Protocol.TCP.value:
-            await _serve_streams(door, one.socket)
-        else:
-            await _serve_datagrams(door, one.socket)
+    is_stream = door.protocol == Protocol.TCP.value
+    serve = _serve_streams if is_stream else _serve_datagrams
+    number = socket.IPPROTO_TCP if is_stream else socket.IPPROTO_UDP
+    with one.scope, ExitStack() as stack:
+        # Opened for the first client: most hosts have none of IPv6.
+        connections = cache(lambda: stack.enter_context(NetlinkSocket(NETFILTER)))
+
+        def door_of(own: bytes, client: Any) -> Door | None:
+            if door.port != SHARED:
+                return door
+            try:
+                asked = asked_port(
+                    connections(), number, (own, one.port), (_packed(client), client[1])
+                )
+            except OSError:
+                return None
+            return one.doors.get(asked)
+
+        await serve(one.socket, door_of)
 
 
-async def _serve_streams(door: Door, listener: trio.socket.SocketType) -> None:
+def _packed(address: Any) -> bytes:
+    return socket.inet_pton(socket.AF_INET6, address[0].partition("%")[0])
+
+
+async def _serve_streams(listener: trio.socket.SocketType, door_of: _DoorOf) -> None:
     free = trio.Semaphore(CLIENTS_MAX)
 
-    async def serve(client: trio.SocketStream) -> None:
+    async def serve(client: trio.SocketStream, address: Any) -> None:
         try:
-            async with client, await trio.open_tcp_stream(door.target, door.target_port) as server:
-                await splice(client, server)
+            async with client:
+                if door := door_of(_packed(client.socket.getsockname()), address):
+                    async with await trio.open_tcp_stream(door.target, door.target_port) as server:
+                        await splice(client, server)
         except* (OSError, trio.BrokenResourceError):
             pass  # one of them went away
         finally:
@@ -196,41 +240,48 @@ async def _serve_streams(door: Door, listener: trio.socket.SocketType) -> None:
         while True:
             await free.acquire()
             try:
-                accepted, _ = await listener.accept()
+                accepted, address = await listener.accept()
             except OSError as exc:  # the client went away, or descriptors are short
                 free.release()
-                logger.debug("client by ipv6 not taken port=%d reason=%s", door.port, exc)
+                logger.debug("client by ipv6 not taken reason=%s", exc)
                 await trio.sleep(PAUSE)
                 continue
-            nursery.start_soon(serve, trio.SocketStream(accepted))
+            nursery.start_soon(serve, trio.SocketStream(accepted), address)
 
 
-async def _serve_datagrams(door: Door, sock: trio.socket.SocketType) -> None:
+async def _serve_datagrams(sock: trio.socket.SocketType, door_of: _DoorOf) -> None:
     """A socket for each client, so that the answers find their way back."""
-    clients: dict[Any, tuple[trio.socket.SocketType, trio.CancelScope]] = {}
+    clients: dict[tuple[Any, bytes, Door], tuple[trio.socket.SocketType, trio.CancelScope]] = {}
 
-    async def answer(client: Any) -> None:
-        ours, silence = clients[client]
+    async def answer(client: Any, own: bytes, door: Door) -> None:
+        ours, silence = clients[client, own, door]
+        # From the address that was asked, of which a host may have several.
+        source = [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, _PKTINFO.pack(own, 0))]
         with ours, silence:
             while True:
                 with suppress(ConnectionRefusedError):
                     data = await ours.recv(PIECE_BYTES)
                     silence.deadline = trio.current_time() + SILENCE
                     with suppress(OSError):
-                        await sock.sendto(data, client)
-        del clients[client]
+                        await sock.sendmsg([data], source, 0, client)
+        del clients[client, own, door]
 
     async with trio.open_nursery() as nursery:
         while True:
-            data, client = await sock.recvfrom(PIECE_BYTES)
-            if client not in clients:
+            data, said, _, client = await sock.recvmsg(
+                PIECE_BYTES, socket.CMSG_SPACE(_PKTINFO.size)
+            )
+            own, _ = _PKTINFO.unpack(said[0][2])
+            if (door := door_of(own, client)) is None:
+                continue
+            if (key := (client, own, door)) not in clients:
                 if len(clients) >= CLIENTS_MAX:
                     continue
                 ours = trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
                 await ours.connect((door.target, door.target_port))
-                clients[client] = ours, trio.CancelScope()
-                nursery.start_soon(answer, client)
-            ours, silence = clients[client]
+                clients[key] = ours, trio.CancelScope()
+                nursery.start_soon(answer, *key)
+            ours, silence = clients[key]
             silence.deadline = trio.current_time() + SILENCE
             with suppress(OSError):
                 await ours.send(data)

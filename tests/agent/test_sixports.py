@@ -21,7 +21,7 @@ from overlay.topology import (
     Topology,
     Underlay,
 )
-from swarmlet.agent.sixports import Door, SixPorts, doors
+from swarmlet.agent.sixports import PORTS_MAX, SixPorts, doors
 
 GATEWAY = GatewayPort(address=ip_address("127.0.0.1"), mac="02:00:00:00:00:01")
 PORT = HostPort(protocol=Protocol.TCP, port=80, sandbox=SandboxId("web"), target_port=8080)
@@ -55,7 +55,7 @@ def test_a_port_is_open_where_it_was_published(within: str | None, opened: list[
 
 def test_a_port_that_a_program_has_stays_its_own() -> None:
     program = frozenset({Listener(protocol=Protocol.TCP, port=80)})
-    assert doors(topology(PORT, listeners=program)) == frozenset()
+    assert doors(topology(PORT, listeners=program)) == []
 
 
 async def test_clients_reach_a_server_that_knows_only_ipv4() -> None:
@@ -110,7 +110,12 @@ async def test_clients_reach_a_server_that_knows_only_ipv4() -> None:
             nursery.cancel_scope.cancel()
 
 
-def test_doors_are_bounded() -> None:
+async def test_sockets_are_bounded_and_a_single_port_has_its_own() -> None:
     many = [replace(PORT, port=port, target_port=port) for port in range(10_000, 11_000)]
-    found = sorted(doors(topology(*many)))
-    assert (len(found), found[0]) == (500, Door(10_000, "tcp", "::", "127.0.0.1", 10_000))
+    ports = SixPorts()
+    to = {one.port: one.to for one in ports.update(topology(*many, replace(PORT, port=30_000)))}
+    try:
+        assert (len(to), len(ports.inodes())) == (1001, PORTS_MAX + 1)
+        assert list(to.values()).count(to[30_000]) == 1
+    finally:
+        ports.update(None)

@@ -26,7 +26,8 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.model.attachments import NAME_OPTION
 from tests.lab import eventually
-from tests.overlay.lab import socket_in
+from tests.overlay.lab import PATIENCE, answering, socket_in
+from tests.overlay.test_dual_stack import socket_in as six_socket_in
 from tests.standalone.box import Box, box
 
 YARD = LocalNetwork(
@@ -392,12 +393,12 @@ async def test_a_container_without_a_network_gets_one_later() -> None:
         await meet()
 
 
-async def test_a_range_of_ports_costs_few_rules_and_leaves_ipv6_to_others() -> None:
+async def test_a_range_of_ports_costs_few_rules_and_all_answer_by_ipv6() -> None:
     async with box() as b:
-        for ports, port in (("10000-19999:10000-19999", 10001), ("30080:80", 80)):
+        for ports, port in (("10000-19999:20000-29999", 29876), ("30080:80", 80)):
             command = f"echo hello > /tmp/index.html; exec httpd -f -h /tmp -p {port}"
             await b.docker("run", "-d", "-p", ports, "busybox", "sh", "-c", command)
-        for port in (10001, 30080):
+        for port in (19876, 30080):
             fetch = ("curl", "-sS", "--retry", "20", "--retry-all-errors", f"http://[::1]:{port}")
             assert (await b.host.run(*fetch)).stdout == "hello\n"
         rules = (await b.host.run("nft", "list", "ruleset")).stdout
@@ -405,3 +406,18 @@ async def test_a_range_of_ports_costs_few_rules_and_leaves_ipv6_to_others() -> N
         exposed = (await b.swarmlet("net", "exposed")).stdout
         assert "10000-19999/tcp" in exposed
         assert len(exposed.splitlines()) < 10
+        # One client with one port of its own asks two.
+        await b.docker(
+            "run", "-d", "--name", "phone", "-p", "40000-40999:40000-40999/udp", "busybox", *SERVE
+        )
+        network = Path((await b.inspect("phone"))["NetworkSettings"]["SandboxKey"])
+        inside = Path(f"/proc/{b.host.pid}/root{network}")
+        outside = Path(f"/proc/{b.host.pid}/ns/net")
+        await b.host.run("ip", "address", "add", "fd00:77::1/128", "dev", "lo", "nodad")
+        async with answering(inside, "a", 40998), answering(inside, "b", 40999):
+            with trio.fail_after(PATIENCE), six_socket_in(outside) as client:
+                await client.bind(("::1", 0))
+                for name, port in (("a", 40998), ("b", 40999)) * 2:
+                    await client.sendto(b"?", ("fd00:77::1", port))
+                    said, sender = await client.recvfrom(100)
+                    assert (said[:1].decode(), sender[:2]) == (name, ("fd00:77::1", port))
