@@ -79,6 +79,7 @@ def main() -> int:
     if peer in sides and shutil.which(program) is None:
         report.remark(f"no {program} on this machine: the peer is not measured")
         sides.remove(peer)
+    report.sides = sides
     measure = module_of(options.name).measure
     if options.long:
         measure = partial(measure, long=True)

@@ -51,6 +51,7 @@ class Report:
     peer_name: str
     rows: dict[str, Row] = field(default_factory=dict)
     remarks: list[str] = field(default_factory=list)
+    sides: list[str] = field(default_factory=list)  # that are measured
 
     def add(self, side: str, name: str, unit: str, value: float, *, better: str = "less") -> None:
         assert better in ("less", "more"), better

@@ -3,7 +3,7 @@
     python -m scripts.benchmarks.talk serve PORT             answers at PORT, takes in at PORT + 1
     python -m scripts.benchmarks.talk send SECONDS TARGET…
     python -m scripts.benchmarks.talk ask SECONDS CLIENTS kept|new TARGET…
-    python -m scripts.benchmarks.talk look-up NAME SECONDS   asks a container's resolver
+    python -m scripts.benchmarks.talk look-up NAME SECONDS TARGET…   asks their resolvers
     python -m scripts.benchmarks.talk await NAME PORT        until the name leads to a server
 
 A target is NAMESPACE=ADDRESS[,ADDRESS…]=PORT: the client's network, and where it connects to, to
@@ -132,9 +132,12 @@ def _send_a_turn(target: Target) -> float:
 def ask(targets: list[Target], seconds: float, clients: int, kept: bool) -> list[dict[str, float]]:
     """Have *clients* ask in a closed loop, each by one connection or by a new one each time."""
     turn = partial(_ask_a_turn, clients=clients, kept=kept)
+    return _medians(in_turns(targets, round(seconds / ASKING_TURN), turn))
+
+
+def _medians(found: list[list[dict[str, float]]]) -> list[dict[str, float]]:
     return [
-        {figure: median(one[figure] for one in turns) for figure in turns[0]}
-        for turns in in_turns(targets, round(seconds / ASKING_TURN), turn)
+        {figure: median(one[figure] for one in turns) for figure in turns[0]} for turns in found
     ]
 
 
@@ -184,20 +187,26 @@ def _summary(waits: list[float], seconds: float) -> dict[str, float]:
     return {"requests": len(waits) / seconds, "p99": sorted(waits)[len(waits) * 99 // 100]}
 
 
-def look_up(name: str, seconds: float) -> dict[str, float]:
+def look_up(name: str, targets: list[Target], seconds: float) -> list[dict[str, float]]:
     """Ask for *name*, one question after the other."""
+    return _medians(
+        in_turns(targets, round(seconds / ASKING_TURN), lambda _: _look_up_a_turn(name))
+    )
+
+
+def _look_up_a_turn(name: str) -> dict[str, float]:
     waits: list[float] = []
     question = DNSRecord.question(name).pack()
     with socket.socket(type=socket.SOCK_DGRAM) as sock:
         sock.settimeout(PATIENCE)
-        ends = time.monotonic() + seconds
+        ends = time.monotonic() + ASKING_TURN
         while (began := time.monotonic()) < ends:
             sock.sendto(question, RESOLVER)
             answer = sock.recv(512)
             waits.append(time.monotonic() - began)
     if not DNSRecord.parse(answer).rr:
         raise LookupError(f"{name} is not known")
-    return _summary(waits, seconds)
+    return _summary(waits, ASKING_TURN)
 
 
 def await_name(name: str, port: int) -> dict[str, float]:
@@ -230,8 +239,8 @@ def main() -> None:
             os.sched_setaffinity(0, {min(processors)})
             found = ask(list(map(_target, targets)), float(seconds), int(clients), kept == "kept")
             print(json.dumps(found))
-        case ["look-up", name, seconds]:
-            print(json.dumps(look_up(name, float(seconds))))
+        case ["look-up", name, seconds, *targets]:
+            print(json.dumps(look_up(name, list(map(_target, targets)), float(seconds))))
         case ["await", name, port]:
             print(json.dumps(await_name(name, int(port))))
         case _:

@@ -3,7 +3,8 @@
 Both sides carry the same programs (talk.py), in the networks of real tasks. Hosts are namespaces of
 one machine, so its processors do all the work: what is compared is the work, and not a wire. Rows
 with a peer of their own show what ours costs beside no overlay at all and beside one made by hand,
-and what a virtual IP and encryption cost; both sides of those are measured in short turns.
+and what a virtual IP and encryption cost. Both sides of a row run at once, and are measured in
+short turns: a machine that others use as well is faster in one minute than in the next.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Iterable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,7 @@ PORT, PUBLISHED, HOST_MODE = 5201, 8080, 8081
 OWN_NETWORK = Path("/proc/self/ns/net")
 SECONDS = 2.0
 CLIENTS = "16"
+TO_A_TASK = "to a task on another host"
 DIRECT, ALONE = "the task itself", "WireGuard alone"
 SHOP: dict[str, object] = {"Name": "shop", "Driver": "overlay"}
 VAULT = SHOP | {"Name": "vault", "Options": {"encrypted": ""}}
@@ -51,12 +53,25 @@ Others = Mapping[str, Target]
 
 
 async def measure(report: Report, side: str, *, quick: bool) -> None:
-    await _between_two(report, side, 1 if quick else 5)
+    if side == report.sides[0]:
+        await _between_two(report, 1 if quick else 5)
     await _until_reachable(report, side, 3 if quick else 10)
 
 
-async def _between_two(report: Report, side: str, rounds: int) -> None:
-    async with Lab(2) as lab, _other_networks() as others:
+async def _between_two(report: Report, rounds: int) -> None:
+    async with AsyncExitStack() as stack:
+        clusters = [await stack.enter_async_context(_pair(side)) for side in report.sides]
+        others = await stack.enter_async_context(_other_networks())
+        for _ in range(rounds):
+            await _beside_docker(report, clusters)
+            for cluster in (cluster for cluster in clusters if cluster.side == OURS):
+                await _beside_others(report, cluster, _network_of(cluster.first), others)
+
+
+@asynccontextmanager
+async def _pair(side: str) -> AsyncIterator[Side]:
+    """Two hosts with a task on each, of which the second has a server."""
+    async with Lab(2) as lab:
         cluster = Side(lab, side)
         await cluster.form()
         here, there = lab.hosts
@@ -65,12 +80,8 @@ async def _between_two(report: Report, side: str, rounds: int) -> None:
             await cluster.call(here, "POST", "/networks/create", request)
         await _create(cluster, "desk", here, networks)
         await _create(cluster, "web", there, networks, published=True)
-        own, other = _network_of(here), _network_of(there)
-        async with _serving(other):
-            for _ in range(rounds):
-                await _beside_docker(report, cluster, own)
-                if side == OURS:
-                    await _beside_others(report, cluster, own, others)
+        async with _serving(_network_of(there)):
+            yield cluster
 
 
 @asynccontextmanager
@@ -130,30 +141,43 @@ async def _await_name(
     times.append(json.loads(said)["at"])
 
 
-async def _beside_docker(report: Report, cluster: Side, own: Path) -> None:
-    side, (here, there) = cluster.side, cluster.lab.hosts
-    outside = Path(f"/proc/{cluster.lab.network.pid}/ns/net")
+async def _beside_docker(report: Report, clusters: Iterable[Side]) -> None:
+    rows: dict[str, dict[str, Target]] = {}
+    for cluster in clusters:
+        for what, target in (await _targets_of(report, cluster)).items():
+            rows.setdefault(what, {})[cluster.side] = target
+    direct = rows[TO_A_TASK]
+    await _send(report, "TCP between two hosts", direct)
+    for what, targets in rows.items():
+        await _ask(report, what, targets)
+    results = await _run("look-up", "web", str(SECONDS), *map(str, direct.values()))
+    for side, found in zip(direct, results, strict=True):
+        report.add(side, "look-ups of a name", "1/s", found["requests"], better="more")
+        report.add(side, "99 of 100 look-ups answered", "ms", found["p99"] * 1000)
+
+
+async def _targets_of(report: Report, cluster: Side) -> dict[str, Target]:
+    here, there = cluster.lab.hosts
+    own, outside = _network_of(here), Path(f"/proc/{cluster.lab.network.pid}/ns/net")
     virtual, direct = await _addresses(cluster, "shop")
-    await _send(report, "TCP between two hosts", {side: _target(own, direct)})
-    await _ask(report, "to a task on another host", {side: _target(own, direct)})
-    found = await _run("look-up", "web", str(SECONDS), network=own)
-    report.add(side, "look-ups of a name", "1/s", found["requests"], better="more")
-    report.add(side, "99 of 100 look-ups answered", "ms", found["p99"] * 1000)
-    of_host = Target(outside, (there.address,), HOST_MODE)
-    await _ask(report, "to a port in host mode", {side: of_host})
-    if side != OURS and (missing := _missed_by_docker()):
+    targets = {
+        TO_A_TASK: _target(own, direct),
+        "to a port in host mode": Target(outside, (there.address,), HOST_MODE),
+    }
+    if cluster.side != OURS and (missing := _missed_by_docker()):
         text = f"{missing}: Docker's virtual IPs and published ports do not work"
         if text not in report.remarks:
             report.remark(text)
-        return
-    await _ask(report, "to a virtual IP", {side: _target(own, virtual)})
+        return targets
+    targets["to a virtual IP"] = _target(own, virtual)
     for where, hosts in (
         ("on a host without its task", [here]),
         ("on a host with its task", [there]),
         ("through all hosts in turn", cluster.lab.hosts),
     ):
-        target = Target(outside, tuple(host.address for host in hosts), PUBLISHED)
-        await _ask(report, f"to a published port, {where}", {side: target})
+        addresses = tuple(host.address for host in hosts)
+        targets[f"to a published port, {where}"] = Target(outside, addresses, PUBLISHED)
+    return targets
 
 
 def _missed_by_docker() -> str:
@@ -256,8 +280,8 @@ def _target(network: Path, address: str) -> Target:
     return Target(network, (address,), PORT)
 
 
-async def _run(*words: str, network: Path = OWN_NETWORK) -> Any:
-    done = await trio.run_process(_talk(network, *words), capture_stdout=True, cwd=ROOT)
+async def _run(*words: str) -> Any:
+    done = await trio.run_process(_talk(OWN_NETWORK, *words), capture_stdout=True, cwd=ROOT)
     return json.loads(done.stdout)
 
 
