@@ -5,8 +5,8 @@ waits on inotify for the container's state folder and finds its place again afte
 inode of the file that it holds open, which also stands in what was compressed from it.
 
 What a reader costs goes by what it asked for. The last lines are counted from the end of the file,
-a time is searched by halves, and only then is read: one piece at a time, in a worker thread. Only
-compressed files must be read from their start.
+a time is searched by halves, and only then is read: one piece at a time, in a worker thread unless
+the kernel has it in memory. Only compressed files must be read from their start.
 """
 
 from __future__ import annotations
@@ -95,7 +95,11 @@ async def read_logs(
         while True:
             # The order matters: what is written before the end is read after it was seen.
             over = not follow or ended() or _has_exited(path)
-            texts = await trio.to_thread.run_sync(reader.read_some)
+            if cached := reader.read_cached():
+                texts = [cached]
+                await trio.lowlevel.checkpoint()
+            else:
+                texts = await trio.to_thread.run_sync(reader.read_some)
             for text in texts:
                 # Here, not in the thread: that would hold Python's lock each time others need it.
                 piece = parse_entries(text, timed=timed)
@@ -303,6 +307,15 @@ class _File:
     def size(self) -> int:
         return os.fstat(self.stream.fileno()).st_size
 
+    def read_cached(self, size: int) -> bytes:
+        """Read what needs no disk; nothing on a file system that cannot tell."""
+        buffer, offset, count = bytearray(size), self.stream.tell(), 0
+        if not self._compressed:
+            with contextlib.suppress(OSError):
+                count = os.preadv(self.stream.fileno(), [buffer], offset, os.RWF_NOWAIT)
+                self.stream.seek(offset + count)
+        return bytes(memoryview(buffer)[:count])
+
     def seek_last(self, count: int, end: int, go_on: Callable[[], None]) -> int:
         """Stand before the last *count* lines of those up to *end*.
 
@@ -472,15 +485,22 @@ class _Reader:
                     return b""
             chunk = self._file.stream.read(self._readable())
             if chunk:
-                text = self._rest + chunk
-                end = text.rfind(b"\n") + 1
-                self._rest = text[end:]
-                if len(self._rest) > ENTRY_BYTES_MAX:
-                    self._rest = b""  # no entry of ours
-                if end:
-                    return text[:end]
+                if text := self._whole_lines(chunk):
+                    return text
             elif self._is_at_end() or not self._next_file():
                 return b""
+
+    def read_cached(self) -> bytes:
+        """As read(), but it never waits for a disk, and so needs no thread; it may find none."""
+        return self._whole_lines(self._file.read_cached(self._readable())) if self._file else b""
+
+    def _whole_lines(self, chunk: bytes) -> bytes:
+        text = self._rest + chunk
+        end = text.rfind(b"\n") + 1
+        self._rest = text[end:]
+        if len(self._rest) > ENTRY_BYTES_MAX:
+            self._rest = b""  # no entry of ours
+        return text[:end]
 
     def _take(self, file: _File) -> None:
         """Go on with *file* in place of the file at hand."""

@@ -126,19 +126,22 @@ class Merge:
 
     def __init__(self, *, patience: float) -> None:
         self._patience = patience
-        self._sources: list[Source] = []
-        #: A heap of the sources by their heads' times, until one of them has used up its piece.
+        #: A heap of the sources that have lines, by the time of those and the order of add().
         self._heads: list[tuple[str, int, Source]] = []
+        #: The others that are not over, with that order.
+        self._empty: dict[Source, int] = {}
+        self._added = 0
+        self._is_certain = False  # that none of those has an older line, until one more is empty
         self._more = trio.Event()
         self._closed = False
 
     def __len__(self) -> int:
         """How many sources are not over, as far as take() saw."""
-        return len(self._sources)
+        return len(self._heads) + len(self._empty)
 
     def add(self, source: Source) -> None:
-        self._sources.append(source)
-        self._heads = []
+        self._empty[source], self._is_certain = self._added, False
+        self._added += 1
         self._more.set()
 
     def close(self) -> None:
@@ -148,49 +151,46 @@ class Merge:
 
     def take(self) -> tuple[Source, Entries] | None:
         """Return the oldest lines if it is certain that they are."""
-        if not self._heads:
+        if not self._is_certain:
             self._look()
-        if not self._heads:
+        if not self._is_certain:
             return None
         _, place, source = self._heads[0]
         entries = source.take()
         if source.head is None:
-            self._heads = []
+            heapq.heappop(self._heads)
+            self._empty[source], self._is_certain = place, False
         else:
             heapq.heapreplace(self._heads, (source.head[1], place, source))
         return source, entries
 
     def _look(self) -> None:
-        for source in self._sources:
+        for source in list(self._empty):
             if source.head is None and not source.is_over:
                 source.take_ready()
-        self._sources = [s for s in self._sources if s.head is not None or not s.is_over]
-        if not self._undecided():
-            self._heads = [(s.head[1], n, s) for n, s in enumerate(self._sources) if s.head]
-            heapq.heapify(self._heads)
+            if source.head is not None:
+                heapq.heappush(self._heads, (source.head[1], self._empty.pop(source), source))
+            elif source.is_over:
+                del self._empty[source]
+        self._is_certain = bool(self._heads) and not self._undecided()
 
     async def wait(self) -> bool:
         """Wait until take() may have more; False when all sources are over and none can come."""
-        empty = [source for source in self._sources if source.head is None]
-        if not self._sources and self._closed:
+        if not self and self._closed:
             return False
-        if len(empty) == len(self._sources):
-            await self._wait_any(empty)
+        if not self._heads:
+            await self._wait_any(list(self._empty))
         elif undecided := self._undecided():
-            await self._wait_all(undecided)
+            # One after the other: each has its own task, which reads meanwhile.
+            with trio.move_on_at(max(source.empty_since for source in undecided) + self._patience):
+                for source in undecided:
+                    await source.wait_head()
         return True
 
     def _undecided(self) -> list[Source]:
         """The sources without a line that may still have the oldest."""
         now = trio.current_time()
-        return [s for s in self._sources if s.head is None and now < s.empty_since + self._patience]
-
-    async def _wait_all(self, sources: list[Source]) -> None:
-        deadline = max(source.empty_since for source in sources) + self._patience
-        with trio.move_on_at(deadline):
-            async with trio.open_nursery() as nursery:
-                for source in sources:
-                    nursery.start_soon(source.wait_head)
+        return [source for source in self._empty if now < source.empty_since + self._patience]
 
     async def _wait_any(self, sources: list[Source]) -> None:
         """Until one of *sources* has a line or is over, or a source is added."""
