@@ -78,6 +78,23 @@ async def test_each_kill_for_memory_is_an_event_also_if_the_container_runs_on() 
         assert said.split() == ["oom", "oom", "die"]
 
 
+async def test_the_kill_at_the_end_of_a_grace_is_an_event() -> None:
+    async with box("docker") as b:
+        for name, script in (("deaf", ""), ("polite", "trap exit TERM; ")):
+            loop = f"{script}touch /up; while :; do sleep 0.1; done"
+            await b.docker("run", "-d", "--name", name, "busybox", "sh", "-c", loop)
+            await eventually(partial(b.docker, "exec", name, "ls", "/up"))
+        await b.docker("stop", "-t", "0", "deaf")
+        await b.docker("stop", "-t", "60", "polite")
+        form = "{{.Action}} {{.Actor.Attributes.signal}}"
+        past = ("events", "--since", "1h", "--until", "0s", "--format", form, "-f", "event=kill")
+        polite = partial(b.out, *past, "-f", "event=die", "-f", "container=polite")
+        said = await eventually(polite, until=lambda said: "die" in said)
+        assert said.count("kill") == 1
+        assert (await b.out(*past, "-f", "container=deaf")).splitlines() == ["kill 15", "kill 9"]
+        assert "predefined" in await b.refused("network", "create", "default")
+
+
 @both_clients
 async def test_exit_codes_say_why_a_command_did_not_run(client: str) -> None:
     async with box(client) as b:

@@ -61,6 +61,7 @@ class Container:
     lock: trio.Lock = field(default_factory=trio.Lock)
     bell: Bell = field(default_factory=Bell)  # rung at each change
     streak: Streak = field(default_factory=Streak)
+    kill_at: float = float("inf")  # when the grace of a stop runs out
     restart_at: float = 0.0  # while it waits; by Trio's clock, which is never set
     returns: bool = False  # it is ended only to be started again
     is_up: bool = False  # its network is made: for itself, or for another one that shares it

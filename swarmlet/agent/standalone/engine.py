@@ -222,8 +222,10 @@ class Engine(Holdings):
         if container.runs and state is not None:
             by = signal_number(signal or state.spec.stop_signal)
             self.tell(container, "kill", signal=str(by))
+            grace = state.spec.stop_grace if grace is None else _endless(grace)
+            container.kill_at = min(container.kill_at, trio.current_time() + grace)
             with suppress(NoSuchContainer):
-                await self.supervisor.stop(container.id, signal or None, _endless(grace))
+                await self.supervisor.stop(container.id, signal or None, grace)
         await container.wait_until(lambda: container.rests or container.exits > exits)
         self.tell(container, "stop")
         return True
@@ -578,9 +580,9 @@ class Engine(Holdings):
                     await self.starter.follow_networks(container, before)
 
 
-def _endless(grace: float | None) -> float | None:
+def _endless(grace: float) -> float:
     """Docker's -1: as long as it takes."""
-    return float("inf") if grace is not None and grace < 0 else grace
+    return float("inf") if grace < 0 else grace
 
 
 def _signal_name(text: str) -> str:

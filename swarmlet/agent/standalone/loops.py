@@ -11,6 +11,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from signal import SIGKILL
 
 import trio
 
@@ -352,6 +353,9 @@ class Loops:
             started_at=started_at, ended=Ended(code=code, at=at, oom_killed=oom)
         )
         self._tell_oom_kills(container)
+        if code == 128 + SIGKILL and trio.current_time() >= container.kill_at:
+            self._own.tell(container, "kill", signal=str(SIGKILL.value))
+        container.kill_at = float("inf")
         self._own.tell_around(container, began=False)
         ran = str(max(int(at - started_at), 0)) if started_at else "0"
         follows = after_exit(

@@ -139,7 +139,7 @@ class NetworkTable:
 
     def _check_name(self, name: str) -> None:
         """Raises Conflict, Forbidden."""
-        if name in BUILT_IN:
+        if name in (*BUILT_IN, "default"):  # `--network default` means the bridge
             raise Forbidden(f"operation is not permitted on predefined {name} network")
         if name in self.configs or any(network.name == name for network in self.table.values()):
             raise Conflict(f"network with name {name} already exists")
