@@ -41,6 +41,13 @@ import socket, time
 server = socket.create_server(("127.0.0.9", 2049))
 time.sleep(1e6)' > /dev/null 2>&1 &
 """
+MOUNT_BOTH = r"""
+useradd host
+printf 'plain\nplain\n' | smbpasswd -s -a host
+mkdir /mnt/nfs /mnt/cifs
+mount -t nfs -o vers=4 nas.lan:/ /mnt/nfs
+mount -t cifs -o username=host,password=plain //127.0.0.1/data /mnt/cifs
+"""
 CREATE = ("volume", "create", "--driver", "local")
 NFS = ("--opt", "type=nfs", "--opt", "device=:/", "--opt")
 CIFS = ("--opt", "type=cifs", "--opt", "device=//nas.lan/data", "--opt")
@@ -77,6 +84,16 @@ async def test_a_volume_is_a_folder_of_a_server() -> None:
         await run("docker", *web, "--mount", MOUNT, "busybox", "sh", "-c", script)
         logs = ("docker", "service", "logs", "--raw", "web")
         await eventually(lambda: run(*logs), until=lambda said: "kept" in said, within=PATIENCE)
+
+        # Folders and files of what the host itself has mounted can be bound, also read-only.
+        await run("sh", "-ec", MOUNT_BOTH)
+        for kind in ("nfs", "cifs"):
+            folder = f"/mnt/{kind}"
+            binds = ("-v", f"{folder}:/rw", "-v", f"{folder}:/ro:ro", "-v", f"{folder}/old:/file")
+            script = f"cat /file; echo bound > /rw/{kind}; cat /ro/{kind}; ! touch /ro/no"
+            said = await run("docker", "run", "--rm", *binds, "busybox", "sh", "-ec", script)
+            assert said.splitlines() == ["kept", "bound", "touch: /ro/no: Read-only file system"]
+            await run("umount", folder)
 
         # A server that says nothing holds up who needs it, and nobody else.
         await run("docker", *CREATE, *NFS, "o=addr=127.0.0.9,nfsvers=4", "silent")
