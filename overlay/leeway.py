@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 
@@ -28,6 +29,7 @@ from overlay.resources import (
     Sysctl,
     Veth,
 )
+from overlay.topology import Topology
 
 logger = logging.getLogger(__name__)
 
@@ -47,6 +49,16 @@ class Leeway:
             with suppress(OSError):
                 found[path.name] = frozenset(path.read_text(errors="replace").splitlines())
         return found
+
+    def as_ever(self, topology: Topology) -> Topology:
+        """Return *topology* in which a sandbox manages itself if it ever has: its routes stay."""
+        once = {s.id for s in topology.sandboxes if s.id in self.notes and not s.manages_itself}
+        if not once:
+            return topology
+        marked = (
+            replace(s, manages_itself=True) if s.id in once else s for s in topology.sandboxes
+        )
+        return replace(topology, sandboxes=tuple(marked))
 
     def note(self, done: Mapping[str, frozenset[Resource]], *, there: Collection[str]) -> None:
         """The sandboxes of *done* have got those resources; those that are not *there* are gone."""

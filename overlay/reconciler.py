@@ -381,8 +381,7 @@ class Reconciler:
         known, unsure = self._desired, self._unsure
         # Runs in a worker thread while the loop waits for it: with many tasks it takes a while, in
         # which the daemon must not miss its heartbeats.
-        design = partial(self._designer.design, topology, self._underlay_mtu_bytes)
-        wanted = self._desired = await self._in_thread(design)
+        wanted = self._desired = await self._in_thread(partial(self._design, topology))
         done: list[Operation] = []
         if known is None or unsure is None:
             self._unsure = None  # until it is known better
@@ -395,6 +394,9 @@ class Reconciler:
             done += await self._reach(within(wanted, unsure), unsure)
         self._unsure = frozenset()
         return done
+
+    def _design(self, topology: Topology) -> Parts:
+        return self._designer.design(self._leeway.as_ever(topology), self._underlay_mtu_bytes)
 
     def _has_firewall(self) -> bool:
         try:
