@@ -169,11 +169,18 @@ def test_every_operation_is_tried() -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 async def test_whatever_meets_the_end_of_a_container_it_can_be_removed(
-    engine: Engine, tmp_path: Path, kind: str
+    engine: Engine, tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    async def attached(_: str) -> None:
+        """Taken off `none`, it can be connected; but this engine makes no networks."""
+        await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr(engine.network, "wait_attached", attached)
     pairs = list(combinations_with_replacement(ACTS, 2))
     rng = random.Random(fresh(f"meetings {kind}")[0])
-    for pair in pairs if MOMENTS > 1 else rng.sample(pairs, len(pairs) // len(KINDS)):
+    chosen = pairs if MOMENTS > 1 else rng.sample(pairs, len(pairs) // len(KINDS))
+    # Only in this order do both succeed, and the container's namespace is taken over.
+    for pair in chosen + [("disconnect", "connect")] * 10:
         for _ in range(MOMENTS):
             moment = rng.randrange(2 ** rng.randrange(3, 8))  # as often early as late
             print(f"{' and '.join(pair)}, ended at step {moment}", flush=True)

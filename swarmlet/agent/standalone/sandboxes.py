@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 
 from overlay.drafts import Drafts
 from swarmlet.agent.errors import UnusableTemplate
@@ -88,9 +88,11 @@ class Sandboxes:
         with ExitStack() as stack:
             state = container.state if container.runs else None
             if state and nets.has_sandbox(record) and not nets.has_sandbox(container.record):
-                namespace = os.open(f"/proc/{state.pid}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-                stack.callback(os.close, namespace)
-                stack.enter_context(self._host.given(record.id, namespace))
+                # It may have ended a moment ago: then there is nothing to keep.
+                with suppress(FileNotFoundError, ProcessLookupError):
+                    namespace = os.open(f"/proc/{state.pid}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+                    stack.callback(os.close, namespace)
+                    stack.enter_context(self._host.given(record.id, namespace))
             yield
 
     def _give_place(self, container: Container) -> None:
