@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
+import subprocess
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from functools import partial
@@ -14,9 +16,10 @@ import pytest
 
 from overlay import shortcuts
 from overlay.desired import Designer, together
+from overlay.modules import COUNTS_SHORTCUTS, is_since
 from overlay.naming import Naming, overlay_namespace, sandbox_port
 from overlay.resources import Shortcut
-from overlay.shortcuts import REMOTE_MAX, Shortcuts, can_cut_short
+from overlay.shortcuts import REMOTE_MAX, Shortcuts
 from overlay.topology import Endpoint, SandboxId
 from tests.overlay.lab import (
     UNDERLAY,
@@ -40,8 +43,13 @@ ASKED = 20
 
 @pytest.fixture(autouse=True)
 def _needs_the_kernel(request: pytest.FixtureRequest) -> None:
-    if request.node.get_closest_marker("level4") and not can_cut_short():
-        pytest.skip("this kernel has no shortcuts")
+    """By what tc finds, and not by our own probe: a program that does not load must fail here."""
+    if not request.node.get_closest_marker("level4"):
+        return
+    script = "tc qdisc add dev lo ingress && tc filter add dev lo ingress bpf bytecode '1,6 0 0 0'"
+    tried = subprocess.run(["unshare", "--net", "sh", "-c", script], capture_output=True)
+    if tried.returncode or not is_since(COUNTS_SHORTCUTS, os.uname().release):
+        pytest.skip("this kernel is older than 6.7, or lacks sch_ingress or cls_bpf")
 
 
 @pytest.fixture
