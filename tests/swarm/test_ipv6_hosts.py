@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import json
+import struct
+import sys
 from functools import partial
+from ipaddress import IPv4Address
+from typing import Any
 
 import pytest
+import trio
 
-from tests.lab import Lab, eventually
+from tests.lab import Host, Lab, eventually
+from tests.overlay.test_isolation import frame_of
 from tests.swarm.cluster import SERVE_NAME, Swarm
 
 pytestmark = pytest.mark.level5
@@ -18,6 +25,15 @@ ONLY_IPV6 = """
 for each in all eth0; do echo 0 > /proc/sys/net/ipv6/conf/$each/disable_ipv6; done
 ip -4 address flush dev eth0
 ip -6 address add {address}/64 dev eth0 nodad
+"""
+MAC = "02:00:00:00:00:77"
+LISTEN = """
+from socket import *
+s = socket(AF_INET, SOCK_DGRAM); s.bind(("", 7)); print(s.recv(99).decode())
+"""
+SEND = """
+import sys; from socket import *
+socket(AF_INET6, SOCK_DGRAM).sendto(bytes.fromhex(sys.argv[1]), ("fd77::2", 4789))
 """
 
 
@@ -56,3 +72,36 @@ async def test_hosts_with_ipv6_alone_are_a_swarm() -> None:
         await story.wait_mtu("web", 1400 - 70)  # less VXLAN and the headers of IPv6
         checked = await h1.run("swarmlet", "net", "check")
         assert checked.stderr.count("all work") == 2, checked
+        await no_container_sends_vxlan(h1, h2)
+
+
+async def no_container_sends_vxlan(h1: Host, h2: Host) -> None:
+    """What a container sends out has its host's address, which the other host trusts."""
+    await h1.run("swarmlet", "network", "create", "--driver", "bridge", "--ipv6", "other")
+    await h1.run(
+        "swarmlet", "run", "-d", "--name", "out", "--network", "other", "busybox", *SERVE_NAME
+    )
+    (shop,) = json.loads((await h1.run("swarmlet", "network", "inspect", "shop")).stdout)
+    vni = int(shop["Options"]["com.docker.network.driver.overlay.vxlanid_list"])
+
+    async def inside(host: Host, name: str) -> tuple[tuple[str, str], dict[str, Any]]:
+        (shown,) = json.loads((await host.run("swarmlet", "inspect", name)).stdout)
+        return ("nsenter", f"--net=/proc/{shown['State']['Pid']}/ns/net"), shown["NetworkSettings"]
+
+    (outsider, _), (victim, settings) = await inside(h1, "out"), await inside(h2, "web.h2")
+    mac, address = (settings["Networks"]["shop"][key] for key in ("MacAddress", "IPAddress"))
+    source = str(IPv4Address(address) + 50)
+    packets = [
+        (struct.pack("!II", 1 << 27, vni << 8) + frame_of(mac, MAC, source, address, text, 7)).hex()
+        for text in (b"by the container", b"by the host")
+    ]
+
+    async def send() -> None:
+        listening = partial(h2.run, *victim, "ss", "-Hlun", "sport = 7")
+        await eventually(listening, until=lambda done: bool(done.stdout))
+        await h1.run(*outsider, sys.executable, "-c", SEND, packets[0])
+        await h1.run(sys.executable, "-c", SEND, packets[1])
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(send)
+        assert (await h2.run(*victim, sys.executable, "-c", LISTEN)).stdout == "by the host\n"
