@@ -277,6 +277,8 @@ def save_archive(images: Sequence[Saved], blobs: Blobs) -> Iterator[bytes]:
     The same images give the same bytes. Raises BlobNotFound when a blob went away meanwhile.
     """
     yield from _member("oci-layout", [LAYOUT], len(LAYOUT))
+    for folder in ("blobs/", BLOBS_FOLDER):  # not every reader makes the folders of a file
+        yield from _member(folder, [], 0)
     written: set[Digest] = set()
     for image in images:
         for blob in image.content:
@@ -319,6 +321,8 @@ def _member(name: str, chunks: Iterable[bytes], size: int) -> Iterator[bytes]:
 
     header = tarfile.TarInfo(name)
     header.size, header.mode = size, 0o644
+    if name.endswith("/"):
+        header.type, header.mode = tarfile.DIRTYPE, 0o755
     yield header.tobuf(tarfile.USTAR_FORMAT if size < 8 << 30 else tarfile.PAX_FORMAT)
     yield from chunks
     yield bytes(-size % BLOCK)
