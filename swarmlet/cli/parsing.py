@@ -223,6 +223,8 @@ def parse_mount(text: str) -> dict[str, Any]:
             case "volume-opt":
                 options = volume.setdefault("DriverConfig", {}).setdefault("Options", {})
                 options.update([parse_pair(value)])
+            case "image-subpath":
+                mount["ImageOptions"] = {"Subpath": value}
             case "tmpfs-size":
                 tmpfs["SizeBytes"] = parse_size(value)
             case "tmpfs-mode":
@@ -231,10 +233,12 @@ def parse_mount(text: str) -> dict[str, Any]:
                 raise ValueError(
                     f"{key!r} is not known in {text!r}; known are type, source, target, readonly, "
                     "consistency, bind-propagation, bind-recursive, volume-nocopy, volume-subpath, "
-                    "volume-label, volume-driver, volume-opt, tmpfs-size and tmpfs-mode"
+                    "volume-label, volume-driver, volume-opt, image-subpath, "
+                    "tmpfs-size and tmpfs-mode"
                 )
-    if mount["Type"] not in ("bind", "volume", "tmpfs"):
-        raise ValueError(f"{mount['Type']!r} is not a type of mount; write bind, volume or tmpfs")
+    if mount["Type"] not in ("bind", "volume", "tmpfs", "image"):
+        known = "bind, volume or tmpfs, or for a container image"
+        raise ValueError(f"{mount['Type']!r} is not a type of mount; write {known}")
     if not mount.get("Target"):
         raise ValueError(f"{text!r} has no target; add target=/path/in/the/container")
     if {"ReadOnlyNonRecursive", "ReadOnlyForceRecursive"} & set(bind) and not mount.get("ReadOnly"):

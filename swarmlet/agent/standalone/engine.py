@@ -26,6 +26,7 @@ from swarmlet.agent.standalone.container import Attacher, Container, Phase
 from swarmlet.agent.standalone.devices import io_limits
 from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError, NoSuch, not_running
 from swarmlet.agent.standalone.holdings import Holdings
+from swarmlet.agent.standalone.imagemounts import with_images_found
 from swarmlet.agent.standalone.lifecycle import Stage, Streak
 from swarmlet.agent.standalone.loops import Loops
 from swarmlet.agent.standalone.mounting import mounted, remove_volume
@@ -90,7 +91,7 @@ class Engine(Holdings):
             ImageError: the image is not here.
         """
         image = await choose_image(self.images, config.image, platform)
-        merged = merge(config, image.config)
+        merged = merge(await with_images_found(self.images, config), image.config)
         if len(self.table) >= CONTAINERS_MAX:
             raise Conflict(f"{CONTAINERS_MAX} containers are here already: remove some first")
         name = name.removeprefix("/")
@@ -358,16 +359,17 @@ class Engine(Holdings):
 
         A container at rest is not started while a call writes, and only one call writes at a time.
         """
-        layers = await self.starter.layers(container.record)
-        async with self.loops.hold(container, at_rest=writes):
-            subject = self.starter.subject(container, layers)
-            visitor = container.admit(writes=writes)
-        try:
-            with visitor:
-                async with mounted(self.volumes, container.record):
-                    yield subject
-        finally:
-            container.part(visitor)
+        layers = await self.starter.layers(container.record.image)
+        async with self.image_mounts.in_place(container.record.config.mounts) as points:
+            async with self.loops.hold(container, at_rest=writes):
+                subject = self.starter.subject(container, layers, points)
+                visitor = container.admit(writes=writes)
+            try:
+                with visitor:
+                    async with mounted(self.volumes, container.record):
+                        yield subject
+            finally:
+                container.part(visitor)
         if visitor.cancelled_caught:
             raise NoSuch("container", container.name)
 

@@ -17,6 +17,7 @@ from overlay.topology import IPNetwork
 from swarmlet.agent.building import MARK
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.imagemounts import ImageMounts
 from swarmlet.agent.standalone.lifecycle import (
     Stage,
 )
@@ -90,6 +91,7 @@ class Holdings:
             program_of=supervisor.programs.find,
             users_refused=supervisor.users_refused,
         )
+        self.image_mounts = ImageMounts(state_dir / "local" / "mounts", self.starter.layers)
 
     # Looking.
 
@@ -103,8 +105,8 @@ class Holdings:
 
     @property
     def images_in_use(self) -> set[str]:
-        """Digests of the images that containers were made from."""
-        return {container.record.image for container in self.table.values()}
+        """Digests of the images that containers were made from, or have mounted."""
+        return {image for record in self.table.records() for image in record.images}
 
     def find_task(self, id_: str) -> ContainerState | None:
         """The container of a task that has this whole id."""

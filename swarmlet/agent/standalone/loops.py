@@ -35,8 +35,8 @@ from swarmlet.agent.standalone.lifecycle import (
     next_operation,
 )
 from swarmlet.agent.standalone.mounting import needs_mounts, unmount_idle
-from swarmlet.agent.standalone.records import ContainerRecord, Ended
-from swarmlet.agent.standalone.starting import start_failure
+from swarmlet.agent.standalone.records import ContainerRecord, Ended, MountPoint
+from swarmlet.agent.standalone.startfailures import start_failure
 from swarmlet.agent.standalone.store import DamagedRecord
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import Status
@@ -64,6 +64,7 @@ class Loops:
     async def load(self) -> None:
         """Read what is on the disk, and take over what runs. Before the network is opened."""
         await trio.to_thread.run_sync(self._own.volumes.recover)
+        await trio.to_thread.run_sync(self._own.image_mounts.recover)
         await self._own.networks.load()
         for record in await trio.to_thread.run_sync(self._read_all):
             if record.config.of_build:  # its build ended with the daemon before
@@ -177,7 +178,8 @@ class Loops:
             container.move(Stage.STARTING)
             try:
                 with self._own.boundary.handling(container.key):
-                    await self._make(container)
+                    async with self._own.image_mounts.in_place(before.config.mounts) as points:
+                        await self._make(container, points)
             finally:
                 self._own.volumes.leave(container.id)
         except BaseException as exc:
@@ -199,9 +201,9 @@ class Loops:
         for other in [c for c in self._own.table.values() if c.record.config.links and c.runs]:
             await self._own.starter.follow_links(other.record, container)
 
-    async def _make(self, container: Container) -> None:
+    async def _make(self, container: Container, points: tuple[MountPoint, ...]) -> None:
         record = container.record
-        layers = await self._own.starter.layers(record)
+        layers = await self._own.starter.layers(record.image)
         await self._own.starter.prepare(record, layers)
         await self._own.sandboxes.connect(container)
         record = container.record
@@ -209,7 +211,7 @@ class Loops:
         container.record = record.changed(wanted=True, ended=None, ended_before=before)
         container.error = container.fault = ""
         await self._own.starter.store(container.record)
-        spec = await self._own.starter.spec(container.record, layers)
+        spec = await self._own.starter.spec(container.record, layers, points)
         if container.files or container.variables:
             process = changed(spec.process, env=(*spec.process.env, *container.variables))
             spec = changed(spec, files=container.files, process=process)

@@ -48,6 +48,7 @@ class MountKind(enum.StrEnum):
     BIND = "bind"
     VOLUME = "volume"
     TMPFS = "tmpfs"
+    IMAGE = "image"
 
 
 #: What a MountPoint may be asked by, besides a `-v`.
@@ -61,7 +62,7 @@ class MountPoint:
 
     kind: MountKind
     target: str
-    source: str = ""  # a path of the host's, or a volume's name
+    source: str = ""  # a path of the host's, or the name of a volume or an image
     read_only: bool = False
     propagation: str = ""
     make_source: bool = False  # -v: a folder that is missing on the host is made
@@ -73,11 +74,12 @@ class MountPoint:
     options: tuple[str, ...] = ()  # nosuid, nodev, noexec; of a tmpfs also uid=5 and the like
     recursive: bool = True
     volume_options: Mapping[str, str] = field(default_factory=dict)  # type, device, o, size
-    subpath: str = ""  # volume: the part of it that is mounted
+    subpath: str = ""  # volume, image: the part of it that is mounted
     driver: str = ""  # volume: "local", or "" where none was named
     #: The text of the `-v` that asked for it, or one of the words above; "": not known.
     asked: str = ""
     writable_below: bool = False  # bind: *read_only* is not for what is mounted below it
+    image: str = ""  # image: the digest that *source* stood for when the container was made
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -316,6 +318,11 @@ class ContainerRecord:
     ports: tuple[PublishedPort, ...] = ()  # while it runs
     removing: bool = False
     removing_volumes: bool = False  # the anonymous ones go with it
+
+    @property
+    def images(self) -> set[str]:
+        """Digests of its own image, and of those that it mounts."""
+        return {self.image, *(point.image for point in self.config.mounts if point.image)}
 
     def changed(self, **changes: object) -> ContainerRecord:
         return replace(self, **changes)  # type: ignore[arg-type]

@@ -20,7 +20,7 @@ import shutil
 import stat
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TypeAlias, TypeVar
 
@@ -30,6 +30,7 @@ from swarmlet.images.placing import keeps_xattr
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.overlayfs import VOLATILE_MARK, mount_options
 from swarmlet.runtime.rootfs import MOUNTS, MTAB
+from swarmlet.runtime.subpath import part_of
 
 T = TypeVar("T")
 
@@ -72,6 +73,7 @@ class Bind:
     source: str
     target: str
     read_only: bool = False
+    subpath: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -207,10 +209,15 @@ def _look_stored(view: Stored, work: Callable[[int], T], writes: bool) -> T:
     """In a thread that ends with this call, and its mount namespace with it."""
     _check(_libc.unshare(CLONE_NEWNS), "unshare")
     _mount(None, "/", None, MS_REC | MS_PRIVATE, None)
-    root = os.open(_mount_root(view, writes), PATH_DIRECTORY)
+    root = os.open(mount_root(view, writes), PATH_DIRECTORY)
     try:
         for bind in view.binds:
-            _bind(root, bind)
+            with ExitStack() as stack:
+                try:
+                    source = stack.enter_context(part_of(bind.source, bind.subpath))
+                except OSError:
+                    continue  # missing, or behind a link: a start says so
+                _bind(root, Bind(source, bind.target, bind.read_only))
         if view.read_only:
             flags = MS_BIND | MS_REMOUNT | MS_RDONLY
             _mount(None, f"/proc/self/fd/{root}", None, flags, None)
@@ -219,7 +226,7 @@ def _look_stored(view: Stored, work: Callable[[int], T], writes: bool) -> T:
         os.close(root)
 
 
-def _mount_root(view: Stored, writes: bool) -> str:
+def mount_root(view: Stored, writes: bool) -> str:
     """Mount the layers, and return where."""
     layers, upper, place = list(reversed(view.layers)), "", view.place
     if writes:

@@ -20,7 +20,7 @@ from posixpath import normpath
 import trio
 
 from swarmlet.agent.building import MARK, Surroundings, build, has_names, mount_of
-from swarmlet.agent.errors import BadVolume, UnusableTemplate
+from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.hostfiles import (
     HostFiles,
     edit,
@@ -29,20 +29,17 @@ from swarmlet.agent.hostfiles import (
     with_lines,
     with_resolver,
 )
-from swarmlet.agent.network import NetworkFailed
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.devices import handed_to, io_limits
 from swarmlet.agent.standalone.errors import (
-    FAILED,
     Conflict,
     Invalid,
     LocalError,
     NoSuch,
-    StartFailed,
     Taken,
-    command_failure,
 )
+from swarmlet.agent.standalone.imagemounts import as_bind
 from swarmlet.agent.standalone.links import Linked, find_linked, variables
 from swarmlet.agent.standalone.mending import make_whole, may_be_needed
 from swarmlet.agent.standalone.mounting import (
@@ -77,15 +74,13 @@ from swarmlet.agent.standalone.rootfs import (
 )
 from swarmlet.agent.standalone.store import remove_all
 from swarmlet.agent.standalone.volumes import Volumes, check_name
-from swarmlet.fields.errors import SpecError
-from swarmlet.images.errors import BlobNotFound, ImageError
+from swarmlet.images.errors import BlobNotFound
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.images.whole import complete_image
 from swarmlet.runtime import quota
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import MACHINE_IMAGE
-from swarmlet.runtime.failures import RuntimeFailure, explained
 from swarmlet.runtime.rootfs import Place, texts, upper_of
 from swarmlet.runtime.state import ContainerState
 from swarmlet.waiting import run_stoppable
@@ -137,12 +132,12 @@ class Starter:
     def upper(self, record: ContainerRecord) -> str:
         return str(self.place(record) / UPPER)
 
-    async def layers(self, record: ContainerRecord) -> tuple[str, ...]:
+    async def layers(self, image: str) -> tuple[str, ...]:
         """The image's layers, base first, unpacked. Raises ImageError."""
-        if not self._images.is_unpacked(Digest(record.image)):
+        if not self._images.is_unpacked(Digest(image)):
             with suppress(BlobNotFound):  # unpack() names what is missing
-                await complete_image(self._images, record.image)
-        layers = await self._images.unpack(Digest(record.image))
+                await complete_image(self._images, image)
+        layers = await self._images.unpack(Digest(image))
         return tuple(str(path) for path in reversed(layers))
 
     async def prepare(self, record: ContainerRecord, layers: tuple[str, ...]) -> None:
@@ -201,8 +196,13 @@ class Starter:
         with refusing_to_be_filled() if is_mounted else nullcontext():
             fill_volume(view, point.target, self._volumes.data(point.source), go_on)
 
-    async def spec(self, record: ContainerRecord, layers: tuple[str, ...]) -> runtime.ContainerSpec:
-        """Return what the supervisor shall make. Raises LocalError, UnusableTemplate, SpecError."""
+    async def spec(
+        self, record: ContainerRecord, layers: tuple[str, ...], points: Iterable[MountPoint]
+    ) -> runtime.ContainerSpec:
+        """Return what the supervisor shall make; *points* are the container's mounts, in place.
+
+        Raises LocalError, UnusableTemplate, SpecError.
+        """
         links = [self._linked(record, link) for link in record.config.links]
         config = replace(
             record.config,
@@ -234,7 +234,7 @@ class Starter:
             if config.ipc.startswith(OF_CONTAINER)
             else "",
             mounts=(
-                *(mount_of(m, str(self._volumes.folder)) for m in config.mounts),
+                *(mount_of(m, str(self._volumes.folder)) for m in points),
                 *handed.mounts,
             ),
             devices=handed.devices,
@@ -290,11 +290,13 @@ class Starter:
             )
         return other.state
 
-    def subject(self, container: Container, layers: tuple[str, ...]) -> Subject:
-        """The files of the container as they are now."""
+    def subject(
+        self, container: Container, layers: tuple[str, ...], points: Iterable[MountPoint]
+    ) -> Subject:
+        """The files of the container as they are now; *points* are its mounts, in place."""
         record, state = container.record, container.state
         disk = self._disk(record, layers)
-        mounts = [mount_of(point, str(self._volumes.folder)) for point in record.config.mounts]
+        mounts = [mount_of(point, str(self._volumes.folder)) for point in points]
         rest = self._at_rest(replace(disk, read_only=record.config.read_only), state, mounts)
         live = _live(state) if container.runs and state is not None else None
         return Subject(live or rest, rest, disk)
@@ -328,7 +330,7 @@ class Starter:
         """What the processes of a stopped container saw, as far as it is still there: volumes,
         binds, and /etc/hosts with its like."""
         binds = [
-            Bind(mount.source, normpath(mount.target), mount.readonly)
+            Bind(mount.source, normpath(mount.target), mount.readonly, mount.subpath)
             for mount in mounts
             if mount.type != "tmpfs"
         ]
@@ -385,6 +387,7 @@ class Starter:
                     check_name(point.source)
                 except BadVolume as exc:
                     raise Invalid(str(exc)) from exc
+        points = (as_bind(point, "/") for point in config.mounts)
         around = Surroundings(
             layers=("/",),
             upper="/",
@@ -396,7 +399,7 @@ class Starter:
             host_gateway=self._host_gateway,
             host=HostFiles(),
             ipc=HOST_NETWORK if record.config.ipc == HOST_NETWORK else "private",
-            mounts=tuple(mount_of(m, str(self._volumes.folder)) for m in record.config.mounts),
+            mounts=tuple(mount_of(m, str(self._volumes.folder)) for m in points),
             runtime=self._program_of(record.config.runtime),
         )
         build(record, around)
@@ -540,35 +543,6 @@ def _make_source(point: MountPoint) -> None:
     except OSError as exc:
         text = f"the source {point.source} of a mount cannot be made: {exc.strerror}"
         raise Invalid(f"{text}; make it, or name another") from exc
-
-
-#: Failures that a start may meet on this host; everything else is a bug.
-WORLD = (
-    RuntimeFailure,
-    SpecError,
-    NetworkFailed,
-    ImageError,
-    UnusableTemplate,
-    Taken,
-    OSError,
-)
-
-
-def start_failure(exc: Exception, explain: Callable[[Exception], str]) -> LocalError:
-    """What the user is told, in words that Docker's client knows the exit code by.
-
-    *explain* has the words for a bug.
-    """
-    if isinstance(exc, LocalError):
-        return exc
-    if not isinstance(exc, WORLD):
-        return StartFailed(explain(exc), FAILED)
-    text, code = explained(exc) if isinstance(exc, OSError) else str(exc), FAILED
-    if isinstance(exc, RuntimeFailure) and exc.step == "execute":
-        text, code = command_failure(exc)
-    elif isinstance(exc, Taken):
-        text = f"driver failed programming external connectivity: {text}"
-    return StartFailed(text, code)
 
 
 def lent(mounts: Iterable[MountPoint], text: str) -> list[MountPoint]:

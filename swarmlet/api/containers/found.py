@@ -116,7 +116,8 @@ def users_of_images(node: LocalNode, *, running: bool = False) -> dict[Digest, l
         if running and not found.runs:
             continue
         name = found.name.rpartition(".")[0] if found.task else found.name
-        users.setdefault(Digest(found.record.image), []).append(name)
+        for image in found.record.images:
+            users.setdefault(Digest(image), []).append(name)
     return users
 
 

@@ -9,6 +9,7 @@ import base64
 from typing import Any
 
 from swarmlet.agent.container import point_of
+from swarmlet.agent.standalone.records import MountKind
 from swarmlet.api.convert.mounts import read_point, write_mount
 from swarmlet.api.convert.options import read_options, write_options
 from swarmlet.api.convert.security import read_seccomp
@@ -131,6 +132,9 @@ def _write_reference(reference: FileReference, kind: str) -> dict[str, Any]:
 
 def _read_mount(fields: Fields) -> Mount:
     point = read_point(fields, MountType.BIND)
+    if point.kind is MountKind.IMAGE:
+        reason = "is not supported for services; there are bind, volume and tmpfs"
+        raise SpecError(fields.at("Type"), f"{point.kind.value!r} {reason}")
     return Mount(
         type=MountType(point.kind),
         target=point.target,

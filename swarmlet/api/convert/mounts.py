@@ -87,7 +87,7 @@ def read_point(fields: Fields, usual: str = "") -> MountPoint:
     """
     kind_text = fields.text("Type", usual).lower()
     if kind_text not in set(MountKind):
-        reason = "is not supported; there are bind, volume and tmpfs"
+        reason = "is not supported; there are bind, volume and tmpfs, and for containers image"
         raise SpecError(fields.at("Type"), f"{kind_text!r} {reason}")
     kind = MountKind(kind_text)
     point = MountPoint(
@@ -100,7 +100,6 @@ def read_point(fields: Fields, usual: str = "") -> MountPoint:
     )
     point = _read_options(point, fields)
     fields.ignore("Consistency")
-    fields.refuse("ImageOptions", "image mounts are not supported")
     fields.refuse("ClusterOptions", "cluster volumes are not supported")
     if not point.target.startswith("/"):
         raise SpecError(fields.at("Target"), f"{point.target[:80]!r} is not an absolute path")
@@ -108,6 +107,8 @@ def read_point(fields: Fields, usual: str = "") -> MountPoint:
         raise SpecError(fields.at("Source"), f"{point.source[:80]!r} is not an absolute path")
     if kind is MountKind.TMPFS and point.source:
         raise SpecError(fields.at("Source"), "a tmpfs has none")
+    if kind is MountKind.IMAGE and not point.source:
+        raise SpecError(fields.at("Source"), "must name the image that is to be mounted")
     return point
 
 
@@ -137,6 +138,8 @@ def _read_options(point: MountPoint, fields: Fields) -> MountPoint:
             point = _read_volume_options(point, options)
         case MountKind.TMPFS:
             point = _read_tmpfs_options(point, options)
+        case MountKind.IMAGE:
+            point = replace(point, subpath=read_subpath(options, point.kind))
     return point
 
 
@@ -159,7 +162,7 @@ def _read_bind_options(point: MountPoint, bind: Fields) -> MountPoint:
 
 def _read_volume_options(point: MountPoint, volume: Fields) -> MountPoint:
     driver, options = read_driver(volume)
-    subpath = read_subpath(volume)
+    subpath = read_subpath(volume, point.kind)
     return replace(
         point,
         subpath=subpath,
@@ -170,12 +173,12 @@ def _read_volume_options(point: MountPoint, volume: Fields) -> MountPoint:
     )
 
 
-def read_subpath(volume: Fields) -> str:
-    """The part of a volume that is mounted; "" for all of it. Raises SpecError."""
-    subpath = volume.text("Subpath")
+def read_subpath(options: Fields, kind: MountKind) -> str:
+    """The part of a volume or an image that is mounted; "" for all of it. Raises SpecError."""
+    subpath = options.text("Subpath")
     if not is_subpath(subpath):
-        reason = "must be a relative path within the volume"
-        raise SpecError(volume.at("Subpath"), f"{subpath[:80]!r} {reason}")
+        reason = f"must be a relative path within the {kind}"
+        raise SpecError(options.at("Subpath"), f"{subpath[:80]!r} {reason}")
     return normpath(subpath) if subpath else ""
 
 
@@ -276,13 +279,16 @@ def write_points(mounts: Iterable[MountPoint], volumes: str) -> list[dict[str, A
                 "Destination": point.target,
                 "Driver": "local",
             }
+        elif point.kind is MountKind.IMAGE:
+            entry |= {"Name": point.source, "Source": point.image, "Destination": point.target}
         else:
             entry |= {"Source": point.source, "Destination": point.target}
         of_image = point.anonymous and point.asked != BY_MOUNT  # or of `-v /data`
         usual = "z" if point.kind is MountKind.VOLUME and not of_image else ""
         mode = "ro" if point.read_only else usual
         propagation = point.propagation or ("rprivate" if point.kind is MountKind.BIND else "")
-        entry |= {"Mode": mode, "RW": not point.read_only, "Propagation": propagation}
+        writable = not point.read_only and point.kind is not MountKind.IMAGE
+        entry |= {"Mode": mode, "RW": writable, "Propagation": propagation}
         shown.append(entry)
     return shown
 
@@ -331,7 +337,13 @@ def write_mount(point: MountPoint) -> dict[str, Any]:
         "Mode": point.mode,
         "Options": [word.split("=", 1) for word in words],
     }
-    options = {MountKind.BIND: bind, MountKind.VOLUME: volume, MountKind.TMPFS: tmpfs}[point.kind]
+    image: dict[str, Any] = {"Subpath": point.subpath}
+    options = {
+        MountKind.BIND: bind,
+        MountKind.VOLUME: volume,
+        MountKind.TMPFS: tmpfs,
+        MountKind.IMAGE: image,
+    }[point.kind]
     return {
         "Type": str(point.kind),
         "Target": point.target,
