@@ -20,6 +20,8 @@ from swarmlet.images.config import ImageConfig
 from swarmlet.model import (
     HOST_NETWORK,
     NO_NETWORK,
+    ClusterSpec,
+    ContainerTemplate,
     Desired,
     NodeId,
     ServiceId,
@@ -107,6 +109,17 @@ def check_template(template: TaskTemplate, labels: Mapping[str, str]) -> None:
         raise _named(refused) from None
     except UnusableTemplate as refused:
         raise SpecError("", str(refused)) from None
+
+
+def check_defaults(spec: ClusterSpec) -> None:
+    """Raise SpecError for a log driver of the swarm with which no task could start."""
+    if spec.log_driver is None:
+        return
+    container = ContainerTemplate(image="image")
+    try:
+        check_template(TaskTemplate(container=container, log_driver=spec.log_driver), {})
+    except SpecError as refused:
+        raise SpecError("TaskDefaults.LogDriver", refused.reason) from None
 
 
 def check_command(test: tuple[str, ...], path: str) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from functools import cached_property, partial
 from operator import is_
 from types import MappingProxyType
@@ -132,9 +133,15 @@ class Assignments:
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
         self._made: _Made = _Made(before._made if before is not None else None)
+        cluster = view.state.cluster
+        self._log_driver = cluster.spec.log_driver if cluster is not None else None
         #: What the items of tasks are made from, beside the tasks.
         tables = (Table.SERVICE, Table.REVISION, Table.SECRET, Table.CONFIG)
-        self._sources = (holders, *(view.state.tables.get(table) for table in tables))
+        self._sources = (
+            holders,
+            self._log_driver,
+            *(view.state.tables.get(table) for table in tables),
+        )
         #: By the ids of the old and the new part; the old one is kept, so that its id stays taken.
         self._part_news: dict[tuple[int, int], tuple[Items, News]] = {}
         self._tasks: dict[NodeId, list[Task]] = {}
@@ -388,6 +395,8 @@ class Assignments:
         template = self._state.template_of(task)
         if template is None:
             return None
+        if template.log_driver is None and self._log_driver is not None:
+            template = replace(template, log_driver=self._log_driver)
         service = self._state.services.get(task.service)
         is_over = service is None or task.outcome is not None
         drained = self._leaving.get(task.id)

@@ -405,8 +405,7 @@ class Control:
             current = cluster_of(state)
             check_version(current, version)
             settled = settle_gossip(spec, current.spec, self._check_gossip)
-            if spec.autolock:
-                levels.require(state, levels.AUTOLOCK, "unlock keys")
+            levels.check_settings(state, spec)
             generations = dict(current.token_generation)
             for role in rotate:
                 generations[role.value] = generations.get(role.value, 1) + 1

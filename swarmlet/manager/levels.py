@@ -14,7 +14,7 @@ import dataclasses
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
-from swarmlet.model import Network, Node, Role, ServiceSpec, TaskTemplate
+from swarmlet.model import ClusterSpec, Network, Node, Role, ServiceSpec, TaskTemplate
 from swarmlet.model.attachments import SYSCTLS_OPTION
 from swarmlet.state import SCHEMA, SINCE, ClusterState, Draft
 
@@ -50,6 +50,8 @@ LANS = 18
 CHOSEN_IPV6 = 19
 #: Since when a service may set sysctls of an interface: an older node would run it without.
 INTERFACE_SYSCTLS = 19
+#: The level of the swarm's own log driver: an older leader would give out tasks without it.
+LOG_DEFAULT = 20
 
 
 def next_step(view: View) -> Step:
@@ -98,6 +100,14 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         require_of_nodes(state, INTERFACE_SYSCTLS, "sysctls of a task's interface")
     if any(":" in port.ip for port in spec.endpoint.ports):
         require_of_nodes(state, PORTS_OF_IPV6, "ports at an IPv6 address")
+
+
+def check_settings(state: ClusterState, spec: ClusterSpec) -> None:
+    """Refuse settings that an older manager would not follow. Raises ControlError."""
+    if spec.autolock:
+        require(state, AUTOLOCK, "unlock keys")
+    if spec.log_driver is not None:
+        require(state, LOG_DEFAULT, "default log drivers")
 
 
 def has_checks(template: TaskTemplate) -> bool:

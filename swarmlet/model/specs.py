@@ -554,3 +554,4 @@ class ClusterSpec:
     image_copies: int = 2  # nodes that have an image which a service needs, at least
     #: Settings of Docker's Raft, where they are not its usual ones: shown, and without effect.
     raft: Mapping[str, int] = field(default_factory=dict)
+    log_driver: LogDriver | None = None  # of tasks whose service names none

@@ -314,3 +314,36 @@ async def test_no_node_throws_away_an_image_that_a_service_needs() -> None:
             return (await s.hosts[1].run("swarmlet", "image", "ls", "-q")).stdout
 
         await eventually(prune, until=lambda left: not left)
+
+
+async def test_the_swarms_log_driver_is_for_new_tasks_of_services_without_one() -> None:
+    async with swarm(1, 0) as s:
+        h1 = s.first
+        curl = ("curl", "-sS", "--unix-socket", str(h1.run_dir / "swarmlet.sock"))
+
+        async def set_default(driver: object) -> str:
+            version = json.loads((await h1.run(*curl, "http://d/swarm")).stdout)["Version"]["Index"]
+            body = json.dumps({"TaskDefaults": {"LogDriver": driver}})
+            words = ("-H", "Content-Type: application/json", "-d", body)
+            return (await h1.run(*curl, *words, f"http://d/swarm/update?version={version}")).stdout
+
+        async def driver_of(name: str) -> tuple[str, str]:
+            (shown,) = json.loads((await h1.run("swarmlet", "container", "inspect", name)).stdout)
+            return shown["Id"], shown["HostConfig"]["LogConfig"]["Type"]
+
+        await s.create("old")
+        old = await driver_of("old.1")
+        assert "TaskDefaults.LogDriver" in await set_default({"Name": "splunk"})
+        assert "'size' is not known" in await set_default({"Options": {"size": "1m"}})
+        assert await set_default({"Name": "local", "Options": {"max-size": "7m"}}) == ""
+        await h1.run("swarmlet", "update", "--task-history-limit", "3")  # leaves it as it is
+        await s.create("new")
+        await s.create("own", "--log-driver", "none")
+        assert [(await driver_of(f"{name}.1"))[1] for name in ("new", "own")] == ["local", "none"]
+        assert await driver_of("old.1") == old == (old[0], "json-file")
+        assert '"7m"' in (await h1.run(*curl, "http://d/swarm")).stdout
+        assert '"7m"' not in (await h1.run(*curl, "http://d/info")).stdout, "all may read that"
+
+        await set_default(None)
+        await s.create("last")
+        assert (await driver_of("last.1"))[1] == "json-file"

@@ -8,6 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from ipaddress import ip_address
 
+from swarmlet.agent.checking import check_defaults
 from swarmlet.api.backend import LocalState, LocalStatus
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, json_response
@@ -24,6 +25,7 @@ async def init_swarm(call: Call) -> Answer:
         await call.node.recovery.recover(force=False)
         return json_response(here.node_id)
     _refuse_second(here, "init")
+    check_defaults(request.spec)
     return json_response(await call.node.init(request))
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Mapping
 
-from swarmlet.model import ContainerTemplate, Service, ServiceSpec, TaskTemplate
+from swarmlet.model import Cluster, ContainerTemplate, LogDriver, Service, ServiceSpec, TaskTemplate
 
 MASK = "********"
 
@@ -27,11 +27,18 @@ def mask_spec(spec: ServiceSpec) -> ServiceSpec:
 
 
 def mask_template(task: TaskTemplate) -> TaskTemplate:
-    driver = task.log_driver
-    if driver is not None:
-        # splunk-token, awslogs-credentials: options of log drivers hold keys.
-        driver = dataclasses.replace(driver, options=_mask_values(driver.options))
+    driver = _mask_driver(task.log_driver)
     return dataclasses.replace(task.changed_containers(_mask_container), log_driver=driver)
+
+
+def mask_cluster(cluster: Cluster) -> Cluster:
+    spec = dataclasses.replace(cluster.spec, log_driver=_mask_driver(cluster.spec.log_driver))
+    return dataclasses.replace(cluster, spec=spec)
+
+
+def _mask_driver(driver: LogDriver | None) -> LogDriver | None:
+    # splunk-token, awslogs-credentials: options of log drivers hold keys.
+    return driver and dataclasses.replace(driver, options=_mask_values(driver.options))
 
 
 def _mask_container(container: ContainerTemplate) -> ContainerTemplate:

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from swarmlet.agent.checking import check_defaults
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster import members, tokens
+from swarmlet.api.cluster.masking import mask_cluster
 from swarmlet.api.convert.cluster import write_cluster
 from swarmlet.api.convert.swarm import read_cluster_spec
 from swarmlet.manager.errors import Unavailable
@@ -44,6 +46,7 @@ async def update_swarm(call: Call) -> None:
         if query.flag(name)
     }
     spec = read_cluster_spec(body, _cluster(call.view).spec)
+    check_defaults(spec)
     await call.control.update_cluster(
         spec,
         version=version,
@@ -66,7 +69,7 @@ async def inspect_cluster(call: Call) -> Answer:
 def cluster_summary(view: View) -> dict[str, Any]:
     nodes = view.state.nodes.values()
     return {
-        "Cluster": write_cluster(_cluster(view)),
+        "Cluster": write_cluster(mask_cluster(_cluster(view))),
         "Nodes": len(nodes),
         "Managers": sum(node.role is Role.MANAGER for node in nodes),
     }

@@ -12,7 +12,7 @@ from swarmlet.api.backend import DEFAULT_SPEC, InitRequest, JoinRequest
 from swarmlet.docker.times import nanoseconds
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.model import Availability, ClusterSpec
+from swarmlet.model import Availability, ClusterSpec, LogDriver
 
 #: What the docker client sends when no address was given: the daemon's own choice holds.
 LISTEN_DEFAULTS = ("", "0.0.0.0:2377", "0.0.0.0")
@@ -103,7 +103,7 @@ def _read_spec(fields: Fields, current: ClusterSpec) -> ClusterSpec:
         given = {name: raft.integer(name, usual, least=0) for name, usual in shown.items()}
         changes["raft"] = {name: value for name, value in given.items() if value != RAFT[name]}
     if (defaults := fields.child("TaskDefaults")) is not None:
-        defaults.refuse("LogDriver", "not supported; give --log-driver with each service")
+        changes["log_driver"] = _read_log_driver(defaults.child("LogDriver"))
     if (encryption := fields.child("EncryptionConfig")) is not None:
         changes["autolock"] = encryption.flag("AutoLockManagers", current.autolock)
     if (extension := fields.child("Swarmlet")) is not None:
@@ -117,7 +117,14 @@ def _read_spec(fields: Fields, current: ClusterSpec) -> ClusterSpec:
     return dataclasses.replace(current, **changes)
 
 
+def _read_log_driver(fields: Fields | None) -> LogDriver | None:
+    if fields is None or not fields.says_something():
+        return None
+    return LogDriver(name=fields.text("Name"), options=fields.text_map("Options"))
+
+
 def write_cluster_spec(spec: ClusterSpec) -> dict[str, Any]:
+    log = spec.log_driver
     return {
         "Name": "default",
         "Labels": dict(spec.labels),
@@ -129,7 +136,9 @@ def write_cluster_spec(spec: ClusterSpec) -> dict[str, Any]:
             "NodeCertExpiry": nanoseconds(spec.certificate_life),
             "ForceRotate": spec.force_rotate,
         },
-        "TaskDefaults": {},
+        "TaskDefaults": {"LogDriver": {"Name": log.name, "Options": dict(log.options)}}
+        if log
+        else {},
         "EncryptionConfig": {"AutoLockManagers": spec.autolock},
         "Swarmlet": {
             "GossipPreset": spec.gossip_preset,
