@@ -16,6 +16,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.allocator import Allocator, Exhausted
 from swarmlet.manager.decisions import (
+    Adopt,
     Attempt,
     Connect,
     Decision,
@@ -131,7 +132,7 @@ def subject_of(decision: Decision) -> Object:
             return service
         case Run(service=service):
             return service
-        case SetDesired(task=task) | Place(task=task) | End(task=task):
+        case SetDesired(task=task) | Adopt(task=task) | Place(task=task) | End(task=task):
             return task
         case Connect(node):
             return node
@@ -152,6 +153,9 @@ def _enact(
             _new_task(draft, decision, now, rng)
         case SetDesired(task, desired):
             _edit(draft, task, now, desired=desired)
+        case Adopt(task, service):
+            draft.require(service)
+            _edit(draft, task, now, spec_version=service.spec_version)
         case Place(task, node, ports):
             endpoints = allocator.endpoints_of_task(task)
             _edit(draft, task, now, node=node, endpoints=endpoints, host_ports=ports)

@@ -58,6 +58,14 @@ class SetDesired:
 
 
 @dataclass(frozen=True, slots=True)
+class Adopt:
+    """The task is what the present version of *service* would make: it counts as one of that."""
+
+    task: Task
+    service: Service
+
+
+@dataclass(frozen=True, slots=True)
 class Place:
     task: Task
     node: NodeId
@@ -107,7 +115,7 @@ class Forget:
 
 
 Decision: TypeAlias = (
-    NewTask | SetDesired | Place | End | SetUpdate | RollBack | Run | Connect | Forget
+    NewTask | SetDesired | Adopt | Place | End | SetUpdate | RollBack | Run | Connect | Forget
 )
 
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import dataclasses
 
-from swarmlet.manager.decisions import Decisions, NewTask, RollBack, SetDesired, SetUpdate
+from swarmlet.manager.decisions import Adopt, Decisions, NewTask, RollBack, SetDesired, SetUpdate
+from swarmlet.manager.placement import may_keep
 from swarmlet.manager.view import View
 from swarmlet.model import (
     HOST_NETWORK,
@@ -58,6 +59,9 @@ def advance(view: View, service: Service, tasks: list[Task], *, coming: int = 0)
     too_many = len(failures) > config.max_failure_ratio * len(places)
     if too_many and config.failure_action is not FailureAction.CONTINUE:
         return _on_failure(service, config, failures[0])
+    staying = [p.old[0] for p in places if not p.new and _may_stay(view, service, p.old)]
+    if staying:
+        return Decisions([Adopt(task, service) for task in staying])
     busy = coming
     dirty: list[_PlaceUnderUpdate] = []
     for place in places:
@@ -106,6 +110,27 @@ def order_of(service: Service, config: UpdateConfig) -> UpdateOrder:
 
 def is_current(service: Service, task: Task) -> bool:
     return task.spec_version == service.spec_version
+
+
+def _may_stay(view: View, service: Service, old: list[Task]) -> bool:
+    """Whether the update only says where tasks may run, and the one in *old* serves there.
+
+    As in Docker it goes on running. But a lower limit of tasks a node is met only by new ones.
+    """
+    if len(old) != 1:
+        return False
+    (task,), new = old, service.spec.task
+    template, node = view.state.template_of(task), view.state.nodes.get(task.node)
+    if template is None or node is None or template.placement == new.placement:
+        return False
+    most = new.placement.max_replicas_per_node
+    return (
+        (not most or 0 < template.placement.max_replicas_per_node <= most)
+        and dataclasses.replace(template, placement=new.placement) == new
+        and view.state.asked_ports_of(task) == service.ports
+        and view.is_ready(task)
+        and may_keep(new, node)
+    )
 
 
 def _places(

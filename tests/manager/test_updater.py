@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter
+from typing import Any
 
 import pytest
 
 from swarmlet.model import (
     FailureAction,
     Global,
+    Placement,
     PortConfig,
     Replicated,
     ReplicatedJob,
@@ -390,3 +392,47 @@ def test_an_update_keeps_the_spread(order: UpdateOrder, parallelism: int, replic
         world.tick(60)
         assert world.images(web) == [f"busybox:{number}"] * replicas
         assert Counter(world.nodes_of(web)) == dict.fromkeys(["n1", "n2", "n3"], replicas // 3)
+
+
+@pytest.mark.parametrize("mode", [Replicated(6), Global()])
+def test_another_constraint_replaces_only_the_tasks_that_it_rules_out(mode: Any) -> None:
+    world = World(3)
+    spec = dataclasses.replace(service_spec(), mode=mode, update=rolling())
+    web = world.add_service(spec)
+    world.tick(6)
+    fitting = {task.id for task in world.running(web) if task.node != "n3"}
+    world.update(web, with_task(spec, placement=Placement(constraints=("node.hostname!=n3",))))
+    for _ in range(40):
+        world.tick()
+        assert fitting <= {task.id for task in world.running(web)}
+        assert isinstance(mode, Global) or len(world.running(web)) >= 5
+    assert set(world.nodes_of(web)) == {"n1", "n2"}
+    assert world.phase(web) is UpdatePhase.COMPLETED
+    version = world.state.services[web].spec_version
+    assert {task.spec_version for task in world.running(web)} == {version}
+
+    running = {task.id for task in world.running(web)}
+    world.roll_back(web)
+    world.tick(40)
+    assert running <= {task.id for task in world.running(web)}
+    assert world.phase(web) is UpdatePhase.ROLLBACK_COMPLETED
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"force_update": 1},
+        {"container": service_spec(image="busybox:2").task.container},
+        {"placement": Placement(max_replicas_per_node=1)},
+    ],
+)
+def test_an_update_of_more_than_constraints_replaces_all_tasks(more: dict[str, Any]) -> None:
+    world = World(3)
+    spec = dataclasses.replace(service_spec(), update=rolling())
+    web = world.add_service(spec)
+    world.tick(6)
+    before = {task.id for task in world.running(web)}
+    placement = Placement(constraints=("node.role==worker",))
+    world.update(web, with_task(spec, **{"placement": placement, **more}))
+    world.tick(40)
+    assert len({task.id for task in world.running(web)} - before) == 3
