@@ -90,3 +90,12 @@ async def test_a_network_of_one_host_may_have_any_name_and_one_address() -> None
         assert "192.168.77.2/30" in await b.out("exec", "one", "ip", "address")
         second = await b.docker("run", "--rm", "--network", "tiny", "busybox", "true", check=False)
         assert "no free address" in second.stderr
+
+
+async def test_added_groups_are_for_every_user_and_a_tmpfs_is_not_lent() -> None:
+    async with box() as b:
+        options = ("--group-add", "9", "--tmpfs", "/t", "-v", "/v")
+        await b.docker("run", "-d", "--name", "one", *options, "busybox", "sleep", "1000")
+        assert await b.out("exec", "-u", "5:6", "one", "id", "-G") == "6 9"
+        seen = await b.out("run", "--rm", "--volumes-from", "one", "busybox", "ls", "/")
+        assert {"t", "v"} & set(seen.split()) == {"v"}

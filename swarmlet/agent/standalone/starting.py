@@ -54,6 +54,7 @@ from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.recordfiles import FLEETING, KEPT, forget, is_fleeting
 from swarmlet.agent.standalone.records import (
     BY_OTHERS,
+    BY_TMPFS,
     HOST_NETWORK,
     NO_NETWORK,
     OF_CONTAINER,
@@ -553,6 +554,7 @@ def lent(mounts: Iterable[MountPoint], text: str) -> list[MountPoint]:
     return [
         replace(point, read_only=point.read_only or "ro" in modes, anonymous=False, asked=BY_OTHERS)
         for point in mounts
+        if not point.asked.startswith(BY_TMPFS)  # as in Docker, that is not a volume
     ]
 
 

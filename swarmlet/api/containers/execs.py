@@ -62,6 +62,8 @@ async def create_exec(call: Call) -> Answer:
         advice = "unpause the container before exec"
         raise ApiError(409, f"Container {call.params['id']} is paused, {advice}")
     own = found.state.spec.process
+    groups = own.user.additional_groups  # of --group-add: as in Docker, every user has them
+    as_whom = dataclasses.replace(User.parse(user), additional_groups=groups) if user else own.user
     process = dataclasses.replace(
         own,
         args=args,
@@ -71,7 +73,7 @@ async def create_exec(call: Call) -> Answer:
         console_rows=rows,
         console_columns=columns,
         stdin=stdin,
-        user=User.parse(user) if user else own.user,
+        user=as_whom,
         capabilities=all_capabilities() if privileged else own.capabilities,
     )
     exec_ = call.execs.add(
