@@ -292,7 +292,7 @@ def _lost(view: View, service: Service, task: Task) -> _Lost | None:
 
 
 def _missed_update(service: Service, task: Task, node: Node) -> bool:
-    """Whether *node* was away when a global service was updated, and is back."""
+    """Whether *node* was away or paused when a global service was updated, and is no longer."""
     status = service.update
     settled = status is None or status.phase in SETTLED
     since = status.completed_at if status is not None else service.updated_at
@@ -301,7 +301,8 @@ def _missed_update(service: Service, task: Task, node: Node) -> bool:
         and task.spec_version != service.spec_version
         and settled
         and node.state is NodeState.READY
-        and node.state_since > since
+        and node.spec.availability is Availability.ACTIVE
+        and max(node.state_since, node.updated_at) > since
     )
 
 

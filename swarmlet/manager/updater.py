@@ -14,6 +14,7 @@ from swarmlet.manager.placement import may_keep
 from swarmlet.manager.view import View
 from swarmlet.model import (
     HOST_NETWORK,
+    Availability,
     Desired,
     FailureAction,
     Global,
@@ -137,9 +138,9 @@ def _places(
     view: View, service: Service, tasks: list[Task], config: UpdateConfig
 ) -> list[_PlaceUnderUpdate]:
     if isinstance(service.spec.mode, Global):
-        # An update waits for no node that is away, perhaps for months: its task is replaced when
-        # it is back (orchestrator.py).
-        tasks = [task for task in tasks if not task.node or view.is_up(task.node)]
+        # An update waits for no node that is away, perhaps for months, and takes no task from a
+        # paused one, which would get no other. Those are replaced later (orchestrator.py).
+        tasks = [task for task in tasks if not task.node or _takes_tasks(view, task.node)]
     failed = _failures(view, service, tasks, config)
     by_place = {key: _PlaceUnderUpdate([], [], reason) for key, reason in failed.items()}
     for task in tasks:
@@ -148,6 +149,10 @@ def _places(
         place = by_place.setdefault(task.place, _PlaceUnderUpdate([], []))
         (place.new if is_current(service, task) else place.old).append(task)
     return [by_place[key] for key in sorted(by_place)]
+
+
+def _takes_tasks(view: View, id_: NodeId) -> bool:
+    return view.is_up(id_) and view.state.nodes[id_].spec.availability is not Availability.PAUSE
 
 
 def _good_at(view: View, new: list[Task], monitor: float) -> float | None:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from swarmlet.model import (
+    Availability,
     FailureAction,
     Global,
     Placement,
@@ -436,3 +437,18 @@ def test_an_update_of_more_than_constraints_replaces_all_tasks(more: dict[str, A
     world.update(web, with_task(spec, **{"placement": placement, **more}))
     world.tick(40)
     assert len({task.id for task in world.running(web)} - before) == 3
+
+
+def test_a_paused_node_keeps_its_global_task_until_it_is_active_again() -> None:
+    world = World(3)
+    spec = dataclasses.replace(service_spec(), mode=Global(), update=rolling())
+    web = world.add_service(spec)
+    world.tick(6)
+    world.drain("n2", Availability.PAUSE)
+    world.update(web, with_task(spec, container=service_spec(image="busybox:2").task.container))
+    world.tick(40)
+    assert world.phase(web) is UpdatePhase.COMPLETED
+    assert sorted(world.images(web)) == ["busybox:1", "busybox:2", "busybox:2"]
+    world.drain("n2", Availability.ACTIVE)
+    world.tick(20)
+    assert world.images(web) == ["busybox:2"] * 3

@@ -160,7 +160,9 @@ class World:
 
     def drain(self, name: str, availability: Availability = Availability.DRAIN) -> None:
         spec = self.state.nodes[NodeId(name)].spec
-        self.edit_node(name, spec=dataclasses.replace(spec, availability=availability))
+        self.edit_node(
+            name, spec=dataclasses.replace(spec, availability=availability), updated_at=self.now
+        )
 
     def lose(self, name: str) -> None:
         self.silent.add(NodeId(name))
