@@ -297,8 +297,7 @@ class Launcher:
     def run_module(
         self, paths: list[str], args: list[str], env: list[str], seccomp: bytes | None
     ) -> None:
-        variables = dict(entry.split("=", 1) for entry in env)
-        variables.setdefault("HOME", self.home)
+        variables = self._variables(env)
         if self.program is not None:
             words, variables = self.program.command(paths, args, variables)
             self._become(words[0], words, variables, seccomp, self.program.descriptors)
@@ -330,12 +329,16 @@ class Launcher:
         os._exit(keeper.ask(plan, self.channel.close))
 
     def execute(self, args: list[str], env: list[str], seccomp: bytes | None) -> None:
-        variables = dict(entry.split("=", 1) for entry in env)
-        variables.setdefault("HOME", self.home)
+        variables = self._variables(env)
         path = self._find(args[0], variables.get("PATH", ""))
         self._become(path, args, variables, seccomp)
 
     # What steps share.
+
+    def _variables(self, env: list[str]) -> dict[str, str]:
+        variables = dict(entry.split("=", 1) for entry in env)
+        variables["HOME"] = variables.get("HOME") or self.home  # as runc: an empty one is not set
+        return variables
 
     def _become(
         self,

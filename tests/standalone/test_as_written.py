@@ -97,5 +97,6 @@ async def test_added_groups_are_for_every_user_and_a_tmpfs_is_not_lent() -> None
         options = ("--group-add", "9", "--tmpfs", "/t", "-v", "/v")
         await b.docker("run", "-d", "--name", "one", *options, "busybox", "sleep", "1000")
         assert await b.out("exec", "-u", "5:6", "one", "id", "-G") == "6 9"
+        assert await b.out("exec", "-e", "HOME=", "one", "sh", "-c", "echo $HOME") == "/root"
         seen = await b.out("run", "--rm", "--volumes-from", "one", "busybox", "ls", "/")
         assert {"t", "v"} & set(seen.split()) == {"v"}

@@ -113,3 +113,24 @@ async def test_a_volume_is_saved_and_made_again() -> None:
         cut = "head -c 700 $HOME/data.tar | swarmlet volume restore half -"
         assert (await run("sh", "-c", cut, check=False)).code == 1
         assert "half" not in await b.out("volume", "ls", "-q")
+
+
+async def test_volumes_have_the_files_of_the_image_before_the_first_start() -> None:
+    async with box() as b:
+        script = "mkdir /data; echo old > /data/old; chown 5:6 /data"
+        await b.docker("run", "--name", "maker", "busybox", "sh", "-c", script)
+        await b.docker("commit", "-c", "VOLUME /data", "maker", "app")
+        await b.docker("create", "--name", "holder", "app")
+        lent = ("run", "--rm", "--volumes-from", "holder", "busybox")
+        assert await b.out(*lent, "cat", "/data/old") == "old"
+
+        # What is copied in does not keep them out, also where the volume has to be mounted.
+        new, disk = Path(b.lab.folder) / "new", Path(b.lab.folder) / "disk"
+        new.touch()
+        disk.mkdir()
+        await b.docker("volume", "create", *BIND, f"device={disk}", "disk")
+        for name in ("plain", "disk"):
+            look = ("sh", "-c", "ls /data; stat -c %u /data")
+            await b.docker("create", "--name", name, "-v", f"{name}:/data", "app", *look)
+            await b.docker("cp", str(new), f"{name}:/data/")
+            assert (await b.out("start", "-a", name)).split() == ["new", "old", "5"]

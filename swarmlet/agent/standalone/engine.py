@@ -114,6 +114,7 @@ class Engine(Holdings):
             if record.config.mounts:
                 for volume in await trio.to_thread.run_sync(self._make_volumes, record):
                     self.publish("volume", "create", volume, {"driver": "local"})
+                await self.starter.fill_volumes(record)
             await self.starter.write(container.record)
         except BaseException:
             self.table.pop(record.id, None)
@@ -367,6 +368,8 @@ class Engine(Holdings):
             try:
                 with visitor:
                     async with mounted(self.volumes, container.record):
+                        if not container.record.started_at:
+                            await self.starter.fill_volumes(container.record, mounted=True)
                         yield subject
             finally:
                 container.part(visitor)

@@ -75,7 +75,7 @@ from swarmlet.agent.standalone.rootfs import (
 )
 from swarmlet.agent.standalone.store import remove_all
 from swarmlet.agent.standalone.volumes import Volumes, check_name
-from swarmlet.images.errors import BlobNotFound
+from swarmlet.images.errors import BlobNotFound, ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.images.whole import complete_image
@@ -157,6 +157,21 @@ class Starter:
             await wait_for_servers(binds)
             work = partial(self._prepare, record, layers)
             await run_stoppable(work, touching if is_mounted else None)
+
+    async def fill_volumes(self, record: ContainerRecord, *, mounted: bool = False) -> None:
+        """Fill its empty volumes from the image: the plain ones, or those that are *mounted* now.
+
+        Before its first start others may take them, and `cp` may write there. What goes wrong is
+        left for the start to find and report.
+        """
+        for point in record.config.mounts:
+            if point.kind is MountKind.VOLUME and not point.no_copy:
+                with suppress(ImageError, BadVolume, OSError):
+                    source = await trio.to_thread.run_sync(self._volumes.file_system, point.source)
+                    if (source is not None) == mounted:
+                        layers = await self.layers(record.image)
+                        work = partial(self._fill_volume, record, point, layers)
+                        await run_stoppable(work, touching if mounted else None)
 
     def make_volumes(self, record: ContainerRecord) -> list[str]:
         """Make those of its volumes that are not there, and return them. Sync.
