@@ -310,9 +310,9 @@ def _file_bytes(text: str) -> int:
     if not text:
         return 0
     size = _bytes(text, "max-size")
-    if size < LOG_BYTES_MIN:
+    if size <= 0:
         raise UnusableTemplate(f"log option max-size: {text!r} is too little; the least is 4k")
-    return size
+    return max(size, LOG_BYTES_MIN)  # Docker takes any size
 
 
 def _file_count(text: str) -> int:

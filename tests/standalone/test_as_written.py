@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests.lab import eventually
 from tests.standalone.box import box
 
 pytestmark = pytest.mark.level5
@@ -100,3 +102,20 @@ async def test_added_groups_are_for_every_user_and_a_tmpfs_is_not_lent() -> None
         assert await b.out("exec", "-e", "HOME=", "one", "sh", "-c", "echo $HOME") == "/root"
         seen = await b.out("run", "--rm", "--volumes-from", "one", "busybox", "ls", "/")
         assert {"t", "v"} & set(seen.split()) == {"v"}
+
+
+async def test_what_a_container_has_outlives_a_rename_and_a_restart() -> None:
+    async with box() as b:
+        check = ["--health-cmd", "echo checked", "--health-interval", "1h"]
+        check += ("--health-start-period", "1h", "--health-start-interval", "1s")
+        small = ("--log-opt", "max-size=1k")
+        await b.docker("run", "-d", "--name", "db", *check, *small, "busybox", "sleep", "1000")
+        await b.docker("create", "--name", "app", "--link", "db:store", "busybox", "env")
+        status = partial(b.out, "inspect", "-f", "{{.State.Health.Status}}", "db")
+        await eventually(status, until=lambda said: said == "healthy")
+        (first,) = (await b.inspect("db"))["State"]["Health"]["Log"]
+        await b.docker("rename", "db", "db2")
+        await b.docker("restart", "-t", "0", "db2")
+        assert (await b.inspect("db2"))["State"]["Health"]["Log"][0] == first
+        assert "STORE_NAME=/app/store" in await b.out("start", "-a", "app")
+        assert (await b.inspect("app"))["HostConfig"]["Links"] == ["/db2:/app/store"]

@@ -469,6 +469,7 @@ class Engine(Holdings):
             if container.is_up and nets.has_sandbox(container.record):
                 with suppress(NetworkFailed):  # it has its new name all the same
                     await self.network.wait_attached(container.id)
+        await self.loops.relink(before, name)
         self.tell(container, "rename", oldName=f"/{before}")
 
     async def unlink(self, container: Container, alias: str) -> None:

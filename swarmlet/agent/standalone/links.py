@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
@@ -63,6 +64,13 @@ def find_linked(
     config = other.record.config
     hostname = config.hostname or other.id[:12]
     return Linked(alias, other.name, address, on.network, config.exposed, config.env, hostname)
+
+
+def renamed(record: ContainerRecord, before: str, name: str) -> ContainerRecord:
+    """Return *record* with its links to *before* leading to *name*."""
+    pairs = (link.partition(":") for link in record.config.links)
+    links = tuple(f"{name if to == before else to}:{alias}" for to, _, alias in pairs)
+    return record.changed(config=replace(record.config, links=links))
 
 
 def variables(record: ContainerRecord, other: Linked) -> Iterator[str]:

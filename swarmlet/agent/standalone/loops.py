@@ -34,6 +34,7 @@ from swarmlet.agent.standalone.lifecycle import (
     after_exit,
     next_operation,
 )
+from swarmlet.agent.standalone.links import renamed
 from swarmlet.agent.standalone.mounting import needs_mounts, unmount_idle
 from swarmlet.agent.standalone.records import ContainerRecord, Ended, MountPoint
 from swarmlet.agent.standalone.startfailures import start_failure
@@ -169,6 +170,15 @@ class Loops:
             if container.stage in (Stage.FOUND, Stage.RUNNING):
                 container.move(Stage.RESTING)
 
+    async def relink(self, before: str, name: str) -> None:
+        """Have links follow the container that was called *before*. The caller has no lock."""
+        for other in list(self._own.table.values()):
+            if any(link.startswith(f"{before}:") for link in other.record.config.links):
+                with suppress(NoSuch):
+                    async with self.hold(other):
+                        other.record = renamed(other.record, before, name)
+                        await self._own.starter.store(other.record)
+
     # Starting.
 
     async def start(self, container: Container) -> None:
@@ -231,9 +241,9 @@ class Loops:
         state = container.state
         assert state is not None, "only who has the lock removes it"
         container.record = container.record.changed(started_at=state.started_at)
-        container.health = HealthLog(
-            Health.STARTING if has_check(container.record) else Health.NONE
-        )
+        # As in Docker the last checks stay: they say why a container had to be restarted.
+        status = Health.STARTING if has_check(container.record) else Health.NONE
+        container.health = HealthLog(status, checks=container.health.checks)
 
     async def _unmake(
         self, container: Container, before: ContainerRecord, failure: LocalError | None
