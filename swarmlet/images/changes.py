@@ -54,6 +54,8 @@ def apply_changes(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
     Raises:
         BadChange: Names the instruction and what is wrong with it.
     """
+    if any(change.strip().partition(" ")[0].upper() == "ENTRYPOINT" for change in changes):
+        config = replace(config, cmd=None)  # as in a Dockerfile: it was for the one before
     for change in changes:
         word, _, rest = change.strip().partition(" ")
         try:

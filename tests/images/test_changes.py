@@ -121,3 +121,9 @@ def test_any_text_is_a_change_or_a_complaint(word: str, rest: str) -> None:
 @given(st.text(st.characters(exclude_characters="'\0", exclude_categories=["Cs"]), min_size=1))
 def test_single_quotes_keep_everything(text: str) -> None:
     assert dict(apply_changes(PLAIN, [f"LABEL x='{text}'"]).labels) == {"x": text}
+
+
+def test_another_entrypoint_drops_the_command_that_was_there_before() -> None:
+    shell = apply_changes(PLAIN, ['CMD ["sh"]'])
+    assert not apply_changes(shell, ['ENTRYPOINT ["/x"]']).cmd
+    assert apply_changes(shell, ['CMD ["y"]', 'ENTRYPOINT ["/x"]']).cmd == ("y",)
