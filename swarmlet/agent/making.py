@@ -102,6 +102,7 @@ class Making:
     ) -> ContainerConfig:
         """Make the container *id_* up to its start. Raises UnusableTemplate, RuntimeFailure, …"""
         check_protocols((port.target, port.protocol) for port in self.published_of(task))
+        task = containers.with_volumes_of(task, image.config)
         config = containers.configure(task, image.config, host)
         if config.devices or config.privileged:
             try:

@@ -104,3 +104,19 @@ async def test_a_task_writes_to_a_file_system_by_fuse() -> None:
         await s.create("web", "--mount", mount, command=("sh", "-c", "touch /x/file; sleep 1000"))
         await eventually(lambda: (base / "real/file").exists(), until=bool)
         assert (base / "real/file").stat().st_uid == 0
+
+
+async def test_a_read_only_task_writes_to_the_volumes_of_its_image() -> None:
+    async with swarm(1, 0) as s:
+        h1 = s.first
+        script = "mkdir -p /data /lib/db; echo old > /data/old; chown 5 /data /lib/db"
+        await h1.run("swarmlet", "run", "--name", "maker", "busybox", "sh", "-c", script)
+        await h1.run("swarmlet", "commit", "-c", "VOLUME /data /lib/db", "maker", "busybox")
+        await h1.run("swarmlet", "rm", "maker")
+        await s.create("db", "--read-only", "--user", "5", "--mount", "source=kept,target=/lib")
+        script = "touch /data/new /lib/db/new; ls /data"
+        assert (await h1.run("swarmlet", "exec", "db", "sh", "-c", script)).stdout == "new\nold\n"
+        await h1.run("swarmlet", "service", "rm", "db")
+        names = "swarmlet", "volume", "ls", "--quiet"
+        await eventually(lambda: h1.run(*names), until=lambda done: done.stdout == "kept\n")
+        await h1.run("swarmlet", "run", "--rm", "-v", "kept:/k", "busybox", "ls", "/k/db/new")
