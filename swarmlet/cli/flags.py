@@ -107,7 +107,8 @@ SHARED = (
            str, "HostConfig.DnsOptions", "DNSConfig.Options", key=itself),
 
     Shared(STORAGE, "--mount",
-           "Attach a file system, as type=bind|volume|tmpfs,source=/a,target=/b.",
+           "Attach a file system, as type=bind|volume|tmpfs,source=/a,target=/b. "
+           "Containers also have type=image.",
            Parsed(parse_mount, "value"), "HostConfig.Mounts", "Mounts",
            key=lambda mount: mount["Target"], rm_key=str),
     Shared(STORAGE, "--read-only", "Mount the container's root file system read-only.",
