@@ -237,7 +237,7 @@ def parse_mount(text: str) -> dict[str, Any]:
                     "tmpfs-size and tmpfs-mode"
                 )
     if mount["Type"] not in ("bind", "volume", "tmpfs", "image"):
-        known = "bind, volume or tmpfs, or for a container image"
+        known = "bind, volume, tmpfs or (not for a service) image"
         raise ValueError(f"{mount['Type']!r} is not a type of mount; write {known}")
     if not mount.get("Target"):
         raise ValueError(f"{text!r} has no target; add target=/path/in/the/container")
