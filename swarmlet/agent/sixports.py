@@ -17,7 +17,7 @@ import logging
 import os
 import socket
 import struct
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import field
@@ -68,6 +68,8 @@ class Door:
 
 #: Gives the door of a client, by the packed address that its packets came to and by its own.
 _DoorOf: TypeAlias = Callable[[bytes, Any], Door | None]
+#: A client of UDP, the packed address that it sends to, and its door.
+_Flow: TypeAlias = tuple[Any, bytes, Door]
 
 
 def doors(topology: Topology) -> list[Door]:
@@ -251,37 +253,50 @@ async def _serve_streams(listener: trio.socket.SocketType, door_of: _DoorOf) -> 
 
 async def _serve_datagrams(sock: trio.socket.SocketType, door_of: _DoorOf) -> None:
     """A socket for each client, so that the answers find their way back."""
-    clients: dict[tuple[Any, bytes, Door], tuple[trio.socket.SocketType, trio.CancelScope]] = {}
+    # In the order in which they last sent or were answered.
+    clients: OrderedDict[_Flow, tuple[trio.socket.SocketType, trio.CancelScope]] = OrderedDict()
 
-    async def answer(client: Any, own: bytes, door: Door) -> None:
-        ours, silence = clients[client, own, door]
+    def heard(flow: _Flow) -> None:
+        if flow in clients:
+            clients.move_to_end(flow)
+            clients[flow][1].deadline = trio.current_time() + SILENCE
+
+    async def answer(flow: _Flow, ours: trio.socket.SocketType, silence: trio.CancelScope) -> None:
+        client, own, _ = flow
         # From the address that was asked, of which a host may have several.
         source = [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, _PKTINFO.pack(own, 0))]
         with ours, silence:
             while True:
-                with suppress(ConnectionRefusedError):
+                with suppress(OSError):  # also whatever the container has said by ICMP
                     data = await ours.recv(PIECE_BYTES)
-                    silence.deadline = trio.current_time() + SILENCE
-                    with suppress(OSError):
-                        await sock.sendmsg([data], source, 0, client)
-        del clients[client, own, door]
+                    heard(flow)
+                    await sock.sendmsg([data], source, 0, client)
+        if clients.get(flow) == (ours, silence):
+            del clients[flow]
+
+    async def admit(flow: _Flow, door: Door) -> None:
+        # A resolver asks each question from another port: to refuse new ones would close the door.
+        if len(clients) >= CLIENTS_MAX:
+            _, (_, longest_silent) = clients.popitem(last=False)
+            longest_silent.cancel()
+        with ExitStack() as stack:
+            ours = stack.enter_context(trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
+            await ours.connect((door.target, door.target_port))
+            stack.pop_all()
+        clients[flow] = ours, trio.CancelScope()
+        nursery.start_soon(answer, flow, *clients[flow])
 
     async with trio.open_nursery() as nursery:
         while True:
-            data, said, _, client = await sock.recvmsg(
-                PIECE_BYTES, socket.CMSG_SPACE(_PKTINFO.size)
-            )
-            own, _ = _PKTINFO.unpack(said[0][2])
-            if (door := door_of(own, client)) is None:
-                continue
-            if (key := (client, own, door)) not in clients:
-                if len(clients) >= CLIENTS_MAX:
-                    continue
-                ours = trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-                await ours.connect((door.target, door.target_port))
-                clients[key] = ours, trio.CancelScope()
-                nursery.start_soon(answer, *key)
-            ours, silence = clients[key]
-            silence.deadline = trio.current_time() + SILENCE
+            # No descriptor, no route, or the door has just closed: only this datagram is lost.
             with suppress(OSError):
-                await ours.send(data)
+                data, said, _, client = await sock.recvmsg(
+                    PIECE_BYTES, socket.CMSG_SPACE(_PKTINFO.size)
+                )
+                own, _ = _PKTINFO.unpack(said[0][2])
+                if (door := door_of(own, client)) is None:
+                    continue
+                if (flow := (client, own, door)) not in clients:
+                    await admit(flow, door)
+                heard(flow)
+                await clients[flow][0].send(data)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import socket
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address, ip_network
@@ -10,6 +13,7 @@ from operator import attrgetter
 
 import pytest
 import trio
+import trio.testing
 
 from overlay.topology import (
     GatewayPort,
@@ -21,6 +25,7 @@ from overlay.topology import (
     Topology,
     Underlay,
 )
+from swarmlet.agent import sixports
 from swarmlet.agent.sixports import PORTS_MAX, SixPorts, doors
 
 GATEWAY = GatewayPort(address=ip_address("127.0.0.1"), mac="02:00:00:00:00:01")
@@ -58,15 +63,16 @@ def test_a_port_that_a_program_has_stays_its_own() -> None:
     assert doors(topology(PORT, listeners=program)) == []
 
 
+async def echo_datagrams(sock: trio.socket.SocketType) -> None:
+    while True:
+        data, client = await sock.recvfrom(100)
+        await sock.sendto(data.upper(), client)
+
+
 async def test_clients_reach_a_server_that_knows_only_ipv4() -> None:
     async def echo(stream: trio.SocketStream) -> None:
         async for data in stream:
             await stream.send_all(data.upper())
-
-    async def echo_datagrams(sock: trio.socket.SocketType) -> None:
-        while True:
-            data, client = await sock.recvfrom(100)
-            await sock.sendto(data.upper(), client)
 
     ports = SixPorts()
     with trio.fail_after(60), trio.socket.socket(type=socket.SOCK_DGRAM) as udp:
@@ -119,3 +125,80 @@ async def test_sockets_are_bounded_and_a_single_port_has_its_own() -> None:
         assert list(to.values()).count(to[30_000]) == 1
     finally:
         ports.update(None)
+
+
+@asynccontextmanager
+async def relayed() -> AsyncIterator[tuple[SixPorts, int, trio.socket.SocketType]]:
+    """Yield the relay, its port, and the socket of the server behind it."""
+    ports = SixPorts()
+    with trio.fail_after(20), trio.socket.socket(type=socket.SOCK_DGRAM) as server:
+        await server.bind(("127.0.0.1", 0))
+        port = replace(PORT, protocol=Protocol.UDP, target_port=server.getsockname()[1])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ports.run)
+            (redirect,) = ports.update(topology(port))
+            yield ports, redirect.to, server
+            nursery.cancel_scope.cancel()
+
+
+def client_of(port: int) -> trio.socket.SocketType:
+    sock = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
+    sock.connect(("::1", port))
+    return trio.socket.from_stdlib_socket(sock)
+
+
+async def exchange(client: trio.socket.SocketType, server: trio.socket.SocketType) -> int:
+    """Ask and answer; return the port that the server saw."""
+    await client.send(b"?")
+    _, seen = await server.recvfrom(10)
+    await server.sendto(b"!", seen)
+    assert await client.recv(10) == b"!"
+    return int(seen[1])
+
+
+async def test_a_new_client_of_udp_takes_the_place_of_the_longest_silent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A resolver asks each question from another port."""
+    monkeypatch.setattr(sixports, "CLIENTS_MAX", 3)
+    async with relayed() as (_, port, server):
+        with ExitStack() as stack:
+            steady = stack.enter_context(client_of(port))
+            first = await exchange(steady, server)
+            for _ in range(20):
+                await exchange(stack.enter_context(client_of(port)), server)
+                assert await exchange(steady, server) == first
+            await trio.testing.wait_all_tasks_blocked()
+            peer = f"0100007F:{server.getsockname()[1]:04X}"
+            rows = (await trio.Path("/proc/net/udp").read_text()).splitlines()
+            assert [row.split()[2] for row in rows].count(peer) == 3
+
+
+async def test_without_descriptors_only_the_datagram_is_lost(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    refused = trio.Event()
+
+    def none_left(*_: object) -> None:
+        refused.set()
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    async with relayed() as (_, port, server):
+        with client_of(port) as client:
+            with monkeypatch.context() as patched:
+                patched.setattr(trio.socket, "socket", none_left)
+                await client.send(b"lost")
+                await refused.wait()
+            await exchange(client, server)
+
+
+async def test_a_port_may_close_while_a_datagram_arrives() -> None:
+    for _ in range(40):  # which of two ready tasks runs first is chance
+        async with relayed() as (ports, port, _server):
+            await trio.testing.wait_all_tasks_blocked()
+            with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as client:
+                client.sendto(b"?", ("::1", port))
+            await trio.lowlevel.checkpoint()
+            ports.update(None)
+            await trio.testing.wait_all_tasks_blocked()
+            assert not ports.inodes()
