@@ -76,6 +76,9 @@ def _stable(text: str) -> list[Any]:
 def _without_chance(value: Any) -> Any:
     if isinstance(value, dict):
         kept = {key: _without_chance(v) for key, v in value.items() if key not in VOLATILE}
+        # A bridge that works says either, by how soon after its start it got its first port.
+        if kept.get("operstate") == "UNKNOWN":
+            kept["operstate"] = "UP"
         return dict(sorted(kept.items()))
     if isinstance(value, list):
         return [_without_chance(item) for item in value]

@@ -6,6 +6,7 @@ import json
 import socket
 import time
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -414,6 +415,9 @@ async def test_a_range_of_ports_costs_few_rules_and_all_answer_by_ipv6() -> None
         inside = Path(f"/proc/{b.host.pid}/root{network}")
         outside = Path(f"/proc/{b.host.pid}/ns/net")
         await b.host.run("ip", "address", "add", "fd00:77::1/128", "dev", "lo", "nodad")
+        # The kernel makes it the host's own a moment later, and a datagram is not sent again.
+        routes = partial(b.host.run, "ip", "-6", "route", "show", "table", "local")
+        await eventually(routes, until=lambda found: "fd00:77::1" in found.stdout)
         async with answering(inside, "a", 40998), answering(inside, "b", 40999):
             with trio.fail_after(PATIENCE), six_socket_in(outside) as client:
                 await client.bind(("::1", 0))
