@@ -33,6 +33,7 @@ from overlay.publishing import RELAY
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.topology import HostPort, Protocol, PublishedPort, Redirect, Topology
 from swarmlet.quickclass import dataclass
+from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.splicing import splice
 from swarmlet.waiting import Bell
 
@@ -230,6 +231,7 @@ async def _serve_streams(listener: trio.socket.SocketType, door_of: _DoorOf) -> 
     async def serve(client: trio.SocketStream, address: Any) -> None:
         try:
             async with client:
+                keep_alive(client, may_pause=True)
                 if door := door_of(_packed(client.socket.getsockname()), address):
                     async with await trio.open_tcp_stream(door.target, door.target_port) as server:
                         await splice(client, server)

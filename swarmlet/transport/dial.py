@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import socket
 import ssl
 from collections.abc import Callable
-from contextlib import suppress
 
 import trio
 
 from swarmlet.codec import BadMessage
 from swarmlet.identity import BadCertificate, NodeCertificate, Refused
 from swarmlet.streams.addresses import format_address
+from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport.errors import (
     BROKEN,
@@ -25,23 +24,6 @@ from swarmlet.transport.errors import (
 )
 from swarmlet.transport.protocols import Protocol
 from swarmlet.transport.verdict import receive_verdict
-
-#: A peer whose machine lost power says nothing: the kernel asks after 30 s, and gives up after a
-#: minute; data without an acknowledgement are given up after a minute too (tcp(7)).
-_KEEPALIVE = (
-    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 30),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
-    (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 60_000),
-)
-
-
-def keep_alive(stream: trio.SocketStream) -> None:
-    """Let the kernel find out that a silent peer is gone."""
-    with suppress(OSError):  # the peer may have hung up already
-        for level, option, value in _KEEPALIVE:
-            stream.setsockopt(level, option, value)
 
 
 async def dial(

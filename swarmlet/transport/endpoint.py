@@ -31,8 +31,9 @@ from swarmlet.identity import (
 from swarmlet.quickclass import dataclass
 from swarmlet.streams.accepting import accept_all
 from swarmlet.streams.addresses import format_address
+from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.tls import TlsStream
-from swarmlet.transport.dial import dial, keep_alive
+from swarmlet.transport.dial import dial
 from swarmlet.transport.errors import BROKEN, EndOfStream, PeerRefused, explain_handshake
 from swarmlet.transport.framing import Codec, FrameStream, close
 from swarmlet.transport.limits import Census, Complaints, discharge, source_of

@@ -27,6 +27,7 @@ from overlay.topology import (
 )
 from swarmlet.agent import sixports
 from swarmlet.agent.sixports import PORTS_MAX, SixPorts, doors
+from tests.lab.connections import is_probed
 
 GATEWAY = GatewayPort(address=ip_address("127.0.0.1"), mac="02:00:00:00:00:01")
 PORT = HostPort(protocol=Protocol.TCP, port=80, sandbox=SandboxId("web"), target_port=8080)
@@ -102,6 +103,7 @@ async def test_clients_reach_a_server_that_knows_only_ipv4() -> None:
                 for _ in range(2):
                     await client.send_all(b"typed")
                     assert await client.receive_some() == b"TYPED"
+                assert await is_probed(client), "else one that lost power keeps its place for ever"
                 await client.send_eof()
                 assert await client.receive_some() == b""
             with trio.socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as asks:

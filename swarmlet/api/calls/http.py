@@ -15,7 +15,8 @@ import fcntl
 import logging
 import sys
 import termios
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeAlias
 
 import h11
@@ -85,7 +86,18 @@ async def serve_stream(
     """
     connection = _Connection(stream, respond, peer, on_idle)
     try:
-        await connection.serve()
+        with contained(peer):
+            await connection.serve()
+    finally:
+        with trio.move_on_after(CLOSE_SECONDS, shield=True):
+            await stream.aclose()
+
+
+@contextmanager
+def contained(peer: Peer | None = None) -> Iterator[None]:
+    """The boundary of one connection: whatever goes wrong with it ends here."""
+    try:
+        yield
     except* GONE:
         pass
     except* trio.TooSlowError:
@@ -93,9 +105,6 @@ async def serve_stream(
     except* Exception as failures:
         # Too late for an answer: one client hears nothing, and the others are served.
         logger.error("connection failed peer=%s", peer, exc_info=failures)
-    finally:
-        with trio.move_on_after(CLOSE_SECONDS, shield=True):
-            await stream.aclose()
 
 
 class _Connection:
@@ -211,6 +220,8 @@ class _Connection:
         except trio.TooSlowError:
             self._body_is_late = True
             raise ApiError(408, "the body of the request took too long to arrive") from None
+        except trio.BrokenResourceError:
+            raise ApiError(400, "broken request: the client left before its end") from None
 
     async def _invite_body(self) -> None:
         if self._wire.they_are_waiting_for_100_continue:

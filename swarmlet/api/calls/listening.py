@@ -25,10 +25,11 @@ import trio
 
 from swarmlet.api.calls.clients import CLIENTS_MAX, CLIENTS_PER_USER_MAX, Client, Clients
 from swarmlet.api.calls.exchange import Answer, Request, error_response
-from swarmlet.api.calls.http import CLOSE_SECONDS, GONE, Respond, serve_stream
+from swarmlet.api.calls.http import CLOSE_SECONDS, GONE, Respond, contained, serve_stream
 from swarmlet.files.keys import load_pair
 from swarmlet.files.textfiles import certificates
 from swarmlet.streams.accepting import accept_all
+from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.tls import TlsStream, tls_error_of
 
 logger = logging.getLogger(__name__)
@@ -109,6 +110,7 @@ async def serve_http(
 
     async def serve(stream: trio.SocketStream) -> None:
         user = stream.socket.getpeername()[0]
+        keep_alive(stream, may_pause=True)
         secured = stream if context is None else TlsStream(stream, context, server_side=True)
 
         async def answer(request: Request) -> Answer:
@@ -166,6 +168,10 @@ def _is_local(name: str) -> bool:
 async def _accept_forever(
     listener: trio.SocketListener, serve: Callable[[trio.SocketStream], Awaitable[None]]
 ) -> None:
+    async def serve_one(stream: trio.SocketStream) -> None:
+        with contained(), stream.socket:
+            await serve(stream)
+
     async with listener, trio.open_nursery() as nursery:
         while True:
             try:
@@ -178,7 +184,7 @@ async def _accept_forever(
                 await trio.sleep(ACCEPT_RETRY_SECONDS)
                 continue
             for stream in streams:
-                nursery.start_soon(serve, stream)
+                nursery.start_soon(serve_one, stream)
 
 
 async def _serve_client(

@@ -1,0 +1,29 @@
+"""Finding out that the machine at the other end of a silent connection is gone."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+
+import trio
+
+#: A peer whose machine lost power says nothing: the kernel asks after 30 s, and gives up after a
+#: minute (tcp(7)).
+_PROBES = (
+    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 30),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
+)
+_UNSENT = (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 60_000)
+
+
+def keep_alive(stream: trio.SocketStream, *, may_pause: bool = False) -> None:
+    """Let the kernel find out that a silent peer is gone.
+
+    Data that the peer does not take are given up after a minute too, unless it *may_pause* its
+    reading, as a pager or a video player does.
+    """
+    with suppress(OSError):  # the peer may have hung up already
+        for level, option, value in _PROBES if may_pause else (*_PROBES, _UNSENT):
+            stream.setsockopt(level, option, value)

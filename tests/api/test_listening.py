@@ -1,0 +1,65 @@
+"""Clients by TCP that come and go as they like: of the API, the registry and the ingress."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import struct
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import trio
+import trio.testing
+
+from swarmlet.api.calls.exchange import Answer, Request, json_response
+from swarmlet.api.calls.listening import serve_http
+from tests.lab.connections import is_probed
+from tests.lab.waiting import PATIENCE
+
+
+@asynccontextmanager
+async def listening(context: ssl.SSLContext | None = None) -> AsyncIterator[int]:
+    async def respond(request: Request) -> Answer:
+        return json_response(request.address)
+
+    with trio.fail_after(PATIENCE):
+        async with trio.open_nursery() as nursery:
+            yield await nursery.start(serve_http, "127.0.0.1", 0, respond, context)
+            nursery.cancel_scope.cancel()
+
+
+async def ask(client: trio.SocketStream) -> None:
+    await client.send_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    answer = b""
+    while b'"127.0.0.1"' not in answer:
+        answer += (piece := await client.receive_some())
+        assert piece
+
+
+async def test_a_client_that_resets_at_once_harms_nobody() -> None:
+    """As HAProxy checks a port."""
+    async with listening() as port:
+        with socket.create_connection(("127.0.0.1", port)) as check:
+            check.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        async with await trio.open_tcp_stream("127.0.0.1", port) as client:
+            await ask(client)
+
+
+async def test_a_silent_client_is_asked_whether_it_is_still_there() -> None:
+    async with listening() as port, await trio.open_tcp_stream("127.0.0.1", port) as client:
+        await ask(client)
+        assert await is_probed(client)
+
+
+async def test_nor_does_one_that_leaves_before_it_hears_that_it_needs_tls() -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    async with listening(context) as port:
+        plain = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"
+        with socket.create_connection(("127.0.0.1", port)) as hasty:
+            await trio.testing.wait_all_tasks_blocked(0.01)
+            hasty.sendall(plain)
+            hasty.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        async with await trio.open_tcp_stream("127.0.0.1", port) as client:
+            await client.send_all(plain)
+            assert b"Clients need TLS" in await client.receive_some()
