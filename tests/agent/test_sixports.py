@@ -64,16 +64,15 @@ def test_a_port_that_a_program_has_stays_its_own() -> None:
     assert doors(topology(PORT, listeners=program)) == []
 
 
-async def echo_datagrams(sock: trio.socket.SocketType) -> None:
-    while True:
-        data, client = await sock.recvfrom(100)
-        await sock.sendto(data.upper(), client)
-
-
 async def test_clients_reach_a_server_that_knows_only_ipv4() -> None:
     async def echo(stream: trio.SocketStream) -> None:
         async for data in stream:
             await stream.send_all(data.upper())
+
+    async def echo_datagrams(sock: trio.socket.SocketType) -> None:
+        while True:
+            data, client = await sock.recvfrom(100)
+            await sock.sendto(data.upper(), client)
 
     ports = SixPorts()
     with trio.fail_after(60), trio.socket.socket(type=socket.SOCK_DGRAM) as udp:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import ssl
-import struct
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -13,7 +12,7 @@ import trio.testing
 
 from swarmlet.api.calls.exchange import Answer, Request, json_response
 from swarmlet.api.calls.listening import serve_http
-from tests.lab.connections import is_probed
+from tests.lab.connections import is_probed, reset
 from tests.lab.waiting import PATIENCE
 
 
@@ -40,7 +39,7 @@ async def test_a_client_that_resets_at_once_harms_nobody() -> None:
     """As HAProxy checks a port."""
     async with listening() as port:
         with socket.create_connection(("127.0.0.1", port)) as check:
-            check.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            reset(check)
         async with await trio.open_tcp_stream("127.0.0.1", port) as client:
             await ask(client)
 
@@ -51,14 +50,14 @@ async def test_a_silent_client_is_asked_whether_it_is_still_there() -> None:
         assert await is_probed(client)
 
 
-async def test_nor_does_one_that_leaves_before_it_hears_that_it_needs_tls() -> None:
+async def test_a_client_may_leave_before_it_hears_that_it_needs_tls() -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     async with listening(context) as port:
         plain = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"
         with socket.create_connection(("127.0.0.1", port)) as hasty:
             await trio.testing.wait_all_tasks_blocked(0.01)
             hasty.sendall(plain)
-            hasty.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            reset(hasty)
         await trio.testing.wait_all_tasks_blocked(0.01)
         async with await trio.open_tcp_stream("127.0.0.1", port) as client:
             await client.send_all(plain)

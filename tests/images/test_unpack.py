@@ -7,7 +7,6 @@ import os
 import stat
 import tarfile
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -29,6 +28,7 @@ from tests.images.making import (
     symlink,
     tar_of,
 )
+from tests.runtime.lab import own_descriptors
 
 LIMITS = Limits(free_bytes_min=0)
 
@@ -383,19 +383,10 @@ def test_pulse_may_give_up(room: Path) -> None:
         unpack_layer(io.BytesIO(tar_of(("a", b""))), room / "layer", [], LIMITS, pulse)
 
 
-def open_files() -> set[tuple[str, str]]:
-    found = set()
-    for fd in os.listdir("/proc/self/fd"):
-        with suppress(FileNotFoundError):
-            found.add((fd, os.readlink(f"/proc/self/fd/{fd}")))
-    return found
-
-
 def test_no_file_stays_open(room: Path) -> None:
-    # Not their number: what earlier tests left to a thread or to the collector closes meanwhile.
-    before = open_files()
+    before = own_descriptors()
     parts = [directory(f"d{n}/{m}/") for n in range(40) for m in range(3)]
     unpack(room, *parts, *[(f"d{n}/1/f", b"") for n in range(40)])
     with pytest.raises(BadLayer):
         unpack(room, symlink("l", "l"), ("l/x", b""))
-    assert open_files() <= before
+    assert own_descriptors() == before

@@ -1,10 +1,19 @@
-"""What the kernel says of a connection on this machine's loopback."""
+"""Connections of tests: how to end one by a reset, and what the kernel says of one."""
 
 from __future__ import annotations
+
+import socket
+import struct
 
 import trio
 
 from tests.lab.waiting import eventually
+
+
+def reset(sock: socket.socket | trio.socket.SocketType) -> None:
+    """Close so that the peer gets RST (socket(7), SO_LINGER)."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    sock.close()
 
 
 async def is_probed(client: trio.SocketStream) -> bool:

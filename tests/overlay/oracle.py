@@ -77,7 +77,8 @@ def _without_chance(value: Any) -> Any:
     if isinstance(value, dict):
         kept = {key: _without_chance(v) for key, v in value.items() if key not in VOLATILE}
         # A bridge that works says either, by how soon after its start it got its first port.
-        if kept.get("operstate") == "UNKNOWN":
+        is_bridge = kept.get("linkinfo", {}).get("info_kind") == "bridge"
+        if is_bridge and kept["operstate"] == "UNKNOWN":
             kept["operstate"] = "UP"
         return dict(sorted(kept.items()))
     if isinstance(value, list):

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import random
 import socket
-import struct
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 import trio
 
+from tests.lab.connections import reset
 from tests.overlay.lab import socket_in
 from tests.seeds import run_seed
 from tests.standalone.box import box
@@ -45,12 +45,12 @@ async def hang_up(network: Path, address: tuple[str, int], rng: random.Random) -
     whole = request(rng.choice(CALLS))
     with socket_in(network, socket.SOCK_STREAM) as client:
         client.connect(address)
-        if rng.random() < 0.7:
-            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         if sent := whole[: rng.choice([0, rng.randrange(len(whole)), len(whole)])]:
             with suppress(ConnectionError):
                 client.sendall(sent)
             await trio.sleep(rng.choice([0, 0.002, 0.02]))
+        if rng.random() < 0.7:
+            reset(client)
 
 
 async def test_the_daemon_goes_on_and_logs_no_fault() -> None:

@@ -6,7 +6,6 @@ import logging
 import os
 import random
 import resource
-import socket
 import ssl
 from contextlib import suppress
 from typing import Any
@@ -20,6 +19,7 @@ from swarmlet.transport.dial import dial
 from swarmlet.transport.protocols import STRANGERS_PER_ADDRESS_MAX, STREAMS_PER_NODE_MAX
 from swarmlet.transport.verdict import encode_verdict, receive_verdict
 from tests.identity.makers import Cluster
+from tests.lab.connections import reset
 from tests.transport.makers import Node, eventually, manager_of, serving, worker_of
 
 MESSAGE = TrustRequest()
@@ -304,18 +304,12 @@ async def test_peer_that_vanishes_in_any_state(manager: Node) -> None:
         for body in (b"", client_hello()[:80], client_hello()):
             tcp = await trio.open_tcp_stream(*address)
             await tcp.send_all(body)
-            reset(tcp)
+            reset(tcp.socket)
         for body in (b"", b"\0\0\1\0abc"):
             _, stream = await peer.transport.connect_raw(address, Protocol.RAFT)
             await stream.send_all(body)
-            reset(stream.transport_stream)
+            reset(stream.transport_stream.socket)
         await still_works(manager, address)
-
-
-def reset(stream: trio.SocketStream) -> None:
-    """Close so that the peer gets RST (socket(7), SO_LINGER)."""
-    stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
-    stream.socket.close()
 
 
 async def test_refusals_of_a_node_are_told_once(
