@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from functools import partial
 from pathlib import Path
 
@@ -119,3 +120,13 @@ async def test_what_a_container_has_outlives_a_rename_and_a_restart() -> None:
         assert (await b.inspect("db2"))["State"]["Health"]["Log"][0] == first
         assert "STORE_NAME=/app/store" in await b.out("start", "-a", "app")
         assert (await b.inspect("app"))["HostConfig"]["Links"] == ["/db2:/app/store"]
+
+
+async def test_fields_that_old_clients_always_send_are_taken() -> None:
+    async with box() as b:
+        settings = {"LxcConf": [{"Key": "lxc.utsname", "Value": "other"}], "Memory": 0}
+        body = {"Image": "busybox", "Hostname": "own", "Cmd": ["hostname"], "HostConfig": settings}
+        post = ["curl", "--fail-with-body", "--json", json.dumps(body)]
+        post += ["--unix-socket", str(b.host.run_dir / "swarmlet.sock")]
+        await b.host.run(*post, "http://d/containers/create?name=old")
+        assert await b.out("start", "--attach", "old") == "own"
