@@ -167,11 +167,15 @@ async def ending_containers(days: BadDays) -> None:
     host, name = days.host(), days.name()
     await _have_image(host)
     life = f"{days.rng.random():.2f}"
-    await host.run("swarmlet", "run", "-d", "--name", name, "busybox", "sleep", life)
-    async with trio.open_nursery() as nursery:
-        for words in days.rng.sample(DEEDS, 4):
-            command = ["swarmlet", *(word.format(name=name) for word in words)]
-            nursery.start_soon(partial(host.run, *command, check=False))
+    made = await host.run("swarmlet", "run", "-d", "--name", name, "busybox", "sleep", life)
+    async with trio.open_nursery() as inside:
+        async with trio.open_nursery() as outside:
+            for words in days.rng.sample(DEEDS, 4):
+                command = ["swarmlet", *(word.format(name=name) for word in words)]
+                nursery = inside if words[0] in ("audit", "exec") else outside
+                nursery.start_soon(partial(host.run, *command, check=False))
+        if inside.child_tasks:  # their processes are paused with the container, and wait for it
+            await host.run("swarmlet", "unpause", made.stdout.strip(), check=False)
     ids = await host.run("swarmlet", "ps", "-aq", "--filter", f"name={name}")
     await host.run("swarmlet", "rm", "-f", *ids.stdout.split(), within=REMOVED_WITHIN)
 
