@@ -7,11 +7,8 @@ none, or something is missing, nothing of these networks leaves the host.
 from __future__ import annotations
 
 import logging
-import os
 import shutil
 import socket
-import subprocess
-import sys
 import time
 from base64 import b64encode
 from collections.abc import Callable
@@ -25,6 +22,7 @@ from overlay.naming import TUNNEL_NAMESPACE, Naming
 from overlay.netns import run_in_netns
 from overlay.topology import WIREGUARD_OVERHEAD_BYTES, IPAddress
 from overlay.tunnel import MISSING, PROGRAM, Peer, Tunnel
+from swarmlet.agent.errands import ErrandFailed, run_errand
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.tunnelkeys import TunnelKey, TunnelKeys, advance, devices
 from swarmlet.quickclass import dataclass
@@ -35,8 +33,6 @@ logger = logging.getLogger(__name__)
 KEYS_FILE = "wireguard"
 #: Seconds from one look whether the device is there to the next.
 LOOK = 5.0
-#: Seconds that the short process may take.
-MAKE_PATIENCE = 60.0
 BEGINS = "this host's encryption is being set up"
 
 
@@ -165,18 +161,8 @@ def is_made(tunnel: Tunnel) -> bool:
 
 async def make_tunnel(tunnel: Tunnel) -> str:
     """Return why it could not be made, "" if it is."""
-    with trio.move_on_after(MAKE_PATIENCE):
-        done = await trio.run_process(
-            [sys.executable, "-m", "overlay.tunnel"],
-            stdin=tunnel.to_json().encode(),
-            stdout=subprocess.DEVNULL,
-            capture_stderr=True,
-            check=False,
-            cwd=Path(__file__).parents[2],
-            env={"PATH": f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/bin:/sbin:/bin"},
-        )
-        if not done.returncode:
-            return ""
-        lines = done.stderr.decode(errors="replace").strip().splitlines()
-        return lines[-1] if lines else "no reason given"
-    return f"it took longer than {MAKE_PATIENCE:g} s"
+    try:
+        await run_errand("overlay.tunnel", stdin=tunnel.to_json().encode())
+    except ErrandFailed as exc:
+        return str(exc)
+    return ""
