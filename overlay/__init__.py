@@ -85,8 +85,8 @@ Where we differ
 - From flannel and kube-proxy: nothing is learned from misses, and tables are compared with the
   kernel rather than assumed.
 - From our design's first draft: netlink and DNS messages are our own few hundred lines. pyroute2
-  costs 12 MB and ten times the time (rtnetlink.py); dnslib can be brought down by one packet
-  (dns.py).
+  costs 12 MB and ten times the time (rtnetlink.py), so only short processes use it (tunnel.py,
+  witness.py); dnslib can be brought down by one packet (dns.py).
 
 What is left out
 ================

@@ -18,7 +18,10 @@ from pathlib import Path
 
 import trio
 
-from overlay import Reconciler, netns
+from overlay import Reconciler, netlink, netns, witness
+from overlay.naming import Naming, holds_bridge
+from overlay.resources import HOST, InterfaceAddress, Route
+from overlay.rtnetlink import NetlinkSocket
 from overlay.topology import (
     Attachment,
     Endpoint,
@@ -158,6 +161,24 @@ async def reconciling(*hosts: Host) -> AsyncIterator[None]:
             await nursery.start(host.reconciler.run)
         yield
         nursery.cancel_scope.cancel()
+    for host in hosts:
+        assert_readers_agree(host)
+
+
+def assert_readers_agree(host: Host) -> None:
+    """pyroute2 finds in the kernel what our own parser does, and beside a bridge nothing more."""
+    kept = host.run_dir / "netns"
+    paths = {name: kept / name for name, mounted in netns.listing(kept, None).items() if mounted}
+    for name, path in {HOST: host.namespace, **paths}.items():
+        with netns.run_in_netns(path, NetlinkSocket) as sock:
+            table = netlink.read(sock, name, Naming())
+        ours = {resource for resource in table.resources if isinstance(resource, witness.KINDS)}
+        theirs = witness.read(path, name)
+        assert ours - theirs == set()
+        if holds_bridge(name):
+            assert {
+                r for r in theirs - ours if not isinstance(r, InterfaceAddress | Route)
+            } == set()
 
 
 async def rest(host: Host) -> None:
