@@ -22,12 +22,13 @@ import socket
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from typing import Any
 
-from overlay import netlink, netlinkwrites, passage
+from pyroute2 import IPRoute, NetlinkError
+
+from overlay import passage
 from overlay.naming import MARK_BASE, MARK_MASK
 from overlay.nftables import Nft, open_nft
-from overlay.resources import HOST
-from overlay.rtnetlink import Message, NetlinkSocket, attributes, number
 from overlay.savedsettings import SavedSettings
 from swarmlet.runtime import syscalls
 from swarmlet.setup.install import (
@@ -43,8 +44,6 @@ from swarmlet.setup.install import (
 STOP_SECONDS = 15.0
 #: Volumes that are named before they are removed.
 NAMES_MAX = 10
-#: struct rtmsg and struct fib_rule_hdr (linux/rtnetlink.h, linux/fib_rules.h).
-ROUTING_HEADER_BYTES = 12
 MNT_DETACH, UMOUNT_NOFOLLOW = 2, 8  # <sys/mount.h>
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -350,40 +349,51 @@ def remove_mounts(places: Places, report: Report) -> list[str]:
 
 
 def remove_network(places: Places, report: Report) -> list[str]:
-    with NetlinkSocket() as routing:
-        rules = in_tables_of_ours(routing, netlink.RTM_GETRULE)
-        routing.execute([*rules, *in_tables_of_ours(routing, netlink.RTM_GETROUTE)])
-        for name in links_of_ours(routing, places.prefix):
+    with IPRoute() as kernel:
+        rules = rules_of_ours(kernel)
+        for rule in rules:
+            with contextlib.suppress(NetlinkError):  # what stays is named below
+                kernel.rule("del", table=table_of(rule), priority=rule.get("priority"))
+        for table in {table_of(route) for route in kernel.get_routes(family=socket.AF_INET)}:
+            if is_our_table(table):
+                with contextlib.suppress(NetlinkError):
+                    kernel.flush_routes(family=socket.AF_INET, table=table)
+        for index, name in links_of_ours(kernel, places.prefix).items():
             # It may go with its peer, or with the namespace of a container that was just killed.
-            if routing.execute([netlinkwrites.delete_link(name)]) == [None]:
+            with contextlib.suppress(NetlinkError):
+                kernel.link("del", index=index)
                 report(f"removed the link {name}")
         if rules:
             report(f"removed {len(rules)} routing rules")
-        left = [f"link {name}" for name in links_of_ours(routing, places.prefix)]
-        if rules := in_tables_of_ours(routing, netlink.RTM_GETRULE):
+        left = [f"link {name}" for name in links_of_ours(kernel, places.prefix).values()]
+        if rules := rules_of_ours(kernel):
             left.append(f"{len(rules)} routing rules")
     if SavedSettings(places.run_dir).restore():
         report("gave the host its own network settings back")
     return left + remove_tables(places.prefix, report)
 
 
-def links_of_ours(routing: NetlinkSocket, prefix: str) -> list[str]:
-    links = netlink.read_links(routing, HOST).values()
-    return [link.name for link in links if link.alias.startswith(f"{prefix}:")]
+def links_of_ours(kernel: IPRoute, prefix: str) -> dict[int, str]:
+    """Their names by their indexes."""
+    return {
+        link["index"]: link.get("ifname")
+        for link in kernel.get_links()
+        if link.get("ifalias", "").startswith(f"{prefix}:")
+    }
 
 
-def in_tables_of_ours(routing: NetlinkSocket, kind: int) -> list[Message]:
-    """Rules that lead to routing tables of ours, or routes in them, as requests to delete them.
+def rules_of_ours(kernel: IPRoute) -> list[Any]:
+    rules = kernel.get_rules(family=socket.AF_INET)
+    return [rule for rule in rules if is_our_table(table_of(rule))]
 
-    *kind* is how they are asked for. What the kernel tells of one is also what deletes it.
-    """
-    assert netlink.FRA_TABLE == netlink.RTA_TABLE
-    header = bytes([socket.AF_INET]).ljust(ROUTING_HEADER_BYTES, b"\0")
-    return [
-        Message(kind - 1, 0, body)
-        for body in routing.dump(kind, header)
-        if number(attributes(body[len(header) :]).get(netlink.FRA_TABLE)) & MARK_MASK == MARK_BASE
-    ]
+
+def table_of(message: Any) -> int:
+    """Of a rule or a route. The field in its head has room for the first 255 tables only."""
+    return int(message.get_attr("FRA_TABLE") or message.get_attr("RTA_TABLE") or 0)
+
+
+def is_our_table(table: int) -> bool:
+    return table & MARK_MASK == MARK_BASE
 
 
 def remove_tables(prefix: str, report: Report) -> list[str]:

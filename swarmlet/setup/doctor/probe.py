@@ -17,11 +17,12 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
-from overlay import netlink, netlinkwrites
+from pyroute2 import IPRoute, NetlinkError
+
 from overlay.nftables import open_nft
-from overlay.rtnetlink import NetlinkSocket, attribute, nested, text, u8, u32
 
 # <linux/sched.h>, <sys/mount.h>
 NAMESPACES = {
@@ -51,16 +52,11 @@ table ip probe {
 }
 """
 #: Kinds of links, each with what else the kernel wants to know.
-LINKS = {
-    "veth": b"",
-    "bridge": b"",
-    "vxlan": nested(
-        netlink.IFLA_INFO_DATA,
-        u32(netlink.IFLA_VXLAN_ID, 4097),
-        attribute(netlink.IFLA_VXLAN_PORT, (4789).to_bytes(2, "big")),
-        u8(netlink.IFLA_VXLAN_LEARNING, 0),
-    ),
-    "wireguard": b"",
+LINKS: dict[str, dict[str, object]] = {
+    "veth": {"peer": "probe-peer"},
+    "bridge": {},
+    "vxlan": {"vxlan_id": 4097, "vxlan_port": 4789, "vxlan_learning": 0},
+    "wireguard": {},
 }
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -118,12 +114,12 @@ def overlay(folder: str) -> None:
             _libc.umount2(parts["merged"].encode(), MNT_DETACH)
 
 
-def add_link(kind: str, data: bytes) -> None:
-    info = nested(netlink.IFLA_LINKINFO, text(netlink.IFLA_INFO_KIND, kind), data)
-    with NetlinkSocket() as routing:
-        routing.request(
-            netlinkwrites.new_link(0, text(netlink.IFLA_IFNAME, f"probe-{kind[:6]}"), info)
-        )
+def add_link(kind: str) -> None:
+    try:
+        with IPRoute() as kernel:
+            kernel.link("add", ifname=f"probe-{kind[:6]}", kind=kind, **LINKS[kind])
+    except NetlinkError as error:
+        raise OSError(error.code, os.strerror(error.code)) from error
 
 
 def tun() -> None:
@@ -164,7 +160,7 @@ def main(folder: str) -> None:
     # cannot start one.
     results["PID namespace"] = attempt(lambda: in_child(lambda: unshare(CLONE_NEWPID)))
     for name, flag in NAMESPACES.items():
-        results[name] = attempt(lambda flag=flag: unshare(flag))  # type: ignore[misc]
+        results[name] = attempt(partial(unshare, flag))
     if results["mount namespace"] is None:
         mount("none", "/", "", MS_REC | MS_PRIVATE, "")
         results["overlayfs"] = attempt(lambda: overlay(folder))
@@ -175,8 +171,8 @@ def main(folder: str) -> None:
     results["AppArmor"] = attempt(apparmor)
     results["tun"] = attempt(tun)
     if results["network namespace"] is None:
-        for kind, data in LINKS.items():
-            results[kind] = attempt(lambda k=kind, d=data: add_link(k, d))  # type: ignore[misc]
+        for kind in LINKS:
+            results[kind] = attempt(partial(add_link, kind))
         results["nftables"] = attempt(balancing)
     else:
         results |= dict.fromkeys([*LINKS, "nftables"], results["network namespace"])
