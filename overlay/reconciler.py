@@ -281,6 +281,11 @@ class Reconciler:
         await _wait_granted(wish)
         return wish.operations
 
+    async def wanted(self) -> frozenset[Resource]:
+        """Return what the kernel was last to have, once no change is under way."""
+        async with self._changing:
+            return await self._in_thread(partial(within, self._desired or {}, None))
+
     async def remove_all(self) -> None:
         """Remove everything of ours from this host: links, namespaces, tables, rules, routes.
 

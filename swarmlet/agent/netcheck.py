@@ -3,7 +3,8 @@
 The daemon sends what a container would send, from a namespace that is on the network: echo
 requests to every endpoint and virtual IP, a question for every name, a connection to every
 published port of every node. What has no answer is looked at hop by hop: the other host itself,
-the port that carries the networks, the size of packets, the key, the container.
+the port that carries the networks, the size of packets, the key, the container. Before that, this
+host's forwarding entries and neighbours are read by pyroute2 (overlay/witness.py).
 """
 
 from __future__ import annotations
@@ -21,10 +22,13 @@ import trio
 from overlay import NotConverged, views
 from overlay.desired import overlay_mtu_bytes
 from overlay.dns import Kind as Question
+from overlay.naming import overlay_namespace
 from overlay.netns import run_in_netns
+from overlay.resources import FdbEntry, LinkSettings, Neighbour, PortEntry, Resource, Vxlan
 from overlay.topology import IPAddress, Network, Protocol, Topology
 from swarmlet.agent.detours import needs_detour, place_of
 from swarmlet.agent.echo import open_echo
+from swarmlet.agent.errands import ErrandFailed, run_errand
 from swarmlet.agent.network import HostNetwork
 from swarmlet.model import detour_port, tunnel_port
 from swarmlet.quickclass import dataclass
@@ -36,6 +40,15 @@ PATIENCE, TRIES = 1.0, 3
 AT_ONCE = 50
 RESOLVER = "127.0.0.11", 53
 HOST = Path("/proc/self/ns/net")
+#: What a frame meets at its network's bridge, and what that hop is called.
+HOPS: Mapping[type[Resource], str] = {
+    Vxlan: "interface",
+    LinkSettings: "interface",
+    FdbEntry: "forwarding entry",
+    PortEntry: "forwarding entry",
+    Neighbour: "ARP",
+}
+MEDDLING = "another program changes the host's network"
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,14 +120,54 @@ class NetCheck:
 
     async def _check_kernel(self) -> None:
         """Forwarding entries, neighbours, rules and links are as they should be on this host."""
+        before = await self._missing()
         try:
             healed = await self._host.heal()
         except NotConverged as exc:
             self._fault("", "this host", "kernel", f"{exc}; `swarmlet doctor` says what it lacks")
             return
-        if healed:
-            text = f"{healed} entries were missing or wrong, and are right again: another program"
-            self._fault("", "this host", "kernel", f"{text} changes the host's network")
+        still = before & await self._missing() if before else before
+        self._name_missing(before - still, f"missing or wrong, and right again: {MEDDLING}")
+        self._name_missing(still, "missing or wrong, unnoticed by the daemon: report this as a bug")
+        if healed and not before:
+            text = f"{healed} entries were missing or wrong, and are right again: {MEDDLING}"
+            self._fault("", "this host", "kernel", text)
+
+    async def _missing(self) -> frozenset[Resource]:
+        """What the networks' bridges should have, and a second reader does not find there."""
+        namespaces = {overlay_namespace(network.id) for network in self._networks}
+        wanted = [
+            resource
+            for resource in await self._host.wanted()
+            if resource.namespace in namespaces and type(resource) in HOPS
+        ]
+        if not wanted:
+            return frozenset()
+        try:
+            said = await run_errand("overlay.witness", *map(self._host.path_of, namespaces))
+        except ErrandFailed as exc:
+            self._fault("", "this host", "kernel", f"its tables cannot be read: {exc}")
+            return frozenset()
+        found = set(said.splitlines())
+        # A container that has ended meanwhile has rightly taken its entries along.
+        return await self._host.wanted() & {r for r in wanted if repr(r) not in found}
+
+    def _name_missing(self, missing: Set[Resource], advice: str) -> None:
+        """One fault for each hop of a network, however many entries it lacks."""
+        for network in self._networks if missing else ():
+            names = {
+                endpoint.mac: self._name_of(network, endpoint.address)
+                for endpoint in self._topology.endpoints
+                if endpoint.network == network.id
+            }
+            by_hop: dict[str, set[str]] = {}
+            for resource in missing:
+                if resource.namespace == overlay_namespace(network.id):
+                    to = names.get(getattr(resource, "mac", ""), "this host")
+                    by_hop.setdefault(HOPS[type(resource)], set()).add(to)
+            for hop, ends in sorted(by_hop.items()):
+                more = f" and {len(ends) - 1} more" if len(ends) > 1 else ""
+                self._fault(network.name, f"{min(ends)}{more}", hop, advice)
 
     async def _check_host(self, vtep: str, node: NodeView) -> None:
         """The node itself, by the port that its swarm has."""

@@ -24,6 +24,7 @@ from overlay import NotConverged, Reconciler, Resolver, views
 from overlay.drafts import Drafts
 from overlay.faults import Faults
 from overlay.resolver import SocketKeeper
+from overlay.resources import Resource
 from overlay.sublinks import knows
 from overlay.topology import IPAddress, IPNetwork, Listener, Topology
 from swarmlet.agent.assignment import Assignment
@@ -158,6 +159,10 @@ class HostNetwork:
     async def heal(self) -> int:
         """Look at the whole kernel now; return how much was put right. Raises NotConverged."""
         return await self._reconciler.heal()
+
+    async def wanted(self) -> frozenset[Resource]:
+        """What the kernel should have now."""
+        return await self._reconciler.wanted()
 
     def gateway_address_of(self, sandbox: str) -> IPAddress | None:
         """The sandbox's address on the host's bridge; None while it has none."""

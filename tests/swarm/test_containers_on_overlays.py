@@ -26,6 +26,25 @@ async def address_of(host: Host, container: str, network: str) -> str:
     return address
 
 
+async def entries_are_missed(host: Host, network: str, address: str) -> None:
+    """`net check` names the entries for the container db at *address*, and they come back."""
+    inside = "nsenter", f"--net={host.run_dir}/netns/overlay@{network}"
+    neighbour = await host.run(*inside, "ip", "neigh", "show", address)
+    mac = neighbour.stdout.split()[4]
+    damage = f"ip neigh del {address} dev vx0; bridge fdb del {mac} dev vx0 self"
+    check = "swarmlet", "net", "check", "--format", "{{.To}}: {{.Hop}}: {{.Advice}}", "shop"
+
+    async def damage_and_check() -> str:
+        await host.run(*inside, "sh", "-c", damage)
+        return (await host.run(*check, check=False)).stdout
+
+    # The daemon's own look, every 30 seconds, may come between the two.
+    said = await eventually(damage_and_check, until=lambda said: "ARP" in said)
+    advice = "missing or wrong, and right again: another program changes the host's network"
+    assert said.splitlines() == [f"db: ARP: {advice}", f"db: forwarding entry: {advice}"]
+    await host.run(*check)
+
+
 async def test_containers_on_managers_and_workers_find_each_other_and_services() -> None:
     async with swarm(1, 1) as s:
         h1, h2 = s.hosts
@@ -85,6 +104,7 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         # Each hop is named where it ends.
         assert "all work" in (await h1.run("swarmlet", "net", "check")).stderr
         assert "all work" in (await h2.run("swarmlet", "net", "check", "shop")).stderr
+        await entries_are_missed(h1, shown["Id"], await address_of(h2, "db", "shop"))
         closed = "add table inet t; add chain inet t i { type filter hook input priority 0; };"
         await h2.run("nft", f"{closed} add rule inet t i udp dport 4789 drop")
         found = await h1.run("swarmlet", "net", "check", "shop", check=False)
