@@ -6,6 +6,7 @@ failure means is theirs to say: see FAULTS.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import h11
@@ -17,6 +18,18 @@ HEAD_BYTES_MAX = 64 * 1024
 
 #: How a connection fails from outside.
 FAULTS = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.RemoteProtocolError)
+
+
+def read_headers(
+    head: h11.Request | h11.Response | h11.InformationalResponse,
+) -> tuple[tuple[str, str], ...]:
+    """As they were written. Latin-1 keeps every byte: a file's name may be in UTF-8."""
+    return tuple((n.decode("ascii"), v.decode("latin-1")) for n, v in head.headers.raw_items())
+
+
+def write_headers(headers: Iterable[tuple[str, str]]) -> Any:
+    """For h11, which takes only ASCII as text."""
+    return [(name, value.encode("latin-1")) for name, value in headers]
 
 
 class ClientStream:

@@ -3,6 +3,7 @@ and why a wait failed."""
 
 from __future__ import annotations
 
+import resource
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Generic, TypeVar
@@ -104,7 +105,12 @@ def leaf_of(failure: BaseException) -> BaseException:
 
 
 def run_program(work: Callable[..., Awaitable[None]], *arguments: object) -> None:
-    """Run *work* as trio.run does; what it raises is the failure, and no group around it."""
+    """Run *work* as trio.run does; what it raises is the failure, and no group around it.
+
+    The limit on open files is raised: a shell or systemd gives 1,024, and each client takes two.
+    """
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     try:
         trio.run(work, *arguments)
     except BaseExceptionGroup as group:

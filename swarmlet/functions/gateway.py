@@ -16,6 +16,7 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import TypeVar
 from urllib.parse import unquote
 
 import trio
@@ -25,15 +26,17 @@ from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
+    Begin,
     Headers,
+    Relayed,
     Request,
     Response,
     Send,
-    Streamed,
     json_response,
 )
 from swarmlet.api.calls.listening import for_programs, serve_http
-from swarmlet.api.calls.upstream import Broken, Head, Upstream, end_to_end
+from swarmlet.api.calls.relaying import relay
+from swarmlet.api.calls.upstream import Broken, end_to_end
 from swarmlet.api.client import ClientError, Refused
 from swarmlet.fields.errors import SpecError
 from swarmlet.functions.administration import Administration
@@ -45,6 +48,8 @@ from swarmlet.images.errors import ImageError
 from swarmlet.images.http import split_url
 
 logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 #: The user of --password-file, as OpenFaaS names it.
 USER = "admin"
@@ -75,75 +80,51 @@ class Gateway:
             nursery.start_soon(self._calls.keep_sizes)
             nursery.start_soon(self._queue.work)
 
-    async def respond(self, request: Request) -> Answer:
-        _, kind, *rest = request.path.split("/", 3)
-        try:
-            match kind:
-                case "function" | "async-function" if rest and rest[0]:
-                    name = _name_of(unquote(rest[0]))
-                    _, mark, query = request.target.partition("?")
-                    target = f"/{rest[1] if len(rest) > 1 else ''}{mark}{query}"
-                    make = self._call if kind == "function" else self._call_later
-                    return await make(request, name, target)
-                case "healthz":
-                    await self._calls.check_manager()
-                    return Response(200, b"OK", TEXT)
-                case "system":
-                    # Without a password it listens on this host alone, and answers no other name.
-                    answer = self._administer if self._password else for_programs(self._administer)
-                    return await answer(request)
-        except ApiError as exc:
-            return _refusal(exc.status, str(exc))
-        except SpecError as exc:
-            return _refusal(400, str(exc))
-        except CallFailed as exc:
-            return _refusal(exc.status, str(exc))
-        except Refused as exc:
-            return _refusal(exc.status, str(exc))
-        except ClientError as exc:
-            return _refusal(503, str(exc))
-        except Exception as exc:  # a bug, which one call may trigger, and others must not feel
-            logger.error("call failed path=%s", request.path, exc_info=exc)
-            return _refusal(500, f"{type(exc).__name__} in the gateway: see its log")
+    async def respond(self, request: Request) -> Answer | Relayed:
+        return await _or_refusal(request, self._respond)
+
+    async def _respond(self, request: Request) -> Answer | Relayed:
+        _, kind, *rest = (*request.path.split("/", 3), "")
+        match kind:
+            case "function" | "async-function" if rest[0]:
+                name = _name_of(unquote(rest[0]))
+                _, mark, query = request.target.partition("?")
+                target = f"/{rest[1] if len(rest) > 1 else ''}{mark}{query}"
+                if kind == "async-function":
+                    return await self._call_later(request, name, target)
+                return Relayed(partial(_or_refusal, request, self._call, name, target))
+            case "healthz":
+                await self._calls.check_manager()
+                return Response(200, b"OK", TEXT)
+            case "system":
+                # Without a password it listens on this host alone, and answers no other name.
+                answer = self._administer if self._password else for_programs(self._administer)
+                return await answer(request)
         return _refusal(404, f"page not found: {request.path[:100]}")
 
     # Functions.
 
-    async def _call(self, request: Request, name: str, target: str) -> Answer:
-        """Have the function answer; the answer goes on as it comes."""
+    async def _call(self, request: Request, name: str, target: str, begin: Begin) -> None:
+        """Have the function answer; the answer goes on as it comes. Raises CallFailed."""
         id_ = request.headers.get("x-call-id") or secrets.token_hex(16)
-        began, deadline = time.time(), trio.current_time() + self._calls.seconds
-        reached = self._calls.reach(name)
+        began = time.time()
 
-        async def close() -> None:
-            await reached.__aexit__(None, None, None)
-
-        with trio.move_on_at(deadline):
-            upstream = await reached.__aenter__()
-            try:
-                head = await upstream.request(
-                    request.method,
-                    target,
-                    headers=(
-                        *end_to_end(tuple(request.headers.items())),
-                        *_forwarding(request, id_),
-                    ),
-                    body=request.body,
-                    length=request.length,
-                )
-            except BaseException as exc:
-                with trio.CancelScope(shield=True):
-                    await close()
-                if isinstance(exc, Broken):
-                    return _refusal(*why_failed(name, exc))
-                raise
-            headers = (
-                *end_to_end(head.headers),
+        async def begin_timed(status: int, headers: Headers) -> Send:
+            own = (
                 ("X-Call-Id", id_),
                 ("X-Start-Time", str(int(began * 1e9))),
                 ("X-Duration-Seconds", f"{time.time() - began:.6f}"),
             )
-            return _relay(head, headers, upstream, name, deadline, close)
+            return await begin(status, (*headers, *own))
+
+        headers = (*end_to_end(request.lines), *_forwarding(request, id_))
+        with trio.move_on_after(self._calls.seconds):
+            try:
+                async with self._calls.reach(name) as upstream:
+                    await relay(request, upstream, begin_timed, target=target, headers=headers)
+            except Broken as exc:
+                raise CallFailed(*why_failed(name, exc)) from None
+            return
         raise CallFailed(504, f"function {name} did not answer within {self._calls.seconds:g} s")
 
     async def _call_later(self, request: Request, name: str, target: str) -> Answer:
@@ -156,7 +137,7 @@ class Gateway:
                 raise ApiError(400, f"X-Callback-Url: {exc}") from None
         await self._calls.look(self._calls.function(name))
         body = await request.body.read(BODY_BYTES_MAX)
-        headers = end_to_end(tuple(request.headers.items()))
+        headers = end_to_end(request.lines)
         waiting = Waiting(name, "POST", target, headers, body, callback)
         id_ = await self._queue.add(waiting)
         return Response(202, b"", (("X-Call-Id", id_), *TEXT))
@@ -204,25 +185,23 @@ def _forwarding(request: Request, id_: str) -> Headers:
     return tuple((name, value) for name, value in told if name.lower() not in request.headers)
 
 
-def _relay(
-    head: Head,
-    headers: Headers,
-    upstream: Upstream,
-    name: str,
-    deadline: float,
-    close: Callable[[], Awaitable[None]],
-) -> Answer:
-    async def produce(send: Send) -> None:
-        try:
-            with trio.fail_at(deadline):
-                while piece := await upstream.receive():
-                    await send(piece)
-        except Broken as exc:
-            raise ApiError(502, f"the answer of function {name} broke off: {exc}") from None
-        except trio.TooSlowError:
-            raise ApiError(504, f"the answer of function {name} took too long") from None
-
-    return Streamed(head.status, produce, headers, close)
+async def _or_refusal(
+    request: Request, work: Callable[..., Awaitable[T]], *arguments: object
+) -> T | Response:
+    """Return what *work* makes of the request and the arguments, or why it could not."""
+    try:
+        return await work(request, *arguments)
+    except (ApiError, CallFailed, Refused) as exc:
+        return _refusal(exc.status, str(exc))
+    except SpecError as exc:
+        return _refusal(400, str(exc))
+    except ClientError as exc:
+        return _refusal(503, str(exc))
+    except trio.BrokenResourceError:
+        raise  # the caller has left
+    except Exception as exc:  # a bug, which one call may trigger, and others must not feel
+        logger.error("call failed path=%s", request.path, exc_info=exc)
+        return _refusal(500, f"{type(exc).__name__} in the gateway: see its log")
 
 
 def _refusal(status: int, text: str) -> Response:

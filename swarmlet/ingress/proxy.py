@@ -8,32 +8,33 @@ import random
 import signal
 import ssl
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import TypeAlias
-from urllib.parse import unquote
 
 import trio
 
 from swarmlet.api.asking import Daemon
+from swarmlet.api.calls.clients import CLIENTS_MAX
 from swarmlet.api.calls.exchange import (
-    Answer,
     ApiError,
+    Begin,
     Headers,
-    RawStream,
+    Relayed,
     Request,
     Response,
-    Send,
-    Streamed,
     Upgraded,
+    values_of,
 )
 from swarmlet.api.calls.listening import serve_http
-from swarmlet.api.calls.upstream import Broken, Head, Upstream, end_to_end
+from swarmlet.api.calls.relaying import relay
+from swarmlet.api.calls.upstream import Broken, Upstream, end_to_end
 from swarmlet.api.client import ClientError
 from swarmlet.fields.errors import SpecError
 from swarmlet.files.keys import load_pair
 from swarmlet.ingress.handshakes import Handshakes
-from swarmlet.ingress.routes import LABEL, Route, choose, read_routes
+from swarmlet.ingress.routes import LABEL, Asked, Route, choose, read_routes
 from swarmlet.streams.splicing import splice
 from swarmlet.waiting import run_program
 
@@ -41,8 +42,10 @@ logger = logging.getLogger(__name__)
 
 #: Seconds for which routes and tasks are taken to be those that were there.
 FRESH_SECONDS = 1.0
-#: Until a task has begun its answer.
+#: Until a task has begun its answer, from when it has last read.
 ANSWER_SECONDS = 300.0
+#: Under way at a time. Each has a connection to the daemon, which must have room for its operator.
+REQUESTS_MAX = CLIENTS_MAX - 256
 #: Tasks that are tried for one request.
 TRIES = 3
 HTTPS_PORT = 443
@@ -63,47 +66,77 @@ class Ingress:
         self._looked_at = -FRESH_SECONDS
         self._looking = trio.Lock()
         self._refused: dict[str, str] = {}
+        self._requests = 0
 
-    async def respond(self, request: Request, *, scheme: str) -> Answer:
-        host = request.headers.get("host", "").rpartition(":")[0] or request.headers.get("host", "")
-        path = unquote(request.target.partition("?")[0])
+    async def respond(self, request: Request, *, scheme: str) -> Response | Relayed:
+        asked = Asked.read(request.headers.get("host", ""), request.target)
+        host, path = asked.host, asked.path
         try:
             await self._look()
-            found = choose(self._routes, host.lower(), path)
-            if not found:
-                return _refusal(404, f"no service has a route for {host[:100]}{path[:100]}")
-            if (
-                scheme == "http"
-                and self._https_port
-                and self._handshakes.has_certificate(host.lower())
-                and not any(route.is_plain for route in found)
-            ):
-                port = f":{self._https_port}" if self._https_port != HTTPS_PORT else ""
-                there = f"https://{host}{port}{request.target}"
-                return Response(308, b"", (("Location", there),))
-            places = [(task, one.port) for one in found for task in self._tasks[one.service]]
-            random.shuffle(places)
-            upstream = await self._reach(places, found[0].service)
         except ClientError as exc:
             return _refusal(503, str(exc))
-        try:
-            with trio.fail_after(ANSWER_SECONDS):
-                head = await upstream.request(
-                    request.method,
-                    request.target,
-                    host=request.headers.get("host", ""),
-                    headers=_forwarded(request, host, scheme),
-                    body=request.body,
-                    length=request.length,
-                    upgrade=request.headers.get("upgrade", ""),
+        found = choose(self._routes, host, path)
+        if asked.resolved_path != path and choose(self._routes, host, asked.resolved_path) != found:
+            return _refusal(400, f"{path[:100]} leads from one route into another")
+        if not found:
+            return _refusal(404, f"no service has a route for {host[:100]}{path[:100]}")
+        if (
+            scheme == "http"
+            and self._https_port
+            and self._handshakes.has_certificate(host)
+            and not any(route.is_plain for route in found)
+        ):
+            port = f":{self._https_port}" if self._https_port != HTTPS_PORT else ""
+            return Response(308, b"", (("Location", f"https://{host}{port}{asked.target}"),))
+        places = [(task, one.port) for one in found for task in self._tasks[one.service]]
+        random.shuffle(places)
+        return Relayed(partial(self._pass_on, request, asked, scheme, found[0].service, places))
+
+    async def _pass_on(
+        self,
+        request: Request,
+        asked: Asked,
+        scheme: str,
+        service: str,
+        places: list[tuple[str, int]],
+        begin: Begin,
+    ) -> Response | Upgraded | None:
+        if self._requests >= REQUESTS_MAX:
+            return _refusal(503, f"{REQUESTS_MAX} requests are under way already; try again later")
+        async with AsyncExitStack() as held:
+            self._requests += 1
+            held.callback(self._count_out)
+            try:
+                upstream = await self._reach(places, service)
+                held.push_async_callback(upstream.aclose)
+                head = await relay(
+                    request,
+                    upstream,
+                    begin,
+                    target=asked.target,
+                    host=asked.authority,
+                    headers=_forwarded(request, asked.authority, scheme),
+                    upgrade=_upgrade_of(request),
+                    seconds=ANSWER_SECONDS,
                 )
-        except BaseException as exc:
-            with trio.CancelScope(shield=True):
-                await upstream.aclose()
-            if isinstance(exc, Broken | trio.TooSlowError):
-                return _refusal(502, f"service {found[0].service} did not answer: {exc}")
-            raise
-        return _relay(head, upstream)
+            except ClientError as exc:
+                return _refusal(503, str(exc))
+            except ApiError as exc:
+                return _refusal(exc.status, str(exc))
+            except Broken as exc:
+                return _refusal(502, f"service {service} did not answer: {exc}")
+            except trio.TooSlowError:
+                return _refusal(
+                    504, f"service {service} did not answer within {ANSWER_SECONDS:g} s"
+                )
+            if not head.is_upgraded:
+                return None
+            protocol = next(iter(values_of(head.headers, "upgrade")), "tcp")
+            join = partial(splice, right=upstream.raw())
+            return Upgraded(join, "", held.pop_all().aclose, protocol, end_to_end(head.headers))
+
+    def _count_out(self) -> None:
+        self._requests -= 1
 
     async def _reach(self, places: list[tuple[str, int]], service: str) -> Upstream:
         """Connect to one of *places*. Raises ClientError."""
@@ -141,38 +174,24 @@ class Ingress:
             self._routes, self._tasks, self._looked_at = routes, tasks, trio.current_time()
 
 
-def _forwarded(request: Request, host: str, scheme: str) -> Headers:
+def _forwarded(request: Request, authority: str, scheme: str) -> Headers:
     """The request's headers, with who asked and for what."""
     names = ("x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip")
-    kept = [(n, v) for n, v in end_to_end(tuple(request.headers.items())) if n not in names]
-    before = request.headers.get("x-forwarded-for", "")
+    kept = [(n, v) for n, v in end_to_end(request.lines) if n.lower() not in names]
+    before = values_of(request.lines, "x-forwarded-for")
     return (
         *kept,
-        ("X-Forwarded-For", ", ".join(filter(None, (before, request.address)))),
-        ("X-Forwarded-Host", host),
+        ("X-Forwarded-For", ", ".join(filter(None, (*before, request.address)))),
+        ("X-Forwarded-Host", authority),
         ("X-Forwarded-Proto", scheme),
         ("X-Real-IP", request.address),
     )
 
 
-def _relay(head: Head, upstream: Upstream) -> Answer:
-    headers = end_to_end(head.headers)
-    if head.is_upgraded:
-        protocol = next((v for n, v in head.headers if n.lower() == "upgrade"), "tcp")
-
-        async def join(client: RawStream) -> None:
-            await splice(client, upstream.raw())
-
-        return Upgraded(join, "", upstream.aclose, protocol, headers)
-
-    async def produce(send: Send) -> None:
-        try:
-            while piece := await upstream.receive():
-                await send(piece)
-        except Broken as exc:
-            raise ApiError(502, f"the answer broke off: {exc}") from None
-
-    return Streamed(head.status, produce, headers, upstream.aclose)
+def _upgrade_of(request: Request) -> str:
+    """Not to HTTP/2: in that tunnel a client could ask for any path, whatever the routes are."""
+    offered = (word.strip() for word in request.headers.get("upgrade", "").split(","))
+    return ", ".join(word for word in offered if word and not word.lower().startswith("h2"))
 
 
 def _refusal(status: int, text: str) -> Response:

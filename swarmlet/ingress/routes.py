@@ -7,8 +7,10 @@ behind the port it is served without TLS too, where the ingress has a certificat
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Iterable
+from urllib.parse import unquote
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.quickclass import dataclass
@@ -19,6 +21,39 @@ _ROUTE = re.compile(
     r"(?P<exact>=?)(?P<path>/\S*|)(?:\s+(?P<port>\d{1,5}))?"
     r"(?P<plain>\s+http)?"
 )
+#: A request may name its host in its first line (RFC 9112, 3.2.2).
+_ABSOLUTE = re.compile(r"https?://(?P<authority>[^/?]*)/?(?P<rest>.*)", re.IGNORECASE)
+_PORT = re.compile(r":[0-9]*\Z")
+#: A step up in a path, as any server takes it: Tomcat also with a parameter, IIS with a backslash.
+_UP = re.compile(r"[/\\]\.\.(?:;[^/\\]*)?(?=[/\\]|\Z)")
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """What a request is for: *authority* is the host with its port, *target* has the query."""
+
+    authority: str
+    target: str
+
+    @classmethod
+    def read(cls, host_header: str, target: str) -> Asked:
+        if absolute := _ABSOLUTE.fullmatch(target):
+            return cls(absolute["authority"], f"/{absolute['rest']}")
+        return cls(host_header, target)
+
+    @property
+    def host(self) -> str:
+        return _PORT.sub("", self.authority).lower().removesuffix(".")
+
+    @property
+    def path(self) -> str:
+        return unquote(self.target.partition("?")[0])
+
+    @property
+    def resolved_path(self) -> str:
+        """The path as a server takes it that follows each `..`."""
+        plain, steps = _UP.subn("/..", self.path)
+        return posixpath.normpath(plain.replace("\\", "/")) if steps else plain
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

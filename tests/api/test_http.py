@@ -116,8 +116,6 @@ async def test_chunked_body_and_100_continue(nursery: trio.Nursery) -> None:
         (b"GET /a HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\n\r\n", b" 400 "),
         (b"GET /a HTTP/1.1\r\n\r\n", b" 400 "),
         (b"GET /a HTTP/1.1\r\nHost: x\r\n" + b"A: " + b"b" * 70_000, b" 431 "),
-        (b"GET /?" + b"a=1&" * 200 + b" HTTP/1.1\r\nHost: x\r\n\r\n", b" 400 "),
-        (b"GET /?a=%ff HTTP/1.1\r\nHost: x\r\n\r\n", b" 400 "),
     ],
 )
 async def test_what_is_no_request_is_refused_and_the_connection_closed(
@@ -131,12 +129,19 @@ async def test_what_is_no_request_is_refused_and_the_connection_closed(
     await wire.ended.wait()
 
 
-async def test_a_refusal_of_head_has_no_body(nursery: trio.Nursery) -> None:
-    wire = Wire(nursery, echo)
-    await wire.send(b"HEAD /?a=%ff HTTP/1.1\r\nHost: x\r\n\r\n")
+@pytest.mark.parametrize("query", [b"a=%ff", b"a=1&" * 200], ids=len)
+@pytest.mark.parametrize(("method", "end"), [(b"GET", b"}\n"), (b"HEAD", b"\r\n\r\n")])
+async def test_a_query_that_cannot_be_read_is_refused(
+    nursery: trio.Nursery, query: bytes, method: bytes, end: bytes
+) -> None:
+    async def respond(request: Request) -> Answer:
+        return Response(200, request.query.text("a").encode())
+
+    wire = Wire(nursery, respond)
+    await wire.send(b"%s /?%s HTTP/1.0\r\n\r\n" % (method, query))
     text = await wire.read_all()
     assert b" 400 " in text.splitlines()[0]
-    assert text.endswith(b"\r\n\r\n")
+    assert text.endswith(end)
 
 
 async def test_times_are_bounded(

@@ -5,6 +5,8 @@ An answer is one of three:
     Response   a body that is in memory
     Streamed   a body that a function writes chunk by chunk, as long as the client stays
     Upgraded   no HTTP any more: the function gets the bare stream (attach, exec)
+
+A proxy has a fourth, Relayed: it does not know the head yet, and has to act while it waits for it.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from __future__ import annotations
 import json
 import select
 from collections.abc import Awaitable, Callable, Mapping
+from functools import cached_property
 from typing import Any, TypeAlias
 from urllib.parse import parse_qsl
 
@@ -23,9 +26,9 @@ from swarmlet.model import NodeId, Role
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 
-#: A body that is read into memory: the largest spec is far below.
 #: The id of a request for a change, which stays the same when it is sent again (once.py).
 REQUEST_HEADER = "swarmlet-request"
+#: A body that is read into memory: the largest spec is far below.
 JSON_BYTES_MAX = 4 << 20
 QUERY_FIELDS_MAX = 100
 #: The longest text of a refusal.
@@ -33,6 +36,8 @@ MESSAGE_CHARACTERS_MAX = 2000
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 Send: TypeAlias = Callable[[bytes], Awaitable[None]]
+#: Sends the head of an answer, by status and headers, and returns what sends its body.
+Begin: TypeAlias = Callable[[int, Headers], Awaitable[Send]]
 
 
 class ApiError(Exception):
@@ -52,19 +57,28 @@ class Peer:
 
 
 class Query:
-    """The part behind the question mark; of a field given twice the last one counts."""
+    """The part behind the question mark; of a field given twice the last one counts.
+
+    It is read when it is first asked for, and may raise ApiError then: a proxy passes on any query.
+    """
 
     def __init__(self, text: str) -> None:
+        self._text = text
+
+    @cached_property
+    def _pairs(self) -> list[tuple[str, str]]:
         try:
-            pairs = parse_qsl(
-                text, keep_blank_values=True, max_num_fields=QUERY_FIELDS_MAX, errors="strict"
+            return parse_qsl(
+                self._text, keep_blank_values=True, max_num_fields=QUERY_FIELDS_MAX, errors="strict"
             )
         except ValueError:
             raise ApiError(
                 400, "the query cannot be read: it has too many fields, or a name that is not UTF-8"
             ) from None
-        self._values = dict(pairs)
-        self._pairs = pairs
+
+    @cached_property
+    def _values(self) -> dict[str, str]:
+        return dict(self._pairs)
 
     def text(self, name: str, default: str = "") -> str:
         return self._values.get(name, default)
@@ -154,6 +168,7 @@ class Request:
     body: Body
     peer: Peer | None = None  # None: the node's own socket
     address: str = ""  # of the client, where that is asked for
+    lines: Headers = ()  # the headers as they were written: in their case, and twice if they were
 
     @property
     def wants_upgrade(self) -> bool:
@@ -163,7 +178,8 @@ class Request:
     def length(self) -> int | None:
         """What the client says of its body; None if that comes in chunks."""
         length = self.headers.get("content-length", "")
-        return int(length) if is_number(length) else None
+        is_chunked = "transfer-encoding" in self.headers
+        return int(length) if is_number(length) and not is_chunked else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,6 +216,22 @@ class Upgraded:
 
 
 Answer: TypeAlias = Response | Streamed | Upgraded
+
+
+@dataclass(frozen=True, slots=True)
+class Relayed:
+    """*run* begins an answer and writes all of it, or returns one; it may read the request, too.
+
+    It is cancelled when the client goes away. A refusal that it returns after it has begun breaks
+    the answer off.
+    """
+
+    run: Callable[[Begin], Awaitable[Response | Upgraded | None]]
+
+
+def values_of(headers: Headers, name: str) -> list[str]:
+    """Return those of the header *name*, which is given in lower case."""
+    return [value for found, value in headers if found.lower() == name]
 
 
 async def gathered(answer: Response | Streamed) -> Response:
@@ -246,7 +278,11 @@ class RawStream(trio.abc.HalfCloseableStream):
     def is_quiet(self) -> bool:
         """Whether nothing has come, not even the end; of a socket alone."""
         socket = getattr(self._stream, "socket", None)
-        return socket is not None and not select.select([socket.fileno()], [], [], 0)[0]
+        if socket is None:
+            return False
+        poll = select.poll()  # select() takes no descriptor beyond 1,023
+        poll.register(socket.fileno(), select.POLLIN)
+        return not poll.poll(0)
 
     async def wait_send_all_might_not_block(self) -> None:
         await self._stream.wait_send_all_might_not_block()

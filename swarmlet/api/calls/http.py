@@ -17,7 +17,7 @@ import sys
 import termios
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 import h11
 import trio
@@ -30,16 +30,21 @@ from swarmlet.api.calls.exchange import (
     Peer,
     Query,
     RawStream,
+    Relayed,
     Request,
     Response,
+    Send,
     Streamed,
     Upgraded,
     error_response,
 )
+from swarmlet.h11stream import read_headers, write_headers
 
 logger = logging.getLogger(__name__)
 
 Respond: TypeAlias = Callable[[Request], Awaitable[Answer]]
+#: The same for a proxy, too.
+RespondOrRelay: TypeAlias = Callable[[Request], Awaitable[Answer | Relayed]]
 
 #: Request line and headers together.
 HEAD_BYTES_MAX = 64 * 1024
@@ -74,7 +79,7 @@ GONE = (trio.BrokenResourceError, trio.ClosedResourceError, OSError)
 
 async def serve_stream(
     stream: trio.abc.Stream,
-    respond: Respond,
+    respond: RespondOrRelay,
     *,
     peer: Peer | None = None,
     on_idle: Callable[[bool], None] = lambda idle: None,
@@ -113,7 +118,7 @@ class _Connection:
     def __init__(
         self,
         stream: trio.abc.Stream,
-        respond: Respond,
+        respond: RespondOrRelay,
         peer: Peer | None,
         on_idle: Callable[[bool], None],
     ) -> None:
@@ -149,15 +154,22 @@ class _Connection:
                 if self._began:
                     await self._refuse(408, "the request took too long to arrive")
                 return
-            answer = await self._respond(request)
             try:
-                going_on = await self._answer(request, answer)
-            finally:
-                if not isinstance(answer, Response) and answer.close is not None:
-                    with trio.move_on_after(CLOSE_SECONDS, shield=True):
-                        await answer.close()
-            if not going_on:
+                answer = await self._respond(request)
+            except ApiError as exc:
+                answer = error_response(exc.status, str(exc))
+            if not (await self._answer(request, answer) and await self._begin_again()):
                 return
+
+    async def _begin_again(self) -> bool:
+        """Say whether another request may follow the one that was answered, and be ready for it."""
+        if not await self._drain():
+            await _linger(self._stream)
+            return False
+        if self._wire.our_state is h11.DONE and self._wire.their_state is h11.DONE:
+            self._wire.start_next_cycle()
+            return True
+        return False
 
     # Receiving.
 
@@ -193,6 +205,7 @@ class _Connection:
             headers={name.decode("ascii"): v.decode("latin-1") for name, v in head.headers},
             body=Body(self._receive_body),
             peer=self._peer,
+            lines=read_headers(head),
         )
 
     async def _receive_body(self) -> bytes:
@@ -243,28 +256,29 @@ class _Connection:
 
     # Sending.
 
-    async def _answer(self, request: Request, answer: Answer) -> bool:
-        """Send *answer*; return whether another request may follow."""
-        match answer:
-            case Response():
-                await self._send_whole(request, answer)
-            case Streamed():
-                if not await self._send_streamed(request, answer):
+    async def _answer(self, request: Request, answer: Answer | Relayed) -> bool:
+        """Send *answer*, and release what it holds; return whether it has ended as HTTP's do."""
+        try:
+            match answer:
+                case Response():
+                    await self._send_whole(request, answer)
+                    return True
+                case Streamed():
+                    return await self._send_streamed(request, answer)
+                case Relayed():
+                    return await self._send_relayed(request, answer)
+                case Upgraded():
+                    await self._hand_over(request, answer)
                     return False
-            case Upgraded():
-                await self._hand_over(request, answer)
-                return False
-        if not await self._drain():
-            return False
-        if self._wire.our_state is h11.DONE and self._wire.their_state is h11.DONE:
-            self._wire.start_next_cycle()
-            return True
-        return False
+        finally:
+            if isinstance(answer, Streamed | Upgraded) and answer.close is not None:
+                with trio.move_on_after(CLOSE_SECONDS, shield=True):
+                    await answer.close()
 
     async def _send_whole(self, request: Request, answer: Response) -> None:
         bare = answer.status in (204, 304)
         length = () if bare else (("Content-Length", str(len(answer.body))),)
-        head: Any = [*answer.headers, *length]
+        head = write_headers((*answer.headers, *length))
         data = self._wire.send(h11.Response(status_code=answer.status, headers=head)) or b""
         if answer.body and not bare and request.method != "HEAD":
             data += self._wire.send(h11.Data(data=answer.body)) or b""
@@ -309,6 +323,36 @@ class _Connection:
             await self._send(h11.EndOfMessage())
         return complete
 
+    async def _send_relayed(self, request: Request, answer: Relayed) -> bool:
+        """Return False when the client is gone, or the body broke off."""
+        has_head = has_ended = False
+        instead: Response | Upgraded | None = None
+
+        async def send(chunk: bytes) -> None:
+            await self._send(h11.Data(data=chunk))
+
+        async def begin(status: int, headers: Headers) -> Send:
+            nonlocal has_head
+            has_head = True
+            await self._send_head(status, headers)
+            return send
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch, nursery.cancel_scope, True)
+            instead, has_ended = await answer.run(begin), True
+            nursery.cancel_scope.cancel()
+        if not has_ended:
+            return False
+        if instead is None:
+            await self._send(h11.EndOfMessage())
+            return True
+        if has_head:
+            assert isinstance(instead, Response)
+            reason = instead.body.decode().strip()
+            logger.warning("answer broken off path=%s reason=%s", request.path, reason)
+            return False
+        return await self._answer(request, instead)
+
     async def _watch(self, scope: trio.CancelScope, reads_body: bool) -> None:
         """Cancel *scope* when the client goes away in the middle of a streamed answer.
 
@@ -340,7 +384,9 @@ class _Connection:
         if self._wire.their_state is MIGHT_SWITCH_PROTOCOL:
             headers = [("Connection", "Upgrade"), ("Upgrade", answer.protocol), *answer.headers]
             headers += [type_] if answer.content_type else []
-            await self._send(h11.InformationalResponse(status_code=101, headers=headers))
+            await self._send(
+                h11.InformationalResponse(status_code=101, headers=write_headers(headers))
+            )
         else:
             # As Docker does for clients that ask for no upgrade; h11 knows no such answer.
             head = f"HTTP/1.1 200 OK\r\nContent-Type: {answer.content_type}\r\n\r\n"
@@ -351,7 +397,8 @@ class _Connection:
             await answer.run(RawStream(self._stream, leftover))
         except ApiError as exc:
             logger.warning("stream broken off path=%s reason=%s", request.path, exc)
-        await _linger(self._stream)
+        if isinstance(self._stream, trio.SocketStream):  # over TLS the client would see no end
+            await _linger(self._stream)
 
     async def _refuse(self, status: int, message: str) -> None:
         """Answer what was not a request, as far as HTTP still allows an answer."""
@@ -365,8 +412,7 @@ class _Connection:
         await self._send(h11.EndOfMessage())
 
     async def _send_head(self, status: int, headers: Headers) -> None:
-        head: Any = list(headers)
-        await self._send(h11.Response(status_code=status, headers=head))
+        await self._send(h11.Response(status_code=status, headers=write_headers(headers)))
 
     async def _send(self, event: h11.Event) -> None:
         data = self._wire.send(event)
@@ -394,13 +440,14 @@ async def wait_until_read(stream: trio.abc.Stream) -> None:
 async def _linger(stream: trio.abc.Stream) -> None:
     """End what is sent, and take what the client still sends, for a moment.
 
-    A socket that is closed with unread input is reset: `docker run -i … head` would report that.
+    A socket that is closed with unread input is reset: `docker run -i … head` would report that,
+    and whoever is still sending a body would not hear why it was refused.
     """
-    if isinstance(stream, trio.SocketStream):
-        with trio.move_on_after(LINGER_SECONDS):
+    with trio.move_on_after(LINGER_SECONDS):
+        if isinstance(stream, trio.abc.HalfCloseableStream):
             await stream.send_eof()
-            while await stream.receive_some(RECEIVE_BYTES):
-                pass
+        while await stream.receive_some(RECEIVE_BYTES):
+            pass
 
 
 def _unread_bytes(socket: int) -> int:

@@ -24,8 +24,15 @@ from typing import Final
 import trio
 
 from swarmlet.api.calls.clients import CLIENTS_MAX, CLIENTS_PER_USER_MAX, Client, Clients
-from swarmlet.api.calls.exchange import Answer, Request, error_response
-from swarmlet.api.calls.http import CLOSE_SECONDS, GONE, Respond, contained, serve_stream
+from swarmlet.api.calls.exchange import Answer, Relayed, Request, error_response
+from swarmlet.api.calls.http import (
+    CLOSE_SECONDS,
+    GONE,
+    Respond,
+    RespondOrRelay,
+    contained,
+    serve_stream,
+)
 from swarmlet.files.keys import load_pair
 from swarmlet.files.textfiles import certificates
 from swarmlet.streams.accepting import accept_all
@@ -99,7 +106,7 @@ async def serve_tcp(
 async def serve_http(
     host: str,
     port: int,
-    respond: Respond,
+    respond: RespondOrRelay,
     context: ssl.SSLContext | None = None,
     *,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
@@ -113,7 +120,7 @@ async def serve_http(
         keep_alive(stream, may_pause=True)
         secured = stream if context is None else TlsStream(stream, context, server_side=True)
 
-        async def answer(request: Request) -> Answer:
+        async def answer(request: Request) -> Answer | Relayed:
             return await respond(replace(request, address=user))
 
         await _serve_client(clients, user, secured, answer)
@@ -188,7 +195,7 @@ async def _accept_forever(
 
 
 async def _serve_client(
-    clients: Clients, user: str, stream: trio.SocketStream | TlsStream, respond: Respond
+    clients: Clients, user: str, stream: trio.SocketStream | TlsStream, respond: RespondOrRelay
 ) -> None:
     """Serve one connection of *user*, as long as it does not have to make room."""
     scope = trio.CancelScope()

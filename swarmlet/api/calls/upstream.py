@@ -13,8 +13,8 @@ from typing import Any
 import h11
 import trio
 
-from swarmlet.api.calls.exchange import Body, Headers, RawStream
-from swarmlet.h11stream import FAULTS, ClientStream
+from swarmlet.api.calls.exchange import Body, Headers, RawStream, values_of
+from swarmlet.h11stream import FAULTS, ClientStream, read_headers, write_headers
 from swarmlet.quickclass import dataclass
 
 #: The header of a forwarded request: the id of the node that forwarded it.
@@ -52,6 +52,7 @@ class Upstream:
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._wire = ClientStream(stream)
+        self._is_sent = False  # all of the request
 
     async def request(
         self,
@@ -64,7 +65,24 @@ class Upstream:
         host: str = "swarmlet",
         length: int | None = None,
     ) -> Head:
-        """Send a request and return the head of its answer. Raises Broken.
+        """Send a request as send_request() does, and return its answer's head. Raises Broken."""
+        await self.send_request(
+            method, target, headers=headers, body=body, upgrade=upgrade, host=host, length=length
+        )
+        return await self.receive_head()
+
+    async def send_request(
+        self,
+        method: str,
+        target: str,
+        *,
+        headers: Headers,
+        body: Body | None,
+        upgrade: bool | str,
+        host: str,
+        length: int | None,
+    ) -> None:
+        """Another task may receive meanwhile. Raises Broken.
 
         A body goes in chunks, unless its *length* is given. *upgrade* may name a protocol.
         """
@@ -80,22 +98,26 @@ class Upstream:
             framing.append(("Transfer-Encoding", "chunked"))
         elif method != "GET":
             framing.append(("Content-Length", "0"))
-        # In the encoding in which http.py read them: a client's name may be in UTF-8.
-        listed: Any = [(name, value.encode("latin-1")) for name, value in (*framing, *headers)]
+        listed = write_headers((*framing, *headers))
+        self._is_sent = False
         try:
             await self._wire.send(h11.Request(method=method, target=target, headers=listed))
             while first and body is not None:
                 await self._wire.send(h11.Data(data=first))
                 first = await body.receive()
             await self._wire.send(h11.EndOfMessage())
+            self._is_sent = True
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as exc:
             # It may have refused before the end of the body: its answer says why.
             if self._wire.protocol.our_state is h11.SEND_BODY:
                 raise Broken(f"the stream broke: {exc}") from exc
+
+    async def receive_head(self) -> Head:
+        """Raises Broken."""
         with _breaking():
             answer = await self._wire.receive_head()
         is_upgraded = isinstance(answer, h11.InformationalResponse)
-        return Head(answer.status_code, _headers(answer), is_upgraded=is_upgraded)
+        return Head(answer.status_code, read_headers(answer), is_upgraded=is_upgraded)
 
     async def receive(self) -> bytes:
         """The next piece of the answer's body; b"" at its end. Raises Broken."""
@@ -105,7 +127,7 @@ class Upstream:
     def begin_again(self) -> bool:
         """Say whether another request may follow the one that was answered, and be ready for it."""
         protocol = self._wire.protocol
-        if not protocol.our_state is protocol.their_state is h11.DONE:
+        if not (self._is_sent and protocol.our_state is protocol.their_state is h11.DONE):
             return False
         protocol.start_next_cycle()
         return True
@@ -153,9 +175,7 @@ async def fetch(stream: trio.abc.Stream, target: str, *, bytes_max: int) -> tupl
 
 
 def end_to_end(headers: Headers) -> Headers:
-    """Drop what is of one hop only."""
-    return tuple((name, value) for name, value in headers if name.lower() not in HOP_HEADERS)
-
-
-def _headers(event: h11.Response | h11.InformationalResponse) -> Headers:
-    return tuple((name.decode("ascii"), value.decode("latin-1")) for name, value in event.headers)
+    """Drop what is of one hop only, and what `Connection` says is."""
+    named = ",".join(values_of(headers, "connection")).lower().split(",")
+    dropped = HOP_HEADERS | {name.strip() for name in named}
+    return tuple((name, value) for name, value in headers if name.lower() not in dropped)
