@@ -115,6 +115,10 @@ def has_others(own: str) -> bool:
         ]
     if any(string(table.get(NFTA_TABLE_NAME)) != own for table in found):
         return True
+    return has_legacy_tables()
+
+
+def has_legacy_tables() -> bool:
     return any(path.exists() and path.read_text() for path in LEGACY_TABLES)
 
 

@@ -16,7 +16,7 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -32,7 +32,7 @@ from overlay.leeway import Leeway
 from overlay.modules import UNDOES_EARLY_DEMUX, is_since
 from overlay.naming import Naming
 from overlay.netns import run_in_netns
-from overlay.nftables import has_others
+from overlay.nftables import has_legacy_tables, has_others
 from overlay.notices import Notices
 from overlay.plan import Create, Operation, doubtful, plan, touched
 from overlay.resources import HOST, Namespace, Resource, Ruleset
@@ -183,6 +183,7 @@ class Reconciler:
         async with trio.open_nursery() as nursery:
             await nursery.start(self._follow_notices)
             nursery.start_soon(self._announcer.run)
+            nursery.start_soon(self._expect_firewall)
             task_status.started()
             await self._keep()
 
@@ -207,6 +208,22 @@ class Reconciler:
             task_status.started()
         finally:
             self._notices = None
+
+    async def _expect_firewall(self) -> None:
+        """Look for a first firewall of iptables-legacy, of which the kernel gives no notice."""
+        while True:
+            await trio.sleep(NOTICE_SECONDS)
+            if self._designer.tracks_vxlan or self._topology is None:
+                continue
+            with suppress(OSError):
+                # A daemon is in the namespace already: threads would cost it 0.4 % of a core.
+                if self._host == OWN_NAMESPACE:
+                    is_there = has_legacy_tables()
+                else:
+                    look = partial(run_in_netns, self._host, has_legacy_tables)
+                    is_there = await self._in_thread(look)
+                if is_there:
+                    self._next_wish().everything = True
 
     async def _keep(self) -> None:
         while True:

@@ -8,7 +8,7 @@ say() { printf '== %s\n' "$*" >&2; }
 die() { printf '%s: %s\n' "${0##*/}" "$*" >&2; exit 1; }
 
 # What the daemon, the lab and the tests call. python3-venv and curl are for the scripts.
-packages_needed="nftables libnftables1 libseccomp2 conntrack iproute2 util-linux procps
+packages_needed="nftables iptables libnftables1 libseccomp2 conntrack iproute2 util-linux procps
   busybox-static curl ca-certificates python3 python3-venv"
 # What some tests hold us to besides: a registry, the tools that others make images with, other
 # runtimes and an init for them, the WireGuard for kernels without one, a compiler for a stand-in,
@@ -107,7 +107,7 @@ docker_plugins() {
 # firewall_programs: ufw and firewalld, into build/firewalls. Installed, they would guard this machine from its next start.
 firewall_programs() {
   [ ! -d build/firewalls ] || return 0
-  packages iptables dbus-daemon python3-dbus python3-gi python3-nftables
+  packages dbus-daemon python3-dbus python3-gi python3-nftables
   local scratch file; scratch=$(mktemp -d)
   say "unpacking ufw and firewalld"
   (cd "$scratch" && quietly apt-get -q download ufw firewalld python3-firewall &&

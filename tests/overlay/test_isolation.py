@@ -226,15 +226,24 @@ async def test_no_task_gets_into_a_network_by_vxlan_of_its_own(cluster: Lab, way
         assert await listener.first() == b"as it should"
 
 
-async def test_vxlan_is_tracked_only_for_a_firewall(cluster: Lab) -> None:
+NFT_FIREWALL = (
+    "nft 'table inet own { chain input { type filter hook input priority 0; policy drop; "
+    "ct state established accept; udp dport 4789 ct state new accept; }; }'"
+)
+LEGACY_FIREWALL = (
+    "iptables-legacy -P INPUT DROP && "
+    "iptables-legacy -A INPUT -m conntrack --ctstate NEW,ESTABLISHED -j ACCEPT"
+)
+
+
+@pytest.mark.parametrize("firewall", [NFT_FIREWALL, LEGACY_FIREWALL], ids=["nft", "legacy"])
+async def test_vxlan_is_tracked_only_for_a_firewall(cluster: Lab, firewall: str) -> None:
     """One that lets in new connections alone would drop what is not tracked."""
     host, client, server = cluster.hosts[0], place(cluster, WEB[0]), WEB[1].address(SHOP)
     count = host.namespace, "sysctl", "-n", "net.netfilter.nf_conntrack_count"
     assert await ask_udp(client, server, 80)
     assert run_in(*count) == "0\n"
-    rules = "policy drop; ct state established accept; udp dport 4789 ct state new accept;"
-    chain = f"chain input {{ type filter hook input priority 0; {rules} }}"
-    run_in(host.namespace, "nft", f"table inet own {{ {chain}; }}")
+    run_in(host.namespace, "sh", "-c", firewall)
     assert await ask_tcp(client, server, 80, HEAL_SECONDS / 2)
     assert run_in(*count) != "0\n"
 
