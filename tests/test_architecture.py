@@ -23,7 +23,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "swarmlet.files": set(),
     "swarmlet.setup": {"overlay", "swarmlet.api.client", "swarmlet.runtime", "swarmlet.files"},
     "swarmlet.waiting": set(),
-    "swarmlet.streams": set(),
+    "swarmlet.streams": {"swarmlet.waiting"},
     "swarmlet.swim": set(),
     "swarmlet.runtime": {"swarmlet", "swarmlet.fields", "swarmlet.files", "swarmlet.plainjson"}
     | {"swarmlet.waiting"},
@@ -82,7 +82,7 @@ MAY_IMPORT |= {
     }
     | {"swarmlet.docker"}
     | {"swarmlet.waiting"},
-    "swarmlet.grpc": set(),
+    "swarmlet.grpc": {"swarmlet.streams"},
     "swarmlet.inventory": {"swarmlet", "swarmlet.images"},
     "swarmlet.api": VOCABULARY
     | {"swarmlet.manager", "swarmlet.agent", "swarmlet.images", "swarmlet.runtime"}
@@ -91,7 +91,7 @@ MAY_IMPORT |= {
     "swarmlet.api.client": {"swarmlet.api.plainhttp", "swarmlet.plainjson"},
     "swarmlet.cri": {"swarmlet", "swarmlet.api", "swarmlet.api.client", "swarmlet.docker"}
     | {"swarmlet.waiting"}
-    | {"swarmlet.fields", "swarmlet.grpc"},
+    | {"swarmlet.fields", "swarmlet.grpc", "swarmlet.streams"},
     "swarmlet.functions": {"swarmlet", "swarmlet.api", "swarmlet.api.client", "swarmlet.docker"}
     | {"swarmlet.waiting"}
     | {"swarmlet.cli.parsing", "swarmlet.fields", "swarmlet.images"},

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Protocol, TypeAlias
 
 import trio
@@ -10,6 +11,7 @@ import trio
 from swarmlet.api.calls.exchange import RawStream
 from swarmlet.api.calls.websocket import WebSocketStream
 from swarmlet.cri.spdy import BadFrame, Data, Opened, Reset, Session
+from swarmlet.streams.outlet import Outlet
 
 #: Pieces of input that wait for the program.
 WAITING_MAX = 16
@@ -33,29 +35,25 @@ class SpdyConnection:
     def __init__(self, raw: RawStream) -> None:
         self._raw = raw
         self._session = Session()
-        self._sending = trio.Lock()
+        self._outlet = Outlet(self._session.take_out, raw.send_all)
 
     async def take(self, event: Opened | Data | Reset) -> None:
         raise NotImplementedError
 
     async def listen(self) -> None:
         """Return when the client has gone."""
-        try:
-            while data := await self._raw.receive_some():
-                for event in self._session.feed(data):
-                    await self.take(event)
-                await self._flush()
-        except (*GONE, BadFrame):
-            pass
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._outlet.run)
+            with suppress(*GONE, BadFrame):
+                while data := await self._raw.receive_some():
+                    for event in self._session.feed(data):
+                        await self.take(event)
+                    await self._outlet.flush()
+            nursery.cancel_scope.cancel()
 
     async def send_to(self, stream: int, data: bytes, *, is_last: bool = False) -> None:
         self._session.send(stream, data, is_last=is_last)
-        await self._flush()
-
-    async def _flush(self) -> None:
-        async with self._sending:
-            if data := self._session.take_out():
-                await self._raw.send_all(data)
+        await self._outlet.flush()
 
 
 class SpdyChannels(SpdyConnection):
@@ -127,8 +125,11 @@ class WebSocketChannels:
         if not message:
             raise trio.ClosedResourceError("the client has gone")
         if message[0] == self.CLOSE:
-            return self.NAMES[message[1]] if len(message) > 1 else "", b"", True
-        return self.NAMES[message[0]] if message[0] < len(self.NAMES) else "", message[1:], False
+            return self._name_of(message[1:]), b"", True
+        return self._name_of(message), message[1:], False
+
+    def _name_of(self, message: bytes) -> str:
+        return self.NAMES[message[0]] if message and message[0] < len(self.NAMES) else ""
 
     async def send(self, name: str, data: bytes) -> None:
         await self._stream.send_all(bytes([self.NAMES.index(name)]) + data)

@@ -9,6 +9,7 @@ from contextlib import aclosing
 from pathlib import Path
 
 import trio
+from google.protobuf.message import DecodeError
 
 from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.listening import serve_http, unix_listener
@@ -61,7 +62,7 @@ class Service:
             request.ParseFromString(await call.receive() or b"")
             answer = await handler(request)
             await call.send(answer.SerializeToString())
-        except SpecError as exc:
+        except (SpecError, DecodeError) as exc:
             raise Status(Code.INVALID_ARGUMENT, str(exc)) from None
         except Refused as exc:
             raise Status(CODES.get(exc.status, Code.UNKNOWN), str(exc)) from None

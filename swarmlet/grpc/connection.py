@@ -25,8 +25,10 @@ from h2.events import (
     StreamReset,
     TrailersReceived,
 )
-from h2.exceptions import ProtocolError
+from h2.exceptions import ProtocolError, StreamClosedError
 from h2.settings import SettingCodes
+
+from swarmlet.streams.outlet import Outlet
 
 logger = logging.getLogger(__name__)
 
@@ -150,6 +152,12 @@ class Call:
         self._pieces.append((data, counted))
         self._ring()
 
+    def discard(self) -> int:
+        """Drop what was not read, and return how much of the window that was."""
+        unread = sum(counted for _, counted in self._pieces)
+        self._pieces.clear()
+        return unread
+
     def finish(self, end: Metadata) -> None:
         """The other side has ended the call. What it says after that, such as a reset of a stream
         that was half open, changes nothing."""
@@ -175,7 +183,7 @@ class Connection:
         self._is_client = is_client
         self._wire = H2Connection(H2Configuration(client_side=is_client, header_encoding="utf-8"))
         self._calls: dict[int, Call] = {}
-        self._sending = trio.Lock()
+        self._outlet = Outlet(self._wire.data_to_send, stream.send_all)
         self._moved = trio.Event()  # windows have grown, or all is over
         self._is_over = False
         self._handler: Handler | None = None
@@ -186,6 +194,7 @@ class Connection:
         self._handler = handler
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
+            nursery.start_soon(self._outlet.run)
             await self._begin()
             await self._listen()
             nursery.cancel_scope.cancel()
@@ -194,6 +203,7 @@ class Connection:
     async def opened(self) -> AsyncIterator[None]:
         """Within the block calls can be made."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._outlet.run)
             await self._begin()
             nursery.start_soon(self._listen)
             yield
@@ -209,14 +219,14 @@ class Connection:
         )
         self._wire.increment_flow_control_window(CONNECTION_BYTES)
         with suppress(*GONE):  # _listen() ends it then, as at any later moment
-            await self._flush()
+            await self._outlet.flush()
 
     async def _listen(self) -> None:
         try:
             while data := await self._stream.receive_some(RECEIVE_BYTES):
                 for event in self._wire.receive_data(bytes(data)):
                     self._take(event)
-                await self._flush()
+                await self._outlet.flush()
         except GONE as exc:
             logger.debug("grpc connection ended reason=%r", exc)
         finally:
@@ -263,8 +273,9 @@ class Connection:
         code, text = int(Code.OK), ""
         headers = [(":status", "200"), ("content-type", "application/grpc")]
         try:
-            self._wire.send_headers(call.number, headers)
-            await self._flush()
+            with suppress(*GONE):  # the handler is cancelled, or finds it out
+                self._wire.send_headers(call.number, headers)
+                await self._outlet.flush()
             await call.handle(self._handler)
         except Status as status:
             code, text = status.code, str(status)
@@ -272,11 +283,18 @@ class Connection:
             logger.error("grpc call failed path=%s", call.path, exc_info=exc)
             code, text = int(Code.INTERNAL), f"{type(exc).__name__} in the daemon: see its log"
         finally:
-            self._calls.pop(call.number, None)
+            self._forget(call)
         end = [("grpc-status", str(code)), ("grpc-message", quote(text, safe=" !'()*,/:;=?@[]"))]
         with suppress(*GONE):
             self._wire.send_headers(call.number, end, end_stream=True)
-            await self._flush()
+            await self._outlet.flush()
+
+    def _forget(self, call: Call) -> None:
+        """What it has left unread would count against the connection's window for ever."""
+        self._calls.pop(call.number, None)
+        if unread := call.discard():
+            with suppress(ProtocolError):
+                self._wire.acknowledge_received_data(unread, call.number)
 
     @property
     def is_over(self) -> bool:
@@ -302,14 +320,15 @@ class Connection:
         ]  # fmt: skip
         try:
             self._wire.send_headers(number, [*headers, *metadata])
-            await self._flush()
+            await self._outlet.flush()
             yield call
         finally:
-            self._calls.pop(number, None)
-            if not (call.has_ended or self._is_over):
+            self._forget(call)
+            if not self._is_over:
                 with trio.move_on_after(RESET_SECONDS, shield=True), suppress(*GONE):
-                    self._wire.reset_stream(number, ErrorCodes.CANCEL)
-                    await self._flush()
+                    with suppress(StreamClosedError):  # both sides have ended it
+                        self._wire.reset_stream(number, ErrorCodes.CANCEL)
+                    await self._outlet.flush()
 
     async def ask(self, path: str, message: bytes, metadata: Pairs = ()) -> bytes:
         """Call with one message, and return the one that comes back. Raises Status."""
@@ -334,7 +353,7 @@ class Connection:
                 continue
             piece, data = data[:size], data[size:]
             self._wire.send_data(number, piece, end_stream=end and not data)
-            await self._flush()
+            await self._outlet.flush()
             end = end and bool(data)
 
     async def give_room(self, number: int, size: int) -> None:
@@ -343,9 +362,4 @@ class Connection:
                 self._wire.acknowledge_received_data(size, number)
             except ProtocolError:
                 return  # the call is over
-            await self._flush()
-
-    async def _flush(self) -> None:
-        async with self._sending:
-            if data := self._wire.data_to_send():
-                await self._stream.send_all(data)
+            await self._outlet.flush()

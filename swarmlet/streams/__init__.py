@@ -8,6 +8,7 @@ The life of a connection
     accepting.py  takes it from the kernel, and survives that there are no file descriptors left
     tls.py        encrypts it, made for many small messages
     splicing.py   carries bytes between it and another one until both have ended
+    outlet.py     writes to it for several tasks, any of which may be cancelled
     addresses.py  writes where it goes as text
 
 What always holds

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from trio.testing import memory_stream_pair
+from trio.testing import memory_stream_pair, wait_all_tasks_blocked
 
-from swarmlet.grpc.connection import Call, Code, Connection, Status
+from swarmlet.grpc.connection import CONNECTION_BYTES, Call, Code, Connection, Status
 from swarmlet.grpc.messages import make_messages
+from tests.seeds import run_seed
 
 Handler = Callable[[Call], Awaitable[None]]
 
@@ -77,6 +79,36 @@ async def test_call_that_is_given_up_ends_its_handler() -> None:
             await begun.wait()
         await ended.wait()
         assert not client.is_over
+
+
+async def test_what_a_handler_leaves_unread_is_not_held_against_the_connection() -> None:
+    async def refuse(call: Call) -> None:
+        await wait_all_tasks_blocked()
+        raise Status(Code.UNIMPLEMENTED, "not here")
+
+    async with client_of(refuse) as client:
+        for _ in range(2 * CONNECTION_BYTES // 60_000):
+            with pytest.raises(Status, match="not here"):
+                await client.ask("/a/B", bytes(60_000))
+
+
+async def test_calls_that_are_given_up_at_any_moment_harm_no_other() -> None:
+    """A kubelet has one connection for all, and gives up what takes too long."""
+    rng = random.Random(run_seed())
+
+    async def give_up(client: Connection) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client.ask, "/a/B", bytes(rng.choice([1, 100_000])))
+            for _ in range(rng.randrange(60)):
+                await trio.lowlevel.checkpoint()
+            nursery.cancel_scope.cancel()
+
+    async with client_of(echo) as client:
+        for number in range(200):
+            async with trio.open_nursery() as nursery:
+                for _ in range(3):
+                    nursery.start_soon(give_up, client)
+                assert await client.ask("/a/B", b"%d" % number) == b"%d" % number
 
 
 async def test_end_of_the_other_side_is_the_end_of_its_calls() -> None:
