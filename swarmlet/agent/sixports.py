@@ -34,7 +34,7 @@ from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.topology import HostPort, Protocol, PublishedPort, Redirect, Topology
 from swarmlet.quickclass import dataclass
 from swarmlet.streams.keepalive import keep_alive
-from swarmlet.streams.splicing import splice
+from swarmlet.streams.splicing import splice_equals
 from swarmlet.waiting import Bell
 
 logger = logging.getLogger(__name__)
@@ -234,7 +234,7 @@ async def _serve_streams(listener: trio.socket.SocketType, door_of: _DoorOf) -> 
                 keep_alive(client, may_pause=True)
                 if door := door_of(_packed(client.socket.getsockname()), address):
                     async with await trio.open_tcp_stream(door.target, door.target_port) as server:
-                        await splice(client, server)
+                        await splice_equals(client, server)
         except* (OSError, trio.BrokenResourceError):
             pass  # one of them went away
         finally:

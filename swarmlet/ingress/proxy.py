@@ -132,7 +132,7 @@ class Ingress:
             if not head.is_upgraded:
                 return None
             protocol = next(iter(values_of(head.headers, "upgrade")), "tcp")
-            join = partial(splice, right=upstream.raw())
+            join = partial(splice, server=upstream.raw())
             return Upgraded(join, "", held.pop_all().aclose, protocol, end_to_end(head.headers))
 
     def _count_out(self) -> None:

@@ -9,6 +9,7 @@ The life of a connection
     tls.py        encrypts it, made for many small messages
     splicing.py   carries bytes between it and another one until both have ended
     outlet.py     writes to it for several tasks, any of which may be cancelled
+    hangups.py    notices that the other end has closed it, while all is quiet
     addresses.py  writes where it goes as text
 
 What always holds

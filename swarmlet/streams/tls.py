@@ -28,7 +28,7 @@ BULK_BYTES: Final = 128 << 10
 Wait = Callable[[int, int], None]
 
 
-class TlsStream(trio.abc.Stream):
+class TlsStream(trio.abc.HalfCloseableStream):
     """A trio.abc.Stream; do_handshake() comes first. One receiver, one awaiting sender.
 
     Every failure of the connection is a trio.BrokenResourceError with its cause.
@@ -47,6 +47,7 @@ class TlsStream(trio.abc.Stream):
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
         self._ended = False  # the peer's farewell was read: nothing more comes
         self._unsent = bytearray()  # encrypted, and not yet with the kernel
+        self._unread = b""  # decrypted, and not yet received
 
     async def do_handshake(self, *, tell: bool = False) -> None:
         """Agree on keys. A server's last words wait for its first message: a client that hangs up
@@ -108,6 +109,25 @@ class TlsStream(trio.abc.Stream):
         else:
             await self._flush()
 
+    async def send_eof(self) -> None:
+        """Say farewell and go on receiving: the peer reads the end of its input (RFC 8446, 6.1)."""
+        await trio.lowlevel.checkpoint()
+        if self._incoming.eof:
+            return  # the peer has gone
+        # unwrap() goes on to read the peer's farewell, and fails for good if it finds data.
+        waiting = self._incoming.read()
+        try:
+            if pending := self._tls.pending():
+                self._unread += self._tls.read(pending)
+            with suppress(ssl.SSLWantReadError):
+                self._tls.unwrap()
+        except ssl.SSLError as exc:
+            raise trio.BrokenResourceError(str(exc)) from exc
+        finally:
+            if waiting:
+                self._incoming.write(waiting)
+        await self._flush()
+
     async def wait_send_all_might_not_block(self) -> None:
         await trio.lowlevel.wait_writable(self._socket)
 
@@ -142,7 +162,8 @@ class TlsStream(trio.abc.Stream):
         size = max_bytes or RECORD_BYTES
         incoming, waited = self._incoming, False
         while True:
-            if not (incoming.pending or self._tls.pending() or incoming.eof or self._ended):
+            is_here = incoming.pending or self._tls.pending() or self._unread
+            if not (is_here or incoming.eof or self._ended):
                 await self._fill()  # to try costs an exception
                 waited = True
             elif not waited:
@@ -167,17 +188,27 @@ class TlsStream(trio.abc.Stream):
 
         TLS gives out one at a time: a turn of the loop for each message, though they came together.
         """
-        data = self._tls.read(min(size, RECORD_BYTES))
+        if self._unread:
+            data, self._unread = self._unread[:size], self._unread[size:]
+            return data
+        try:
+            data = self._tls.read(min(size, RECORD_BYTES))
+        except ssl.SSLZeroReturnError:  # the peer's farewell, after our own
+            data = b""
         self._ended = not data
         if not self._incoming.pending:
             return data
-        with suppress(ssl.SSLError):  # the rest of a record is on its way; what is wrong stays so
+        try:
             while self._incoming.pending and len(data) < size:
                 more = self._tls.read(min(size - len(data), RECORD_BYTES))
                 if not more:
                     self._ended = True
                     break
                 data += more
+        except ssl.SSLZeroReturnError:
+            self._ended = True
+        except ssl.SSLError:
+            pass  # the rest of a record is on its way; what is wrong stays so
         return data
 
     async def _fill(self) -> None:

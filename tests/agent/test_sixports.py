@@ -64,6 +64,29 @@ def test_a_port_that_a_program_has_stays_its_own() -> None:
     assert doors(topology(PORT, listeners=program)) == []
 
 
+async def test_a_server_that_says_no_more_still_hears_all() -> None:
+    """As `nc -l > file` without an input of its own."""
+    heard, done = [], trio.Event()
+
+    async def listen(stream: trio.SocketStream) -> None:
+        await stream.send_eof()
+        heard.extend([piece async for piece in stream])
+        done.set()
+
+    ports = SixPorts()
+    with trio.fail_after(60):
+        async with trio.open_nursery() as nursery:
+            (tcp,) = await nursery.start(partial(trio.serve_tcp, listen, 0, host="127.0.0.1"))
+            nursery.start_soon(ports.run)
+            (door,) = ports.update(topology(replace(PORT, target_port=tcp.socket.getsockname()[1])))
+            async with await trio.open_tcp_stream("::1", door.to) as client:
+                assert await client.receive_some() == b""
+                await client.send_all(b"a file")
+            await done.wait()
+            nursery.cancel_scope.cancel()
+    assert heard == [b"a file"]
+
+
 async def test_clients_reach_a_server_that_knows_only_ipv4() -> None:
     async def echo(stream: trio.SocketStream) -> None:
         async for data in stream:

@@ -41,6 +41,28 @@ async def test_what_the_kernel_has_no_room_for_goes_with_the_next_send(cluster: 
         await stream.aclose()
 
 
+@pytest.mark.parametrize("taken", [0, 5, 50_000])
+async def test_one_end_may_end_its_sending_and_still_receive(cluster: Cluster, taken: int) -> None:
+    """Also while what the other has sent waits here, decrypted or not."""
+    manager, other = manager_of(cluster), manager_of(cluster)
+
+    async def count(peer: object, stream: TlsStream) -> None:
+        await stream.send_all(LARGE[:60_000])
+        size = sum([len(piece) async for piece in stream])
+        await stream.send_all(b"%d" % size)
+        await stream.aclose()
+
+    async with serving(manager, {Protocol.API: Raw(count)}) as address:
+        _, stream = await other.transport.connect_raw(address, Protocol.API)
+        with trio.fail_after(60):
+            await stream.send_all(b"input")
+            received = await stream.receive_some(taken) if taken else b""
+            await stream.send_eof()
+            received += b"".join([piece async for piece in stream])
+        assert received == LARGE[:60_000] + b"5"
+        await stream.aclose()
+
+
 async def test_what_came_together_is_received_together(cluster: Cluster) -> None:
     manager, other = manager_of(cluster), manager_of(cluster)
     all_sent, received = trio.Event(), trio.Event()

@@ -25,6 +25,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.model import NodeId, Role
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
+from swarmlet.streams.hangups import wait_hung_up
 
 #: The id of a request for a change, which stays the same when it is sent again (once.py).
 REQUEST_HEADER = "swarmlet-request"
@@ -252,10 +253,16 @@ async def gathered(answer: Response | Streamed) -> Response:
 
 
 class RawStream(trio.abc.HalfCloseableStream):
-    """A stream that was HTTP before: what came behind the request is read first."""
+    """A stream that was HTTP before: what came behind the request is read first.
 
-    def __init__(self, stream: trio.abc.Stream, leftover: bytes = b"") -> None:
+    *of_node*: another node is at the other end.
+    """
+
+    def __init__(
+        self, stream: trio.abc.Stream, leftover: bytes = b"", *, of_node: bool = False
+    ) -> None:
         self._stream = stream
+        self._of_node = of_node
         self._leftover = leftover
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
@@ -270,9 +277,16 @@ class RawStream(trio.abc.HalfCloseableStream):
         await self._stream.send_all(data)
 
     async def send_eof(self) -> None:
-        """Half-close, where the stream can; over TLS the end is the end of the stream."""
+        """Half-close, where the stream can."""
         if isinstance(self._stream, trio.abc.HalfCloseableStream):
             await self._stream.send_eof()
+
+    async def wait_hung_up(self) -> None:
+        """Return when the other end has closed the connection, and not only ended its input."""
+        if isinstance(self._stream, RawStream):
+            await self._stream.wait_hung_up()
+        else:
+            await wait_hung_up(self._stream, by_fin=self._of_node)
 
     @property
     def is_quiet(self) -> bool:

@@ -394,11 +394,10 @@ class _Connection:
         leftover, _ = self._wire.trailing_data
         await wait_until_read(self._stream)
         try:
-            await answer.run(RawStream(self._stream, leftover))
+            await answer.run(RawStream(self._stream, leftover, of_node=self._peer is not None))
         except ApiError as exc:
             logger.warning("stream broken off path=%s reason=%s", request.path, exc)
-        if isinstance(self._stream, trio.SocketStream):  # over TLS the client would see no end
-            await _linger(self._stream)
+        await _linger(self._stream)
 
     async def _refuse(self, status: int, message: str) -> None:
         """Answer what was not a request, as far as HTTP still allows an answer."""

@@ -11,6 +11,7 @@ A container of another node is asked for there: what was made there is known by 
 from __future__ import annotations
 
 import dataclasses
+import math
 import posixpath
 from contextlib import suppress
 from typing import Any
@@ -34,7 +35,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.exectable import Exec
 from swarmlet.api.containers.found import find_container, tell
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.containers.streams import CHUNK_BYTES, Wanted, carry, read_keys
+from swarmlet.api.containers.streams import CHUNK_BYTES, ClientLeft, Wanted, carry, read_keys
 from swarmlet.api.convert.create import CONSOLE_SIDE_MAX, read_console
 from swarmlet.docker.multiplexing import STDOUT, content_type, encode_frame
 from swarmlet.fields.reader import Fields
@@ -42,6 +43,10 @@ from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import User
 from swarmlet.runtime.state import ExitStatus
+
+#: What a process may write after its client has gone. Then its pipe breaks: `exec box yes | head`
+#: must not keep the daemon busy for ever.
+UNHEARD_BYTES_MAX = 64 << 20
 
 
 async def create_exec(call: Call) -> Answer:
@@ -123,6 +128,10 @@ async def start_exec(call: Call) -> Answer:
         )
         try:
             end = await carry(raw, session, wanted)
+        except ClientLeft:
+            # As with Docker: a migration must not end in the middle because ssh did.
+            call.start_soon(_drain, call, exec_, session, UNHEARD_BYTES_MAX)
+            return
         except BaseException:
             await _let_go(exec_, session)
             raise
@@ -159,13 +168,17 @@ async def _let_go(exec_: Exec, session: Session) -> None:
         await session.aclose()
 
 
-async def _drain(call: Call, exec_: Exec, session: Session) -> None:
-    """Discard what a detached exec writes, so that it does not block on a full pipe."""
+async def _drain(call: Call, exec_: Exec, session: Session, bytes_max: float = math.inf) -> None:
+    """Discard what an exec without a client writes, so that it does not block on a full pipe."""
     async with session, trio.open_nursery() as nursery:
 
         async def drain(stream: trio.abc.ReceiveStream) -> None:
-            while await stream.receive_some(CHUNK_BYTES):
-                pass
+            size = 0
+            while data := await stream.receive_some(CHUNK_BYTES):
+                size += len(data)
+                if size > bytes_max:
+                    await stream.aclose()
+                    return
 
         nursery.start_soon(drain, session.stdout)
         if session.stderr is not None:

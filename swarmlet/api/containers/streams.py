@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import trio
 
 from swarmlet.api.calls.exchange import ApiError, RawStream
@@ -30,6 +32,10 @@ class Wanted:
     keys: bytes = b""  # that detach; none without a terminal
 
 
+class ClientLeft(trio.BrokenResourceError):
+    """The client has closed its connection, or lost it."""
+
+
 def read_keys(text: str) -> bytes:
     """The keys that a client wants to detach with. Raises ApiError."""
     try:
@@ -39,7 +45,11 @@ def read_keys(text: str) -> bytes:
 
 
 async def carry(raw: RawStream, session: Session, wanted: Wanted) -> ExitStatus | None:
-    """Carry the streams until the process has ended; None: the client let go of it."""
+    """Carry the streams until the process has ended; None: the client let go of it.
+
+    Raises:
+        ClientLeft: before the process has ended.
+    """
     carrier = _Carrier(raw, session, wanted)
     return await carrier.run()
 
@@ -56,6 +66,7 @@ class _Carrier:
         self._all_read = trio.Event()
         self._open_outputs = 0
         self._detached = False
+        self._scope = trio.CancelScope()  # cancelled when the client is not there any more
 
     async def run(self) -> ExitStatus | None:
         outputs = [(STDOUT, self._session.stdout, self._wanted.stdout)]
@@ -63,17 +74,19 @@ class _Carrier:
             outputs.append((STDERR, self._session.stderr, self._wanted.stderr))
         self._open_outputs = len(outputs)
         end: ExitStatus | None = None
-        async with trio.open_nursery() as nursery:
-            for number, stream, is_wanted in outputs:
-                nursery.start_soon(self._carry_output, number, stream, is_wanted)
-            if self._wanted.stdin:
-                nursery.start_soon(self._carry_input, nursery.cancel_scope)
-            elif self._wanted.ends_input:
-                await self._session.close_stdin()
-            end = await self._session.wait()
-            with trio.move_on_after(OUTPUT_SECONDS):
-                await self._all_read.wait()
-            nursery.cancel_scope.cancel()
+        with self._scope:
+            async with trio.open_nursery() as nursery:
+                for number, stream, is_wanted in outputs:
+                    nursery.start_soon(self._carry_output, number, stream, is_wanted)
+                if self._wanted.ends_input and not self._wanted.stdin:
+                    await self._session.close_stdin()
+                nursery.start_soon(self._follow_client)
+                end = await self._session.wait()
+                with trio.move_on_after(OUTPUT_SECONDS):
+                    await self._all_read.wait()
+                nursery.cancel_scope.cancel()
+        if end is None and not self._detached:
+            raise ClientLeft
         return None if self._detached else end
 
     async def _carry_output(
@@ -83,12 +96,24 @@ class _Carrier:
             if is_wanted:
                 async with self._sending:
                     frame = encode_frame(number, data) if self._framed else data
-                    await self._raw.send_all(frame)
+                    try:
+                        await self._raw.send_all(frame)
+                    except trio.BrokenResourceError:
+                        self._scope.cancel()
         self._open_outputs -= 1
         if not self._open_outputs:
             self._all_read.set()
 
-    async def _carry_input(self, scope: trio.CancelScope) -> None:
+    async def _follow_client(self) -> None:
+        """Else one that has gone would keep its place as long as the process is quiet."""
+        with suppress(trio.BrokenResourceError):
+            if self._wanted.stdin:
+                await self._carry_input()
+            if not self._detached:
+                await self._raw.wait_hung_up()
+        self._scope.cancel()
+
+    async def _carry_input(self) -> None:
         watch = KeyScan(self._wanted.keys) if self._wanted.keys else None
         while data := await self._raw.receive_some():
             if watch is not None:
@@ -100,7 +125,6 @@ class _Carrier:
                     return  # it reads no more
             if watch is not None and watch.found:
                 self._detached = True
-                scope.cancel()
                 return
         if self._wanted.ends_input:
             await self._session.close_stdin()

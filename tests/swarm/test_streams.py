@@ -1,0 +1,67 @@
+"""Input, output and hang-ups of exec and attach, for a task of this node and for one of another."""
+
+from __future__ import annotations
+
+import hashlib
+from functools import partial
+
+import pytest
+
+from tests.lab import Host, eventually
+from tests.swarm.cluster import swarm
+
+pytestmark = pytest.mark.level5
+
+DUMP = "seq 500000"
+#: It writes after its client has gone.
+MIGRATE = "touch /tmp/begun; while ! test -e /tmp/go; do sleep 0.1; done; seq 50000; exit 7"
+
+
+async def shell(host: Host, script: str) -> str:
+    return (await host.run("sh", "-c", script)).stdout
+
+
+async def kill_client(host: Host, command: str, once: str) -> None:
+    """Start *command*, and kill it when *once* succeeds."""
+    script = f"{command} > /dev/null 2>&1 & until {once}; do sleep 0.1; done; kill -9 $!; wait"
+    await shell(host, script)
+
+
+async def connections_of(host: Host) -> int:
+    """The connections that the daemon holds: of its clients, and with other nodes."""
+    clients = f"ss -xH state connected src {host.run_dir}/swarmlet.sock"
+    nodes = "ss -tH state established state close-wait '( sport = :7947 or dport = :7947 )'"
+    return len((await shell(host, f"{clients}; {nodes}")).splitlines())
+
+
+@pytest.mark.parametrize("place", [0, 1], ids=["here", "on another node"])
+async def test_input_ends_and_clients_may_go(place: int) -> None:
+    async with swarm(1, 1) as s:
+        h1, there = s.first, s.hosts[place]
+        await s.load_busybox(s.hosts[1])
+        only = "--constraint", f"node.hostname=={there.name}"
+        await s.create("db", *only, "--update-monitor", "1s", command=("sleep", "1000"))
+        at_rest = [await connections_of(host) for host in s.hosts]
+
+        dump = await shell(h1, DUMP)
+        for client in ("docker", "swarmlet"):
+            said = await shell(h1, f"{DUMP} | {client} exec -i db.1 sha256sum")
+            assert said.split()[0] == hashlib.sha256(dump.encode()).hexdigest()
+        assert await shell(h1, f"{DUMP} | docker exec -i db.1 cat") == dump
+
+        await shell(h1, "timeout -s KILL 1 docker attach --no-stdin db.1; true")
+        begun = "docker exec db.1 test -e /tmp/begun"
+        await kill_client(h1, f"docker exec db.1 sh -c '{MIGRATE}'", once=begun)
+        for host, count in zip(s.hosts, at_rest, strict=True):
+            await eventually(partial(connections_of, host), until=count.__ge__)
+
+        # The command goes on, and its end is told.
+        await h1.run("docker", "exec", "db.1", "touch", "/tmp/go")
+        ends = (
+            "docker events --since 0 --until 0s -f event=exec_die --format '{{.Actor.Attributes}}'"
+        )
+        await eventually(lambda: shell(there, ends), until=lambda said: "exitCode:7" in said)
+
+        # One that talks without end does not.
+        await kill_client(h1, "docker exec db.1 yes", once="docker exec db.1 pidof yes")
+        await eventually(lambda: shell(there, ends), until=lambda said: "exitCode:141" in said)
