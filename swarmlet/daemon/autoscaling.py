@@ -30,15 +30,64 @@ ANSWER_BYTES_MAX = 16 << 20
 Dial = Callable[[NodeId], Awaitable[trio.abc.Stream]]
 
 
+class Meter:
+    """Asks nodes what their tasks use. Processor time counts from one reading to the next."""
+
+    def __init__(self, dial: Dial) -> None:
+        self._dial = dial
+        self._before: dict[str, tuple[float, int]] = {}  # by container: when, and its CPU time
+
+    async def read(self, nodes: Iterable[NodeId]) -> dict[TaskId, Usage]:
+        """Tasks are left out if they are new, or if their node gives no figures."""
+        used: dict[TaskId, Usage] = {}
+        before, self._before = self._before, {}
+
+        async def ask(node: NodeId) -> None:
+            rows = await self._rows_of(node)
+            now = trio.current_time()
+            for row in rows:
+                memory = row["memory_stats"]
+                if not memory:
+                    continue  # it has just ended
+                total = row["cpu_stats"]["cpu_usage"]["total_usage"]
+                self._before[row["id"]] = now, total
+                if row["id"] not in before:
+                    continue
+                then, spent = before[row["id"]]
+                cpus = (total - spent) / max(now - then, 0.1)
+                kept = memory.get("usage", 0) - memory.get("stats", {}).get("inactive_file", 0)
+                task = task_of(row["id"])
+                known = used.get(task, Usage(0, 0))  # a task may have several containers
+                used[task] = Usage(known.nano_cpus + cpus, known.memory_bytes + kept)
+
+        async with trio.open_nursery() as nursery:
+            for node in nodes:
+                nursery.start_soon(ask, node)
+        return used
+
+    async def _rows_of(self, node: NodeId) -> list[dict[str, Any]]:
+        reason: object = "no answer"
+        with trio.move_on_after(NODE_SECONDS):
+            try:
+                stream = await self._dial(node)
+                status, said = await fetch(stream, "/swarmlet/stats", bytes_max=ANSWER_BYTES_MAX)
+                if status == 200:
+                    return list(said)
+                reason = said
+            except (ControlError, Broken, OSError) as exc:
+                reason = exc
+        logger.debug("no figures of a node node=%s reason=%s", node, reason)
+        return []
+
+
 class Autoscaler:
     """Of one term of leadership."""
 
     def __init__(self, leadership: Leadership, dial: Dial, boundary: Boundary) -> None:
         self._leadership = leadership
-        self._dial = dial
+        self._meter = Meter(dial)
         self._boundary = boundary
         self._calm: dict[ServiceId, Calm] = {}
-        self._before: dict[str, tuple[float, int]] = {}  # by container: when, and its CPU time
 
     async def run(self) -> None:
         """Look every few seconds, until cancelled."""
@@ -60,36 +109,11 @@ class Autoscaler:
         for service in services:
             mine = (t for t in view.state.tasks.values() if t.service == service.id)
             tasks[service.id] = [t for t in mine if t.outcome is None and view.is_ready(t)]
-        used: dict[TaskId, Usage] = {}
-        async with trio.open_nursery() as nursery:
-            for node in {task.node for found in tasks.values() for task in found}:
-                nursery.start_soon(self._ask, node, used)
+        used = await self._meter.read({task.node for found in tasks.values() for task in found})
+        self._calm = {id_: calm for id_, calm in self._calm.items() if id_ in tasks}
         for service in services:
             found = [used[task.id] for task in tasks[service.id] if task.id in used]
             await self._scale(service, found)
-
-    async def _ask(self, node: NodeId, used: dict[TaskId, Usage]) -> None:
-        """Learn what the tasks of *node* use; nothing if it does not answer."""
-        rows: list[dict[str, Any]] = []
-        with trio.move_on_after(NODE_SECONDS):
-            try:
-                stream = await self._dial(node)
-                _, rows = await fetch(stream, "/swarmlet/stats", bytes_max=ANSWER_BYTES_MAX)
-            except (ControlError, Broken, OSError) as exc:
-                logger.debug("no figures of a node node=%s reason=%s", node, exc)
-        now = time.monotonic()
-        for row in rows:
-            total = row["cpu_stats"]["cpu_usage"]["total_usage"]
-            memory = row["memory_stats"]
-            before = self._before.get(row["id"])
-            self._before[row["id"]] = now, total
-            if before is None:
-                continue  # of a look before there is nothing to count from
-            cpus = (total - before[1]) / max(now - before[0], 0.1)
-            kept = memory.get("usage", 0) - memory.get("stats", {}).get("inactive_file", 0)
-            task = task_of(row["id"])
-            known = used.get(task, Usage(0, 0))  # a task may have several containers
-            used[task] = Usage(known.nano_cpus + cpus, known.memory_bytes + kept)
 
     async def _scale(self, service: Service, used: list[Usage]) -> None:
         scale, mode = service.spec.autoscale, service.spec.mode
