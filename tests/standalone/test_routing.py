@@ -106,6 +106,9 @@ async def test_ports_on_internal_networks_show_once_there_is_a_way_in() -> None:
         await b.docker("network", "connect", "bridge", "web")
         assert await b.out("port", "web") == "80/tcp -> 0.0.0.0:8080"
         await eventually(lambda: _answers(b, f"{b.host.address}:8080"), until=bool)
+        for network in ("cell", "bridge"):
+            await b.docker("network", "disconnect", network, "web")
+        assert await b.out("port", "web") == await b.out("ps", "--format", "{{.Ports}}") == ""
 
 
 async def test_a_container_may_route_by_either_gateway() -> None:

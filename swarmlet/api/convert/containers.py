@@ -8,7 +8,7 @@ from typing import Any
 
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.standalone.container import Phase
-from swarmlet.agent.standalone.networks import names_of
+from swarmlet.agent.standalone.networks import has_own_network, names_of
 from swarmlet.agent.standalone.ports import shown_ports
 from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
@@ -355,7 +355,7 @@ def _write_network_settings(container: Found, around: Around) -> dict[str, Any]:
         "SandboxID": container.id if container.is_up else "",
         # For scripts that enter the network: `nsenter --net=$(docker inspect -f …SandboxKey…)`.
         "SandboxKey": f"/proc/{container.pid}/ns/net" if container.pid else "",
-        "Ports": write_ports(container.record, around, up=container.is_up),
+        "Ports": write_ports(container, around),
         "EndpointID": default.get("EndpointID", ""),
         "Gateway": default.get("Gateway", ""),
         "HairpinMode": False,
@@ -442,9 +442,17 @@ def _write_endpoint(
     }
 
 
-def write_ports(record: ContainerRecord, around: Around, *, up: bool) -> dict[str, Any]:
+def _has_left_all_networks(container: Found) -> bool:
+    """A task has its way to the outside without any."""
+    config = container.config
+    return not container.task and has_own_network(config.network) and not config.attachments
+
+
+def write_ports(container: Found, around: Around) -> dict[str, Any]:
     """NetworkSettings.Ports: what is exposed, and where it is published."""
-    if not up or record.config.network == HOST_NETWORK:
+    record = container.record
+    is_cut_off = record.config.network == HOST_NETWORK or _has_left_all_networks(container)
+    if not container.is_up or is_cut_off:
         return {}
     found: dict[str, Any] = dict.fromkeys(record.config.exposed)
     for port in shown_ports(record, around.networks):
@@ -456,7 +464,7 @@ def write_ports(record: ContainerRecord, around: Around, *, up: bool) -> dict[st
 
 def write_ports_row(container: Found, around: Around) -> list[dict[str, Any]]:
     record = container.record
-    if not (container.address or record.ports):
+    if not (container.address or record.ports) or _has_left_all_networks(container):
         return []
     rows: list[dict[str, Any]] = []
     published = set()
