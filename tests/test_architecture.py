@@ -82,7 +82,7 @@ MAY_IMPORT |= {
     }
     | {"swarmlet.docker"}
     | {"swarmlet.waiting"},
-    "swarmlet.grpc": {"swarmlet.streams"},
+    "swarmlet.grpc": {"swarmlet.streams", "swarmlet.waiting"},
     "swarmlet.inventory": {"swarmlet", "swarmlet.images"},
     "swarmlet.api": VOCABULARY
     | {"swarmlet.manager", "swarmlet.agent", "swarmlet.images", "swarmlet.runtime"}

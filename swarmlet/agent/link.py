@@ -264,7 +264,7 @@ class Link:
 
         try:
             await wait_any([connect, partial(self._dial_now.wait_beyond, rung)])
-        except trio.Cancelled:
+        except BaseException:
             for stream in streams:
                 await stream.aclose()
             raise

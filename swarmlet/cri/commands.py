@@ -11,6 +11,7 @@ import trio
 
 from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.exchange import RawStream
+from swarmlet.api.client import ClientError
 from swarmlet.docker.multiplexing import STDOUT, FrameReader
 from swarmlet.quickclass import dataclass
 
@@ -34,7 +35,7 @@ async def run_command(
     """Run *command*, whose output *take* gets, and return its exit code.
 
     *feed* gets the stream for its input, and its id, which the size of a terminal is set by. If it
-    is cancelled the command is killed. Raises ClientError.
+    is cancelled, or *take* fails, the command is killed. Raises ClientError.
     """
     document = {
         "Cmd": list(command.words),
@@ -53,8 +54,8 @@ async def run_command(
             await read_output(stream, take, terminal=command.terminal)
             nursery.cancel_scope.cancel()
         found = await daemon.ask("GET", f"{path}/json")
-    except trio.Cancelled:
-        with trio.CancelScope(shield=True), trio.move_on_after(5):
+    except BaseException:
+        with trio.CancelScope(shield=True), trio.move_on_after(5), suppress(ClientError):
             found = await daemon.ask("GET", f"{path}/json")
             if found["Running"] and found["Pid"] > 1:
                 with suppress(ProcessLookupError):

@@ -29,6 +29,7 @@ from h2.exceptions import ProtocolError, StreamClosedError
 from h2.settings import SettingCodes
 
 from swarmlet.streams.outlet import Outlet
+from swarmlet.waiting import leaf_of
 
 logger = logging.getLogger(__name__)
 
@@ -277,11 +278,14 @@ class Connection:
                 self._wire.send_headers(call.number, headers)
                 await self._outlet.flush()
             await call.handle(self._handler)
-        except Status as status:
-            code, text = status.code, str(status)
         except Exception as exc:
-            logger.error("grpc call failed path=%s", call.path, exc_info=exc)
-            code, text = int(Code.INTERNAL), f"{type(exc).__name__} in the daemon: see its log"
+            cause = leaf_of(exc)
+            if isinstance(cause, Status):
+                code, text = cause.code, str(cause)
+            else:
+                logger.error("grpc call failed path=%s", call.path, exc_info=exc)
+                code = int(Code.INTERNAL)
+                text = f"{type(cause).__name__} in the daemon: see its log"
         finally:
             self._forget(call)
         end = [("grpc-status", str(code)), ("grpc-message", quote(text, safe=" !'()*,/:;=?@[]"))]

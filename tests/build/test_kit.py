@@ -203,6 +203,11 @@ async def test_agent_of_the_client_is_behind_a_socket(yard: Yard) -> None:
             assert path == f"{folder}/agent"
             with tempfile.TemporaryDirectory() as short:  # as a command has it
                 (link := Path(short) / "s").symlink_to(path)
+                async with await trio.open_unix_socket(link) as rude:  # it reads no answer
+                    rude.socket.shutdown(trio.socket.SHUT_RD)
+                    await rude.send_all(b"sign that")
+                    with pytest.raises(trio.BrokenResourceError), trio.fail_after(60):
+                        await rude.send_all(bytes(64 << 20))
                 async with await trio.open_unix_socket(link) as agent:
                     await agent.send_all(b"sign this")
                     assert await agent.receive_some() == b"sign this"

@@ -191,8 +191,9 @@ def main(folder: str, step: str) -> None:
     # Commands, and the streams of `kubectl exec`, `attach` and `port-forward`.
     done = client.ask("ExecSync", container_id=web, cmd=["sh", "-c", "echo a; echo b >&2; exit 3"])
     assert (done.stdout, done.stderr, done.exit_code) == (b"a\n", b"b\n", 3)
-    slow = client.refused("ExecSync", container_id=web, cmd=["sleep", "1000"], timeout=1)
+    slow = client.refused("ExecSync", container_id=web, cmd=["sleep", "1234"], timeout=1)
     assert slow.startswith("DEADLINE_EXCEEDED")
+    wait(lambda: b"sleep 1234" not in client.ask("ExecSync", container_id=web, cmd=["ps"]).stdout)
     streams = Streams(
         client.ask(
             "Exec", container_id=web, cmd=["sh", "-c", "cat; exit 5"], stdin=True, stdout=True
@@ -251,7 +252,7 @@ def main(folder: str, step: str) -> None:
     assert stats.writable_layer.fs_id.mountpoint
     (of_pod,) = client.ask("ListPodSandboxStats").stats
     assert of_pod.linux.network.default_interface.name == "eth0"
-    assert of_pod.linux.process.process_count.value >= 3
+    assert of_pod.linux.process.process_count.value >= 2
     assert of_pod.linux.cpu.usage_core_nano_seconds.value > stats.cpu.usage_core_nano_seconds.value
 
 

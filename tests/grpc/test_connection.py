@@ -54,7 +54,8 @@ async def test_metadata_arrives_and_what_is_wrong_comes_back() -> None:
     async def refuse(call: Call) -> None:
         if call.metadata["kind"] == "bug":
             raise KeyError("oops")
-        raise Status(Code.NOT_FOUND, f"{call.path}: nothing, “100 %”\nat all")
+        async with trio.open_nursery():  # which puts a group around it
+            raise Status(Code.NOT_FOUND, f"{call.path}: nothing, “100 %”\nat all")
 
     async with client_of(refuse) as client:
         with pytest.raises(Status, match="/a/B: nothing, “100 %”\nat all") as caught:

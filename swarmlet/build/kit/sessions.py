@@ -116,7 +116,7 @@ class Client:
 
     async def _forward(self, peer: trio.SocketStream, id_: str) -> None:
         """Carry what one program and the agent say to each other."""
-        with suppress(Status, trio.BrokenResourceError, trio.ClosedResourceError):
+        try:
             async with (
                 peer,
                 self.connection.call(FORWARD_AGENT, [("buildkit.ssh.id", id_)]) as call,
@@ -126,6 +126,8 @@ class Client:
                 while (data := await call.receive()) is not None:
                     await peer.send_all(session["BytesMessage"].FromString(data).data)
                 nursery.cancel_scope.cancel()
+        except* (Status, trio.BrokenResourceError, trio.ClosedResourceError):
+            pass  # this program finds its agent gone; the build goes on
 
     async def find_login(self, registry: str) -> str:
         """Return the login for *registry* as in X-Registry-Auth, "" if there is none."""
