@@ -13,6 +13,7 @@ from typing import Any, cast
 import h11
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.exchange import RawStream
@@ -266,11 +267,11 @@ async def test_clients_that_hang_up_leave_nothing(
 
 
 async def test_a_slow_upload_is_not_a_slow_service(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(proxy, "ANSWER_SECONDS", 0.5)
+    monkeypatch.setattr(proxy, "ANSWER_SECONDS", 2.0)
     async with serving("ingress", saying(OK, end=b"ab")) as swarm:
         async with await swarm.connect() as client:
             await client.send_all(request(b"Content-Length: 2", method=b"PUT") + b"a")
-            await trio.sleep(0.7)
+            await trio.sleep(2.2)
             await client.send_all(b"b")
             assert (await until(client)).startswith(b"HTTP/1.1 200")
         assert (await swarm.exchange(request())).startswith(b"HTTP/1.1 504")
@@ -297,6 +298,7 @@ async def test_a_websocket_goes_both_ways_and_counts(monkeypatch: pytest.MonkeyP
                 assert await until(client, b"!") == b"hello!"
                 assert (await swarm.exchange(request())).startswith(b"HTTP/1.1 503")
             await eventually(lambda: not swarm.open)
+            await wait_all_tasks_blocked(0.05)
 
 
 @pytest.mark.parametrize(
