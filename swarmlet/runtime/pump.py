@@ -4,15 +4,17 @@ Stdlib only: the zygote runs it. A `Pump` owns one stream. It reads at most READ
 and requests are answered in between, so that a flood delays none. A copy goes to each attached
 client through a pipe; while a copy waits for a slow reader the container's output waits too (that
 is what a terminal does), but only for STALL_SECONDS: then the reader is cut off, so that none can
-hang a container.
+hang a container. Not so the client that has started the container: it wants all of the output.
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
 import select
 import sys
 import time
+from contextlib import suppress
 
 from swarmlet.runtime.logfile import LineSplitter
 
@@ -154,8 +156,9 @@ class Poller:
 
 
 class _Reader:
-    def __init__(self, fd: int) -> None:
+    def __init__(self, fd: int, may_pause: bool) -> None:
         self.fd = fd
+        self.may_pause = may_pause
         self.waiting = b""
         self.since = 0.0
 
@@ -176,13 +179,16 @@ class Pump:
         os.set_blocking(fd, False)
         self._resume()
 
-    def attach(self, fd: int) -> None:
-        """Copy what comes from now on to the pipe *fd*, which this pump closes at the end."""
+    def attach(self, fd: int, *, may_pause: bool = False) -> None:
+        """Copy what comes from now on to the pipe *fd*, which this pump closes at the end.
+
+        A reader that *may_pause* is never cut off.
+        """
         if len(self._readers) >= READERS_MAX:
             os.close(fd)
             raise OSError(f"more than {READERS_MAX} readers are attached to {self.stream}")
         os.set_blocking(fd, False)
-        reader = _Reader(fd)
+        reader = _Reader(fd, may_pause)
         self._readers.append(reader)
         self._heed_end(reader)
 
@@ -197,6 +203,12 @@ class Pump:
         for reader in list(self._readers):
             if not reader.waiting:
                 self._drop(reader)
+                continue
+            # All of it goes into the pipe now: with --rm this pump is closed in a moment.
+            with suppress(OSError):
+                size = fcntl.fcntl(reader.fd, fcntl.F_GETPIPE_SZ)
+                fcntl.fcntl(reader.fd, fcntl.F_SETPIPE_SZ, size + len(reader.waiting))
+            self._flush(reader)
 
     def close(self) -> None:
         """Let go of everything now."""
@@ -213,7 +225,7 @@ class Pump:
     def tend(self, now: float) -> None:
         """Let go of readers that have taken nothing for too long."""
         for reader in list(self._readers):
-            if reader.waiting and now - reader.since > STALL_SECONDS:
+            if reader.waiting and not reader.may_pause and now - reader.since > STALL_SECONDS:
                 self._drop(reader)
         self._resume()
 

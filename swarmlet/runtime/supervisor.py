@@ -555,8 +555,8 @@ class Supervisor:
     async def attach(self, container_id: str) -> Session:
         """Return the streams of the container's own process, from now on.
 
-        Attach before `start` to miss nothing. A session that is not read for ten seconds while the
-        container writes is cut off: its streams end.
+        Attach before `start` to miss nothing. A later session that is not read for ten seconds
+        while the container writes is cut off: its streams end.
         """
         record = self.table.find(container_id)
         spec = record.state.spec

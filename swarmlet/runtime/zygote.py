@@ -233,7 +233,7 @@ class Zygote:
             for pump in container.pumps.values():
                 reader, writer = os.pipe2(os.O_CLOEXEC)
                 opened.append(reader)
-                pump.attach(writer)
+                pump.attach(writer, may_pause=container.status == CREATED)
             has_terminal = container.master >= 0
             opened.append(os.dup(container.master) if has_terminal else container.open_input())
             self._clients.answer(reply, {"terminal": has_terminal}, opened)

@@ -92,6 +92,23 @@ def test_a_slow_reader_holds_the_output_and_is_cut_off(
     os.close(writer)
 
 
+def test_one_that_may_pause_gets_everything_also_after_the_removal(
+    poller: Poller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pump, "STALL_SECONDS", -1)
+    pumped, writer = pipe_pump(poller)
+    os.set_blocking(writer, False)
+    mine, theirs = os.pipe2(os.O_CLOEXEC)
+    pumped.attach(theirs, may_pause=True)
+    written = flood(poller, writer)
+    poller.drop_stalled()
+    pumped.finish()
+    pumped.close()
+    with open(mine, "rb") as output:
+        assert len(output.read()) == written > PIPE_BYTES
+    os.close(writer)
+
+
 def test_a_reader_that_reads_gets_everything(poller: Poller) -> None:
     pumped, writer = pipe_pump(poller)
     os.set_blocking(writer, False)

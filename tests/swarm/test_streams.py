@@ -49,6 +49,19 @@ async def test_input_ends_and_clients_may_go(place: int) -> None:
             assert said.split()[0] == hashlib.sha256(dump.encode()).hexdigest()
         assert await shell(h1, f"{DUMP} | docker exec -i db.1 cat") == dump
 
+        # A command may end while the last of its output waits for a slow reader. How much must wait
+        # for that depends on the buffers on the way.
+        sizes = range(240_000, 480_000, 40_000)
+        for command in ("exec db.1", "run --rm busybox"):
+            slow = f"docker {command} head -c $size /dev/zero | (sleep 3; wc -c)"
+            said = await shell(
+                h1, f"for size in {' '.join(map(str, sizes))}; do {slow} & done; wait"
+            )
+            assert sorted(map(int, said.split())) == list(sizes)
+        # What a child of it writes is not waited for.
+        for child in ("sleep 1000", "while echo; do sleep 0.01; done", "yes"):
+            await shell(h1, f"docker exec db.1 sh -c '{child} &' > /dev/null")
+
         await shell(h1, "timeout -s KILL 1 docker attach --no-stdin db.1; true")
         begun = "docker exec db.1 test -e /tmp/begun"
         await kill_client(h1, f"docker exec db.1 sh -c '{MIGRATE}'", once=begun)
@@ -63,5 +76,5 @@ async def test_input_ends_and_clients_may_go(place: int) -> None:
         await eventually(lambda: shell(there, ends), until=lambda said: "exitCode:7" in said)
 
         # One that talks without end does not.
-        await kill_client(h1, "docker exec db.1 yes", once="docker exec db.1 pidof yes")
+        await kill_client(h1, "docker exec db.1 cat /dev/zero", once="docker exec db.1 pidof cat")
         await eventually(lambda: shell(there, ends), until=lambda said: "exitCode:141" in said)

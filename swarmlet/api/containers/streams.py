@@ -13,8 +13,11 @@ from swarmlet.quickclass import dataclass
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.state import ExitStatus
 
-#: How long the pipes are read after the process has ended; a child of it may hold them open.
-OUTPUT_SECONDS = 1.0
+#: How long the pipes are waited for after the process has ended, and how much is taken from them
+#: then: a child of it may hold them open, and write on. It is far more than pipes hold.
+OUTPUT_SECONDS, LATE_BYTES_MAX = 1.0, 8 << 20
+#: From one look whether that time is over to the next.
+LOOK_SECONDS = 0.1
 CHUNK_BYTES = 32 * 1024
 
 
@@ -64,7 +67,7 @@ class _Carrier:
         self._framed = not session.terminal if wanted.framed is None else wanted.framed
         self._sending = trio.Lock()  # one frame after the other
         self._all_read = trio.Event()
-        self._open_outputs = 0
+        self._open_outputs = self._sent_bytes = 0
         self._detached = False
         self._scope = trio.CancelScope()  # cancelled when the client is not there any more
 
@@ -82,12 +85,21 @@ class _Carrier:
                     await self._session.close_stdin()
                 nursery.start_soon(self._follow_client)
                 end = await self._session.wait()
-                with trio.move_on_after(OUTPUT_SECONDS):
-                    await self._all_read.wait()
+                await self._wait_for_output()
                 nursery.cancel_scope.cancel()
         if end is None and not self._detached:
             raise ClientLeft
         return None if self._detached else end
+
+    async def _wait_for_output(self) -> None:
+        """The time that a slow client takes does not count: it would lose the end of a backup."""
+        bytes_max, seconds = self._sent_bytes + LATE_BYTES_MAX, OUTPUT_SECONDS
+        while seconds > 0 and self._sent_bytes < bytes_max:
+            with trio.move_on_after(LOOK_SECONDS):
+                await self._all_read.wait()
+                return
+            if not self._sending.locked():
+                seconds -= LOOK_SECONDS
 
     async def _carry_output(
         self, number: int, stream: trio.abc.ReceiveStream, is_wanted: bool
@@ -100,6 +112,7 @@ class _Carrier:
                         await self._raw.send_all(frame)
                     except trio.BrokenResourceError:
                         self._scope.cancel()
+            self._sent_bytes += len(data)
         self._open_outputs -= 1
         if not self._open_outputs:
             self._all_read.set()
