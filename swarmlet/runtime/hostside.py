@@ -182,8 +182,9 @@ def _make_cgroup(step: MakeCgroup) -> None:
                         inherited = controls.read_control(f"{parent}/{file}")
                         controls.write_control(f"{folder}/{file}", inherited)
             return
-        except FileNotFoundError:
-            if attempt == MKDIR_ATTEMPTS_MAX - 1:
+        except OSError as exc:
+            # A parent was pruned meanwhile; ENODEV if one of its files was open already.
+            if exc.errno not in (errno.ENOENT, errno.ENODEV) or attempt == MKDIR_ATTEMPTS_MAX - 1:
                 raise
 
 
