@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -57,6 +58,9 @@ class Leader:
             token_key=b"key" * 11,
         )
         world.write(cluster)
+        # Else they would count as not upgraded, and what needs them all would never be tried.
+        for node in tuple(world.state.nodes.values()):
+            world.write(replace(node, facts=replace(node.facts, schema=SCHEMA)))
         self.leadership = lead(world)
         control = Control(
             self.leadership, own=NodeId("n1"), pin_image=pin, check_gossip=read_settings
