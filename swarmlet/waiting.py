@@ -164,3 +164,7 @@ class Bell:
             await trio.lowlevel.checkpoint()
         while self.rung <= rung:
             await self._event.wait()
+
+    async def wait(self) -> None:
+        """Return at the next ring: for a task that has just looked, with no checkpoint since."""
+        await self._event.wait()

@@ -100,7 +100,7 @@ MAY_IMPORT |= {
     | {"swarmlet.files", "swarmlet.model", "swarmlet.streams"}
     | {"swarmlet.ingress.certificates", "swarmlet.ingress.routes"},
     "swarmlet.ingress.certificates": {"swarmlet.files"},
-    "swarmlet.ingress.routes": {"swarmlet.fields"},
+    "swarmlet.ingress.routes": {"swarmlet.fields", "swarmlet.streams"},
     "swarmlet.api.plainhttp": set(),
     "swarmlet.plainjson": set(),
     "swarmlet.cli.parsing": {"swarmlet.docker"},

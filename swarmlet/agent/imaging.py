@@ -318,7 +318,7 @@ class Images:
         soon, and names the one node that reads it from its registry: else each of us would."""
         with trio.move_on_after(FETCH_PAUSE):
             while self._assignment.find(Kind.IMAGE, told.digest, ImageView) == told:
-                await self._assigned.wait_beyond(self._assigned.rung)
+                await self._assigned.wait()
 
     async def _follow_reader(self, name: str, digest: str) -> bool:
         """Take the image from the node that reads it from its registry, layer by layer as it comes.

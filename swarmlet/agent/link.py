@@ -127,7 +127,7 @@ class Link:
     async def wait_connected(self) -> None:
         """Return once a session is open."""
         while not self.connected:
-            await self._changed.wait_beyond(self._changed.rung)
+            await self._changed.wait()
         await trio.lowlevel.checkpoint()
 
     @property

@@ -326,7 +326,7 @@ class HostNetwork:
             raise NetworkFailed(reason)
         with trio.move_on_after(ATTACH_PATIENCE):
             while sandbox in self._failures:
-                await self._done.wait_beyond(self._done.rung)
+                await self._done.wait()
             return
         reason = self._failures[sandbox]
         raise NetworkFailed(f"the container's network could not be made: {reason}")
@@ -364,7 +364,7 @@ class HostNetwork:
         """Until this host knows whether it is in a swarm, and what it has been told there."""
         # A flag and not an Event: join() may close it again while callers wait.
         while not self._is_open:
-            await self._wish.wait_beyond(self._wish.rung)
+            await self._wish.wait()
 
     async def _load_places(self) -> None:
         try:
@@ -488,7 +488,7 @@ class HostNetwork:
 
     async def _wait_granted(self, wish: int) -> None:
         while self._granted < wish:
-            await self._done.wait_beyond(self._done.rung)
+            await self._done.wait()
 
     async def _serve_names(self, topology: Topology) -> None:
         """A task must not start before its resolver answers."""

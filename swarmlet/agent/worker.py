@@ -177,7 +177,7 @@ class Worker:
         grace = max((state.spec.stop_grace for state in states if state is not None), default=0.0)
         with trio.move_on_after(grace + HANGS_AFTER):
             while self._entries:
-                await self._cleared.wait_beyond(self._cleared.rung)
+                await self._cleared.wait()
 
     async def _adopt(self, assignment: Assignment) -> None:
         """Take over containers that outlived the daemon; remove those without an assignment."""
@@ -530,7 +530,7 @@ class Worker:
             # It could not be stopped, or cleared away: that is tried again.
             self._tell(entry)
             with trio.move_on_after(LOOK_AGAIN):
-                await entry.bell.wait_beyond(entry.bell.rung)
+                await entry.bell.wait()
             if not entry.stopping:  # else its error stays until it has ended
                 entry.error = ""
                 self._tell(entry)
@@ -539,7 +539,7 @@ class Worker:
             self._tell(entry)
             await self._forget_container(entry)
             with trio.move_on_after(RETRY_ALONE):
-                await entry.bell.wait_beyond(entry.bell.rung)
+                await entry.bell.wait()
             attempt = entry.progress.attempt + 1
             entry.progress = replace(entry.progress, phase=Phase.NEW, attempt=attempt)
             return

@@ -7,7 +7,6 @@ when a task cannot be reached. A call that finds no task asks for one, and waits
 from __future__ import annotations
 
 import copy
-import dataclasses
 import logging
 import time
 from collections import Counter
@@ -18,7 +17,7 @@ from typing import Any
 import trio
 
 from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.exchange import RawStream
+from swarmlet.api.calls.pool import Pool
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.client import ClientError, Refused
 from swarmlet.fields.errors import SpecError
@@ -45,8 +44,8 @@ DOUBT_SECONDS = 0.5
 EMPTY_UNTIL = "tried again "
 #: For the program of a task that runs to listen.
 LISTEN_SECONDS = 30.0
-#: Connections that wait for a next call, and for how long: servers close theirs later.
-IDLE_MAX, IDLE_SECONDS = 32, 1.0
+#: Connections to one function that wait for a next call.
+IDLE_MAX = 32
 #: To change a service that others change as well.
 TRIES = 3
 
@@ -60,16 +59,6 @@ class Place:
     runs: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Connected:
-    """A connection to a task, and since when it waits for another call."""
-
-    task: str
-    stream: RawStream
-    upstream: Upstream
-    since: float = 0.0
-
-
 class Function:
     """What this gateway knows of a function."""
 
@@ -79,7 +68,7 @@ class Function:
         self.scaling = Scaling()
         self.tasks: dict[str, Place] = {}  # by id
         self.calls: Counter[str] = Counter()  # on their way, by task; "" waits for one
-        self.idle: list[Connected] = []
+        self.idle = Pool[str](IDLE_MAX)  # by task
         self.invocations = 0
         self.used = Used()
         self.looked_at = -FRESH_SECONDS
@@ -115,40 +104,20 @@ class Calls:
         function.calls[""] += 1
         task = ""
         try:
-            connected = await self._connect(function)
-            task = connected.task
+            task, upstream = await self._connect(function)
             function.invocations += 1
             try:
-                yield connected.upstream
+                yield upstream
             finally:
-                await self._let_go(function, connected)
+                await function.idle.give_back(task, upstream)
         finally:
             function.calls[task] -= 1
             if not function.calls[task]:
                 del function.calls[task]
             function.count(function.in_flight + 1)
 
-    async def _let_go(self, function: Function, connected: Connected) -> None:
-        """Keep the connection for the next call, if the function keeps it."""
-        if len(function.idle) < IDLE_MAX and connected.upstream.begin_again():
-            now = trio.current_time()
-            function.idle.append(dataclasses.replace(connected, since=now))
-        else:
-            await trio.aclose_forcefully(connected.stream)
-
-    async def _take_idle(self, function: Function) -> Connected | None:
-        """Return a connection that was just used, if there is one; close the older ones."""
-        fresh = trio.current_time() - IDLE_SECONDS
-        while function.idle:
-            connected = function.idle.pop()
-            runs = connected.task in function.tasks
-            if runs and connected.since > fresh and connected.stream.is_quiet:
-                return connected
-            await trio.aclose_forcefully(connected.stream)
-        return None
-
-    async def _connect(self, function: Function) -> Connected:
-        """Return a connection to a task, to which the call is counted then."""
+    async def _connect(self, function: Function) -> tuple[str, Upstream]:
+        """Return a task, to which the call is counted then, and a connection to it."""
         refused: dict[str, float] = {}  # since when, by task
         deadline = trio.current_time() + START_SECONDS
         while True:
@@ -158,8 +127,9 @@ class Calls:
             if 0 < replicas_of(function.service) < function.scaling.needed(function.in_flight):
                 self._more.set()
             calls = function.calls
-            if connected := await self._take_idle(function):
-                calls[connected.task] += 1
+            await function.idle.close_old()
+            if connected := function.idle.take(function.tasks):
+                calls[connected[0]] += 1
                 calls[""] -= 1
                 return connected
             if not function.tasks:  # other calls change them: nothing waits from here to the choice
@@ -194,7 +164,7 @@ class Calls:
                 if trio.current_time() >= deadline:
                     raise self._too_late(function) from None
                 continue
-            return Connected(place.task, stream, Upstream(stream))
+            return place.task, Upstream(stream)
 
     async def _wait_for_task(self, function: Function, deadline: float) -> None:
         """Have a first task made. Raises CallFailed with the reason when none can be."""
@@ -316,21 +286,13 @@ class Calls:
             name = service["Spec"]["Name"]
             function = self.function(name)
             try:
-                await self._close_idle(function)
+                await function.idle.close_old()
                 self._learn(function, service)
                 await self._adjust(function)
             except ClientError as exc:
                 logger.warning("function not scaled name=%s: %s", name, exc)
             except Exception as exc:  # a bug, which stays with this function
                 logger.error("function not scaled name=%s", name, exc_info=exc)
-
-    async def _close_idle(self, function: Function) -> None:
-        """Close what waits for too long: a task that is to stop waits until nobody is connected."""
-        fresh = trio.current_time() - IDLE_SECONDS
-        old = [one for one in function.idle if one.since <= fresh]
-        function.idle = [one for one in function.idle if one.since > fresh]
-        for connected in old:
-            await trio.aclose_forcefully(connected.stream)
 
     async def _adjust(self, function: Function) -> None:
         now, replicas = time.time(), replicas_of(function.service)

@@ -27,7 +27,7 @@ import msgpack
 import trio
 
 from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.exchange import Body, Headers
+from swarmlet.api.calls.exchange import Body, Headers, values_of
 from swarmlet.api.calls.upstream import Broken
 from swarmlet.api.client import ClientError, Refused
 from swarmlet.fields.errors import SpecError
@@ -246,7 +246,7 @@ class Queue:
         self, call: Waiting, id_: str, status: int, seconds: float, headers: Headers, body: bytes
     ) -> None:
         """Send the answer to the call's callback."""
-        kind = next((v for n, v in headers if n.lower() == "content-type"), "text/plain")
+        kind = next(iter(values_of(headers, "content-type")), "text/plain")
         sent: Mapping[str, str] = {
             "content-type": kind,
             "x-call-id": id_,

@@ -29,7 +29,7 @@ from h2.exceptions import ProtocolError, StreamClosedError
 from h2.settings import SettingCodes
 
 from swarmlet.streams.outlet import Outlet
-from swarmlet.waiting import leaf_of
+from swarmlet.waiting import Bell, leaf_of
 
 logger = logging.getLogger(__name__)
 
@@ -90,7 +90,7 @@ class Call:
         self._pieces: deque[tuple[bytes, int]] = deque()
         self._buffer = b""
         self._has_ended = False
-        self._changed = trio.Event()
+        self._changed = Bell()
         self.end: Metadata = {}  # what the other side said at its end
         self._scope = trio.CancelScope()  # of a server's handler
         self._sending = trio.Lock()  # a message goes in pieces
@@ -151,7 +151,7 @@ class Call:
 
     def take(self, data: bytes, counted: int) -> None:
         self._pieces.append((data, counted))
-        self._ring()
+        self._changed.ring()
 
     def discard(self) -> int:
         """Drop what was not read, and return how much of the window that was."""
@@ -166,11 +166,7 @@ class Call:
             return
         self.end = {**self.end, **end}
         self._has_ended = True
-        self._ring()
-
-    def _ring(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
+        self._changed.ring()
 
 
 Handler = Callable[[Call], Awaitable[None]]
@@ -185,7 +181,7 @@ class Connection:
         self._wire = H2Connection(H2Configuration(client_side=is_client, header_encoding="utf-8"))
         self._calls: dict[int, Call] = {}
         self._outlet = Outlet(self._wire.data_to_send, stream.send_all)
-        self._moved = trio.Event()  # windows have grown, or all is over
+        self._moved = Bell()  # windows have grown, or all is over
         self._is_over = False
         self._handler: Handler | None = None
         self._nursery: trio.Nursery | None = None
@@ -234,7 +230,7 @@ class Connection:
             self._is_over = True
             for call in self._calls.values():
                 call.finish({"grpc-status": str(int(Code.UNAVAILABLE))})
-            self._ring()
+            self._moved.ring()
 
     def _take(self, event: Event) -> None:
         match event:
@@ -263,11 +259,7 @@ class Connection:
                     known.cancel()  # also a handler that has read all of the request
             case ConnectionTerminated():
                 self._is_over = True
-        self._ring()
-
-    def _ring(self) -> None:
-        self._moved.set()
-        self._moved = trio.Event()
+        self._moved.ring()
 
     async def _answer(self, call: Call) -> None:
         assert self._handler is not None

@@ -14,6 +14,7 @@ from urllib.parse import unquote
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.quickclass import dataclass
+from swarmlet.streams.addresses import without_port
 
 LABEL = "swarmlet.routes"
 _ROUTE = re.compile(
@@ -23,7 +24,6 @@ _ROUTE = re.compile(
 )
 #: A request may name its host in its first line (RFC 9112, 3.2.2).
 _ABSOLUTE = re.compile(r"https?://(?P<authority>[^/?]*)/?(?P<rest>.*)", re.IGNORECASE)
-_PORT = re.compile(r":[0-9]*\Z")
 #: A step up in a path, as any server takes it: Tomcat also with a parameter, IIS with a backslash.
 _UP = re.compile(r"[/\\]\.\.(?:;[^/\\]*)?(?=[/\\]|\Z)")
 
@@ -43,7 +43,7 @@ class Asked:
 
     @property
     def host(self) -> str:
-        return _PORT.sub("", self.authority).lower().removesuffix(".")
+        return without_port(self.authority).lower().removesuffix(".")
 
     @property
     def path(self) -> str:

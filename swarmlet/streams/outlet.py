@@ -49,4 +49,4 @@ class Outlet:
         while self._served < mine:
             if self._is_over:
                 raise trio.BrokenResourceError("the other side has gone")
-            await self._moved.wait_beyond(self._moved.rung)
+            await self._moved.wait()

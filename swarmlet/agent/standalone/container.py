@@ -160,7 +160,7 @@ class Container:
     async def wait_until(self, holds: Callable[[], bool]) -> None:
         """Return when *holds*, or when it is gone."""
         while not (holds() or self.stage is Stage.GONE):
-            await self.bell.wait_beyond(self.bell.rung)
+            await self.bell.wait()
 
     @asynccontextmanager
     async def held(self, *, at_rest: bool = False) -> AsyncIterator[None]:

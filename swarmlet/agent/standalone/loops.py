@@ -351,7 +351,7 @@ class Loops:
 
     async def _wait_end(self, container: Container) -> None:
         while self._next(container) is Operation.WATCH and container.phase is Phase.RUNNING:
-            await container.bell.wait_beyond(container.bell.rung)
+            await container.bell.wait()
 
     async def _note_end(self, container: Container) -> None:
         """Its process has ended: note how, and do what follows. The caller has the lock."""

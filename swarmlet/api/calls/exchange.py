@@ -12,6 +12,7 @@ A proxy has a fourth, Relayed: it does not know the head yet, and has to act whi
 from __future__ import annotations
 
 import json
+import math
 import select
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cached_property
@@ -132,6 +133,17 @@ class Body:
             return left.pop() if left else b""
 
         return cls(receive)
+
+    def renewing(self, scope: trio.CancelScope, seconds: float) -> Body:
+        """The same body for a proxy: *scope* has *seconds* again after each piece."""
+
+        async def receive() -> bytes:
+            scope.deadline = math.inf  # the client's time has its own bound
+            piece = await self.receive()
+            scope.deadline = trio.current_time() + seconds
+            return piece
+
+        return Body(receive)
 
     async def read(self, bytes_max: int = JSON_BYTES_MAX) -> bytes:
         chunks, size = [], 0

@@ -11,7 +11,6 @@ import grp
 import ipaddress
 import logging
 import os
-import re
 import socket
 import ssl
 import stat
@@ -36,6 +35,7 @@ from swarmlet.api.calls.http import (
 from swarmlet.files.keys import load_pair
 from swarmlet.files.textfiles import certificates
 from swarmlet.streams.accepting import accept_all
+from swarmlet.streams.addresses import without_port
 from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.tls import TlsStream, tls_error_of
 
@@ -48,8 +48,6 @@ ACCEPT_RETRY_SECONDS = 0.1
 SOCKET_MODE = 0o660
 #: The first of these groups that exists may use the socket beside root.
 SOCKET_GROUPS = ("swarmlet", "docker")
-#: The port behind the name in a `Host` header.
-PORT = re.compile(r":[0-9]+\Z")
 #: The answer to a client that speaks HTTP without TLS.
 PLAIN_HTTP = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
@@ -155,7 +153,7 @@ def for_programs(respond: Respond) -> Respond:
     """*respond*, but not to browsers: any page in one could ask an address of this host."""
 
     async def answer(request: Request) -> Answer:
-        name = PORT.sub("", request.headers.get("host", "")).strip("[]")
+        name = without_port(request.headers.get("host", "")).strip("[]")
         if "origin" in request.headers or not _is_local(name):
             return error_response(
                 403, "requests of web pages are refused here; only programs may use this socket"

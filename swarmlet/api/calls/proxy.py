@@ -12,7 +12,6 @@ from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
-    Body,
     Headers,
     RawStream,
     Request,
@@ -20,6 +19,7 @@ from swarmlet.api.calls.exchange import (
     Send,
     Streamed,
     Upgraded,
+    values_of,
 )
 from swarmlet.api.calls.once import Tries
 from swarmlet.api.calls.upstream import FORWARDED, Broken, Head, Upstream, end_to_end
@@ -127,18 +127,11 @@ async def _ask(
     )
     try:
         with trio.fail_after(patience) as scope:
-
-            async def receive() -> bytes:
-                """The next piece of the body; each one extends the deadline."""
-                chunk = await request.body.receive()
-                scope.deadline = trio.current_time() + patience
-                return chunk
-
             return await upstream.request(
                 request.method,
                 target,
                 headers=headers,
-                body=Body(receive),
+                body=request.body.renewing(scope, patience),
                 upgrade=request.wants_upgrade,
             )
     except (Broken, trio.TooSlowError) as exc:
@@ -152,7 +145,7 @@ async def _ask(
 async def _relay(head: Head, upstream: Upstream, whom: str) -> Answer:
     headers = end_to_end(head.headers)
     if head.is_upgraded:
-        type_ = next((v for n, v in headers if n.lower() == "content-type"), "")
+        type_ = next(iter(values_of(headers, "content-type")), "")
 
         async def join(client: RawStream) -> None:
             await splice(client, upstream.raw())
@@ -181,7 +174,7 @@ async def _relay(head: Head, upstream: Upstream, whom: str) -> Answer:
 
 def _length(head: Head) -> int:
     """The length that the answer names; more than any if it names none."""
-    for name, value in head.headers:
-        if name.lower() == "content-length" and is_number(value):
+    for value in values_of(head.headers, "content-length"):
+        if is_number(value):
             return int(value)
     return 0 if head.status in (204, 304) else WHOLE_BYTES_MAX + 1

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 import trio
 
-from swarmlet.api.calls.exchange import Begin, Body, Headers, Request, values_of
+from swarmlet.api.calls.exchange import Begin, Headers, Request, values_of
 from swarmlet.api.calls.upstream import Broken, Head, Upstream, end_to_end
 from swarmlet.waiting import leaf_of
 
@@ -38,12 +38,6 @@ async def relay(
     """
     waiting = trio.CancelScope(deadline=trio.current_time() + seconds)
 
-    async def receive() -> bytes:
-        waiting.deadline = math.inf  # the client's time has its own bound
-        piece = await request.body.receive()
-        waiting.deadline = trio.current_time() + seconds
-        return piece
-
     async def upload() -> None:
         with suppress(Broken):  # the answer says why, or that there is none
             await upstream.send_request(
@@ -51,7 +45,7 @@ async def relay(
                 target,
                 host=host,
                 headers=headers,
-                body=Body(receive),
+                body=request.body.renewing(waiting, seconds),
                 length=request.length,
                 upgrade=upgrade,
             )

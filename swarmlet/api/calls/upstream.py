@@ -132,6 +132,12 @@ class Upstream:
         protocol.start_next_cycle()
         return True
 
+    @property
+    def is_quiet(self) -> bool:
+        """Whether nothing has come since the last answer, not even the end."""
+        stream, (leftover, _) = self._wire.stream, self._wire.protocol.trailing_data
+        return not leftover and isinstance(stream, RawStream) and stream.is_quiet
+
     def raw(self) -> RawStream:
         """The stream behind an answer that ended HTTP (Head.is_upgraded)."""
         leftover, _ = self._wire.protocol.trailing_data
