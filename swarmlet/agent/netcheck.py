@@ -125,6 +125,7 @@ class NetCheck:
             healed = await self._host.heal()
         except NotConverged as exc:
             self._fault("", "this host", "kernel", f"{exc}; `swarmlet doctor` says what it lacks")
+            self._name_missing(before, "missing or wrong: the kernel refuses to put it right")
             return
         still = before & await self._missing() if before else before
         self._name_missing(before - still, f"missing or wrong, and right again: {MEDDLING}")
@@ -365,7 +366,7 @@ async def _resolves(source: Path, name: str, kind: Question) -> bool:
 
 
 async def check(host: HostNetwork, only: str = "") -> Checked:
-    """Look from this host; *only* at the network of that name or id. Raises Invalid."""
+    """Look from this host; *only* at the network of that name or id."""
     topology = host.topology
     if topology is None:
         return Checked(0, ())

@@ -40,6 +40,8 @@ def check(app: App, network: str | None, format_: str) -> None:
     published ports: from every node if this one is a manager, else from this node. The exit code is
     1 if something does not work.
     """
+    if network:
+        network = app.client.get(f"/networks/{network}")["Name"]  # or refuse it
     faults = []
     for name, found in _ask_nodes(app, "check", network=network or None):
         if not found["Ways"]:

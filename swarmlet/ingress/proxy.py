@@ -28,8 +28,9 @@ from swarmlet.api.calls.exchange import (
     values_of,
 )
 from swarmlet.api.calls.listening import serve_http
+from swarmlet.api.calls.pool import IDLE_SECONDS, Pool
 from swarmlet.api.calls.relaying import relay
-from swarmlet.api.calls.upstream import Broken, Upstream, end_to_end
+from swarmlet.api.calls.upstream import Broken, Unanswered, Upstream, end_to_end
 from swarmlet.api.client import ClientError
 from swarmlet.fields.errors import SpecError
 from swarmlet.files.keys import load_pair
@@ -46,9 +47,15 @@ FRESH_SECONDS = 1.0
 ANSWER_SECONDS = 300.0
 #: Under way at a time. Each has a connection to the daemon, which must have room for its operator.
 REQUESTS_MAX = CLIENTS_MAX - 256
+#: Connections that wait for a next request.
+IDLE_MAX = 128
+#: What may be sent a second time (RFC 9110, 9.2.1).
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 #: Tasks that are tried for one request.
 TRIES = 3
 HTTPS_PORT = 443
+#: A task, and its port.
+Place: TypeAlias = tuple[str, int]
 #: Address and port, and TLS or none.
 Listening: TypeAlias = tuple[tuple[str, int], ssl.SSLContext | None]
 TEXT = (("Content-Type", "text/plain; charset=utf-8"),)
@@ -67,6 +74,7 @@ class Ingress:
         self._looking = trio.Lock()
         self._refused: dict[str, str] = {}
         self._requests = 0
+        self._idle = Pool[Place](IDLE_MAX)
 
     async def respond(self, request: Request, *, scheme: str) -> Response | Relayed:
         asked = Asked.read(request.headers.get("host", ""), request.target)
@@ -98,7 +106,7 @@ class Ingress:
         asked: Asked,
         scheme: str,
         service: str,
-        places: list[tuple[str, int]],
+        places: list[Place],
         begin: Begin,
     ) -> Response | Upgraded | None:
         if self._requests >= REQUESTS_MAX:
@@ -106,19 +114,29 @@ class Ingress:
         async with AsyncExitStack() as held:
             self._requests += 1
             held.callback(self._count_out)
+            ask = partial(
+                relay,
+                request,
+                begin=begin,
+                target=asked.target,
+                host=asked.authority,
+                headers=_forwarded(request, asked.authority, scheme),
+                upgrade=_upgrade_of(request),
+                seconds=ANSWER_SECONDS,
+            )
             try:
-                upstream = await self._reach(places, service)
-                held.push_async_callback(upstream.aclose)
-                head = await relay(
-                    request,
-                    upstream,
-                    begin,
-                    target=asked.target,
-                    host=asked.authority,
-                    headers=_forwarded(request, asked.authority, scheme),
-                    upgrade=_upgrade_of(request),
-                    seconds=ANSWER_SECONDS,
-                )
+                # A server may close a kept connection just as a request goes out on it.
+                if _may_repeat(request) and (kept := self._idle.take(places[:1])):
+                    try:
+                        await ask(kept[1])
+                        return None
+                    except Unanswered:
+                        pass
+                    finally:
+                        await self._idle.give_back(*kept)
+                place, upstream = await self._reach(places, service)
+                held.push_async_callback(self._idle.give_back, place, upstream)
+                head = await ask(upstream)
             except ClientError as exc:
                 return _refusal(503, str(exc))
             except ApiError as exc:
@@ -138,13 +156,19 @@ class Ingress:
     def _count_out(self) -> None:
         self._requests -= 1
 
-    async def _reach(self, places: list[tuple[str, int]], service: str) -> Upstream:
+    async def close_idle(self) -> None:
+        """Close the connections that no request has wanted, until cancelled."""
+        while True:
+            await trio.sleep(IDLE_SECONDS)
+            await self._idle.close_old()
+
+    async def _reach(self, places: list[Place], service: str) -> tuple[Place, Upstream]:
         """Connect to one of *places*. Raises ClientError."""
         reason = "it has no running task"
         for task, port in places[:TRIES]:
             path = f"/swarmlet/containers/{task}/connect"
             try:
-                return Upstream(await self._daemon.upgrade(path, port=port))
+                return (task, port), Upstream(await self._daemon.upgrade(path, port=port))
             except ClientError as exc:
                 reason = str(exc)
                 self._looked_at = -FRESH_SECONDS
@@ -186,6 +210,11 @@ def _forwarded(request: Request, authority: str, scheme: str) -> Headers:
         ("X-Forwarded-Proto", scheme),
         ("X-Real-IP", request.address),
     )
+
+
+def _may_repeat(request: Request) -> bool:
+    has_body = request.length or "transfer-encoding" in request.headers
+    return request.method in SAFE_METHODS and not has_body and not request.wants_upgrade
 
 
 def _upgrade_of(request: Request) -> str:
@@ -235,6 +264,7 @@ async def _serve(
     ingress: Ingress, places: list[Listening], follow: Callable[..., Awaitable[None]]
 ) -> None:
     async with trio.open_nursery() as nursery:
+        nursery.start_soon(ingress.close_idle)
         if any(context is not None for _, context in places):
             await nursery.start(follow)
         for (address, port), context in places:

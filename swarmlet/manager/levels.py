@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from swarmlet.manager.errors import ControlError
+from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
 from swarmlet.model import ClusterSpec, Network, Node, Role, ServiceSpec, TaskTemplate
@@ -71,23 +71,23 @@ def has(state: ClusterState, level: int) -> bool:
 
 
 def require(state: ClusterState, level: int, what: str) -> None:
-    """Refuse *what*, which came with *level*, while a manager is older. Raises ControlError."""
+    """Refuse *what*, which came with *level*, while a manager is older. Raises BadRequest."""
     if has(state, level):
         return
     older = sorted(_name(node) for node in _managers(state) if node.facts.schema < level)
     whom = f"upgrade {', '.join(older)} first" if older else "try again in a moment"
-    raise ControlError(f"{what} can be used once every manager knows them: {whom}")
+    raise BadRequest(f"{what} can be used once every manager knows them: {whom}")
 
 
 def require_of_nodes(state: ClusterState, level: int, what: str) -> None:
-    """Refuse *what*, which came with *level*, while any node is older. Raises ControlError."""
+    """Refuse *what*, which came with *level*, while any node is older. Raises BadRequest."""
     if older := sorted(_name(node) for node in state.nodes.values() if node.facts.schema < level):
         reason = f"once every node knows them: upgrade {', '.join(older)} first"
-        raise ControlError(f"{what} can be used {reason}")
+        raise BadRequest(f"{what} can be used {reason}")
 
 
 def check_service(state: ClusterState, spec: ServiceSpec) -> None:
-    """Refuse a service that an older manager could not see to. Raises ControlError."""
+    """Refuse a service that an older manager could not see to. Raises BadRequest."""
     if spec.is_job:
         require(state, JOBS, "jobs")
     if spec.schedule is not None:
@@ -103,7 +103,7 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
 
 
 def check_settings(state: ClusterState, spec: ClusterSpec) -> None:
-    """Refuse settings that an older manager would not follow. Raises ControlError."""
+    """Refuse settings that an older manager would not follow. Raises BadRequest."""
     if spec.autolock:
         require(state, AUTOLOCK, "unlock keys")
     if spec.log_driver is not None:
@@ -129,15 +129,15 @@ def unknown_of(network: Network, node: Node) -> str:
 
 
 def check_tables(state: ClusterState, draft: Draft) -> None:
-    """Refuse a change of a table that an older manager does not know. Raises ControlError."""
+    """Refuse a change of a table that an older manager does not know. Raises BadRequest."""
     for table in draft.tables:
         require(state, SINCE.get(table, 1), f"{table.value}s".replace("_", " "))
 
 
 def refuse_as_manager(state: ClusterState, node: Node) -> None:
-    """Refuse to have *node* as a manager if its release is too old. Raises ControlError."""
+    """Refuse to have *node* as a manager if its release is too old. Raises BadRequest."""
     if state.cluster is not None and node.facts.schema < state.cluster.level:
-        raise ControlError(
+        raise BadRequest(
             f"node {_name(node)} has an older release of swarmlet, which does not know all that "
             "the managers keep: install what they have first; a worker may be older"
         )

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 READ_BYTES = 16 * 1024
 #: Seconds for output in one turn, after which requests are looked for again.
 OUTPUT_SECONDS = 0.001
-#: Seconds for which an attached reader may take nothing.
-STALL_SECONDS = 10.0
+#: Seconds for which an attached reader may take nothing. A daemon that runs is never so slow.
+STALL_SECONDS = 15.0
 #: Chunks taken after the container's end, which is more than a pipe holds: a process that it left
 #: behind (PID namespace of the host) may write for ever.
 FINISH_READS_MAX = 80

@@ -16,6 +16,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from swarmlet.api.asking import Daemon
+from swarmlet.api.calls import pool
 from swarmlet.api.calls.exchange import RawStream
 from swarmlet.api.calls.listening import serve_http
 from swarmlet.functions.gateway import Gateway
@@ -86,16 +87,18 @@ async def serving(kind: str, server: Server) -> AsyncIterator[Swarm]:
     swarm = Swarm(server)
     daemon = cast(Daemon, swarm)
     respond = Gateway(daemon, seconds=300).respond
-    if kind == "ingress":
-        respond = partial(Ingress(daemon, Handshakes()).respond, scheme="http")
     async with trio.open_nursery() as nursery:
+        if kind == "ingress":
+            ingress = Ingress(daemon, Handshakes())
+            respond = partial(ingress.respond, scheme="http")
+            nursery.start_soon(ingress.close_idle)
         listeners = await nursery.start(partial(trio.serve_tcp, swarm.serve, 0, host="127.0.0.1"))
         swarm.port = listeners[0].socket.getsockname()[1]
         swarm.front = await nursery.start(serve_http, "127.0.0.1", 0, respond)
         with trio.fail_after(PATIENCE):
             yield swarm
         nursery.cancel_scope.cancel()
-    for stream in swarm.made:  # the gateway keeps some for the next call
+    for stream in swarm.made:  # some are kept for a next request
         await stream.aclose()
 
 
@@ -264,6 +267,58 @@ async def test_clients_that_hang_up_leave_nothing(
                     reset(client.socket)
         await eventually(lambda: not swarm.open)
     assert [r.getMessage() for r in caplog.records if r.levelno >= logging.ERROR] == []
+
+
+KEPT = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+
+
+async def keeping(stream: trio.SocketStream) -> None:
+    while await until(stream, b"\r\n\r\n"):
+        await stream.send_all(KEPT)
+
+
+@both
+async def test_requests_share_a_connection(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool, "IDLE_SECONDS", PATIENCE)
+    async with serving(kind, keeping) as swarm:
+        for _ in range(5):
+            assert (await swarm.exchange(request())).endswith(b"ok")
+        assert len(swarm.made) == 1
+
+
+async def test_an_idle_connection_is_closed() -> None:
+    """A task that is to stop waits for that."""
+    async with serving("ingress", keeping) as swarm:
+        await swarm.exchange(request())
+        await eventually(lambda: not swarm.open)
+
+
+@both
+async def test_no_client_gets_what_a_server_said_after_another_answer(kind: str) -> None:
+    async def talkative(stream: trio.SocketStream) -> None:
+        await saying(KEPT + KEPT.replace(b"ok", b"no"))(stream)
+        await silent(stream)
+
+    async with serving(kind, talkative) as swarm:
+        for _ in range(2):
+            assert (await swarm.exchange(request())).endswith(b"ok")
+
+
+@pytest.mark.parametrize(("method", "times"), [(b"GET", 2), (b"POST", 1)])
+async def test_a_server_may_close_a_kept_connection_at_any_time(
+    method: bytes, times: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pool, "IDLE_SECONDS", PATIENCE)
+    heard: list[bytes] = []
+
+    async def once(stream: trio.SocketStream) -> None:
+        await saying(KEPT, heard)(stream)
+        await saying(b"", heard)(stream)
+
+    async with serving("ingress", once) as swarm:
+        await swarm.exchange(request())
+        assert (await swarm.exchange(request(b"X-Second: 1", method=method))).endswith(b"ok")
+        assert sum(b"X-Second" in said for said in heard) == times
 
 
 async def test_a_slow_upload_is_not_a_slow_service(monkeypatch: pytest.MonkeyPatch) -> None:

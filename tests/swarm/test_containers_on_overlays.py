@@ -104,6 +104,9 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         # Each hop is named where it ends.
         assert "all work" in (await h1.run("swarmlet", "net", "check")).stderr
         assert "all work" in (await h2.run("swarmlet", "net", "check", "shop")).stderr
+        for host in s.hosts:
+            misspelt = await host.run("swarmlet", "net", "check", "shpo", check=False)
+            assert (misspelt.code, "network shpo not found" in misspelt.stderr) == (1, True)
         await entries_are_missed(h1, shown["Id"], await address_of(h2, "db", "shop"))
         closed = "add table inet t; add chain inet t i { type filter hook input priority 0; };"
         await h2.run("nft", f"{closed} add rule inet t i udp dport 4789 drop")

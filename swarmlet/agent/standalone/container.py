@@ -35,16 +35,32 @@ class Phase(enum.StrEnum):
 
 
 class Attacher:
-    """A client that asked for the streams before the container was started."""
+    """A client that wants the streams of the next run; from now on, also before it waits."""
 
-    def __init__(self) -> None:
-        self.session: Session | None = None
-        self.ready = trio.Event()
+    def __init__(self, container: Container) -> None:
+        self._container = container
+        self._session: Session | None = None
+        self._ready = trio.Event()
+        container.attachers.append(self)
 
     def give(self, session: Session | None) -> None:
         """None: the container is gone."""
-        self.session = session
-        self.ready.set()
+        self._session = session
+        self._ready.set()
+
+    async def wait(self) -> Session:
+        """Raises NoSuch when the container is removed before it runs."""
+        await self._ready.wait()
+        if self._session is None:
+            raise NoSuch("container", self._container.name)
+        return self._session
+
+    async def aclose(self) -> None:
+        """Give up the streams, or the place in line."""
+        if self in self._container.attachers:
+            self._container.attachers.remove(self)
+        if self._session is not None:
+            await self._session.aclose()
 
 
 @dataclass(slots=True, eq=False)

@@ -338,19 +338,12 @@ class Engine(Holdings):
         """
         if container.runs:
             return await self.supervisor.attach(container.id)
-        attacher = Attacher()
-        container.attachers.append(attacher)
+        attacher = Attacher(container)
         try:
-            await attacher.ready.wait()
+            return await attacher.wait()
         except BaseException:
-            if attacher in container.attachers:
-                container.attachers.remove(attacher)
-            if attacher.session is not None:
-                await attacher.session.aclose()
+            await attacher.aclose()
             raise
-        if attacher.session is None:
-            raise NoSuch("container", container.name)
-        return attacher.session
 
     # Files.
 

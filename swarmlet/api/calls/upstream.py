@@ -40,6 +40,10 @@ class Broken(Exception):
     """The other node closed the stream, or did not answer as HTTP does."""
 
 
+class Unanswered(Broken):
+    """That was before the head of an answer had come."""
+
+
 @dataclass(frozen=True, slots=True)
 class Head:
     status: int
@@ -113,8 +117,8 @@ class Upstream:
                 raise Broken(f"the stream broke: {exc}") from exc
 
     async def receive_head(self) -> Head:
-        """Raises Broken."""
-        with _breaking():
+        """Raises Unanswered."""
+        with _breaking(Unanswered):
             answer = await self._wire.receive_head()
         is_upgraded = isinstance(answer, h11.InformationalResponse)
         return Head(answer.status_code, read_headers(answer), is_upgraded=is_upgraded)
@@ -148,14 +152,14 @@ class Upstream:
 
 
 @contextmanager
-def _breaking() -> Iterator[None]:
-    """Raise Broken for what a peer or the network does wrong."""
+def _breaking(kind: type[Broken] = Broken) -> Iterator[None]:
+    """Raise *kind* for what a peer or the network does wrong."""
     try:
         yield
     except h11.RemoteProtocolError as exc:
-        raise Broken(f"not HTTP: {exc}") from exc
+        raise kind(f"not HTTP: {exc}") from exc
     except FAULTS as exc:
-        raise Broken(f"the stream broke: {exc}") from exc
+        raise kind(f"the stream broke: {exc}") from exc
 
 
 async def fetch(stream: trio.abc.Stream, target: str, *, bytes_max: int) -> tuple[int, Any]:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from functools import partial
 
 import trio
 
+from swarmlet.agent.standalone.container import Attacher
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, RawStream, Upgraded
@@ -18,6 +20,7 @@ from swarmlet.api.containers.streams import Wanted, carry, read_keys
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.sessions import Session
+from swarmlet.waiting import wait_any
 
 
 async def attach_websocket(call: Call) -> Answer:
@@ -54,30 +57,34 @@ async def attach_container(call: Call, *, framed: bool = True) -> Answer:
         ends_input=once and query.flag("stdin"),
         keys=keys if found.config.tty else b"",
         framed=framed and not found.config.tty,
+        only_watches=found.runs,
     )
-    session = None
+    session = attacher = None
     if wants_stream and found.runs:
         session = await call.node.supervisor.attach(found.id)
+    elif wants_stream and found.standalone is not None:
+        # Before the head of the answer is out: the client starts the container when it has that.
+        attacher = Attacher(found.standalone)
+
+    async def wait_for_start(attacher: Attacher) -> None:
+        nonlocal session
+        with suppress(NoSuch):  # it was removed before it ever ran
+            session = await attacher.wait()
 
     async def run(raw: RawStream) -> None:
-        nonlocal session
         if wants_logs:
             await _replay(call, found, wanted, raw)
-        if not wants_stream:
-            return
-        if session is None:
-            if found.standalone is None:
-                return
-            try:
-                session = await call.node.standalone.attach(found.standalone)
-            except NoSuch:
-                return  # it was removed before it ever ran
-        tell(call.node, found, "attach")
-        await _follow(call, found, session, wanted, raw)
+        if attacher is not None:
+            # What a client has sent before it left is still the container's input.
+            leaving = () if wanted.stdin else (raw.wait_hung_up,)
+            await wait_any((partial(wait_for_start, attacher), *leaving))
+        if session is not None:
+            tell(call.node, found, "attach")
+            await _follow(call, found, session, wanted, raw)
 
     async def close() -> None:
-        if session is not None:
-            await session.aclose()
+        if (held := attacher or session) is not None:
+            await held.aclose()
 
     return Upgraded(run, content_type(call.request.version, terminal=found.config.tty), close)
 

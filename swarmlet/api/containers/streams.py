@@ -19,6 +19,9 @@ OUTPUT_SECONDS, LATE_BYTES_MAX = 1.0, 8 << 20
 #: From one look whether that time is over to the next.
 LOOK_SECONDS = 0.1
 CHUNK_BYTES = 32 * 1024
+#: For which a container waits for a client that only watches; less than pump.STALL_SECONDS.
+WATCHER_SECONDS = 10.0
+LEFT_OUT = "swarmlet: {} bytes are left out here, which this client did not read in time"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,6 +36,8 @@ class Wanted:
     #: Whether the client reads frames; None: if there is no terminal.
     framed: bool | None = None
     keys: bytes = b""  # that detach; none without a terminal
+    #: The process does not wait long for this client, which misses output if it does not read.
+    only_watches: bool = False
 
 
 class ClientLeft(trio.BrokenResourceError):
@@ -68,7 +73,7 @@ class _Carrier:
         self._sending = trio.Lock()  # one frame after the other
         self._all_read = trio.Event()
         self._open_outputs = self._sent_bytes = 0
-        self._detached = False
+        self._detached = self._has_ended = False
         self._scope = trio.CancelScope()  # cancelled when the client is not there any more
 
     async def run(self) -> ExitStatus | None:
@@ -85,6 +90,7 @@ class _Carrier:
                     await self._session.close_stdin()
                 nursery.start_soon(self._follow_client)
                 end = await self._session.wait()
+                self._has_ended = True
                 await self._wait_for_output()
                 nursery.cancel_scope.cancel()
         if end is None and not self._detached:
@@ -105,17 +111,40 @@ class _Carrier:
         self, number: int, stream: trio.abc.ReceiveStream, is_wanted: bool
     ) -> None:
         while data := bytes(await stream.receive_some(CHUNK_BYTES)):
-            if is_wanted:
-                async with self._sending:
-                    frame = encode_frame(number, data) if self._framed else data
-                    try:
-                        await self._raw.send_all(frame)
-                    except trio.BrokenResourceError:
-                        self._scope.cancel()
+            if is_wanted and self._wanted.only_watches:
+                await self._send_or_skip(number, data, stream)
+            elif is_wanted:
+                await self._send(number, data)
             self._sent_bytes += len(data)
         self._open_outputs -= 1
         if not self._open_outputs:
             self._all_read.set()
+
+    async def _send(self, number: int, data: bytes) -> None:
+        async with self._sending:
+            try:
+                await self._raw.send_all(encode_frame(number, data) if self._framed else data)
+            except trio.BrokenResourceError:
+                self._scope.cancel()
+
+    async def _send_or_skip(self, number: int, data: bytes, stream: trio.abc.ReceiveStream) -> None:
+        """If sending takes too long, drop what comes from *stream* meanwhile, and say so."""
+        skipped = 0
+
+        async def skip() -> None:
+            nonlocal skipped
+            await trio.sleep(WATCHER_SECONDS)
+            while not self._has_ended and (more := await stream.receive_some()):
+                skipped += len(more)
+
+        while data:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(skip)
+                await self._send(number, data)
+                nursery.cancel_scope.cancel()
+            end = "\r\n" if self._session.terminal else "\n"
+            data = f"{end}{LEFT_OUT.format(skipped)}{end}".encode() if skipped else b""
+            number, skipped = STDERR, 0
 
     async def _follow_client(self) -> None:
         """Else one that has gone would keep its place as long as the process is quiet."""

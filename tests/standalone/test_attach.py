@@ -1,0 +1,80 @@
+"""Clients of attach that pause, leave, or are slow to begin."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+
+import pytest
+import trio
+
+from swarmlet.api.containers.streams import WATCHER_SECONDS
+from swarmlet.docker.multiplexing import FrameReader
+from tests.lab import eventually
+from tests.standalone.box import Box, box
+
+pytestmark = pytest.mark.level5
+
+
+async def attach(b: Box, name: str, query: str) -> trio.SocketStream:
+    """Return the connection behind the head of the answer."""
+    client = await trio.open_unix_socket(b.host.socket)
+    await client.send_all(
+        f"POST /containers/{name}/attach?stream=1&stdout=1&stderr=1&{query} HTTP/1.1\r\n"
+        "Host: d\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n".encode()
+    )
+    head = b""
+    while not head.endswith(b"\r\n\r\n"):
+        head += await client.receive_some(1)
+    assert head.startswith(b"HTTP/1.1 101")
+    return client
+
+
+async def read_all(client: trio.SocketStream, heard: bytes = b"") -> tuple[bytes, bytes]:
+    """Standard output and standard error."""
+    with trio.fail_after(60):
+        frames = FrameReader().feed(heard + b"".join([bytes(data) async for data in client]))
+    out, err = (b"".join(data for n, data in frames if n == number) for number in (1, 2))
+    return out, err
+
+
+async def test_a_client_that_has_paused_learns_what_it_missed_and_goes_on() -> None:
+    async with box() as b:
+        script = "read a; head -c 3000000 /dev/zero; touch /tmp/on; read a; echo last"
+        await b.docker("run", "-di", "--name", "one", "busybox", "sh", "-c", script)
+        async with await attach(b, "one", "stdin=1") as client:
+            await client.send_all(b"\n")
+            went_on = partial(b.docker, "exec", "one", "test", "-e", "/tmp/on", check=False)
+            await eventually(went_on, until=lambda done: not done.code, within=WATCHER_SECONDS + 30)
+            heard = b""
+            with trio.fail_after(60):
+                while b"left out" not in heard:
+                    heard += await client.receive_some()
+            await client.send_all(b"\n")
+            out, err = await read_all(client, heard)
+        [missed] = re.findall(rb"swarmlet: (\d+) bytes are left out", err)
+        assert len(out) + int(missed) == 3_000_000 + len("last\n")
+        assert out.endswith(b"last\n")
+
+
+async def test_clients_that_wait_for_a_start() -> None:
+    async with box() as b:
+        await b.docker("create", "--name", "one", "busybox", "seq", "100000")
+        await (await attach(b, "one", "")).aclose()
+        listed = "ss", "-xH", "state", "connected", "src", f"{b.host.run_dir}/swarmlet.sock"
+        await eventually(partial(b.host.run, *listed), until=lambda done: not done.stdout)
+
+        # The next run is not missed while the log of the last one waits to be read.
+        await b.docker("start", "-a", "one")
+        async with await attach(b, "one", "logs=1") as client:
+            await b.docker("start", "one")
+            out, _ = await read_all(client)
+        assert out.count(b"\n100000\n") == 2
+
+        # Input counts although its client has left.
+        await b.docker("create", "-i", "--name", "two", "busybox", "head", "-n", "1")
+        async with await attach(b, "two", "stdin=1") as client:
+            await client.send_all(b"hello\n")
+        await b.docker("start", "two")
+        await b.docker("wait", "two")
+        assert await b.out("logs", "two") == "hello"
