@@ -425,3 +425,16 @@ def test_phrases_that_need_decoding_become_fewer() -> None:
         for phrase in PHRASES
     }
     assert {phrase: n for phrase, n in found.items() if n > PHRASES[phrase]} == {}
+
+
+#: What Python has only if it was built for a newer C library than those of uv and conda are.
+NOT_IN_EVERY_PYTHON = re.compile(
+    r"\b(?:os\.(?:RWF_|MFD_|P_PIDFD|pidfd_|memfd_|copy_file_range|getrandom)|signal\.pidfd_"
+    r"|fcntl\.F_\w*SEAL|select\.EPOLLEXCLUSIVE|mmap\.MADV_FREE"
+    r"|socket\.(?:TCP_NOTSENT_LOWAT|IPV6_DONTFRAG|IPV6_\w*PATHMTU|IPPROTO_MPTCP))"
+)
+
+
+def test_the_source_runs_on_the_pythons_of_uv_and_conda() -> None:
+    users = [name for name, text in OURS.items() if NOT_IN_EVERY_PYTHON.search(text)]
+    assert users == ["swarmlet/files/memory.py"]  # which looks first

@@ -43,6 +43,8 @@ RUN_BYTES_MIN = 8192
 ENTRY_BYTES_MAX = 128 * 1024
 #: Tries to find a file between two rotations. After them lines may be missed, or come twice.
 LOOKS_MAX = 100
+#: Of preadv2(2). The Pythons of uv and conda lack the name.
+RWF_NOWAIT = 8
 _ROTATED = re.compile(r"(?:\.(\d+)(\.gz)?)?")
 _MASK = (
     syscalls.IN_MODIFY
@@ -308,11 +310,11 @@ class _File:
         return os.fstat(self.stream.fileno()).st_size
 
     def read_cached(self, size: int) -> bytes:
-        """Read what needs no disk; nothing on a file system that cannot tell."""
+        """Read what needs no disk; nothing if the file system or this Python cannot tell."""
         buffer, offset, count = bytearray(size), self.stream.tell(), 0
         if not self._compressed:
-            with contextlib.suppress(OSError):
-                count = os.preadv(self.stream.fileno(), [buffer], offset, os.RWF_NOWAIT)
+            with contextlib.suppress(OSError, NotImplementedError):
+                count = os.preadv(self.stream.fileno(), [buffer], offset, RWF_NOWAIT)
                 self.stream.seek(offset + count)
         return bytes(memoryview(buffer)[:count])
 
