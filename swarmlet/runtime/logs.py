@@ -39,6 +39,8 @@ READS_AT_ONCE = 8
 AHEAD_BYTES, AHEAD_BYTES_MIN = 2 << 20, 16 * 1024
 #: Entries of fewer bytes are no run: to look for its end would cost more than to parse each.
 RUN_BYTES_MIN = 8192
+#: The same where times count: there each entry that is not in a run is merged and written alone.
+TIMED_RUN_BYTES_MIN = 1024
 #: A line of a log file: 16 KiB of text, each byte at most six in JSON, and the rest.
 ENTRY_BYTES_MAX = 128 * 1024
 #: Tries to find a file between two rotations. After them lines may be missed, or come twice.
@@ -164,10 +166,10 @@ def parse_entries(text: bytes, *, timed: bool = True) -> list[Entries]:
     parsed as one; what it wrote line by line only if the times do not matter.
     """
     found: list[Entries] = []
-    start = 0
+    start, least = 0, TIMED_RUN_BYTES_MIN if timed else RUN_BYTES_MIN
     while start < len(text):
         end, behind = _end_of_run(text, start)
-        run = _parse_run(text[start:end], behind) if end - start > RUN_BYTES_MIN else None
+        run = _parse_run(text[start:end], behind) if end - start > least else None
         if run is not None:
             found.append(run)
         else:

@@ -211,7 +211,8 @@ def containers_of_task(node: LocalNode, id_: str, name: str = "") -> list[Contai
     *id_* is the task's, or that of one of them, which alone is meant then. *name* is that of a
     companion; "" means the task's own containers.
     """
-    found = node.supervisor.containers.values()
+    # The id of each holds that of its task, which is quicker to see than its annotations.
+    found = [state for key, state in node.supervisor.containers.items() if id_ in key]
     own = [
         s for s in found if id_ == s.spec.annotations.get(TASK_ID) and companion_of(s.id) == name
     ]
