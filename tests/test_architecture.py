@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import ast
+import fnmatch
 import re
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
+
+import pytest
 
 ROOT = Path(__file__).parent.parent
 LINES_MAX = 600
@@ -295,6 +298,7 @@ PURE = {
     "swarmlet/build/modes.py",
     "swarmlet/build/patterns.py",
     "swarmlet/build/plan.py",
+    "swarmlet/build/pruning.py",
     "swarmlet/build/questions.py",
     "swarmlet/build/reading.py",
     "swarmlet/build/request.py",
@@ -438,3 +442,11 @@ NOT_IN_EVERY_PYTHON = re.compile(
 def test_the_source_runs_on_the_pythons_of_uv_and_conda() -> None:
     users = [name for name, text in OURS.items() if NOT_IN_EVERY_PYTHON.search(text)]
     assert users == ["swarmlet/files/memory.py"]  # which looks first
+
+
+def test_pytest_passes_over_no_folder_of_tests(pytestconfig: pytest.Config) -> None:
+    folders = {
+        part for test in ROOT.glob("tests/**/test_*.py") for part in test.relative_to(ROOT).parts
+    }
+    passed_over = pytestconfig.getini("norecursedirs")
+    assert [name for pattern in passed_over for name in fnmatch.filter(folders, pattern)] == []

@@ -20,6 +20,7 @@ The life of a build
        of an image.
     6. events.py has what happens. Docker's clients get it in the form of classic.py, or by
        BuildKit's protocol from kit/.
+    7. pruning.py says what goes of all that builds have left.
 
 What always holds
     - A step's key is made of all that it depends on, and of nothing else: no time of a file.

@@ -13,9 +13,10 @@ from __future__ import annotations
 import itertools
 import logging
 import os
+import shutil
 import time
 from collections.abc import AsyncIterable, Callable, Iterator
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -33,6 +34,7 @@ from swarmlet.build.hands import Hands, Lender, StartSoon
 from swarmlet.build.hints import check
 from swarmlet.build.mounting import Caches
 from swarmlet.build.plan import make_plan
+from swarmlet.build.pruning import CACHES, CONTEXTS, STEPS, Pruning
 from swarmlet.build.reading import read_dockerfile
 from swarmlet.build.request import BuildRequest
 from swarmlet.build.site import Site
@@ -273,13 +275,33 @@ class Builder:
                 return made[0]
             return await self._images.join(made, request.names)
 
-    async def prune(self, *, older_than: float = 0.0) -> int:
-        """Forget what earlier builds did, and empty the caches of their commands if all goes;
-        return the bytes that came free."""
-        freed = await self._images.forget_steps(older_than=older_than)
-        if not older_than:
-            idle = [*self._caches.idle(), *self.contexts.remove_all()]
-            freed += await trio.to_thread.run_sync(partial(_remove, idle))
+    async def cache_uses(self) -> dict[Path, tuple[float, int]]:
+        """When each folder of `--mount=type=cache` that is idle was used last, and its bytes."""
+        return await trio.to_thread.run_sync(_uses, self._caches.idle())
+
+    async def prune(self, asked: Pruning | None = None) -> dict[str, int]:
+        """Remove what earlier builds have left, all unless *asked*; return the bytes by kind."""
+        asked = asked or Pruning()
+        caches, steps = await self.cache_uses(), self._images.step_uses
+        used = sum(size for _, size in (*steps, *caches.values()))
+        meant = [*(steps if STEPS in asked.kinds else ())]
+        meant += caches.values() if CACHES in asked.kinds else ()
+        now, free = time.time(), shutil.disk_usage(self._folder.parent).free
+        age = asked.age_limit([(now - at, size) for at, size in meant], used, free)
+        freed = dict.fromkeys(asked.kinds, 0)
+        if STEPS in asked.kinds:
+            freed[STEPS] = await self._images.forget_steps(older_than=age)
+        if CACHES in asked.kinds:
+            async with self._caches.making:  # else a command could get one that is half removed
+                idle = set(self._caches.idle())
+                old = [
+                    path
+                    for path, (at, _) in caches.items()
+                    if path in idle and max(now - at, 0) >= age
+                ]
+                freed[CACHES] = await trio.to_thread.run_sync(_remove, old)
+        if CONTEXTS in asked.kinds and age <= 0:
+            freed[CONTEXTS] = await trio.to_thread.run_sync(_remove, self.contexts.remove_all())
         return freed
 
 
@@ -289,9 +311,17 @@ async def _finally(work: Callable[[], None]) -> None:
         await trio.to_thread.run_sync(work)
 
 
-def _remove(folders: list[Path]) -> int:
-    freed = 0
+def _uses(folders: list[Path]) -> dict[Path, tuple[float, int]]:
+    found = {}
     for folder in folders:
-        freed += sum(path.lstat().st_size for path in folder.rglob("*") if path.is_file())
+        with suppress(FileNotFoundError):  # a command has begun to change it
+            size = sum(path.lstat().st_size for path in folder.rglob("*") if path.is_file())
+            found[folder] = folder.stat().st_mtime, size
+    return found
+
+
+def _remove(folders: list[Path]) -> int:
+    freed = sum(size for _, size in _uses(folders).values())
+    for folder in folders:
         remove_tree(folder)
     return freed

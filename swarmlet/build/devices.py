@@ -48,9 +48,9 @@ async def _find(
         registry.choose(device.name)
     except NoDevice as error:
         if device.required:
-            raise step.source.fail(f"--device={error}", step.source.place_of("--device")) from None
+            raise step.source.fail(str(error), step.source.place_of("--device")) from None
         place = f"{step.source.file}:{step.source.line}"
-        await warn(f"{place}: the command runs without the device {error}")
+        await warn(f"{place}: the command runs without the device {device.name}: {error}")
         return False
     return True
 

@@ -95,6 +95,8 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
     Raises BuildError.
     """
     # They bring TLS with them, and few builds need it.
+    import http.client
+    import urllib.error
     import urllib.parse
     import urllib.request
     from email.utils import parsedate_to_datetime
@@ -115,11 +117,18 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
             while piece := answer.read(PIECE_BYTES):
                 total.update(piece)
                 file.write(piece)
+            if answer.length:  # reading in pieces ends without a word when the connection does
+                raise BuildError(f"{link}: the answer broke off, {answer.length} bytes too early")
             modified = answer.headers.get("Last-Modified", "")
     except FileExistsError:
         raise BuildError(f"{link}: another source has the name {name} as well") from None
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise BuildError(f"{link}: {error.reason or error}") from None
     except (OSError, ValueError) as error:
         raise BuildError(f"{link}: {getattr(error, 'reason', None) or error}") from None
+    except http.client.HTTPException as error:
+        raise BuildError(f"{link}: the answer broke off or is not HTTP: {error!r:.200}") from None
     digest = f"sha256:{total.hexdigest()}"
     if checksum and digest != checksum:
         raise BuildError(f"{link}: digest mismatch: {checksum} was wanted, {digest} came")

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
+    ExitStack,
     asynccontextmanager,
     contextmanager,
 )
@@ -32,6 +33,7 @@ from swarmlet.build.plan import Stage
 from swarmlet.build.request import BuildRequest
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.spec import File
+from swarmlet.waiting import Bell
 
 #: Where Docker's builder has them.
 SECRETS = "/run/secrets"
@@ -90,21 +92,28 @@ class Caches:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._users: dict[str, int] = {}
-        self._changed = trio.Event()
+        self._changed = Bell()
+        #: Held while a folder is made or removed: commands that share one may begin together.
+        self.making = trio.Lock()
 
     @asynccontextmanager
-    async def use(self, mount: Mount) -> AsyncIterator[Path]:
-        """Give the folder, to one at a time if it is locked; a private one has one user."""
-        name = hashlib.sha256((mount.id or mount.target).encode()).hexdigest()[:32]
-        if mount.sharing == "locked":
-            while self._users.get(name):
-                await self._changed.wait()
-        number = 0
-        while mount.sharing == "private" and self._users.get(name):
-            number += 1
-            name = f"{name[:32]}-{number}"
-        with self._using(name):
-            yield self._folder / name
+    async def use(self, mounts: Sequence[Mount]) -> AsyncIterator[dict[Mount, Path]]:
+        """Give the folders of one command: a locked one when it is free, a private one to it alone.
+
+        All are taken at once, or two commands could each hold what the other waits for.
+        """
+        names = {m: hashlib.sha256((m.id or m.target).encode()).hexdigest()[:32] for m in mounts}
+        while any(m.sharing == "locked" and self._users.get(name) for m, name in names.items()):
+            await self._changed.wait()
+        for mount, name in names.items():
+            number = 0
+            while mount.sharing == "private" and self._users.get(names[mount]):
+                number += 1
+                names[mount] = f"{name}-{number}"
+        with ExitStack() as stack:
+            for name in names.values():
+                stack.enter_context(self._using(name))
+            yield {mount: self._folder / name for mount, name in names.items()}
 
     @contextmanager
     def _using(self, name: str) -> Iterator[None]:
@@ -113,14 +122,13 @@ class Caches:
             yield
         finally:
             self._users[name] -= 1
-            self._changed.set()
-            self._changed = trio.Event()
+            self._changed.ring()
 
     def idle(self) -> list[Path]:
         """Those that no build has now."""
         if not self._folder.is_dir():
             return []
-        return [path for path in self._folder.iterdir() if not self._users.get(path.name)]
+        return [path for path in self._folder.iterdir() if not self._users.get(path.stem)]
 
 
 class Mounter:
@@ -179,6 +187,8 @@ class Mounter:
             await self._around.hands.call(work.write_script, path, mounts.script)
             points.append(_bind(Mount(target=SCRIPT, read_only=True), path))
         async with AsyncExitStack() as stack:
+            wanted = [item.mount for item in mounts.items if item.mount.kind is MountKind.CACHE]
+            caches = await stack.enter_async_context(self._caches.use(wanted))
             for item in mounts.items:
                 mount = item.mount
                 match mount.kind:
@@ -186,9 +196,10 @@ class Mounter:
                         assert item.transfer is not None
                         points.append(_bind(mount, await self._lay_out(mount, item.transfer)))
                     case MountKind.CACHE:
-                        folder = await stack.enter_async_context(self._caches.use(mount))
+                        folder = caches[mount]
                         words = (str(folder), mount.mode, mount.uid, mount.gid, item.transfer)
-                        await self._around.hands.call(work.open_cache, *words)
+                        async with self._caches.making:
+                            await self._around.hands.call(work.open_cache, *words)
                         points.append(_bind(mount, str(folder)))
                     case MountKind.TMPFS:
                         point = MountPoint(

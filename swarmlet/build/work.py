@@ -273,6 +273,7 @@ def open_cache(
 ) -> None:
     """Have the *folder* of a cache there; a new one begins with what *transfer* brings."""
     if os.path.isdir(folder):
+        os.utime(folder)  # by which a prune knows its last use
         return
     os.makedirs(os.path.dirname(folder), mode=0o700, exist_ok=True)
     new = f"{folder}.new"
@@ -282,8 +283,7 @@ def open_cache(
         lay_out(transfer, new)
     os.chown(new, uid, gid)
     os.chmod(new, 0o755 if mode is None else mode)
-    with suppress(FileExistsError, OSError):
-        os.rename(new, folder)
+    os.rename(new, folder)
 
 
 def pack_run(disk: Stored, places: Sequence[str], file: str, latest: int | None) -> Packed | None:

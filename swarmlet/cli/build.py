@@ -223,7 +223,7 @@ def _read_options(given: dict[str, Any]) -> dict[str, Any]:
             "Target": given["target"],
             "BuildArgs": dict(_pairs(given["arguments"])),
             "Labels": dict(_pairs(given["labels"])),
-            "Secrets": dict(_read_secret(text) for text in given["secrets"]),
+            "Secrets": dict(map(_read_secret, given["secrets"])) | given.get("stack_secrets", {}),
             "SSH": dict(_read_agent(text) for text in given["agents"]),
             "ExtraHosts": [parse_extra_host(text) for text in given["hosts"]],
             "NetworkMode": given["network"],
@@ -321,6 +321,8 @@ def _read_agent(text: str) -> tuple[str, str]:
     socket = socket or os.environ.get("SSH_AUTH_SOCK", "")
     if not socket:
         raise ValueError(f"--ssh {text}: no SSH agent runs here ($SSH_AUTH_SOCK is not set)")
+    if not Path(socket).is_socket():
+        raise ValueError(f"--ssh {text}: {socket} is not the socket of an SSH agent")
     return id_, os.path.abspath(socket)
 
 

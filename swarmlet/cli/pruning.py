@@ -6,6 +6,7 @@ from swarmlet.cli.app import App, Misuse, emit
 from swarmlet.cli.base import ask, filters_query, format_option
 from swarmlet.cli.declare import Parsed, command, option, pass_app
 from swarmlet.cli.output import human_size, render_table, short_id, show
+from swarmlet.docker.sizes import parse_size
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -46,10 +47,16 @@ def _ask(force: bool, warning: str) -> None:
 
 
 def _prune(
-    app: App, resource: str, filters: tuple[tuple[str, str], ...], *more: tuple[str, str]
+    app: App,
+    resource: str,
+    filters: tuple[tuple[str, str], ...],
+    *more: tuple[str, str],
+    **asked: Any,
 ) -> Mapping[str, Any]:
     query = filters_query((*filters, *more))
-    document: Mapping[str, Any] = app.client.post(f"/{resource}/prune", None, filters=query)
+    document: Mapping[str, Any] = app.client.post(
+        f"/{resource}/prune", None, filters=query, **asked
+    )
     return document
 
 
@@ -139,16 +146,26 @@ def prune_networks(app: App, filters: Any, force: bool) -> None:
 
 
 @command()
-@option("-a", "--all", "all_", is_flag=True, hidden=True)  # what is removed is always all of it
+@option("-a", "--all", "all_", is_flag=True, hidden=True)  # no step counts as dangling here
+@_filters
 @_force
+@option(
+    "--keep-storage",
+    "--reserved-space",
+    "kept",
+    type=Parsed(parse_size, "size"),
+    default=None,
+    help="Keep this much of what was used last, such as 2g.",
+)
 @pass_app
-def prune_builds(app: App, all_: bool, force: bool) -> None:
+def prune_builds(app: App, all_: bool, filters: Any, force: bool, kept: int | None) -> None:
     """Remove the cached steps of builds, and the folders of RUN --mount=type=cache.
 
-    swarmlet builder prune
+    swarmlet builder prune --filter until=72h
     """
-    _ask(force, "This will remove all build cache: the next builds do every step again.")
-    _total(app.client.post("/build/prune")["SpaceReclaimed"])
+    which = "some" if filters or kept else "all"
+    _ask(force, f"This will remove {which} build cache: the next builds do those steps again.")
+    _total(_prune(app, "build", filters, **{"keep-storage": kept})["SpaceReclaimed"])
 
 
 @command()
@@ -167,7 +184,7 @@ def prune_system(app: App, all_: bool, filters: Any, force: bool, volumes: bool)
     images = "all images without at least one container" if all_ else "all dangling images"
     kinds = ["all stopped containers", "all networks not used by at least one container", images]
     kinds += ["all anonymous volumes not used by at least one container"] if volumes else []
-    kinds += [] if filters else ["unused build cache"]
+    kinds += ["unused build cache"]
     _ask(force, "This will remove:\n" + "".join(f"  - {kind}\n" for kind in kinds))
     freed = 0
     done = _prune(app, "containers", filters)
@@ -181,8 +198,7 @@ def prune_system(app: App, all_: bool, filters: Any, force: bool, volumes: bool)
     done = _prune(app, "images", filters, ("dangling", "false" if all_ else "true"))
     _tell_images(done["ImagesDeleted"] or ())
     freed += done["SpaceReclaimed"]
-    if not filters:  # builds have neither labels nor names
-        freed += app.client.post("/build/prune")["SpaceReclaimed"]
+    freed += _prune(app, "build", filters)["SpaceReclaimed"]
     _total(freed)
 
 

@@ -122,8 +122,13 @@ class Builds:
 
     def size(self, besides: Collection[Digest] = ()) -> int:
         """Bytes of the layers that steps have, but for blobs that *besides* names."""
-        found = {done.layer.digest: done for done in self._steps.values() if done.layer}
-        return sum(self._size_of(done) for key, done in found.items() if key not in besides)
+        return sum(size for _, size in self.uses(besides))
+
+    def uses(self, besides: Collection[Digest]) -> list[tuple[float, int]]:
+        """When each layer that size() counts was used last, and its bytes."""
+        steps = sorted(self._steps.values(), key=lambda done: done.used_at)
+        found = {done.layer.digest: done for done in steps if done.layer}
+        return [(d.used_at, self._size_of(d)) for key, d in found.items() if key not in besides]
 
     def _size_of(self, done: Done) -> int:
         unpacked = self._layers.find(done.chain) if done.chain else None

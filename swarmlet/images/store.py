@@ -509,6 +509,11 @@ class ImageStore:
         """Bytes that are kept for the steps of builds alone."""
         return self.builds.size(self._catalog.blobs())
 
+    @property
+    def step_uses(self) -> list[tuple[float, int]]:
+        """When each part of those was used last, and its bytes."""
+        return self.builds.uses(self._catalog.blobs())
+
     async def forget_steps(self, *, older_than: float) -> int:
         """Forget what builds did that long ago, in seconds; return the bytes that came free."""
         async with self._changing:

@@ -90,7 +90,7 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
         spec = write_service(name, short, spot, root, variables)
         services[spec["Name"]] = spec
         if spot.at("build"):
-            builds[spec["Name"]] = _build(spot, spec, project.sources)
+            builds[spec["Name"]] = _build(spot, spec, project.sources, root)
         waits[spec["Name"]] = _waits(name, spot, root.at("services"))
         if not spot.at("network_mode") or spot.at("network_mode").text() in ("bridge", "default"):
             used |= dict.fromkeys(spot.at("networks").value or [DEFAULT])
@@ -312,10 +312,15 @@ def _payload(stack: str, name: str, spot: Spot, sources: Sources) -> Document:
     written: Document = {"Name": name, "Labels": labelled(stack, spot.at("labels").pairs())}
     if spot.at("template_driver"):
         written["Templating"] = {"Name": spot.at("template_driver").text()}
+    return {**written, "Data": _content(spot, sources)}
+
+
+def _content(spot: Spot, sources: Sources) -> str:
+    """Of a secret or config, in base 64."""
     given = [key for key in ("file", "environment", "content") if spot.at(key).is_given]
     if len(given) != 1:
         spot.refuse("needs one of file, environment and content, or external: true")
-        return written
+        return ""
     one = spot.at(given[0])
     data = one.text().encode()
     if given == ["environment"]:
@@ -327,10 +332,10 @@ def _payload(stack: str, name: str, spot: Spot, sources: Sources) -> Document:
             data = sources.read(one.text())
         except OSError as exc:
             one.refuse(f"{one.text()}: {exc.strerror}")
-    return {**written, "Data": encode(data)}
+    return encode(data)
 
 
-def _build(spot: Spot, spec: Document, sources: Sources) -> Document:
+def _build(spot: Spot, spec: Document, sources: Sources, root: Spot) -> Document:
     """The options of `swarmlet build`."""
     build = spot.at("build")
     advice = {
@@ -366,14 +371,22 @@ def _build(spot: Spot, spec: Document, sources: Sources) -> Document:
         "contexts": [f"{k}={v}" for k, v in build.at("additional_contexts").pairs().items()],
         "caches": build.at("cache_from").texts(),
         "targets": build.at("cache_to").texts(),
-        "secrets": [_build_secret(one, spot) for one in build.at("secrets").each()],
+        "stack_secrets": dict(_build_secret(s, root, sources) for s in build.at("secrets").each()),
         "agents": [text_of(one) for one in build.at("ssh").texts()],
     }
 
 
-def _build_secret(one: Spot, _: Spot) -> str:
+def _build_secret(one: Spot, root: Spot, sources: Sources) -> tuple[str, str]:
+    """Its id in the Dockerfile, and its content in base 64."""
     source = one.at("source").text()
-    return f"id={one.at('target').text(source)},src={source}"
+    defined, content = root.at("secrets").at(source), ""
+    if not defined.is_given:
+        one.refuse(f"the secret {source} is not defined below `secrets:`")
+    elif is_external(defined):
+        one.refuse(f"a build cannot read the swarm's secret {source}; give it a file or variable")
+    else:
+        content = _content(defined, sources)
+    return one.at("target").text(source), content
 
 
 __all__ = ["Findings", "Map", "Place", "Sources", "Stack", "in_order", "read_stack", "write_stack"]

@@ -115,3 +115,23 @@ def test_what_is_elsewhere_is_told_from_a_file() -> None:
     assert [is_link(text) for text in ("a/b", "https://h/x", "git@h:x.git")] == [False, True, True]
     assert is_repository("https://h/shop.git#main")
     assert not is_repository("https://h/shop.tgz")
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n",
+        b"SSH-2.0-OpenSSH\r\n",
+    ],
+)
+def test_half_of_a_file_is_not_taken(answer: bytes, tmp_path: Path) -> None:
+    def serve() -> None:
+        with server.accept()[0] as connection:
+            connection.recv(4096)
+            connection.sendall(answer)
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=serve, daemon=True).start()
+        with pytest.raises(BuildError, match="the answer broke off"):
+            bring(tmp_path, f"http://127.0.0.1:{server.getsockname()[1]}/tool")

@@ -16,6 +16,7 @@ from swarmlet.agent.vendordevices import read_registry
 from swarmlet.build.bases import Bases
 from swarmlet.build.errors import BuildError, DockerfileError, StepFailed
 from swarmlet.build.events import Noted
+from swarmlet.build.pruning import STEPS
 from swarmlet.images.errors import ImageNotFound, NoSpace
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import parse_reference
@@ -138,6 +139,19 @@ async def test_stages_that_do_not_need_each_other_run_at_the_same_time(yard: Yar
     )
 
 
+async def test_locked_caches_are_taken_in_any_order(yard: Yard) -> None:
+    mount = "--mount=type=cache,sharing=locked,id={},target=/{}"
+    alone = "mkdir /x/mine && sleep 0.2 && rmdir /x/mine"
+    text = ""
+    for stage, ids in (("a", "xy"), ("b", "yx")):
+        mounts = " ".join(mount.format(id_, id_) for id_ in ids)
+        text += f"FROM busybox AS {stage}\nRUN {mounts} {mount.format('x', 'again')} {alone}\n"
+    with trio.fail_after(60):
+        await yard.build(
+            f"{text}FROM scratch\nCOPY --from=a /etc/group /\nCOPY --from=b /etc/hosts /\n"
+        )
+
+
 async def test_what_is_mounted_for_a_command_is_in_no_layer(yard: Yard) -> None:
     text = (
         "FROM busybox AS tools\nRUN echo t > /tool\n"
@@ -245,7 +259,7 @@ async def test_what_builds_did_is_forgotten_on_demand(yard: Yard) -> None:
     await yard.build(STAGES)
     kept = yard.images.steps_size
     assert kept > 0
-    assert await yard.builder.prune() >= kept
+    assert (await yard.builder.prune())[STEPS] >= kept
     assert yard.images.steps_size == 0
     await yard.build(STAGES)
     assert len(yard.done) > 3

@@ -211,7 +211,9 @@ def test_containerd_runs_containers(ctr: list[str], runtime: Path) -> None:
     )
     assert "/dev/pts/0" in done.stdout
     call(*run, "-d", image, CONTAINER, "sleep", "1000")
-    assert call("task", "exec", "--exec-id", "e", CONTAINER, "echo", "in") == "in\n"
+    # ctr stops copying when the command has ended, also if it has not begun to.
+    script = "echo in; sleep 0.5"
+    assert call("task", "exec", "--exec-id", "e", CONTAINER, "sh", "-c", script) == "in\n"
     call("task", "pause", CONTAINER)
     assert "PAUSED" in call("task", "ls")
     call("task", "resume", CONTAINER)

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 import pytest
 import trio
 
+from swarmlet.runtime.syscalls import pidfd_open
 from tests.runtime.lab import Lab
 
 pytestmark = pytest.mark.level4
@@ -22,7 +23,7 @@ async def test_a_start_returns_while_another_process_has_the_childs_channel(lab:
         await supervisor.create("c", lab.spec("true"))
         pid = supervisor.containers["c"].pid
         with ExitStack() as held:
-            pidfd = os.pidfd_open(pid)
+            pidfd = pidfd_open(pid)
             held.callback(os.close, pidfd)
             for name in os.listdir(f"/proc/{pid}/fd"):
                 if os.readlink(f"/proc/{pid}/fd/{name}").startswith("socket:"):

@@ -77,7 +77,7 @@ async def test_docker_deploys_changes_and_removes_a_stack(tmp_path: Path) -> Non
 LAPTOP = """
 services:
   web:
-    build: {context: ., args: {WORD: one}}
+    build: {context: ., args: {WORD: one}, secrets: [token]}
     command: httpd -f -h /srv
     ports: ["8080:80"]
     container_name: shop-web
@@ -100,6 +100,7 @@ services:
     pre_stop: [{command: touch /data/ending}]
     volumes: ["data:/data", "./notes:/notes"]
 volumes: {data: {}}
+secrets: {token: {file: Dockerfile}}
 """
 
 
@@ -107,6 +108,7 @@ async def test_a_file_of_a_laptop_runs_on_the_swarm(tmp_path: Path) -> None:
     (tmp_path / "compose.yaml").write_text(LAPTOP)
     (tmp_path / "Dockerfile").write_text(
         "FROM busybox\nARG WORD\nRUN mkdir /srv && echo $WORD > /srv/index.html\n"
+        "RUN --mount=type=secret,id=token grep ARG /run/secrets/token\n"
     )
     async with swarm(1, 1) as s:
         h1 = s.first

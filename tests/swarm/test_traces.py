@@ -18,7 +18,7 @@ async def test_each_end_is_listed_and_its_log_is_read_also_after_a_power_cut() -
         h1, h2 = s.hosts
         words = ("-d", "--constraint", "node.hostname==h2", "--restart-delay", "1s")
         fails_twice = (
-            "n=$(cat /seen/n || echo 0); echo $((n + 1)) > /seen/n; echo life $n; "
+            "n=$(cat /seen/n 2>&- || echo 0); echo $((n + 1)) > /seen/n; echo life $n; "
             "[ $n -lt 2 ] && exit 3; exec sleep 1000"
         )
         create = ["service", "create", "--name", "web", "--mount", "source=seen,target=/seen"]

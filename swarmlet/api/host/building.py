@@ -7,6 +7,7 @@ what happens event by event. The builder is loaded when the first build comes.
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
@@ -29,12 +30,15 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import as_api_error
 from swarmlet.api.host.images import TAR_STREAM, registry_host
 from swarmlet.api.host.progress import JSON_STREAM, drain
-from swarmlet.api.host.prunefilters import tell_prune
+from swarmlet.api.host.prunefilters import parse_until, read_prune_filters, tell_prune
 
 if TYPE_CHECKING:
     from swarmlet.build.events import Event
     from swarmlet.build.kit.control import Control
     from swarmlet.build.request import BuildRequest
+
+#: Beside those of every prune.
+PRUNE_FILTERS = ("description", "id", "inuse", "parent", "private", "shared", "type", "unused-for")
 
 #: The size of the line with the request: secrets are in it.
 LINE_BYTES_MAX = 8 << 20
@@ -206,7 +210,19 @@ def _kit(call: Call) -> Control:
 
 async def prune_builds(call: Call) -> Answer:
     """`docker builder prune`: what builds did, so that the next ones do it again."""
-    freed = await call.node.builder.prune()
+    from swarmlet.build.pruning import Pruning, kinds_of
+
+    query, now = call.request.query, time.time()
+    filters = dict(read_prune_filters(query, *PRUNE_FILTERS))
+    moments = (*filters.pop("until", ()), *filters.pop("unused-for", ()))
+    asked = Pruning(
+        kinds=kinds_of(f"{name}={value}" for name in filters for value in filters[name]),
+        older_than=max((now - parse_until(text, now) for text in moments), default=0.0),
+        reserved_bytes=query.number("reserved-space", 0) or query.number("keep-storage", 0),
+        used_bytes_max=query.number("max-used-space", 0),
+        free_bytes_min=query.number("min-free-space", 0),
+    )
+    freed = sum((await call.node.builder.prune(asked)).values())
     tell_prune(call, "builder", freed)
     return json_response({"CachesDeleted": None, "SpaceReclaimed": freed})
 

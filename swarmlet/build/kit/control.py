@@ -27,6 +27,7 @@ from swarmlet.build.kit.sessions import UPLOADS, Client, Sessions
 from swarmlet.build.kit.status import Status as Steps
 from swarmlet.build.outputs import send_files
 from swarmlet.build.patterns import ignore_files, read_patterns
+from swarmlet.build.pruning import CACHES, IDS, STEPS, Pruning, kinds_of
 from swarmlet.build.questions import Answered, write_answer
 from swarmlet.build.reading import read_dockerfile
 from swarmlet.build.request import CachePlace, read_cache_place
@@ -132,18 +133,27 @@ class Control:
         await _reply(call, gateway["PongResponse"](FrontendAPICaps=capabilities))
 
     async def _disk_usage(self, call: Call) -> None:
-        record = control["UsageRecord"](
-            ID="steps",
-            Size=self._images.steps_size,
-            Description=f"{len(self._images.builds)} steps of builds",
-            RecordType="regular",
-        )
-        await _reply(call, control["DiskUsageResponse"](record=[record]))
+        steps = f"{len(self._images.builds)} steps of builds"
+        records = [_usage(STEPS, self._images.steps_size, steps)]
+        if caches := await self._builder.cache_uses():
+            size = sum(size for _, size in caches.values())
+            records.append(_usage(CACHES, size, f"{len(caches)} folders of --mount=type=cache"))
+        await _reply(call, control["DiskUsageResponse"](record=records))
 
     async def _prune(self, call: Call) -> None:
         request = control["PruneRequest"].FromString(await _message(call))
-        freed = await self._builder.prune(older_than=request.keepDuration / 1_000_000_000)
-        await _reply(call, control["UsageRecord"](ID="steps", Size=freed, RecordType="regular"))
+        # One of its filters must be met, and each is a list of conditions.
+        kinds = [kinds_of(text.split(",")) for text in request.filter or [""]]
+        asked = Pruning(
+            kinds=frozenset().union(*kinds),
+            older_than=request.keepDuration / 1_000_000_000,
+            reserved_bytes=request.reservedSpace,
+            used_bytes_max=request.maxUsedSpace,
+            free_bytes_min=request.minFreeSpace,
+        )
+        for kind, freed in sorted((await self._builder.prune(asked)).items()):
+            if freed:
+                await _reply(call, _usage(kind, freed))
 
     # One build.
 
@@ -366,6 +376,10 @@ class Control:
 
 async def _no_files() -> AsyncGenerator[bytes, None]:
     yield bytes(2 * BLOCKSIZE)  # the end of a tar
+
+
+def _usage(kind: str, size: int, description: str = "") -> Any:
+    return control["UsageRecord"](ID=IDS[kind], Size=size, Description=description, RecordType=kind)
 
 
 async def _message(call: Call) -> bytes:

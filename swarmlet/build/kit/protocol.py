@@ -32,7 +32,8 @@ control = make_messages(
         "UsageRecord": "1 ID string, 4 Size int64, 6 CreatedAt Timestamp, 9 Description string, "
         "10 RecordType string",
         "DiskUsageResponse": "1 record UsageRecord*",
-        "PruneRequest": "2 all bool, 3 keepDuration int64",
+        "PruneRequest": "1 filter string*, 2 all bool, 3 keepDuration int64, "
+        "4 reservedSpace int64, 5 maxUsedSpace int64, 6 minFreeSpace int64",
     },
 )
 gateway = make_messages(

@@ -1,0 +1,89 @@
+"""A prune of builds removes what it is asked to, and no more."""
+
+from __future__ import annotations
+
+import json
+import math
+import shutil
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+
+from swarmlet.build.pruning import CACHES, CONTEXTS, KINDS, STEPS, Pruning, kinds_of
+from tests.build.test_kit import PLUGINS, needs_buildx
+from tests.standalone.box import box
+
+#: Ages and sizes.
+FOUND = [(10.0, 100), (30.0, 100), (20.0, 100)]
+
+
+@pytest.mark.parametrize(
+    ("asked", "age"),
+    [
+        (Pruning(), 0),
+        (Pruning(older_than=15), 15),
+        (Pruning(reserved_bytes=300), math.inf),
+        (Pruning(reserved_bytes=250), 30),
+        (Pruning(used_bytes_max=100), 20),
+        (Pruning(used_bytes_max=100, reserved_bytes=200), 30),
+        (Pruning(used_bytes_max=100, older_than=25), 30),
+        (Pruning(free_bytes_min=1000), math.inf),
+        (Pruning(free_bytes_min=1150), 20),
+        (Pruning(free_bytes_min=9000), 10),
+    ],
+)
+def test_the_oldest_goes_until_the_bounds_hold(asked: Pruning, age: float) -> None:
+    assert asked.age_limit(FOUND, used=300, free=1000) == age
+
+
+@pytest.mark.parametrize(
+    ("conditions", "kinds"),
+    [
+        ([""], KINDS),
+        (["inuse==false"], KINDS),
+        (["type==exec.cachemount"], [CACHES]),
+        (["type!=exec.cachemount"], [STEPS, CONTEXTS]),
+        (["id~=steps"], [STEPS]),
+        (["type=regular", "id=caches"], []),
+        (["label=a=b"], []),
+        (["description~=apt"], []),
+    ],
+)
+def test_conditions_choose_kinds(conditions: list[str], kinds: list[str]) -> None:
+    assert kinds_of(conditions) == set(kinds)
+
+
+@pytest.mark.level5
+@needs_buildx
+async def test_each_client_is_heard() -> None:
+    async with box() as b:
+        folder = Path(b.lab.folder) / "shop"
+        shutil.copytree(PLUGINS, folder / "home/.docker/cli-plugins")
+        buildx = "env", f"HOME={folder}/home", "docker", "buildx"
+        (folder / "Dockerfile").write_text(
+            "FROM busybox AS a\nRUN --mount=type=cache,target=/c seq 9999 | tee /c/a > /a\n"
+            "FROM busybox\nCOPY --from=a /etc/group /\n"
+        )
+
+        async def kept() -> list[str]:
+            rows = [row.split() for row in (await b.host.run(*buildx, "du")).stdout.splitlines()]
+            return [row[0] for row in rows if row[1] == "true" and row[2] != "0B"]
+
+        async def by_api(query: str) -> None:
+            assert (await b.host.api("POST", f"/build/prune?{query}")).status == 200
+
+        await b.swarmlet("build", str(folder))
+        for flags in (("--filter", "until=1h"), ("--keep-storage", "1g")):
+            await b.host.run(*buildx, "prune", "-f", *flags)
+            await b.swarmlet("builder", "prune", "-f", *flags)
+        await b.docker("system", "prune", "-f", "--filter", "label=a")
+        await by_api("max-used-space=1000000000")
+        assert await kept() == ["steps", "caches"]
+        await b.host.run(*buildx, "prune", "-f", "--filter", "type=exec.cachemount")
+        assert await kept() == ["steps"]
+        await b.swarmlet("build", "--no-cache", str(folder))
+        await by_api("filters=" + quote(json.dumps({"type": ["regular"]})))
+        assert await kept() == ["caches"]
+        await b.swarmlet("builder", "prune", "-f", "--keep-storage", "1k")
+        assert await kept() == []
