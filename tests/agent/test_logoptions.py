@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+import pytest
+
+from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.logoptions import log_config, tag_words
 from swarmlet.runtime.spec import LogConfig
 from swarmlet.runtime.validation import LOG_BYTES_MIN
@@ -24,3 +27,29 @@ def test_a_server_and_the_copy_here_have_sizes_of_their_own() -> None:
     assert (log.file_bytes_max, log.files_max) == (LOG_BYTES_MIN, 1)
     # There is no copy of what is here anyway.
     assert made("json-file", cache | {"cache-disabled": "true"}) == LogConfig()
+
+
+def test_options_of_syslog_and_fluentd_reach_the_server() -> None:
+    options = {"syslog-address": "tcp+tls://logs", "syslog-facility": "local3", "tag": "{{.Name}}"}
+    server = made("syslog", options | {"syslog-tls-skip-verify": "false"}).server
+    assert server is not None
+    assert (server.address, server.facility, server.tag) == ("tcp://logs:514", 19, "web")
+    assert server.tls == {"name": "logs"}
+    server = made("fluentd", {"fluentd-sub-second-precision": "true"}).server
+    assert server is not None
+    assert (server.address, server.form) == ("tcp://localhost:24224", "fluentd-nanoseconds")
+    assert server.fields == {"container_id": "1" * 64, "container_name": "/web"}
+
+
+@pytest.mark.parametrize(
+    ("option", "text"),
+    [
+        ("syslog-facility", "local8"),
+        ("syslog-format", "json"),
+        ("syslog-address", "logs:514"),
+        ("fluentd-address", "udp://logs"),
+    ],
+)
+def test_an_option_of_a_server_that_is_wrong_is_named(option: str, text: str) -> None:
+    with pytest.raises(UnusableTemplate, match=f"log option {option}: '{text}'"):
+        made(option.partition("-")[0], {option: text})

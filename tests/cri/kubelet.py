@@ -37,6 +37,9 @@ class Client:
         request = getattr(PROTO, f"{name}Request")(**fields)
         return getattr(stub, name)(request, timeout=SECONDS, wait_for_ready=True)
 
+    def events(self) -> Any:
+        return self._stubs[0].GetContainerEvents(PROTO.GetEventsRequest(), timeout=SECONDS)
+
     def refused(self, name: str, **fields: Any) -> str:
         try:
             self.ask(name, **fields)
@@ -159,6 +162,7 @@ def main(folder: str, step: str) -> None:
     status = client.ask("PodSandboxStatus", pod_sandbox_id=id_).status
     assert status.state == 0
     assert status.network.ip
+    events = client.events()
 
     def create(name: str, *words: str, start: bool = True, **more: Any) -> str:
         config = {
@@ -254,6 +258,39 @@ def main(folder: str, step: str) -> None:
     assert of_pod.linux.network.default_interface.name == "eth0"
     assert of_pod.linux.process.process_count.value >= 2
     assert of_pod.linux.cpu.usage_core_nano_seconds.value > stats.cpu.usage_core_nano_seconds.value
+    assert client.ask("ContainerStats", container_id=web).stats.attributes.id == web
+    assert client.ask("PodSandboxStats", pod_sandbox_id=id_).stats.attributes.id == id_
+
+    # A terminal, by WebSocket: its size arrives, and its lines are in the log.
+    script = 'while test "$(stty size)" != "30 100"; do sleep 0.1; done; read a; echo "got $a"'
+    asked = {"cmd": ["sh", "-c", script], "stdin": True, "stdout": True, "tty": True}
+    messages = WebSocket(client.ask("Exec", container_id=web, **asked).url)
+    messages.send(b'\x04{"Width":100,"Height":30}')
+    messages.send(b"\x00it\n")
+    said = list(iter(messages.read, b""))
+    assert b"".join(piece[1:] for piece in said if piece[0] == 1).endswith(b"got it\r\n")
+    assert b'"Success"' in said[-1]
+    talker = create("talker", "printf", "one\\ntwo", tty=True)
+    stopped = next(
+        event
+        for event in events
+        if event.container_id == talker
+        and event.container_event_type == PROTO.CONTAINER_STOPPED_EVENT
+    )
+    assert stopped.pod_sandbox_status.id == id_
+    events.cancel()
+    talk = Path(folder) / "logs" / "talker" / "0.log"
+    wait(lambda: talk.exists() and talk.read_text().count("\n") == 2)
+    assert [line.split()[-1] for line in talk.read_text().splitlines()] == ["one", "two"]
+
+    # Images come from a registry, with the kubelet's login, and go.
+    name = {"image": "localhost:5000/shop:1"}
+    pulled = client.ask("PullImage", image=name, auth={"auth": "dTpw"}).image_ref
+    assert client.ask("ImageStatus", image=name).image.id == pulled
+    for _ in range(2):
+        client.ask("RemoveImage", image=name)
+    assert not client.ask("ImageStatus", image=name).HasField("image")
+    assert "shop:2" in client.refused("PullImage", image={"image": "localhost:5000/shop:2"})
 
 
 if __name__ == "__main__":

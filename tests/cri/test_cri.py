@@ -84,6 +84,8 @@ async def test_a_pods_life_as_a_kubelet_has_it(tmp_path: Path) -> None:
         first = await serve(b.host)
         second = await b.host.run("swarmlet", "cri", check=False)
         assert second.stderr.splitlines()[-1].endswith("--run-dir")
+        (tmp_path / "Dockerfile").write_text("FROM busybox\nENV SHOP=1\n")
+        await b.swarmlet("build", "--push", "-t", "localhost:5000/shop:1", str(tmp_path))
         await b.host.run(sys.executable, str(KUBELET), str(tmp_path), "before")
         await first.kill()
         await serve(b.host)

@@ -270,6 +270,8 @@ async def test_who_reaches_whom_on_a_host() -> None:
             "run", "-d", "--name", "seven", "--network", "own", *ports, "busybox", *SERVE
         )
         assert await b.out("port", "seven") == "80/tcp -> 127.0.0.1:8080"
+        for network in ("own", await b.out("network", "ls", "-qf", "name=own")):
+            assert await b.names("--filter", f"network={network}") == ["seven"]
         await b.docker("rm", "-f", "seven")
         now = int(time.time())
         span = ("--since", str(now - 60), "--until", str(now + 1), "--format", "{{.Action}}")

@@ -337,7 +337,7 @@ def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
         or str(found.record.ended and found.record.ended.code) not in filters["exited"]
     ):
         return False
-    if "network" in filters and not set(_networks(node, found)) & set(filters["network"]):
+    if "network" in filters and not _is_on(node, found, filters["network"]):
         return False
     if "volume" in filters and not set(_places(found)) & set(filters["volume"]):
         return False
@@ -354,14 +354,14 @@ def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
     )
 
 
-def _networks(node: LocalNode, found: Found) -> list[str]:
-    networks = found.config.attachments
-    ids = [attachment.network for attachment in networks]
-    return [
-        *ids,
-        *(a.name for a in networks),
-        *(node.standalone.networks.name_of(id_) for id_ in ids),
-    ]
+def _is_on(node: LocalNode, found: Found, networks: tuple[str, ...]) -> bool:
+    """*networks* are names, or the beginnings of ids."""
+    return any(
+        one.network.startswith(networks)
+        or one.name in networks
+        or node.standalone.networks.name_of(one.network) in networks
+        for one in found.config.attachments
+    )
 
 
 def _places(found: Found) -> list[str]:

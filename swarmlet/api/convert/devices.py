@@ -6,7 +6,7 @@ have for itself as GenericResources of its reservations.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from posixpath import normpath
 from typing import Any
@@ -98,3 +98,29 @@ def read_generic(reservations: Fields | None) -> tuple[str, ...]:
             raise SpecError(one.path, f"{text[:100]!r} is not a kind of device, such as gpu=2")
         found.append(text)
     return tuple(found)
+
+
+def write_generic(devices: Iterable[str]) -> dict[str, Any]:
+    """What belongs into the reservations. Docker's client takes only numbers there, no names."""
+    parts = (device.rpartition(":") for device in _counted(devices))
+    found = [{"DiscreteResourceSpec": {"Kind": kind, "Value": int(n)}} for kind, _, n in parts]
+    return {"GenericResources": found} if found else {}
+
+
+def with_generic(
+    devices: Sequence[str], said: Sequence[str], shown: Iterable[str]
+) -> tuple[str, ...]:
+    """Return *devices* with what a client has *said* in GenericResources, if it has changed them.
+
+    *shown* are the devices of the spec that it has read.
+    """
+    if sorted(said) == sorted(_counted(shown)):
+        return tuple(devices)
+    counted = _counted(devices)
+    if sorted(said) == sorted(counted):
+        return tuple(devices)  # in their order
+    return tuple(dict.fromkeys((*(one for one in devices if one not in counted), *said)))
+
+
+def _counted(devices: Iterable[str]) -> list[str]:
+    return [one for one in devices if (match := REQUEST.match(one)) and match["count"]]

@@ -37,7 +37,7 @@ from swarmlet.api.convert.containerspec import (
     write_container,
     write_profile,
 )
-from swarmlet.api.convert.devices import read_generic
+from swarmlet.api.convert.devices import read_generic, with_generic, write_generic
 from swarmlet.api.convert.limits import read_bandwidth, read_task_limit, write_task_limit
 from swarmlet.api.convert.network import addresses_on, read_driver_options
 from swarmlet.api.convert.options import keep_options, read_options, write_options
@@ -112,9 +112,16 @@ def read_service_spec(body: Any, current: ServiceSpec | None = None) -> ServiceS
         endpoint=_read_endpoint(fields.child("EndpointSpec")),
     )
     extension = fields.child("Swarmlet")
+    generic, shown = task.container.devices, current.task.container.devices if current else ()
     if extension is not None:
-        return _read_extension(extension, spec)
-    return _keep_extension(spec, current, body) if current is not None else spec
+        spec = _read_extension(extension, spec)
+    elif current is not None:
+        spec = _keep_extension(spec, current, body)
+    if extension is not None and not generic:  # our own clients name all devices there
+        return spec
+    devices = with_generic(spec.task.container.devices, generic, shown)
+    container = dataclasses.replace(spec.task.container, devices=devices)
+    return dataclasses.replace(spec, task=dataclasses.replace(spec.task, container=container))
 
 
 def _as_part_of_job(task: TaskTemplate) -> TaskTemplate:
@@ -444,7 +451,7 @@ def write_service_spec(spec: ServiceSpec) -> dict[str, Any]:
 def write_task_template(task: TaskTemplate) -> dict[str, Any]:
     resources: dict[str, Any] = {
         "Limits": write_task_limit(task.limits),
-        "Reservations": write_task_limit(task.reservations),
+        "Reservations": write_task_limit(task.reservations) | write_generic(task.container.devices),
     }
     if task.limits.swap_bytes is not None:
         resources["SwapBytes"] = task.limits.swap_bytes
