@@ -222,11 +222,14 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
     template = spec["TaskTemplate"]
     container = template["ContainerSpec"]
     ours = spec.get("Swarmlet") or {}
+    placement, log = template.get("Placement") or {}, template.get("LogDriver") or {}
+    spread, companions = placement.get("Preferences") or (), ours.get("Containers") or ()
     rows: list[tuple[str, str]] = [
         ("ID", service["ID"]),
         ("Name", spec["Name"]),
         ("Labels", _pairs(spec.get("Labels"))),
         ("Mode", _mode_text(spec["Mode"])),
+        ("Autoscale", _autoscale_text(ours.get("Autoscale") or {})),
         ("Schedule", _schedule_text(ours.get("Schedule") or {})),
         ("Error", service.get("Error", "")),
         *(("Warning", text) for text in service.get("Warnings") or ()),
@@ -236,10 +239,23 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
         ("Args", " ".join(container.get("Args", ()))),
         ("Env", " ".join(container.get("Env", ()))),
         ("User", container.get("User", "")),
+        ("Folder", container.get("Dir", "")),
         ("Mounts", ", ".join(_mount_text(m) for m in container.get("Mounts", ()))),
+        ("Secrets", _files_text(container, "Secret")),
+        ("Configs", _files_text(container, "Config")),
+        ("Devices", " ".join(ours.get("Devices") or ())),
+        ("Privileged", "yes" if ours.get("Privileged") else ""),
+        ("Capabilities added", " ".join(container.get("CapabilityAdd") or ())),
+        ("Capabilities dropped", " ".join(container.get("CapabilityDrop") or ())),
+        ("Sysctls", _pairs(container.get("Sysctls"))),
+        ("Health check", " ".join((container.get("Healthcheck") or {}).get("Test") or ())),
+        ("Log driver", f"{log.get('Name', '')} {_pairs(log.get('Options'))}".strip()),
+        *(("Container", f"{one['Name']}: {one['ContainerSpec']['Image']}") for one in companions),
         ("Limits", _resources(template.get("Resources", {}).get("Limits"))),
         ("Reservations", _resources(template.get("Resources", {}).get("Reservations"))),
-        ("Constraints", ", ".join(template.get("Placement", {}).get("Constraints", ()))),
+        ("Constraints", ", ".join(placement.get("Constraints", ()))),
+        ("Spread over", ", ".join(one["Spread"]["SpreadDescriptor"] for one in spread)),
+        ("Tasks per node", f"at most {most}" if (most := placement.get("MaxReplicas")) else ""),
         ("Restart", _restart_text(template.get("RestartPolicy") or {})),
         ("Update", _config_text(spec.get("UpdateConfig"))),
         ("Rollback", _config_text(spec.get("RollbackConfig"))),
@@ -266,6 +282,19 @@ def _mode_text(mode: Mapping[str, Any]) -> str:
             tasks = "task" if total == 1 else "tasks"
             return f"Replicated job, {total} {tasks}, {concurrent or 'all'} at a time"
     return "Global job" if "GlobalJob" in mode else "Global"
+
+
+def _autoscale_text(scale: Mapping[str, Any]) -> str:
+    return (
+        f"{scale['Min']} to {scale['Max']} tasks, each using {_resources(scale)}" if scale else ""
+    )
+
+
+def _files_text(container: Mapping[str, Any], kind: str) -> str:
+    """Of its secrets or configs."""
+    given = container.get(f"{kind}s") or ()
+    names = ((one[f"{kind}Name"], (one.get("File") or {}).get("Name", "")) for one in given)
+    return ", ".join(name if file in ("", name) else f"{name} -> {file}" for name, file in names)
 
 
 def _schedule_text(schedule: Mapping[str, Any]) -> str:

@@ -113,6 +113,14 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         found = await h1.run("swarmlet", "net", "check", "shop", check=False)
         assert found.code == 1
         assert "open UDP 4789" in found.stdout
+        narrow = "udp dport 4789 udp length > 1000 drop"
+        rules = (f"add rule inet t i {rule}" for rule in (narrow, "udp dport 7948-7949 drop"))
+        await h2.run("nft", "; ".join(("flush chain inet t i", *rules)))
+        hops = "swarmlet", "net", "check", "--format", "{{.Network}} {{.Hop}}"
+        assert set((await h2.run(*hops, check=False)).stdout.splitlines()) == {
+            "shop MTU",
+            "vault WireGuard",
+        }
         await h2.run("nft", "delete table inet t")
         exposed = (await h1.run("swarmlet", "net", "exposed")).stdout
         assert "4789/udp" in exposed
