@@ -54,10 +54,6 @@ class FileSystem:
     flags: int
     data: tuple[str, ...]
 
-    @property
-    def is_bind(self) -> bool:
-        return bool(self.flags & linux.MS_BIND)
-
 
 def check_driver(name: str, path: str = "driver") -> None:
     if name not in ("", DRIVER):

@@ -14,7 +14,6 @@ from swarmlet.build.errors import BuildError
 
 #: Seconds without a byte after which a server is given up.
 PATIENCE = 30.0
-PIECE_BYTES = 1 << 20
 #: What Git leaves the history out by.
 ONE_DEEP = "--depth=1"
 _CHECKSUM = re.compile(r"sha256:[0-9a-f]{64}")
@@ -95,11 +94,10 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
     Raises BuildError.
     """
     # They bring TLS with them, and few builds need it.
-    import http.client
-    import urllib.error
     import urllib.parse
-    import urllib.request
     from email.utils import parsedate_to_datetime
+
+    from swarmlet.files.fetching import NotFetched, fetch
 
     if not link.startswith(("http://", "https://")):
         raise BuildError(f"{link}: only http:// and https:// can be added")
@@ -111,24 +109,18 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
         raise BuildError(f"{link} names no file: say what it shall be called, not only its folder")
     total = hashlib.sha256()
     path = folder / name
+
+    def write(piece: bytes) -> None:
+        total.update(piece)
+        file.write(piece)
+
     try:
-        request = urllib.request.Request(link, headers={"User-Agent": "swarmlet"})
-        with urllib.request.urlopen(request, timeout=PATIENCE) as answer, path.open("xb") as file:
-            while piece := answer.read(PIECE_BYTES):
-                total.update(piece)
-                file.write(piece)
-            if answer.length:  # reading in pieces ends without a word when the connection does
-                raise BuildError(f"{link}: the answer broke off, {answer.length} bytes too early")
-            modified = answer.headers.get("Last-Modified", "")
+        with path.open("xb") as file:
+            modified = fetch(link, write, seconds=PATIENCE).get("Last-Modified", "")
     except FileExistsError:
         raise BuildError(f"{link}: another source has the name {name} as well") from None
-    except urllib.error.HTTPError as error:
-        error.close()
-        raise BuildError(f"{link}: {error.reason or error}") from None
-    except (OSError, ValueError) as error:
-        raise BuildError(f"{link}: {getattr(error, 'reason', None) or error}") from None
-    except http.client.HTTPException as error:
-        raise BuildError(f"{link}: the answer broke off or is not HTTP: {error!r:.200}") from None
+    except (NotFetched, OSError, ValueError) as error:
+        raise BuildError(f"{link}: {error}") from None
     digest = f"sha256:{total.hexdigest()}"
     if checksum and digest != checksum:
         raise BuildError(f"{link}: digest mismatch: {checksum} was wanted, {digest} came")

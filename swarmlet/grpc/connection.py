@@ -132,11 +132,6 @@ class Call:
                 raise Status(Code.UNAVAILABLE, f"the call has broken off: {exc}") from exc
             self._check_end()  # the other side has had enough, which may be well
 
-    @property
-    def has_ended(self) -> bool:
-        """Whether the other side has said its last."""
-        return self._has_ended
-
     # For the connection.
 
     async def handle(self, handler: Handler) -> None:

@@ -8,17 +8,15 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import tempfile
 import zipfile
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
-from urllib.error import URLError
 from urllib.parse import quote
-from urllib.request import urlopen
 
+from swarmlet.files.fetching import NotFetched, fetch
 from swarmlet.inventory.ecosystems import ecosystem_of, names_of
 from swarmlet.inventory.packages import Contents
 
@@ -99,10 +97,8 @@ def _of_archive(path: Path) -> Iterator[tuple[str, bytes]]:
 def _downloaded(url: str) -> Iterator[Path]:
     with tempfile.NamedTemporaryFile(suffix=".zip") as file:
         try:
-            with urlopen(url, timeout=PATIENCE) as answer:
-                shutil.copyfileobj(answer, file)
-        except (URLError, OSError) as error:
-            reason = getattr(error, "reason", error)
-            raise ExportError(f"{url} cannot be fetched: {reason}") from None
+            fetch(url, file.write, seconds=PATIENCE)
+        except NotFetched as error:
+            raise ExportError(f"{url} cannot be fetched: {error}") from None
         file.flush()
         yield Path(file.name)

@@ -26,7 +26,7 @@ from swarmlet.model import NodeId, Role
 from tests.api.fake import H1, H2, H3, Fake
 from tests.api.test_convert import FULL
 
-REQUESTS = 10_000
+REQUESTS = 10_000 if os.environ.get("SWARMLET_LONG") else 3000
 BODIES: list[object] = [
     {},
     [],

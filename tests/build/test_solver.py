@@ -20,7 +20,7 @@ from swarmlet.build.pruning import STEPS
 from swarmlet.images.errors import ImageNotFound, NoSpace
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import parse_reference
-from tests.build.yard import Yard
+from tests.build.yard import Yard, archive
 
 pytestmark = pytest.mark.level4
 
@@ -150,6 +150,14 @@ async def test_locked_caches_are_taken_in_any_order(yard: Yard) -> None:
         await yard.build(
             f"{text}FROM scratch\nCOPY --from=a /etc/group /\nCOPY --from=b /etc/hosts /\n"
         )
+
+
+async def test_add_unpacks_archives_and_nothing_else(yard: Yard) -> None:
+    files = {"a.tar": archive({"src/f": "one"}).decode(), "b.tar": "not an archive"}
+    text = "FROM busybox\nADD a.tar b.tar /in/\nADD --unpack=false a.tar /whole\n"
+    found = await yard.files(await yard.build(text, files))
+    assert (found["in/src/f"], found["in/b.tar"]) == ("one", "not an archive")
+    assert found["whole"] == files["a.tar"]
 
 
 async def test_what_is_mounted_for_a_command_is_in_no_layer(yard: Yard) -> None:

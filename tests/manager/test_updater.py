@@ -191,7 +191,9 @@ def test_an_update_of_a_global_service_waits_for_no_node_that_is_away(lost: str)
     assert status
     assert status.phase is UpdatePhase.COMPLETED
     assert world.images(web) == ["busybox:2"] * 2
-    world.tick(86_400)
+    for _ in range(24):
+        world.now += 3600
+        world.tick(10)
     world.find_again(lost)
     world.tick(30)
     assert world.images(web) == ["busybox:2"] * 3

@@ -372,6 +372,7 @@ async def test_a_container_that_may_change_its_network_keeps_what_it_has_changed
             assert (await b.out("exec", name, "ip", "route")).startswith("default dev lo")
 
 
+@pytest.mark.level5
 async def test_a_container_without_a_network_gets_one_later() -> None:
     async with box() as b:
         await b.docker("network", "create", "yard")
@@ -396,6 +397,7 @@ async def test_a_container_without_a_network_gets_one_later() -> None:
         await meet()
 
 
+@pytest.mark.level5
 async def test_a_range_of_ports_costs_few_rules_and_all_answer_by_ipv6() -> None:
     async with box() as b:
         for ports, port in (("10000-19999:20000-29999", 29876), ("30080:80", 80)):

@@ -276,10 +276,10 @@ async def test_a_whole_cluster_that_loses_its_power_comes_back() -> None:
             await host.start_daemon()
         for host in s.hosts:
             await host.wait_ready()
-        await s.wait_running("web", 3)
-        assert {task["ID"]: _addresses(task) for task in await s.running("web")} == before
+        # First the tasks themselves: until a node has reported, the leader lists what it knew last.
         for host in s.hosts:
             await s.ask_until(host, {id_[:12] for id_ in before})
+        assert {task["ID"]: _addresses(task) for task in await s.wait_running("web", 3)} == before
 
 
 async def test_a_fifth_of_all_packets_lost_is_no_reason_to_give_up_a_node() -> None:
