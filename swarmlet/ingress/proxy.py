@@ -125,8 +125,11 @@ class Ingress:
                 seconds=ANSWER_SECONDS,
             )
             try:
-                # A server may close a kept connection just as a request goes out on it.
-                if _may_repeat(request) and (kept := self._idle.take(places[:1])):
+                kept = self._idle.take(places[:1])
+                if kept and not _may_repeat(request):
+                    # The server may close it just as this goes out; and it may serve no other one.
+                    await kept[1].aclose()
+                elif kept:
                     try:
                         await ask(kept[1])
                         return None

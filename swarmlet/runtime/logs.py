@@ -45,7 +45,7 @@ TIMED_RUN_BYTES_MIN = 1024
 ENTRY_BYTES_MAX = 128 * 1024
 #: Tries to find a file between two rotations. After them lines may be missed, or come twice.
 LOOKS_MAX = 100
-#: Of preadv2(2). The Pythons of uv and conda lack the name.
+#: Of preadv2(2). A Python built for an old C library lacks the name, and may refuse the flag.
 RWF_NOWAIT = 8
 _ROTATED = re.compile(r"(?:\.(\d+)(\.gz)?)?")
 _MASK = (

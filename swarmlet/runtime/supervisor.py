@@ -555,7 +555,7 @@ class Supervisor:
     async def attach(self, container_id: str) -> Session:
         """Return the streams of the container's own process, from now on.
 
-        Attach before `start` to miss nothing. A later session that is not read for ten seconds
+        Attach before `start` to miss nothing. A later session that is not read for STALL_SECONDS
         while the container writes is cut off: its streams end.
         """
         record = self.table.find(container_id)

@@ -286,6 +286,20 @@ async def test_requests_share_a_connection(kind: str, monkeypatch: pytest.Monkey
         assert len(swarm.made) == 1
 
 
+async def test_a_kept_connection_does_not_hold_up_a_post(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The servers of many small devices serve one connection at a time."""
+    monkeypatch.setattr(pool, "IDLE_SECONDS", 2 * PATIENCE)
+    turn = trio.Lock()
+
+    async def one_at_a_time(stream: trio.SocketStream) -> None:
+        async with turn:
+            await keeping(stream)
+
+    async with serving("ingress", one_at_a_time) as swarm:
+        for method in (b"GET", b"POST", b"POST", b"GET"):
+            assert (await swarm.exchange(request(method=method))).endswith(b"ok")
+
+
 async def test_an_idle_connection_is_closed() -> None:
     """A task that is to stop waits for that."""
     async with serving("ingress", keeping) as swarm:

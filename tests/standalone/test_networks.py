@@ -272,7 +272,11 @@ async def test_who_reaches_whom_on_a_host() -> None:
         assert await b.out("port", "seven") == "80/tcp -> 127.0.0.1:8080"
         for network in ("own", await b.out("network", "ls", "-qf", "name=own")):
             assert await b.names("--filter", f"network={network}") == ["seven"]
-        await b.docker("rm", "-f", "seven")
+        await b.docker("run", "-d", "--name", "eight", "busybox", *SERVE)
+        bridge = await b.out("network", "ls", "-qf", "name=bridge")
+        assert "eight" in await b.names("--filter", f"network={bridge}")
+        assert await b.names("--filter", "network=br") == []
+        await b.docker("rm", "-f", "seven", "eight")
         now = int(time.time())
         span = ("--since", str(now - 60), "--until", str(now + 1), "--format", "{{.Action}}")
         said = await b.out("events", *span, "--filter", "network=own")

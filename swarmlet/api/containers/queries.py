@@ -16,6 +16,7 @@ from swarmlet.agent.entry import attempt_of, companion_of
 from swarmlet.agent.health import Health
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.ports import expand_exposed
+from swarmlet.agent.standalone.records import BUILT_IN_IDS
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed, json_response
@@ -357,7 +358,7 @@ def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
 def _is_on(node: LocalNode, found: Found, networks: tuple[str, ...]) -> bool:
     """*networks* are names, or the beginnings of ids."""
     return any(
-        one.network.startswith(networks)
+        BUILT_IN_IDS.get(one.network, one.network).startswith(networks)
         or one.name in networks
         or node.standalone.networks.name_of(one.network) in networks
         for one in found.config.attachments
