@@ -74,8 +74,9 @@ def members(app: App, format_: str, quiet: bool, counters: bool, settings: bool)
     for member in map(clean_texts, found):
         if member["Conflict"] and not quiet:
             emit(
-                f"WARNING: {member['Conflict']} has the identity of {member['Name']} as well: stop "
-                "one of the two and remove its state folder before it joins again"
+                f"WARNING: {member['Conflict']} has the identity of {member['Name']} as well as "
+                f"{member['Addr']}: stop one of the two and remove its state folder before it "
+                "joins again"
             )
 
 

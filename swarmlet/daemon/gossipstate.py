@@ -45,6 +45,7 @@ class NodeGossipState:
 
     def _member(self, id_: MemberId, view: MemberView, conflict: Conflict | None) -> Member:
         facts = read_facts(view.facts)
+        other = "" if conflict is None else "{}:{}".format(*conflict.other_than(view.address))
         return Member(
             id=id_,
             name=self._name(id_),
@@ -60,7 +61,7 @@ class NodeGossipState:
             accusers=tuple(map(self._name, view.accusers)),
             version=facts.version if facts is not None else "",
             protocols=(facts.protocol_min, facts.protocol_max) if facts is not None else (0, 0),
-            conflict="{}:{}".format(*conflict.claimed) if conflict is not None else "",
+            conflict=other,
         )
 
     def settings(self) -> Sequence[Setting]:

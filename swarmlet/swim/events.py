@@ -295,14 +295,18 @@ class Refuted:
 class Conflict:
     """Two processes with *member*'s identity run at different addresses, whatever they claim.
 
-    The node's identity was copied, or, with *other*, two names have one short id. The
-    first address stands until an operator removes one of the two.
+    The node's identity was copied, or, with *other*, two names have one short id. It lasts
+    until an operator removes one of the two.
     """
 
     member: MemberId
     held: Address
     claimed: Address
     other: MemberId | None = None
+
+    def other_than(self, address: Address) -> Address:
+        """Return the second of the two. A copy that started later may have become the first."""
+        return self.held if address == self.claimed else self.claimed
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 from collections.abc import AsyncIterator
@@ -62,7 +63,6 @@ async def test_settings_and_keys_change_while_it_runs_and_everybody_hears_of_it(
 
 
 async def test_a_copied_disk_is_reported_though_both_claim_one_address() -> None:
-    """Nobody hears gossip of the copy, which cannot listen at the address in its settings."""
     async with swarm(1, 2, image=False) as s:
         await _wait_alive(s, 3)
         h1, h2, h3 = s.hosts
@@ -74,8 +74,11 @@ async def test_a_copied_disk_is_reported_though_both_claim_one_address() -> None
             await h2.start_daemon()
             for host in (h1, h3):
                 await _wait_logged(host, "two nodes have the same identity", within=60)
+            # Gossip may hold either of the two for the member by now: the warning names both.
             shown = await h1.run("swarmlet", "members")
-            assert f"WARNING: {h2.address}:7947 has the identity of h" in shown.stdout
+            warning = shown.stdout.splitlines()[-1]
+            assert warning.startswith("WARNING: "), shown.stdout
+            assert {*re.findall(r"([\d.]+):7947", warning)} == {h2.address, h3.address}, warning
             # The log is written first, and who monitors is told then.
             await eventually(lambda: any("its identity runs twice" in line for line in news))
 

@@ -32,7 +32,7 @@ from swarmlet.swim.config import (
     ticks,
 )
 from swarmlet.swim.dissemination import BURST, RUMOURS_MAX, Budget, Queue
-from swarmlet.swim.events import Send
+from swarmlet.swim.events import Conflict, Send
 from swarmlet.swim.members import MEMBERS_MAX, Member, Table, supersedes
 from swarmlet.swim.messages import (
     Address,
@@ -421,3 +421,10 @@ def test_buckets_and_frames() -> None:
 def test_table_has_room_for_ten_thousand() -> None:
     assert MEMBERS_MAX >= 10_000
     assert Config().suspicion_bounds(MEMBERS_MAX, 0) == (78, 939)
+
+
+def test_the_second_address_of_a_copied_identity_is_never_the_one_in_the_table() -> None:
+    first, copy = ("10.0.0.1", 7947), ("10.0.0.2", 7947)
+    conflict = Conflict(MemberId("a"), first, copy)
+    assert conflict.other_than(first) == copy
+    assert conflict.other_than(copy) == first
