@@ -39,7 +39,8 @@ from swarmlet.build.reading import read_dockerfile
 from swarmlet.build.request import BuildRequest
 from swarmlet.build.site import Site
 from swarmlet.build.solver import Solver
-from swarmlet.files.trees import remove_tree
+from swarmlet.build.usage import FOLDER, Usage, folder_of, measure
+from swarmlet.files.trees import remove_tree, size_of
 from swarmlet.images.builds import AGE_MAX
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import NoSpace
@@ -63,9 +64,9 @@ class Builder:
     ) -> None:
         self._images = images
         self._engine = engine
-        self._folder = state_dir / "build"
-        self._caches = Caches(self._folder / "caches")
-        self.contexts = Contexts(self._folder / "contexts")
+        self._folder = state_dir / FOLDER
+        self._caches = Caches(folder_of(state_dir, CACHES))
+        self.contexts = Contexts(folder_of(state_dir, CONTEXTS))
         self._numbers = itertools.count(1)
         self._turns = trio.Semaphore(BUILDS_MAX)
         self._is_clean = False
@@ -148,7 +149,8 @@ class Builder:
 
     def _make_room(self) -> None:
         """Remove the files that were kept for later builds, so that a retry of one fits."""
-        _remove(self.contexts.remove_all())
+        for folder in self.contexts.remove_all():
+            remove_tree(folder)
 
     async def _clean(self) -> None:
         """Remove what builds left. Some disks take a millisecond for each file."""
@@ -275,14 +277,14 @@ class Builder:
                 return made[0]
             return await self._images.join(made, request.names)
 
-    async def cache_uses(self) -> dict[Path, tuple[float, int]]:
-        """When each folder of `--mount=type=cache` that is idle was used last, and its bytes."""
-        return await trio.to_thread.run_sync(_uses, self._caches.idle())
+    async def usage(self) -> list[Usage]:
+        return await measure(self._folder.parent, self._images)
 
     async def prune(self, asked: Pruning | None = None) -> dict[str, int]:
         """Remove what earlier builds have left, all unless *asked*; return the bytes by kind."""
         asked = asked or Pruning()
-        caches, steps = await self.cache_uses(), self._images.step_uses
+        caches = await trio.to_thread.run_sync(_uses, self._caches.idle())
+        steps = self._images.step_uses
         used = sum(size for _, size in (*steps, *caches.values()))
         meant = [*(steps if STEPS in asked.kinds else ())]
         meant += caches.values() if CACHES in asked.kinds else ()
@@ -294,14 +296,16 @@ class Builder:
         if CACHES in asked.kinds:
             async with self._caches.making:  # else a command could get one that is half removed
                 idle = set(self._caches.idle())
-                old = [
-                    path
-                    for path, (at, _) in caches.items()
+                old = {
+                    path: size
+                    for path, (at, size) in caches.items()
                     if path in idle and max(now - at, 0) >= age
-                ]
+                }
                 freed[CACHES] = await trio.to_thread.run_sync(_remove, old)
         if CONTEXTS in asked.kinds and age <= 0:
-            freed[CONTEXTS] = await trio.to_thread.run_sync(_remove, self.contexts.remove_all())
+            found = await trio.to_thread.run_sync(_uses, self.contexts.remove_all())
+            sizes = {path: size for path, (_, size) in found.items()}
+            freed[CONTEXTS] = await trio.to_thread.run_sync(_remove, sizes)
         return freed
 
 
@@ -312,16 +316,15 @@ async def _finally(work: Callable[[], None]) -> None:
 
 
 def _uses(folders: list[Path]) -> dict[Path, tuple[float, int]]:
+    """Return when each was used last, and its bytes."""
     found = {}
     for folder in folders:
-        with suppress(FileNotFoundError):  # a command has begun to change it
-            size = sum(path.lstat().st_size for path in folder.rglob("*") if path.is_file())
-            found[folder] = folder.stat().st_mtime, size
+        with suppress(FileNotFoundError):  # a build has taken it meanwhile
+            found[folder] = folder.stat().st_mtime, size_of(folder)
     return found
 
 
-def _remove(folders: list[Path]) -> int:
-    freed = sum(size for _, size in _uses(folders).values())
-    for folder in folders:
+def _remove(sizes: dict[Path, int]) -> int:
+    for folder in sizes:
         remove_tree(folder)
-    return freed
+    return sum(sizes.values())

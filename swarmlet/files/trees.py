@@ -6,6 +6,7 @@ Sync: call it in a worker thread. The standard library alone.
 from __future__ import annotations
 
 import _thread
+import contextlib
 import errno
 import itertools
 import os
@@ -118,3 +119,13 @@ def close_late() -> None:
                 os.close(late.pop())
         finally:
             closing.release()
+
+
+def size_of(place: str | os.PathLike[str]) -> int:
+    """Bytes of all files below *place*, as far as they can be seen."""
+    total = 0
+    for folder, _, names in os.walk(place):
+        for name in names:
+            with contextlib.suppress(OSError):
+                total += os.lstat(f"{folder}/{name}").st_size
+    return total

@@ -68,7 +68,10 @@ async def test_each_client_is_heard() -> None:
 
         async def kept() -> list[str]:
             rows = [row.split() for row in (await b.host.run(*buildx, "du")).stdout.splitlines()]
-            return [row[0] for row in rows if row[1] == "true" and row[2] != "0B"]
+            found = [row[0] for row in rows if row[1] == "true" and row[2] != "0B"]
+            told = json.loads((await b.host.api("GET", "/system/df")).body)["BuildCache"]
+            assert sorted(row["ID"] for row in told if row["Size"]) == sorted(found)
+            return sorted(found)
 
         async def by_api(query: str) -> None:
             assert (await b.host.api("POST", f"/build/prune?{query}")).status == 200
@@ -79,11 +82,13 @@ async def test_each_client_is_heard() -> None:
             await b.swarmlet("builder", "prune", "-f", *flags)
         await b.docker("system", "prune", "-f", "--filter", "label=a")
         await by_api("max-used-space=1000000000")
-        assert await kept() == ["steps", "caches"]
+        assert await kept() == ["caches", "contexts", "steps"]
         await b.host.run(*buildx, "prune", "-f", "--filter", "type=exec.cachemount")
-        assert await kept() == ["steps"]
+        assert await kept() == ["contexts", "steps"]
         await b.swarmlet("build", "--no-cache", str(folder))
         await by_api("filters=" + quote(json.dumps({"type": ["regular"]})))
-        assert await kept() == ["caches"]
+        assert await kept() == ["caches", "contexts"]
         await b.swarmlet("builder", "prune", "-f", "--keep-storage", "1k")
+        assert await kept() == ["contexts"]
+        await b.swarmlet("builder", "prune", "-f")
         assert await kept() == []

@@ -30,8 +30,9 @@ from swarmlet.agent.standalone.rootfs import has_runtimes_mtab
 from swarmlet.agent.standalone.sandboxes import Sandboxes
 from swarmlet.agent.standalone.starting import Starter
 from swarmlet.agent.standalone.table import Table, volumes_in_use
-from swarmlet.agent.standalone.volumes import Volumes, size_of
+from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.boundary import Boundary
+from swarmlet.files.trees import size_of
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore

@@ -33,6 +33,7 @@ from swarmlet.agent.standalone.store import (
 )
 from swarmlet.agent.volumeoptions import FileSystem, read_options, read_size
 from swarmlet.files.durable import sync_folder
+from swarmlet.files.trees import size_of
 from swarmlet.runtime import quota
 
 RECORD, DATA = "volume", "_data"
@@ -223,13 +224,3 @@ def check_name(name: str) -> None:
             f"{name!r} is not a name for a volume: letters, digits, '_', '.' and '-', at most 128; "
             "a folder of the host is given by its whole path"
         )
-
-
-def size_of(place: Path) -> int:
-    """Bytes of all files below *place*, as far as they can be seen."""
-    total = 0
-    for folder, _, names in os.walk(place):
-        for name in names:
-            with contextlib.suppress(OSError):
-                total += os.lstat(f"{folder}/{name}").st_size
-    return total

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from pathlib import Path
 from typing import Any
 
 from swarmlet.agent.standalone.errors import LocalError, NoSuch
@@ -47,7 +48,8 @@ async def disk_usage(call: Call) -> Answer:
     if "volume" in kinds:
         document["Volumes"] = await measured_volumes(node)
     if "build-cache" in kinds:
-        document |= {"BuildCache": _steps(node), "BuilderSize": node.images.steps_size}
+        rows = await _of_builds(node)
+        document |= {"BuildCache": rows, "BuilderSize": sum(row["Size"] for row in rows)}
     return json_response(document)
 
 
@@ -67,22 +69,22 @@ def _images(node: LocalNode) -> list[dict[str, Any]]:
     ]
 
 
-def _steps(node: LocalNode) -> list[dict[str, Any]]:
-    """What builds are remembered for, as one row: whose layers are whose is the store's matter."""
-    size, number = node.images.steps_size, len(node.images.builds)
-    if not number:
-        return []
+async def _of_builds(node: LocalNode) -> list[dict[str, Any]]:
+    from swarmlet.build.pruning import IDS
+    from swarmlet.build.usage import measure
+
     return [
         {
-            "ID": "steps",
-            "Type": "regular",
-            "Description": f"{number} steps of builds",
+            "ID": IDS[usage.kind],
+            "Type": usage.kind,
+            "Description": usage.description,
             "InUse": False,
             "Shared": False,
-            "Size": size,
+            "Size": usage.size,
             "CreatedAt": timestamp(time.time()),
-            "UsageCount": number,
+            "UsageCount": usage.count,
         }
+        for usage in await measure(Path(node.status.state_dir), node.images)
     ]
 
 

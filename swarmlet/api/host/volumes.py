@@ -12,7 +12,6 @@ from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.mounting import at_rest, volume_in_place
 from swarmlet.agent.standalone.records import VolumeRecord
 from swarmlet.agent.standalone.rootfs import Folder
-from swarmlet.agent.standalone.volumes import size_of
 from swarmlet.agent.volumeoptions import DRIVER, check_driver
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
@@ -29,6 +28,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.host.prunefilters import may_prune, tell_prune
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
+from swarmlet.files.trees import size_of
 
 FILTERS = ("dangling", "driver", "label", "name")
 

@@ -27,7 +27,7 @@ from swarmlet.build.kit.sessions import UPLOADS, Client, Sessions
 from swarmlet.build.kit.status import Status as Steps
 from swarmlet.build.outputs import send_files
 from swarmlet.build.patterns import ignore_files, read_patterns
-from swarmlet.build.pruning import CACHES, IDS, STEPS, Pruning, kinds_of
+from swarmlet.build.pruning import IDS, Pruning, kinds_of
 from swarmlet.build.questions import Answered, write_answer
 from swarmlet.build.reading import read_dockerfile
 from swarmlet.build.request import CachePlace, read_cache_place
@@ -133,11 +133,8 @@ class Control:
         await _reply(call, gateway["PongResponse"](FrontendAPICaps=capabilities))
 
     async def _disk_usage(self, call: Call) -> None:
-        steps = f"{len(self._images.builds)} steps of builds"
-        records = [_usage(STEPS, self._images.steps_size, steps)]
-        if caches := await self._builder.cache_uses():
-            size = sum(size for _, size in caches.values())
-            records.append(_usage(CACHES, size, f"{len(caches)} folders of --mount=type=cache"))
+        found = await self._builder.usage()
+        records = [_usage(usage.kind, usage.size, usage.description) for usage in found]
         await _reply(call, control["DiskUsageResponse"](record=records))
 
     async def _prune(self, call: Call) -> None:
