@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -37,6 +38,11 @@ async def test_run_takes_the_image_from_the_node_that_has_it() -> None:
             ).code == 0
 
         await eventually(runs)
+        # Another engine on the worker finds the manager's image at the mirror.
+        await h1.run("swarmlet", "image", "tag", "busybox", "registry.invalid/shop/web:3")
+        url = "http://127.0.0.2:5000/v2/registry.invalid/shop/web/manifests/3"
+        said = await eventually(lambda: h2.run("curl", "--silent", "--fail", url))
+        assert json.loads(said.stdout)["schemaVersion"] == 2
         missing = await h2.run("swarmlet", "run", "--rm", "localhost/none", "true", check=False)
         assert missing.code == 125
         assert "image load" in missing.stderr

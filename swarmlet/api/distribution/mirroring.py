@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import suppress
 from dataclasses import field, replace
 from urllib.parse import unquote
 
@@ -49,7 +50,7 @@ class _Mirrored:
 
 class Mirror:
     def __init__(self, store: ImageStore, bring: Callable[[str], Awaitable[bool]]) -> None:
-        """*bring* fetches an image, named with its digest, from another node of the swarm."""
+        """*bring* fetches an image, by its name or digest, from another node of the swarm."""
         self._store = store
         self._bring = bring
 
@@ -70,7 +71,7 @@ class Mirror:
         return await Registry(self._store, _Mirrored(tags)).respond(request)
 
     async def _fetch(self, reference: Reference) -> Descriptor:
-        """Have the image here as its registry has it now, or else as it was here before."""
+        """Have the image here as its registry has it now, or else as a node has it."""
         from swarmlet.images.registry import check_registry, open_sources, pull, resolve_by_first
 
         check_registry(reference)
@@ -78,6 +79,9 @@ class Mirror:
             async with open_sources(reference, self._store.registries) as sources:
                 digest = (await resolve_by_first(sources)).digest
         except (ImageError, OSError):
+            with suppress(ImageError):
+                return self._store.resolve(str(reference)).target
+            await self._bring(str(reference))
             return self._store.resolve(str(reference)).target
         if not self._store.is_complete(digest):
             pinned = replace(reference, tag=None, digest=digest)
