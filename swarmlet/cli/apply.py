@@ -92,6 +92,7 @@ def _files(paths: Iterable[str], recursive: bool) -> Iterator[str]:
             yield path
             continue
         found = False
+        folders: list[str] = []
         for folder, folders, names in os.walk(path):
             folders.sort()
             for name in sorted(names):
@@ -101,7 +102,8 @@ def _files(paths: Iterable[str], recursive: bool) -> Iterator[str]:
             if not recursive:
                 break
         if not found:
-            raise Failure(f"{path}: there is no file that ends with {', '.join(KINDS)}")
+            hint = "; -R also reads the folders in it" if folders and not recursive else ""
+            raise Failure(f"{path}: there is no file that ends with {', '.join(KINDS)}{hint}")
 
 
 def _tell_left_out(remarks: Iterable[Finding]) -> None:

@@ -267,6 +267,26 @@ async def test_the_log_of_a_service_with_a_terminal_reads_as_any_other() -> None
         assert (await logs("--raw")).stdout.split() == ["one", "two"]
 
 
+async def test_the_words_of_an_init_container_that_fails_are_shown_once(tmp_path: Path) -> None:
+    first = "{name: first, image: busybox, command: [sh, -c, 'echo no luck; exit 3']}"
+    then = "{name: a, image: busybox, command: [sleep, '9']}"
+    pod = f"restartPolicy: Never, initContainers: [{first}], containers: [{then}]"
+    (tmp_path / "pods").mkdir()
+    (tmp_path / "pods/a.yaml").write_text(f"{{kind: Pod, metadata: {{name: a}}, spec: {{{pod}}}}}")
+    async with swarm(workers=0) as s:
+        apply = partial(s.first.run, "swarmlet", "apply", "-f", str(tmp_path), check=False)
+        assert "-R also reads the folders in it" in (await apply()).stderr
+        await apply("-R")
+        await eventually(
+            lambda: s.tasks("default_a"),
+            until=lambda tasks: [task["Status"]["State"] for task in tasks] == ["failed"],
+        )
+        for command in (("service", "logs", "default_a"), ("stack", "logs", "default")):
+            (line,) = (await s.first.run("swarmlet", *command)).stdout.splitlines()
+            assert line.startswith("default_a.1.first.")
+            assert line.endswith(" | no luck")
+
+
 async def test_a_service_that_the_swarm_refuses_is_named(tmp_path: Path) -> None:
     file = tmp_path / "compose.yaml"
     file.write_text("services:\n  door: {image: busybox, ports: ['7947:80']}\n")

@@ -333,9 +333,14 @@ class ServiceLogs:
         """
         view = self._call.view
         task = view.state.tasks.get(source.task.id)
-        if task is None or source.id != task.id or source.name:
+        if task is None or source.id != task.id:
             return
         kept_of = view.status_of(task)
+        # A task that failed by one of its init containers has the last lines of that one.
+        names = names_of(view.state, task)
+        speaker = next((n for n in names if kept_of.error.startswith(f"container {n}: ")), "")
+        if source.name != speaker:
+            return
         at = timestamp(kept_of.at)
         if self._options.since and kept_of.at < self._options.since:
             return
