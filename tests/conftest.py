@@ -35,7 +35,7 @@ LONG = (
     "test_a_worker_is_in_or_out",
     "test_a_restart_of_each_daemon_moves_no_task_and_loses_no_request",
     "test_a_good_service_notices_nothing_of_all_that_goes_wrong_beside_it",
-    "test_an_idle_cluster_writes_nothing",
+    "test_a_service_grows_by_what_its_tasks_use_on_other_nodes",
     "test_the_last_manager_goes_on_alone_and_the_others_come_back",
     "test_a_swarm_founded_long_ago_a_minute_ago",
     "test_a_service_gets_its_task_and_loses_it",

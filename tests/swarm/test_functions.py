@@ -32,6 +32,7 @@ if [ "$fprocess" = yes ]; then
     printf 'Content-Type: text/plain\\r\\n\\r\\n'
     exec yes
 fi
+echo "runs $fprocess" >&2
 body=$($fprocess)
 printf 'Content-Type: text/plain\\r\\n\\r\\n%s' "$body"
 """
@@ -151,6 +152,16 @@ async def test_functions_run_when_they_are_called_whatever_happens_to_the_leader
             assert await ask(h1, "POST", "/function/echo", "beside ") == (200, "beside sesame")
         assert (await ask(h2, "POST", "/function/none", ""))[0] == 404
         assert await ask(h1, "POST", "/function/echo", "still ") == (200, "still sesame")
+
+        listed = (await h2.run("swarmlet", "function", "ls", "-q")).stdout.split()
+        assert {"echo", "who", "site", "flood"} <= set(listed)
+        await eventually(
+            lambda: h2.run("swarmlet", "function", "logs", "who"),
+            until=lambda said: " runs env" in said.stdout,
+        )
+        await h2.run("swarmlet", "function", "rm", "flood", "broken")
+        left = (await h1.run("swarmlet", "function", "ls", "-q")).stdout.split()
+        assert set(listed) - set(left) == {"flood", "broken"}
 
         # A call that waits for its function outlives the leader, and the gateway that took it.
         again = {"com.openfaas.retry.min_wait": "1s", "com.openfaas.retry.max_wait": "1s"}

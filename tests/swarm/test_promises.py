@@ -17,7 +17,7 @@ TELL_CALLER = (
     f"mkdir -p /www/cgi-bin; printf '{PAGE}' > /www/cgi-bin/who; chmod +x /www/cgi-bin/who; "
     "exec httpd -f -p 80 -h /www"
 )
-QUIET_SECONDS = 15.0
+QUIET_SECONDS = 30.0
 
 
 async def test_the_clients_own_address_arrives_whichever_node_it_asks() -> None:
@@ -43,10 +43,9 @@ async def test_a_cluster_at_rest_writes_nothing_to_its_disks() -> None:
 
         async def written_while_waiting() -> int:
             before = account(*s.hosts).written_bytes
+            await s.first.run("swarmlet", "service", "ls")  # to be read is not a reason to write
             await trio.sleep(QUIET_SECONDS)
             return account(*s.hosts).written_bytes - before
 
         # What was just done is written, and its segments closed; then there must be a silence.
-        await eventually(written_while_waiting, until=lambda count: count == 0, within=90)
-        await s.first.run("swarmlet", "service", "ls")
-        assert await written_while_waiting() == 0
+        await eventually(written_while_waiting, until=lambda count: count == 0, within=150)

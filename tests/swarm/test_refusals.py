@@ -7,7 +7,6 @@ import random
 import socket
 
 import pytest
-import trio
 
 from tests.lab import Completed, Host, eventually
 from tests.seeds import fresh
@@ -197,26 +196,3 @@ async def test_a_full_disk_stops_the_answers_and_room_brings_them_back() -> None
         await h1.run("rm", f"{h1.state_dir}/ballast")
         await eventually(create_until_refused, until=lambda d: d.code == 0, within=60)
         assert "before" in (await h1.run("swarmlet", "network", "ls")).stdout
-
-
-async def test_an_idle_cluster_writes_nothing() -> None:
-    async with swarm(3, 0) as s:
-        await s.create("web", "--replicas", "3", command=("sleep", "10000"))
-
-        async def is_silent() -> bool:
-            before = [_written(host) for host in s.hosts]
-            await trio.sleep(30)
-            return [_written(host) for host in s.hosts] == before
-
-        # Snapshots of what came before, and the last facts, are written first.
-        await eventually(is_silent, within=150)
-
-
-def _written(host: Host) -> dict[int, int]:
-    """Bytes that each process of the host has sent to the disk (proc(5), io)."""
-    found = {}
-    for process in host.processes():
-        with open(f"/proc/{process.pid}/io") as file:
-            counters = dict(line.split(": ") for line in file.read().splitlines())
-        found[process.pid] = int(counters["write_bytes"])
-    return found

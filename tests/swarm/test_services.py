@@ -347,3 +347,13 @@ async def test_the_swarms_log_driver_is_for_new_tasks_of_services_without_one() 
         await set_default(None)
         await s.create("last")
         assert (await driver_of("last.1"))[1] == "json-file"
+
+
+async def test_a_service_grows_by_what_its_tasks_use_on_other_nodes() -> None:
+    async with swarm(1, 1) as s:
+        scaled = ("--autoscale-max", "3", "--autoscale-memory", "1m")
+        fill = ("sh", "-c", "head -c 8000000 /dev/zero > /dev/shm/a; exec sleep 1000")
+        await s.create("full", *scaled, "--constraint", "node.role==worker", command=fill)
+        await s.create("empty", *scaled[:3], "100m", command=("sleep", "1000"))
+        await s.wait_running("full", 3)
+        assert len(await s.running("empty")) == 1

@@ -1,0 +1,85 @@
+"""The daemon's own collection of images: what it removes, when, and that it outlives a fault."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from swarmlet.api.calls.exchange import ApiError
+from swarmlet.daemon import collecting
+from swarmlet.images.store import ImageStore
+from tests.images.making import make_image, oci_archive, stream, tar_of
+from tests.lab import eventually
+
+
+class Around:
+    """The registry, the boundary and the cluster, as far as the collection asks them."""
+
+    swarm = "one"
+
+    def __init__(self) -> None:
+        self.pins: list[str] | None = None
+        self.fault: Exception | None = None
+        self.looks = 0
+        self.explained: list[Exception] = []
+
+    def needed(self) -> list[str] | None:
+        self.looks += 1
+        return self.pins
+
+    async def current(self) -> dict[str, str]:
+        if self.fault is not None:
+            raise self.fault
+        return {}
+
+    def explain(self, _: str, fault: Exception) -> None:
+        self.explained.append(fault)
+
+    async def has_looked(self) -> None:
+        wanted = self.looks + 2
+        await eventually(lambda: self.looks >= wanted, every=0.01)
+
+
+@pytest.mark.parametrize("why", ["it is time", "the disk is full"])
+async def test_only_images_go_that_have_no_name_and_that_nothing_needs(
+    why: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = ImageStore(tmp_path)
+    await store.open()
+    # Each takes the name from the one before it.
+    _, needed, named = images = [make_image(tar_of((name, b"1"))) for name in "abc"]
+    for image in images:
+        await store.load(stream(oci_archive(image, "shop:1")))
+    is_full, disk_looks = False, 0
+
+    async def is_nearly_full(_: Path) -> bool:
+        nonlocal disk_looks
+        disk_looks += 1
+        return is_full
+
+    monkeypatch.setattr(collecting, "LOOK_INTERVAL", 0.005)
+    monkeypatch.setattr(collecting, "is_nearly_full", is_nearly_full)
+    around: Any = Around()
+    async with trio.open_nursery() as nursery:
+        arguments = store, tmp_path, around.needed, around, around
+        nursery.start_soon(collecting.collect_images, *arguments)
+        await eventually(lambda: disk_looks > 2, every=0.01)
+        assert around.looks == 0
+        if why == "it is time":
+            monkeypatch.setattr(collecting, "COLLECT_INTERVAL", 0.0)
+        else:
+            is_full = True
+        await around.has_looked()
+        assert len(store.images()) == 3, "what the cluster needs is not known yet"
+        for around.fault in (ApiError(503, "no leader"), KeyError("a bug")):
+            around.pins = [needed.digest]
+            await around.has_looked()
+            assert len(store.images()) == 3
+        assert {type(fault) for fault in around.explained} == {KeyError}
+        around.fault = None
+        await around.has_looked()
+        assert {image.digest for image in store.images()} == {needed.digest, named.digest}
+        nursery.cancel_scope.cancel()
