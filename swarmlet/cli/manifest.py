@@ -58,7 +58,11 @@ def inspect(app: App, names: tuple[str, ...], insecure: bool, verbose: bool) -> 
     elif lists:
         _show(images[0].get("OCIManifest") or images[0]["SchemaV2Manifest"])
     else:
-        _show({"schemaVersion": 2, "manifests": [image["Descriptor"] for image in images]})
+        from swarmlet.images.manifest import index_type
+
+        listed = [image["Descriptor"] for image in images]
+        media_type = index_type(one["mediaType"] for one in listed)
+        _show({"schemaVersion": 2, "mediaType": media_type, "manifests": listed})
 
 
 def _show(document: Any) -> None:

@@ -14,9 +14,7 @@ from swarmlet.images.document import read_document
 from swarmlet.images.errors import BadManifest, BlobNotFound, RegistryError
 from swarmlet.images.lookup import read_first
 from swarmlet.images.manifest import (
-    DOCKER_INDEX,
     INDEXES,
-    OCI_INDEX,
     OCI_MANIFEST,
     Descriptor,
     Index,
@@ -24,6 +22,7 @@ from swarmlet.images.manifest import (
     Platform,
     decode_manifest_untrusted,
     encode_index,
+    index_type,
     read_descriptor,
 )
 from swarmlet.images.parcel import Document, Parcel, Piece
@@ -120,8 +119,8 @@ async def push_list(
                 sources = mounts.setdefault(blob.digest, [])
                 if one.name.repository not in sources:
                     sources.append(one.name.repository)
-    is_oci = all(one.target.media_type == OCI_MANIFEST for one in images)
-    index = Index(tuple(one.target for one in images), OCI_INDEX if is_oci else DOCKER_INDEX)
+    targets = tuple(one.target for one in images)
+    index = Index(targets, index_type(target.media_type for target in targets))
     data = encode_index(index)
     documents = [Document(one.data, one.target.media_type) for one in images]
     parcel = Parcel(

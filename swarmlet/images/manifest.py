@@ -9,7 +9,7 @@ input is a stranger's: it comes from a registry, a peer or an archive.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import Any
 
@@ -190,6 +190,11 @@ def encode_manifest(manifest: Manifest) -> bytes:
             **_annotations(manifest.annotations),
         }
     )
+
+
+def index_type(media_types: Iterable[str]) -> str:
+    """Return the media type of a list whose images have *media_types*."""
+    return OCI_INDEX if all(one == OCI_MANIFEST for one in media_types) else DOCKER_INDEX
 
 
 def encode_index(index: Index) -> bytes:

@@ -53,11 +53,13 @@ async def test_what_is_pushed_to_one_node_runs_on_each() -> None:
         system = ("--os-version", "6.1", "--os-features", "a,b")
         arm = ("--arch", "arm64", *system, both, "localhost:5000/plant/tool:1")
         await h1.run(*env, "swarmlet", "manifest", "annotate", *arm)
+        kept = json.loads((await h1.run(*env, "swarmlet", "manifest", "inspect", both)).stdout)
         await h1.run(*env, "swarmlet", "manifest", "push", "--purge", both)
         for client in (("swarmlet",), ("docker",)):
             words = ("manifest", "inspect", "--insecure", both)
-            listed = json.loads((await h2.run(*env, *client, *words)).stdout)["manifests"]
-            first, second = (one["platform"] for one in listed)
+            pushed = json.loads((await h2.run(*env, *client, *words)).stdout)
+            assert pushed["mediaType"] == kept["mediaType"]
+            first, second = (one["platform"] for one in pushed["manifests"])
             assert (first["architecture"], second["architecture"]) == ("arm64", "amd64")
             assert (first["os.version"], first["os.features"]) == ("6.1", ["a", "b"])
 
