@@ -37,7 +37,12 @@ IS_FOLDER, IS_LINK = 1 << 31, 1 << 27
 
 
 @command()
-@option("-a", "--archive", is_flag=True, help="Keep the owner and the group of files (needs root).")
+@option(
+    "-a",
+    "--archive",
+    is_flag=True,
+    help="Into a container: its user owns the files. Out of one: keep their owners (needs root).",
+)
 @option("-L", "--follow-link", is_flag=True, help="Follow a symbolic link at SOURCE.")
 @option("-q", "--quiet", is_flag=True, help="Show no progress.")
 @argument("source", metavar="[CONTAINER:]SOURCE|-")

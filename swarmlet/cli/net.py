@@ -48,8 +48,11 @@ def check(app: App, network: str | None, format_: str) -> None:
             progress(f"{name}: nothing to try{f' on network {network}' if network else ''}")
             continue
         count = len(found["Faults"])
-        verdict = f"{count} do not work" if count > 1 else "one does not work"
-        progress(f"{name}: {found['Ways']} ways tried, {verdict if count else 'all work'}")
+        if found["Ways"] == 1:
+            progress(f"{name}: one way tried, it {'does not work' if count else 'works'}")
+        else:
+            verdict = f"{count} do not work" if count > 1 else "one does not work"
+            progress(f"{name}: {found['Ways']} ways tried, {verdict if count else 'all work'}")
         faults += [{"From": name, **fault} for fault in found["Faults"]]
     if faults or format_:
         show(faults, FAULTS, format_)

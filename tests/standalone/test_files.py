@@ -300,3 +300,18 @@ async def test_who_only_looks_at_a_created_container_changes_nothing_in_it(tmp_p
         # A name that an image cannot hold is refused, and not taken for a deletion.
         await b.docker("run", "--name", "two", "busybox", "touch", "/etc/.wh.passwd")
         assert "/etc/.wh.passwd: in an image" in await b.refused("commit", "two", "image")
+
+
+@both_clients
+async def test_cp_archive_gives_files_to_the_containers_user(client: str, tmp_path: Path) -> None:
+    (tmp_path / "a").touch()
+    os.chown(tmp_path / "a", 1234, 99)
+    async with box(client) as b:
+        await b.docker("run", "-d", "--name", "it", "--user", "77:88", "busybox", "sleep", "1000")
+        await b.docker("cp", str(tmp_path / "a"), "it:/plain")
+        await b.docker("cp", "-a", str(tmp_path / "a"), "it:/given")
+        owners = await b.out("exec", "it", "stat", "-c", "%u:%g", "/plain", "/given")
+        assert owners.split() == ["1234:99", "77:88"]
+        for flags, owner in (((), 0), (("-a",), 77)):
+            await b.swarmlet("cp", *flags, "it:/given", str(tmp_path / str(owner)))
+            assert (tmp_path / str(owner)).stat().st_uid == owner

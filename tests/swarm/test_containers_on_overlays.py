@@ -43,6 +43,10 @@ async def entries_are_missed(host: Host, network: str, address: str) -> None:
     advice = "missing or wrong, and right again: another program changes the host's network"
     assert said.splitlines() == [f"db: ARP: {advice}", f"db: forwarding entry: {advice}"]
     await host.run(*check)
+    damage = "ip link set vx0 mtu 1300"
+    said = await eventually(damage_and_check, until=bool)
+    assert said == f"this host: interface: {advice}\n"
+    await host.run(*check)
 
 
 async def test_containers_on_managers_and_workers_find_each_other_and_services() -> None:

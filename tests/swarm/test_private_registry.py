@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import random
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests.build.test_kit import PLUGINS, needs_buildx
 from tests.images.registries import HTPASSWD
-from tests.lab import Host, Lab
+from tests.lab import Host, Lab, eventually
 from tests.swarm.cluster import Swarm
 
 pytestmark = [
@@ -126,3 +128,41 @@ async def test_nodes_of_a_service_read_their_registry_once(tmp_path: Path) -> No
         read = [line for line in lines if "method=GET" in line and "/blobs/sha256" in line]
         blobs = [line.partition("/blobs/")[2][:71] for line in read if "completed" in line]
         assert len(blobs) == len(set(blobs)) == 3, "the configuration and two layers"
+
+
+@needs_buildx
+async def test_builds_pull_and_push_with_the_login_of_their_client(tmp_path: Path) -> None:
+    shutil.copytree(PLUGINS, tmp_path / "docker/cli-plugins")
+    async with Lab(1) as lab:
+        (host,) = lab.hosts
+        registry = f"{host.address}:5000"
+        run = partial(host.run, "env", f"DOCKER_CONFIG={tmp_path}/docker")
+        await host.popen("docker-registry", "serve", configure_registry(host, tmp_path / "store"))
+        await host.start_daemon("--insecure-registry", registry)
+        await host.wait_ready()
+        await Swarm(lab).load_busybox()
+        login = "swarmlet", "login", "--username", "max", "--password-stdin", registry
+        await eventually(lambda: run(*login, stdin="hunter2\n"))
+        base = f"{registry}/base:1"
+        await run("swarmlet", "tag", "busybox", base)
+        await run("swarmlet", "push", base)
+        await run("swarmlet", "rmi", base)
+        (tmp_path / "shop").mkdir()
+        (tmp_path / "shop/Dockerfile").write_text(
+            f"FROM --platform=$BUILDPLATFORM {base} AS first\n"
+            "ARG TARGETARCH\nRUN echo $TARGETARCH > /arch\n"
+            "FROM scratch\nCOPY --from=first /arch /\n"
+        )
+        both = "--platform", "linux/amd64,linux/arm64"
+        build = "build", "--pull", "--push", *both, str(tmp_path / "shop"), "-t"
+        for client in ("docker", "swarmlet"):
+            name = f"{registry}/shop:{client}"
+            await run(client, *build, name)
+            shown = await run("swarmlet", "manifest", "inspect", name)
+            images = json.loads(shown.stdout)["manifests"]
+            assert [image["platform"]["architecture"] for image in images] == ["amd64", "arm64"]
+            assert images[0]["digest"] != images[1]["digest"]
+        await run("swarmlet", "logout", registry)
+        for client in ("docker", "swarmlet"):
+            refused = await run(client, *build, f"{registry}/shop:2", check=False)
+            assert (refused.code, "log in" in refused.stderr) == (1, True), refused.stderr
