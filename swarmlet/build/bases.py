@@ -22,7 +22,7 @@ from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import BadReference, BlobNotFound, ImageError, ImageNotFound, NoPlatform
 from swarmlet.images.manifest import Platform, rank
 from swarmlet.images.reference import is_digest, parse_reference
-from swarmlet.images.whole import complete_image
+from swarmlet.images.whole import complete_image, find_image
 
 IMAGE, LAYOUT, LOCAL = "docker-image://", "oci-layout://", "local:"
 #: Where the kernel has what runs programs for other processors, and what qemu calls those.
@@ -85,8 +85,9 @@ class Bases:
         is_own = rank(self._images.platform, platform) is not None
         if not self._request.pull or is_digest(name):  # no registry knows an image by that alone
             try:
+                image = await find_image(self._images, name)
                 with suppress(BlobNotFound):  # its registry is asked then
-                    await complete_image(self._images, self._images.resolve(name).digest)
+                    await complete_image(self._images, image.digest)
                 image = self._images.resolve(name)
                 if not is_own:
                     image = await self._images.fetch_for(platform, image.digest)

@@ -108,7 +108,6 @@ class Daemon:
             self.images,
             lambda: self.node,
             self._respond,
-            self.images.ask_others,
             self.network.surroundings.let_yield,
         )
         async with trio.open_nursery() as foundation:

@@ -1,11 +1,26 @@
-"""Images that are here only unpacked, for whoever needs their layers as they came. Trio."""
+"""What other nodes give: images that are not here, or here only unpacked. Trio."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
+from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import BlobNotFound, ImageNotFound
 from swarmlet.images.store import ImageStore
+
+
+async def find_image(store: ImageStore, name: str) -> ImageRecord:
+    """Return the image of this node, or else take that of another node.
+
+    Raises:
+        ImageNotFound: None has it.
+    """
+    try:
+        return store.resolve(name)
+    except ImageNotFound:
+        if not await store.ask_others(name):
+            raise
+    return store.resolve(name)
 
 
 async def complete_image(store: ImageStore, text: str) -> None:

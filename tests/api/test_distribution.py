@@ -148,8 +148,9 @@ async def test_images_of_the_outside_are_read_once_for_other_engines(tmp_path: P
         asked.append(name)
         return False
 
+    here.ask_others = bring
     async with trio.open_nursery() as nursery:
-        port = await nursery.start(serve_tcp, "127.0.0.2", 0, None, Mirror(here, bring).respond)
+        port = await nursery.start(serve_tcp, "127.0.0.2", 0, None, Mirror(here).respond)
         name = f"127.0.0.2:{port}/team/app"
         async with served(outside, log) as far:
             home = f"127.0.0.1:{far}"

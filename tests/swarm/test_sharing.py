@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import json
+from functools import partial
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
 from tests.lab import Lab, eventually
-from tests.swarm.cluster import Swarm
+from tests.swarm.cluster import Swarm, swarm
 
 pytestmark = pytest.mark.level5
 
@@ -38,11 +39,6 @@ async def test_run_takes_the_image_from_the_node_that_has_it() -> None:
             ).code == 0
 
         await eventually(runs)
-        # Another engine on the worker finds the manager's image at the mirror.
-        await h1.run("swarmlet", "image", "tag", "busybox", "registry.invalid/shop/web:3")
-        url = "http://127.0.0.2:5000/v2/registry.invalid/shop/web/manifests/3"
-        said = await eventually(lambda: h2.run("curl", "--silent", "--fail", url))
-        assert json.loads(said.stdout)["schemaVersion"] == 2
         missing = await h2.run("swarmlet", "run", "--rm", "localhost/none", "true", check=False)
         assert missing.code == 125
         assert "image load" in missing.stderr
@@ -117,3 +113,28 @@ async def test_a_node_that_keeps_images_unpacked_fetches_layers_when_they_are_ne
         await h2.start_daemon("--keep-images", "unpacked")
         await h2.wait_ready()
         await h2.run("swarmlet", "run", "--rm", name, "true")
+
+
+async def test_builds_mounts_and_the_mirror_take_images_from_other_nodes(tmp_path: Path) -> None:
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        digests = {}
+        for name in ("base", "copied", "mounted", "tagged", "pinned"):
+            (tmp_path / "Dockerfile").write_text(f"FROM busybox\nRUN echo {name} > /name\n")
+            await h1.run("swarmlet", "build", "-t", f"registry.invalid/{name}", str(tmp_path))
+            listed = "images", "--digests", "--format", "{{.Digest}}", f"registry.invalid/{name}"
+            digests[name] = (await h1.run("swarmlet", *listed)).stdout.strip()
+
+        (tmp_path / "Dockerfile").write_text(
+            "FROM registry.invalid/base\nCOPY --from=registry.invalid/copied /name /other\n"
+        )
+        await eventually(lambda: h2.run("swarmlet", "build", "-t", "shop", str(tmp_path)))
+        assert (await h2.run("swarmlet", "build", "--pull", str(tmp_path), check=False)).code == 1
+        run = "docker", "run", "--mount", "type=image,src=registry.invalid/mounted,dst=/m", "shop"
+        said = await eventually(lambda: h2.run(*run, "cat", "/name", "/other", "/m/name"))
+        assert said.stdout.split() == ["base", "copied", "mounted"]
+
+        for name, reference in (("tagged", "latest"), ("pinned", digests["pinned"])):
+            url = f"http://127.0.0.2:5000/v2/registry.invalid/{name}/manifests/{reference}"
+            said = await eventually(partial(h2.run, "curl", "--silent", "--fail", url))
+            assert f"sha256:{sha256(said.stdout.encode()).hexdigest()}" == digests[name]

@@ -16,8 +16,8 @@ import trio
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch, not_running
 from swarmlet.agent.standalone.mounting import propagation_notices
-from swarmlet.agent.standalone.platforms import platform_notices
-from swarmlet.agent.standalone.records import HOST_NETWORK, NO_NETWORK
+from swarmlet.agent.standalone.platforms import choose_image, platform_notices
+from swarmlet.agent.standalone.records import HOST_NETWORK, NO_NETWORK, MountKind
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.calls.rights import Right
@@ -53,8 +53,12 @@ async def create_container(call: Call) -> Answer:
         except ImageNotFound:
             # With a 404 the client would pull from a registry, which may be far away or lack the
             # image.
-            if not await call.node.sharing.bring(config.image, runs=True):
-                raise
+            needed = {p.source: None for p in config.mounts if p.kind is MountKind.IMAGE}
+            for name, wanted in {**needed, config.image: platform}.items():
+                try:
+                    await choose_image(images, name, wanted)
+                except ImageNotFound:
+                    await call.node.sharing.bring(name, runs=True)
             container = await create()
     except ImageNotFound as exc:
         raise ApiError(404, str(exc)) from exc

@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Awaitable, Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Collection, Mapping
 from dataclasses import field, replace
 from urllib.parse import unquote
 
@@ -19,8 +18,9 @@ from swarmlet.api.distribution.repositories import Repository
 from swarmlet.api.distribution.serving import Registry
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import Descriptor
-from swarmlet.images.reference import Reference, is_digest, parse_reference
+from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
 from swarmlet.images.store import ImageStore
+from swarmlet.images.whole import find_image
 from swarmlet.quickclass import dataclass
 
 logger = logging.getLogger(__name__)
@@ -49,10 +49,8 @@ class _Mirrored:
 
 
 class Mirror:
-    def __init__(self, store: ImageStore, bring: Callable[[str], Awaitable[bool]]) -> None:
-        """*bring* fetches an image, by its name or digest, from another node of the swarm."""
+    def __init__(self, store: ImageStore) -> None:
         self._store = store
-        self._bring = bring
 
     async def respond(self, request: Request) -> Answer:
         """Answer *request*. After any error an engine asks the registry itself."""
@@ -60,12 +58,14 @@ class Mirror:
             return Response(405)
         found = PATH.fullmatch(unquote(request.path))
         tags: dict[str, Descriptor] = {}
-        if found and found["kind"] == "manifests" and not is_digest(found["reference"]):
+        if found and found["kind"] == "manifests":
             outside = request.query.text("ns")
             name = f"{outside}/{found['name']}" if outside else found["name"]
             try:
-                reference = parse_reference(f"{name}:{found['reference']}")
-                tags = {found["reference"]: await self._fetch(reference)}
+                if not is_digest(wanted := found["reference"]):
+                    tags = {wanted: await self._fetch(parse_reference(f"{name}:{wanted}"))}
+                elif not self._store.has(Digest(wanted)):
+                    await self._store.ask_others(f"{name}@{wanted}")
             except (ImageError, ApiError, OSError) as error:
                 logger.info("not mirrored name=%s reason=%s", name, error)
         return await Registry(self._store, _Mirrored(tags)).respond(request)
@@ -79,13 +79,10 @@ class Mirror:
             async with open_sources(reference, self._store.registries) as sources:
                 digest = (await resolve_by_first(sources)).digest
         except (ImageError, OSError):
-            with suppress(ImageError):
-                return self._store.resolve(str(reference)).target
-            await self._bring(str(reference))
-            return self._store.resolve(str(reference)).target
+            return (await find_image(self._store, str(reference))).target
         if not self._store.is_complete(digest):
             pinned = replace(reference, tag=None, digest=digest)
-            if not await self._bring(str(pinned)):
+            if not await self._store.ask_others(str(pinned)):
                 await pull(self._store, reference)
         await self._store.tag(digest, str(reference))
         return self._store.find(digest).target
