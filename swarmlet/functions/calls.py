@@ -164,7 +164,7 @@ class Calls:
                 if trio.current_time() >= deadline:
                     raise self._too_late(function) from None
                 continue
-            return place.task, Upstream(stream)
+            return place.task, function.idle.open(place.task, stream)
 
     async def _wait_for_task(self, function: Function, deadline: float) -> None:
         """Have a first task made. Raises CallFailed with the reason when none can be."""

@@ -171,7 +171,8 @@ class Ingress:
         for task, port in places[:TRIES]:
             path = f"/swarmlet/containers/{task}/connect"
             try:
-                return (task, port), Upstream(await self._daemon.upgrade(path, port=port))
+                stream = await self._daemon.upgrade(path, port=port)
+                return (task, port), self._idle.open((task, port), stream)
             except ClientError as exc:
                 reason = str(exc)
                 self._looked_at = -FRESH_SECONDS

@@ -286,18 +286,68 @@ async def test_requests_share_a_connection(kind: str, monkeypatch: pytest.Monkey
         assert len(swarm.made) == 1
 
 
-async def test_a_kept_connection_does_not_hold_up_a_post(monkeypatch: pytest.MonkeyPatch) -> None:
+def one_at_a_time() -> Server:
     """The servers of many small devices serve one connection at a time."""
-    monkeypatch.setattr(pool, "IDLE_SECONDS", 2 * PATIENCE)
     turn = trio.Lock()
 
-    async def one_at_a_time(stream: trio.SocketStream) -> None:
+    async def serve(stream: trio.SocketStream) -> None:
         async with turn:
             await keeping(stream)
 
-    async with serving("ingress", one_at_a_time) as swarm:
+    return serve
+
+
+async def test_a_kept_connection_does_not_hold_up_a_post(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool, "IDLE_SECONDS", 2 * PATIENCE)
+    monkeypatch.setattr(pool, "LATE_SECONDS", 2 * PATIENCE)
+    async with serving("ingress", one_at_a_time()) as swarm:
         for method in (b"GET", b"POST", b"POST", b"GET"):
             assert (await swarm.exchange(request(method=method))).endswith(b"ok")
+
+
+@both
+async def test_kept_connections_make_way_for_those_that_wait(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A browser asks for six files at once."""
+    monkeypatch.setattr(pool, "IDLE_SECONDS", 2 * PATIENCE)
+    serve = one_at_a_time()
+
+    async def when_all_are_there(stream: trio.SocketStream) -> None:
+        await eventually(lambda: len(swarm.made) >= 6)
+        await serve(stream)
+
+    async def ask() -> None:
+        assert (await swarm.exchange(request())).endswith(b"ok")
+
+    async with serving(kind, when_all_are_there) as swarm:
+        async with trio.open_nursery() as nursery:
+            for _ in range(6):
+                nursery.start_soon(ask)
+        monkeypatch.setattr(pool, "LATE_SECONDS", PATIENCE)
+        for _ in range(3):
+            await ask()
+        assert len(swarm.made) <= 7, "with nobody waiting they are kept again"
+
+
+@both
+async def test_a_connection_that_is_idle_already_makes_way(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pool, "IDLE_SECONDS", 2 * PATIENCE)
+    monkeypatch.setattr(pool, "LATE_SECONDS", 0.5)
+    serve = one_at_a_time()
+
+    async def when_both_are_there(stream: trio.SocketStream) -> None:
+        await eventually(lambda: len(swarm.made) >= 2)
+        await serve(stream)
+
+    async def ask() -> None:
+        assert (await swarm.exchange(request())).endswith(b"ok")
+
+    async with serving(kind, when_both_are_there) as swarm, trio.open_nursery() as nursery:
+        nursery.start_soon(ask)
+        nursery.start_soon(ask)
 
 
 async def test_an_idle_connection_is_closed() -> None:

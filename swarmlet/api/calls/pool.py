@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
-from typing import Generic, NamedTuple, TypeVar
+from collections.abc import Awaitable, Callable, Container
+from functools import partial
+from typing import Generic, NamedTuple, TypeAlias, TypeVar
 
 import trio
 
-from swarmlet.api.calls.upstream import Upstream
+from swarmlet.api.calls.upstream import Head, Upstream
 
 Place = TypeVar("Place")
+Receive: TypeAlias = Callable[[], Awaitable[Head]]
 
 #: Servers close their idle connections later than that.
 IDLE_SECONDS = 1.0
+#: A new connection without an answer for so long may be waiting for the end of a kept one: the
+#: servers of many small devices serve one connection at a time.
+LATE_SECONDS = 0.05
 
 
 class _Idle(NamedTuple, Generic[Place]):
@@ -21,16 +26,45 @@ class _Idle(NamedTuple, Generic[Place]):
     since: float
 
 
+class _Pooled(Upstream):
+    """*first* waits for its first answer. After that the server has accepted it."""
+
+    def __init__(self, stream: trio.abc.Stream, first: Callable[[Receive], Awaitable[Head]]):
+        super().__init__(stream)
+        self._first: Callable[[Receive], Awaitable[Head]] | None = first
+
+    async def receive_head(self) -> Head:
+        first, self._first = self._first, None
+        return await (first(super().receive_head) if first else super().receive_head())
+
+
 class Pool(Generic[Place]):
     """Keeps up to *most* connections. Its owner calls close_old() now and then."""
 
     def __init__(self, most: int) -> None:
         self._most = most
         self._idle: list[_Idle[Place]] = []  # the oldest first
+        self._late: list[Place] = []  # once for each connection
+
+    def open(self, place: Place, stream: trio.abc.Stream) -> Upstream:
+        """Return a new connection to *place*, for which those that are kept make way."""
+        return _Pooled(stream, partial(self._make_way, place))
+
+    async def _make_way(self, place: Place, receive: Receive) -> Head:
+        with trio.move_on_after(LATE_SECONDS):
+            return await receive()
+        self._late.append(place)
+        try:
+            while kept := next((one for one in self._idle if one.place == place), None):
+                self._idle.remove(kept)
+                await kept.upstream.aclose()
+            return await receive()
+        finally:
+            self._late.remove(place)
 
     async def give_back(self, place: Place, upstream: Upstream) -> None:
         """Keep the connection if another request may follow on it; else close it."""
-        if len(self._idle) < self._most and upstream.begin_again():
+        if len(self._idle) < self._most and place not in self._late and upstream.begin_again():
             self._idle.append(_Idle(place, upstream, trio.current_time()))
         else:
             await upstream.aclose()
