@@ -306,15 +306,19 @@ async def test_a_kept_connection_does_not_hold_up_a_post(monkeypatch: pytest.Mon
 
 
 @both
+@pytest.mark.parametrize(
+    ("clients", "late"), [(6, pool.LATE_SECONDS), (2, 0.5)], ids=["in use", "idle already"]
+)
 async def test_kept_connections_make_way_for_those_that_wait(
-    kind: str, monkeypatch: pytest.MonkeyPatch
+    kind: str, clients: int, late: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A browser asks for six files at once."""
+    """A browser asks for several files at once."""
     monkeypatch.setattr(pool, "IDLE_SECONDS", 2 * PATIENCE)
+    monkeypatch.setattr(pool, "LATE_SECONDS", late)
     serve = one_at_a_time()
 
     async def when_all_are_there(stream: trio.SocketStream) -> None:
-        await eventually(lambda: len(swarm.made) >= 6)
+        await eventually(lambda: len(swarm.made) >= clients)
         await serve(stream)
 
     async def ask() -> None:
@@ -322,32 +326,12 @@ async def test_kept_connections_make_way_for_those_that_wait(
 
     async with serving(kind, when_all_are_there) as swarm:
         async with trio.open_nursery() as nursery:
-            for _ in range(6):
+            for _ in range(clients):
                 nursery.start_soon(ask)
         monkeypatch.setattr(pool, "LATE_SECONDS", PATIENCE)
         for _ in range(3):
             await ask()
-        assert len(swarm.made) <= 7, "with nobody waiting they are kept again"
-
-
-@both
-async def test_a_connection_that_is_idle_already_makes_way(
-    kind: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(pool, "IDLE_SECONDS", 2 * PATIENCE)
-    monkeypatch.setattr(pool, "LATE_SECONDS", 0.5)
-    serve = one_at_a_time()
-
-    async def when_both_are_there(stream: trio.SocketStream) -> None:
-        await eventually(lambda: len(swarm.made) >= 2)
-        await serve(stream)
-
-    async def ask() -> None:
-        assert (await swarm.exchange(request())).endswith(b"ok")
-
-    async with serving(kind, when_both_are_there) as swarm, trio.open_nursery() as nursery:
-        nursery.start_soon(ask)
-        nursery.start_soon(ask)
+        assert len(swarm.made) <= clients + 1, "with nobody waiting they are kept again"
 
 
 async def test_an_idle_connection_is_closed() -> None:
