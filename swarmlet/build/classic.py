@@ -20,7 +20,7 @@ SHORT_ID = 12
 
 
 class Classic:
-    """Mutable: takes the events of one build. *quiet*: only its result is told."""
+    """Mutable: takes the events of one build. *quiet*: steps are told only if it fails."""
 
     def __init__(self, *, quiet: bool = False) -> None:
         self._quiet = quiet
@@ -29,11 +29,22 @@ class Classic:
         self._ended: set[int] = set()
         self._known: set[str] = set()  # stages whose last work came from the cache
         self._turn = 1
+        self._withheld: deque[str] = deque()
+        self._withheld_characters = 0
 
     def take(self, event: Event) -> list[dict[str, Any]]:
         """Return the messages that *event* brings."""
-        if self._quiet:
-            return []
+        lines = self._lines_of(event)
+        if not self._quiet:
+            return lines
+        for line in lines:
+            self._withheld.append(line["stream"])
+            self._withheld_characters += len(line["stream"])
+        while self._withheld_characters > WAITING_MAX and len(self._withheld) > 1:
+            self._withheld_characters -= len(self._withheld.popleft())
+        return []
+
+    def _lines_of(self, event: Event) -> list[dict[str, Any]]:
         match event:
             case Noted(text):
                 return [_line(f"{text}\n")]
@@ -83,15 +94,15 @@ class Classic:
         short = id_.removeprefix("sha256:")[:SHORT_ID]
         return [{"aux": {"ID": id_}}, _line(f"Successfully built {short}\n"), *tagged]
 
-
-def fail(error: Exception, code: int = 1) -> list[dict[str, Any]]:
-    """Return the last message of a build that failed: why, and the lines of its Dockerfile."""
-    text = str(error)
-    if isinstance(error, StepFailed):
-        text, code = error.text, error.code
-    if isinstance(error, DockerfileError):
-        text = "\n".join((text, *error.excerpt))
-    return [{"errorDetail": {"code": code, "message": text}, "error": text}]
+    def fail(self, error: Exception) -> list[dict[str, Any]]:
+        """Return the last messages of a build that failed: why, and the lines of its Dockerfile."""
+        text, code = str(error), 1
+        if isinstance(error, StepFailed):
+            text, code = error.text, error.code
+        if isinstance(error, DockerfileError):
+            text = "\n".join((text, *error.excerpt))
+        why = {"errorDetail": {"code": code, "message": text}, "error": text}
+        return [*map(_line, self._withheld), why]
 
 
 def _line(text: str) -> dict[str, Any]:

@@ -134,6 +134,7 @@ class BuildRequest:
     shm_bytes: int = 0
     ulimits: tuple[Ulimit, ...] = ()
     limits: Limits = NO_LIMITS
+    cgroup_parent: str = ""
     secrets: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     agents: Mapping[str, str] = field(default_factory=dict)
     allowed: tuple[str, ...] = ()

@@ -48,6 +48,7 @@ def config_of(
         shm_bytes=request.shm_bytes,
         ulimits=request.ulimits,
         limits=request.limits,
+        cgroup_parent=request.cgroup_parent,
         devices=tuple(DeviceRequest(device.name, device.name) for device in run.devices),
         privileged=run.security == "insecure",
         log_driver="none",

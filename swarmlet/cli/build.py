@@ -94,6 +94,12 @@ FILES_MIN, BYTES_MIN, LISTING_BYTES_MAX = 100, 4 << 20, 16 << 20
     help="Network of RUN steps: default, none, host or the name of one.",
     group=STEPS,
 )
+@option(
+    "--cgroup-parent",
+    default="",
+    help="Control group of the host in which RUN steps run, such as /jobs.",
+    group=STEPS,
+)
 @option("--shm-size", default="", help="Size of /dev/shm in RUN steps, such as 64m.", group=STEPS)
 @option(
     "--ulimit",
@@ -229,6 +235,7 @@ def _read_options(given: dict[str, Any]) -> dict[str, Any]:
             "NetworkMode": given["network"],
             "ShmSize": parse_size(given["shm_size"]) if given["shm_size"] else 0,
             "Memory": parse_size(given["memory"]) if given["memory"] else 0,
+            "CgroupParent": given["cgroup_parent"],
             "Ulimits": [parse_ulimit(text) for text in given["ulimits"]],
             "Allow": given["allowed"],
             "NoCache": given["no_cache"],

@@ -156,7 +156,10 @@ def create(
     }
     if config_from:
         body["ConfigFrom"] = {"Network": config_from}
-    emit(app.client.post("/networks/create", body)["Id"])
+    made = app.client.post("/networks/create", body)
+    if made.get("Warning"):
+        progress(f"WARNING: {made['Warning']}")
+    emit(made["Id"])
 
 
 NAMES = {"Gateway": "gateway", "IPRange": "IP range"}

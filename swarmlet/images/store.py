@@ -451,7 +451,7 @@ class ImageStore:
             await self._commit(catalog)
             freed = await self._discard({blob.digest for item in deleted for blob in item.content})
         owners = {item.familiar: image.id for item in gone}
-        return Removal(tuple(owners), tuple(item.id for item in deleted), freed, owners)
+        return Removal.of(deleted, owners, freed)
 
     async def collect(self, pins: Collection[Digest], *, tagged_too: bool = False) -> Removal:
         """Remove the images that no pin needs and that have no tag, and all that belongs to none.
@@ -475,7 +475,7 @@ class ImageStore:
         owners = {text: image.id for image in images for text in image.references}
         if images or freed:
             logger.info("images collected images=%d bytes=%d", len(images), freed)
-        return Removal(tuple(owners), tuple(image.id for image in images), freed, owners)
+        return Removal.of(images, owners, freed)
 
     def idle_bytes(self, pins: Collection[Digest]) -> int:
         """Return what collect() would free with *tagged_too*, without what broke off."""

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import field
 
+from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest
 from swarmlet.quickclass import dataclass
@@ -35,13 +37,20 @@ class ImageSummary:
 class Removal:
     """What a removal did: names that went, ids of images that went, bytes that came free.
 
-    *owners* are the ids of the images that the names were of.
+    *owners* are the ids of the images that the names were of. *labels* are those of the images
+    that went.
     """
 
     untagged: tuple[str, ...] = ()
     deleted: tuple[Digest, ...] = ()
     freed_bytes: int = 0
     owners: dict[str, Digest] = field(default_factory=dict)
+    labels: dict[Digest, Mapping[str, str]] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, images: Sequence[ImageRecord], owners: dict[str, Digest], freed: int) -> Removal:
+        labels = {image.id: image.config.labels for image in images}
+        return cls(tuple(owners), tuple(image.id for image in images), freed, owners, labels)
 
 
 @dataclass(frozen=True, slots=True)

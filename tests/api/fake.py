@@ -167,6 +167,7 @@ def engine_of(folder: Path, supervisor: Any, images: ImageStore) -> Engine:
     gateway = ip_network("172.31.192.0/20")
     network: Any = SimpleNamespace(
         gateway=gateway,
+        common_mtu_bytes=1400,
         assignment=Assignment(),
         topology=None,
         node="",

@@ -281,7 +281,9 @@ async def test_prune_lists_each_image_behind_its_names(api: Api) -> None:
 
 async def test_image_is_imported_listed_tagged_saved_and_removed(api: Api) -> None:
     tar = rootfs()
-    reply = await api.call("POST", "/images/create?fromSrc=-&repo=box&tag=1", body=tar)
+    reply = await api.call(
+        "POST", "/images/create?fromSrc=-&repo=box&tag=1&changes=LABEL+a=b", body=tar
+    )
     (line,) = [json.loads(line) for line in reply.text.splitlines()]
     (row,) = (await api.call("GET", "/images/json")).json
     assert row["Id"] == line["status"]
@@ -322,6 +324,7 @@ async def test_image_is_imported_listed_tagged_saved_and_removed(api: Api) -> No
         ("image", "delete", row["Id"]),
         ("image", "load", "box:1"),
     ]
+    assert {attributes.get("a") for _, _, attributes in told} == {"b"}
 
 
 async def test_image_that_a_spec_needs_stays(api: Api) -> None:
@@ -450,6 +453,18 @@ async def test_names_with_slashes(running: Api) -> None:
     paths += ["/plugins/me/app:1/json", "/secrets/me/app:1", "/configs/me/app:1"]
     for path in paths:
         assert (await running.call("GET", path)).status == 404, path
+
+
+async def test_what_docker_has_is_not_supported_and_what_it_has_not_is_not_found(api: Api) -> None:
+    for method, path, status in (
+        ("GET", "/containers/web/checkpoints", 501),
+        ("DELETE", "/containers/web/checkpoints/one", 501),
+        ("POST", "/plugins/pull", 501),
+        ("POST", "/plugins/me/app:1/enable", 501),
+        ("GET", "/system/nothing", 404),
+        ("POST", "/swarm/nothing", 404),
+    ):
+        assert (await api.call(method, path)).status == status, path
 
 
 async def test_wait_answers_its_head_at_once_and_its_body_at_the_end(running: Api) -> None:

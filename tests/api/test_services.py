@@ -280,7 +280,9 @@ async def test_options_that_mean_nothing_here_are_kept(api: Api) -> None:
     for driver in ("bridge", "overlay"):
         options = {"com.docker.network.bridge.name": "br0"}
         body = {"Name": driver[:2], "Driver": driver, "Options": options}
-        assert (await api.call("POST", "/networks/create", body)).status == 201
+        reply = await api.call("POST", "/networks/create", body)
+        assert reply.status == 201
+        assert ("Name that one in rules" in reply.json["Warning"]) is (driver == "bridge")
         shown = (await api.call("GET", f"/networks/{driver[:2]}")).json["Options"]
         assert options.items() <= shown.items()
 

@@ -68,6 +68,9 @@ async def test_docker_builds_with_its_classic_builder(yard: tuple[Box, Path]) ->
     assert failed.code == 7
     assert "   2 | >>> RUN echo so; exit 7\n" in failed.stderr
     assert "The command '/bin/sh -c echo so; exit 7' returned a non-zero code: 7" in failed.stderr
+    failed = await build("-q", check=False)
+    assert "Step 2/2 : RUN echo so; exit 7\nso\n" in failed.stderr  # quiet, but for a failure
+    assert not failed.stdout
 
 
 async def test_our_client_builds_and_gives_files_out(yard: tuple[Box, Path]) -> None:

@@ -21,6 +21,7 @@ from swarmlet.build.kit.protocol import control, gateway, session
 from swarmlet.build.kit.sessions import CHECK_AGENT, FORWARD_AGENT, SECRET, UPLOAD
 from swarmlet.grpc.connection import Call, Code, Connection, Status
 from tests.build.yard import Yard, archive
+from tests.lab import eventually
 from tests.standalone.box import box
 
 #: Where scripts/test puts buildx and Compose.
@@ -319,3 +320,32 @@ async def test_bake_builds_one_target_on_another() -> None:
             assert "error" not in (await b.host.run("sh", "-c", bake)).stderr.lower()
             assert await b.out("run", "--rm", "top", "cat", "/b") == f"{text}\nbase"
             assert await b.out("run", "--rm", "beside", "cat", "/a") == text
+
+
+@pytest.mark.level5
+@needs_buildx
+async def test_steps_run_in_the_control_group_that_was_asked_for() -> None:
+    async with box() as b:
+        folder = Path(b.lab.folder) / "shop"
+        folder.mkdir()
+        (folder / "Dockerfile").write_text("FROM busybox\nRUN sleep 4321\n")
+        parent = f"/{b.host.cgroup_parent}/jobs"
+        find = ("find", "/sys/fs/cgroup", "-type", "d", "-path", f"*{parent}/*")
+
+        async def groups() -> str:
+            return (await b.host.run(*find, check=False)).stdout
+
+        async def build(*client: str) -> None:
+            await b.host.run(*client, "build", "--cgroup-parent", parent, str(folder))
+
+        shutil.copytree(PLUGINS, folder / "home/.docker/cli-plugins")
+        for client in (
+            ("swarmlet",),
+            ("env", "DOCKER_BUILDKIT=0", "docker"),
+            ("env", f"HOME={folder}/home", "docker"),
+        ):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(build, *client)
+                await eventually(groups, until=bool)
+                nursery.cancel_scope.cancel()
+            await eventually(groups, until=lambda found: not found)

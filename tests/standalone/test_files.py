@@ -167,9 +167,17 @@ async def test_diff_export_and_commit_say_what_a_container_changed(tmp_path: Pat
         )
         shown = await b.inspect("made:1")
         assert shown["Id"] == id_
-        span = ("--since", "10m", "--until", str(int(time.time()) + 1), "--filter", "event=tag")
-        name = "{{.Actor.Attributes.name}}"
-        assert "made:1" in (await b.out("events", *span, "--format", name)).splitlines()
+        await b.docker("cp", "work:/new", str(tmp_path))
+        await b.docker("run", "-dt", "--name", "tty", "busybox", "sh")
+        resize = "http://docker/containers/tty/resize?h=30&w=90"
+        await b.host.run(
+            "curl", "-fsXPOST", "--unix-socket", str(b.host.run_dir / "swarmlet.sock"), resize
+        )
+        span = ("--since", "10m", "--until", str(int(time.time()) + 1))
+        told = await b.out("events", *span, "--format", "{{.Action}} {{.Actor.Attributes.name}}")
+        assert {"tag made:1", "export work", "archive-path work"} < set(told.splitlines())
+        size = "{{.Actor.Attributes.height}} {{.Actor.Attributes.width}}"
+        assert await b.out("events", *span, "-f", "event=resize", "--format", size) == "30 90"
         assert (shown["Comment"], shown["Author"]) == ("a word", "me")
         steps = await b.out("history", "--no-trunc", "--format", "{{.CreatedBy}}", "made:1")
         assert "cat /new" not in steps  # it is to run; the container did something else

@@ -218,7 +218,11 @@ async def test_who_reaches_whom_on_a_host() -> None:
     async with box() as b:
         await b.docker("network", "create", "yard")
         apart = ("-o", "com.docker.network.bridge.enable_icc=false")
-        await b.docker("network", "create", *apart, "cells")
+        named = ("-o", "com.docker.network.bridge.name=br-cells")
+        made = await b.swarmlet("network", "create", *apart, *named, "cells")
+        assert "WARNING: com.docker.network.bridge.name has no effect" in made.stderr
+        mtu = await b.out("run", "--rm", "busybox", "cat", "/sys/class/net/eth0/mtu")
+        assert (await b.inspect("bridge"))["Options"]["com.docker.network.driver.mtu"] == mtu
         addresses = {}
         for name, network in (
             ("one", "bridge"),

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import enum
 import ipaddress
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import field, replace
@@ -29,6 +30,12 @@ BUILT_IN_IDS = {name: sha256(f"network {name}".encode()).hexdigest() for name in
 OF_CONTAINER = "container:"
 #: `--network ns:/run/netns/NAME`: the file of an existing namespace, in podman's syntax.
 OF_PATH = "ns:"
+_GROUP = re.compile(r"/?[\w.@:-]+(/[\w.@:-]+){0,9}/?", re.ASCII)
+
+
+def is_group(text: str) -> bool:
+    """Whether *text* can be what `--cgroup-parent` names."""
+    return bool(_GROUP.fullmatch(text)) and ".." not in text.split("/")
 
 
 class Restart(enum.StrEnum):

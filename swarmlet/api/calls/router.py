@@ -92,16 +92,8 @@ IMAGE_STATUS: tuple[tuple[type[ImageError], int], ...] = (
 
 #: Resources that only a swarm has.
 OF_SWARM = frozenset({"configs", "nodes", "secrets", "services", "tasks"})
-#: Docker's resources that are not supported: their calls say so by name.
-UNSUPPORTED = {
-    "volumes": "this call on volumes is",
-    "plugins": "plugins are",
-    "containers": "this call on containers is",
-    "images": "this call on images is",
-    "networks": "this call on networks is",
-    "swarm": "this call on the swarm is",
-    "system": "this call on the system is",
-}
+#: Docker's calls that are not supported, which say so by name.
+UNSUPPORTED = re.compile(r"/(plugins)(?:/.*)?|/containers/.+/(checkpoints)(?:/[^/]*)?")
 
 
 class Router:
@@ -146,8 +138,9 @@ class Router:
                 if route.method == method or (route.method == "GET" and method == "HEAD"):
                     return route, {name: unquote(text) for name, text in found.groupdict().items()}
                 known = True
-        if resource in UNSUPPORTED and not known:
-            raise ApiError(501, f"{UNSUPPORTED[resource]} not supported ({method} {path[:100]})")
+        if missing := UNSUPPORTED.fullmatch(path):
+            what = missing[1] or missing[2]
+            raise ApiError(501, f"{what} are not supported ({method[:20]} {path[:100]})")
         if known:
             raise ApiError(405, f"{method[:20]} is not a method of {path[:100]}")
         raise ApiError(404, f"page not found: {path[:100]}")

@@ -29,6 +29,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.commit import with_given
+from swarmlet.api.host.images import tell_of_image
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.whole import complete_image
 
@@ -80,8 +81,9 @@ async def get_archive(call: Call) -> Answer:
     async def produce(send: Send) -> None:
         async with _files(call, container) as subject:
             await archives.send_path(subject, path, send)
-        tell(call.node, container, "archive-path")
 
+    # Not after it: a client that has read the end of the tar does not wait for that of the answer.
+    tell(call.node, container, "archive-path")
     return Streamed(200, produce, _stat_header(found))
 
 
@@ -111,8 +113,8 @@ async def export_container(call: Call) -> Answer:
     async def produce(send: Send) -> None:
         async with _files(call, container) as subject:
             await archives.send_root(subject.disk, send)
-        tell(call.node, container, "export")
 
+    tell(call.node, container, "export")
     return Streamed(200, produce, (TAR,))
 
 
@@ -152,7 +154,7 @@ async def commit_container(call: Call) -> Answer:
             changes=changes,
         )
     if reference:
-        call.node.events.tell("image", "tag", id_, {"name": reference.familiar})
+        tell_of_image(call, "tag", id_, reference.familiar)
     more = {
         "comment": query.text("comment"),
         "imageID": id_,

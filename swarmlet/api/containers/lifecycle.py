@@ -23,7 +23,7 @@ from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Stream
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.besidetasks import with_tasks_found
 from swarmlet.api.containers.execs import terminal_size
-from swarmlet.api.containers.found import Found, find_container
+from swarmlet.api.containers.found import Found, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.create import read_create, read_restart
 from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
@@ -267,6 +267,7 @@ async def resize_container(call: Call) -> Answer:
     session = await call.node.supervisor.attach(found.id)
     async with session:
         session.resize(rows, columns)
+    tell(call.node, found, "resize", height=str(rows), width=str(columns))
     await trio.lowlevel.checkpoint()
     return Response(200)
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from swarmlet.agent.standalone.records import Limits
 from swarmlet.api.calls.exchange import ApiError, Query
-from swarmlet.api.convert.create import check_ulimits, read_extra_hosts
+from swarmlet.api.convert.create import check_ulimits, read_extra_hosts, read_group
 from swarmlet.api.convert.limits import merge_limits, read_limits
 from swarmlet.api.convert.options import ULIMITS
 from swarmlet.build.errors import DOCKERFILE, BuildError
@@ -38,7 +38,6 @@ NUMBERS = {
 REFUSED = {
     "squash": "layers are not squashed; use a last stage with FROM scratch",
     "securityopt": "not supported; steps are confined as the containers of `run`",
-    "cgroupparent": "not supported; limit the steps with memory and cpuquota",
     "outputs": "the classic builder makes images alone; use `swarmlet build --output`",
 }
 #: What docker's client puts a Dockerfile into the context as that is not from there.
@@ -79,6 +78,7 @@ def read_build(document: Any, host: Platform) -> BuildRequest:
         shm_bytes=fields.integer("ShmSize", least=0),
         ulimits=ULIMITS.read(fields, "Ulimits"),
         limits=merge_limits(Limits(), read_limits(fields)),
+        cgroup_parent=read_group(fields),
         secrets={name: secrets.blob(name) for name in secrets.names()},
         agents=fields.text_map("SSH"),
         allowed=fields.texts("Allow"),
@@ -137,6 +137,7 @@ def from_query(query: Query, logins: Mapping[str, str]) -> dict[str, Any]:
         "NetworkMode": query.text("networkmode"),
         "ExtraHosts": query.all("extrahosts"),
         "Ulimits": _json(query, "ulimits", []),
+        "CgroupParent": query.text("cgroupparent"),
         "CpusetCpus": query.text("cpusetcpus"),
         "CpusetMems": query.text("cpusetmems"),
         "Platform": query.text("platform"),

@@ -31,6 +31,7 @@ from swarmlet.agent.standalone.records import (
     PortRequest,
     Restart,
     RestartPolicy,
+    is_group,
     path_in,
 )
 from swarmlet.api.convert.containerspec import read_healthcheck
@@ -53,7 +54,6 @@ CONSOLE_SIDE_MAX = 10_000
 CONTAINER_MODES = re.compile(r"container:.+\Z|ns:/.+\Z")
 DEVICE_RULE = re.compile(r"[abc] ([0-9]+|\*):([0-9]+|\*) [rwm]{1,3}\Z")
 DNS_NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,252}", re.ASCII)
-GROUP = re.compile(r"/?[\w.@:-]+(/[\w.@:-]+){0,9}/?", re.ASCII)
 MAC = re.compile(r"[0-9a-fA-F]{2}([:-][0-9a-fA-F]{2}){5}\Z")
 
 
@@ -185,7 +185,7 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
         limits=merge_limits(Limits(), read_limits(host)),
         storage_bytes=read_storage(host),
         links=tuple(_read_links(host)),
-        cgroup_parent=_read_group(host),
+        cgroup_parent=read_group(host),
     )
     check_mode(config.userns, host.at("UsernsMode"), USERS)
     check_ulimits(config.ulimits, host.at("Ulimits"))
@@ -194,9 +194,9 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
     return config
 
 
-def _read_group(host: Fields) -> str:
+def read_group(host: Fields) -> str:
     text = host.text("CgroupParent")
-    if text and not (GROUP.fullmatch(text) and ".." not in text.split("/")):
+    if text and not is_group(text):
         raise SpecError(host.at("CgroupParent"), f"{text[:60]!r} is not a control group: /jobs")
     return text
 

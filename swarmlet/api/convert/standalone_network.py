@@ -45,6 +45,7 @@ NAME_CHARACTERS_MAX = 255
 #: What `--config-only` keeps for networks to come.
 SETTINGS = ("IPAM", "Options", "Labels", "Internal", "EnableIPv6")
 _PREFIX = "com.docker.network.bridge."
+NAME_OPTION = f"{_PREFIX}name"
 #: With a number behind it, the kernel takes it.
 INTERFACE_PREFIX = re.compile(r"[A-Za-z][\w-]{0,10}(?<!gw)", re.ASCII)
 #: Options that change who reaches whom, with the values that each can have. Others, such as a
@@ -181,6 +182,16 @@ def _read_options(options: Mapping[str, str]) -> int:
     return mtu
 
 
+def warning_for(asked: Asked) -> str:
+    """What would otherwise be found out by a rule of the firewall that never matches."""
+    if NAME_OPTION not in asked.options:
+        return ""
+    return (
+        f"{NAME_OPTION} has no effect: the host has one interface for all networks, "
+        f"{NAMING.gateway_link}. Name that one in rules of the firewall"
+    )
+
+
 def _check_trusted(text: str) -> None:
     try:
         trusted_of(text)
@@ -227,8 +238,8 @@ def name_of_built_in(reference: str) -> str:
     return next(found, reference)
 
 
-def write_built_in(name: str, gateway: IPv4Network | IPv6Network) -> dict[str, Any]:
-    """*gateway* are the addresses of the default bridge."""
+def write_built_in(name: str, gateway: IPv4Network | IPv6Network, mtu_bytes: int) -> dict[str, Any]:
+    """*gateway* are the addresses of the default bridge, and *mtu_bytes* is its MTU if known."""
     driver = {DEFAULT_NETWORK: BRIDGE, HOST_NETWORK: "host"}.get(name, "null")
     id_ = BUILT_IN_IDS[name]
     if name != DEFAULT_NETWORK:
@@ -239,7 +250,8 @@ def write_built_in(name: str, gateway: IPv4Network | IPv6Network) -> dict[str, A
         TOGETHER_OPTION: "true",
         MASQUERADE_OPTION: "true",
         BINDING_OPTION: ANY_IPV4,
-        f"{_PREFIX}name": NAMING.gateway_link,
+        NAME_OPTION: NAMING.gateway_link,
+        **({MTU_OPTION: str(mtu_bytes)} if mtu_bytes else {}),
     }
     return {**_write(name, id_, driver, timestamp(0), [config]), "Options": options}
 

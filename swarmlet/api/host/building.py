@@ -28,7 +28,7 @@ from swarmlet.api.calls.exchange import (
 )
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import as_api_error
-from swarmlet.api.host.images import TAR_STREAM, registry_host
+from swarmlet.api.host.images import TAR_STREAM, registry_host, tell_of_image
 from swarmlet.api.host.progress import JSON_STREAM, drain
 from swarmlet.api.host.prunefilters import parse_until, read_prune_filters, tell_prune
 
@@ -49,7 +49,7 @@ LISTING_BYTES_MAX = 16 << 20
 async def build_classic(call: Call) -> Answer:
     """`DOCKER_BUILDKIT=0 docker build`, docker-py, Ansible."""
     from swarmlet.api.convert.build import from_query, read_build, read_logins
-    from swarmlet.build.classic import Classic, fail
+    from swarmlet.build.classic import Classic
 
     query = call.request.query
     logins = read_logins(call.request.headers.get("x-registry-config", ""))
@@ -69,7 +69,7 @@ async def build_classic(call: Call) -> Answer:
             async with aclosing(_context(call, b"")) as context:
                 image = await call.node.builder.build(request, context, tell)
         except Exception as exc:
-            last = fail(_known(exc, call))
+            last = classic.fail(_known(exc, call))
             await drain(call)
             await say(last)
         else:
@@ -146,7 +146,7 @@ def _known(exc: Exception, call: Call) -> Exception:
 
 def _tell(call: Call, request: BuildRequest, id_: str) -> None:
     for name in request.names:
-        call.node.events.tell("image", "tag", id_, {"name": name.familiar})
+        tell_of_image(call, "tag", id_, name.familiar)
 
 
 async def _read_line(call: Call) -> tuple[Any, bytes]:

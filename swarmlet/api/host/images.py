@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -129,7 +129,7 @@ async def _load(call: Call) -> list[dict[str, Any]]:
     async with aclosing(_body(call)) as body:
         names = await call.node.images.load(body)
     for name in names:
-        _tell(call, "load", call.node.images.resolve(name).id, name)
+        tell_of_image(call, "load", call.node.images.resolve(name).id, name)
     # Docker's words: what has no name is told by its id.
     kinds = ["Loaded image ID" if is_digest(name) else "Loaded image" for name in names]
     return [{"stream": f"{k}: {name}\n"} for k, name in zip(kinds, names, strict=True)]
@@ -158,8 +158,8 @@ async def create_image(call: Call) -> Answer:
                 platform=platform,
             )
         if name:
-            _tell(call, "tag", image.id, name)
-        _tell(call, "import", image.id)
+            tell_of_image(call, "tag", image.id, name)
+        tell_of_image(call, "import", image.id)
         return [{"status": image.id}]
 
     return progress(call, take, may_refuse=True)
@@ -221,7 +221,7 @@ def _pull(call: Call) -> Answer:
         for now in wanted:
             before = _content_of(store, now)
             image = await pull(store, now, credentials=credentials, platform=platform)
-            _tell(call, "pull", now.familiar)
+            tell_of_image(call, "pull", now.familiar)
             lines += _write_pulled(now, image, before)
         return lines
 
@@ -284,7 +284,8 @@ async def tag_image(call: Call) -> Answer:
     await call.node.images.tag(call.params["name"], target)
     with suppress(BlobNotFound):  # other nodes learn the names of whole images only
         await complete_image(call.node.images, call.node.images.resolve(target).digest)
-    _tell(call, "tag", call.node.images.resolve(target).id, parse_reference(target).familiar)
+    image = call.node.images.resolve(target)
+    tell_of_image(call, "tag", image.id, parse_reference(target).familiar)
     return Response(201)
 
 
@@ -302,9 +303,10 @@ async def remove_image(call: Call) -> Answer:
 def write_removal(call: Call, removal: Removal) -> list[dict[str, Any]]:
     """Docker's rows of what was removed, which is told as well."""
     for name in removal.untagged:
-        _tell(call, "untag", removal.owners[name], name)
+        owner = removal.owners[name]
+        tell_of_image(call, "untag", owner, name, removal.labels.get(owner))
     for digest in removal.deleted:
-        _tell(call, "delete", digest)
+        tell_of_image(call, "delete", digest, labels=removal.labels[digest])
     rows: dict[str, list[dict[str, Any]]] = {}  # those of one image stand together
     for name in removal.untagged:
         rows.setdefault(removal.owners[name], []).append({"Untagged": name})
@@ -313,9 +315,14 @@ def write_removal(call: Call, removal: Removal) -> list[dict[str, Any]]:
     return [row for own in rows.values() for row in own]
 
 
-def _tell(call: Call, action: str, id_: str, name: str = "") -> None:
-    """Send an event that says what was done to the image."""
-    call.node.events.tell("image", action, id_, {"name": name or id_})
+def tell_of_image(
+    call: Call, action: str, id_: str, name: str = "", labels: Mapping[str, str] | None = None
+) -> None:
+    """Send an event that says what was done to the image. One that is gone needs its *labels*."""
+    if labels is None:
+        with suppress(ImageError):  # somebody removed it meanwhile
+            labels = call.node.images.resolve(id_).config.labels
+    call.node.events.tell("image", action, id_, {**(labels or {}), "name": name or id_})
 
 
 async def save_image(call: Call) -> Answer:
@@ -353,10 +360,10 @@ async def _save(call: Call, names: list[str], *, whole: bool = False) -> Answer:
         async with aclosing(archive) as chunks:
             async for chunk in chunks:
                 await send(chunk)
-        for name in names:
-            with suppress(ImageNotFound):  # somebody removed it meanwhile
-                _tell(call, "save", call.node.images.resolve(name).id, name)
 
+    for name in names:
+        with suppress(ImageNotFound):  # somebody removed it meanwhile
+            tell_of_image(call, "save", call.node.images.resolve(name).id, name)
     return Streamed(200, produce, TAR_STREAM)
 
 
@@ -525,7 +532,7 @@ async def push_image(call: Call) -> Answer:
             done = await pushing.push(
                 store, one, credentials=credentials, departures=departures, platform=platform
             )
-            _tell(call, "push", one.familiar)
+            tell_of_image(call, "push", one.familiar)
             size = f"{done.tag}: digest: {done.digest} size: {done.size}"
             aux = {"Tag": done.tag, "Digest": done.digest, "Size": done.size}
             lines += [{"status": size}, {"progressDetail": {}, "aux": aux}]

@@ -51,6 +51,7 @@ from swarmlet.api.convert.standalone_network import (
     is_config_only,
     name_of_built_in,
     read_local_network,
+    warning_for,
     with_config,
     write_built_in,
     write_config,
@@ -115,9 +116,13 @@ async def _rows_of_cluster(call: Call) -> list[dict[str, Any]]:
     return []
 
 
+def _built_in(node: LocalNode, name: str) -> dict[str, Any]:
+    return write_built_in(name, node.standalone.gateway, node.standalone.network.common_mtu_bytes)
+
+
 def _local_rows(node: LocalNode) -> list[dict[str, Any]]:
     networks = node.standalone.networks
-    built_in = [(name, write_built_in(name, node.standalone.gateway)) for name in BUILT_IN]
+    built_in = [(name, _built_in(node, name)) for name in BUILT_IN]
     others = [(network.id, write_local_network(network)) for network in networks.table.values()]
     others += [(config.id, write_config(config)) for config in networks.configs.values()]
     return [with_warnings(row, networks.faults(id_)) for id_, row in (*built_in, *others)]
@@ -143,9 +148,7 @@ async def inspect_network(call: Call) -> Answer:
         raise NotFound("network", f"{name} with scope {scope[:20]}")
     if scope == "swarm" and name in BUILT_IN:
         # So Docker's client asks before it makes a service on it.
-        return json_response(
-            {**write_built_in(name, call.node.standalone.gateway), "Scope": "swarm"}
-        )
+        return json_response({**_built_in(call.node, name), "Scope": "swarm"})
     if call.request.peer is None:
         await _look_around(call.node)
     if call.request.peer is None and scope != "swarm":
@@ -179,7 +182,7 @@ def _by_family(address: str, address_ipv6: str) -> dict[str, str]:
 
 def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
     if name in BUILT_IN:
-        row, network = write_built_in(name, node.standalone.gateway), name
+        row, network = _built_in(node, name), name
         row["Containers"] = _containers_on(node, network, str(node.standalone.gateway))
     else:
         if (config := node.standalone.networks.find_config(name)) is not None:
@@ -257,7 +260,7 @@ async def create_network(call: Call) -> Answer:
         attachable=asked.attachable,
         more=[Pool(one.subnet, one.gateway, one.ip_range) for one in asked.ipam.more],
     )
-    return json_response({"Id": network.id, "Warning": ""}, 201)
+    return json_response({"Id": network.id, "Warning": warning_for(asked)}, 201)
 
 
 async def _create_config(call: Call, name: str, body: dict[str, Any]) -> Answer:

@@ -13,6 +13,7 @@ from typing import Any
 import trio
 
 from swarmlet.agent.disk import advice_for, disk_fault
+from swarmlet.agent.vendordevices import FOLDERS as CDI_FOLDERS
 from swarmlet.api.backend import Event, LocalNode, LocalState, LocalStatus
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -168,6 +169,9 @@ async def info(call: Call) -> Answer:
         "LiveRestoreEnabled": True,
         "Isolation": "",
         "InitBinary": "swarmlet-init",
+        # None of these programs is used; templates of `docker info` ask for them all the same.
+        **{f"{part}Commit": {"ID": "", "Expected": ""} for part in ("Containerd", "Runc", "Init")},
+        "CDISpecDirs": [str(folder) for folder in CDI_FOLDERS],
         "SecurityOptions": _security(node),
     }
     disk = await trio.to_thread.run_sync(disk_fault, here.state_dir)

@@ -6,6 +6,7 @@ import csv
 import json
 from collections.abc import Iterator, Mapping
 
+from swarmlet.agent.standalone.records import is_group
 from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.build.request import BuildRequest, CachePlace, read_cache_place
 from swarmlet.images.manifest import Platform, read_platforms
@@ -46,7 +47,9 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
             contexts[name] = value
         elif key not in KNOWN:
             raise BuildError(f"{key}={value[:80]}: this option of dockerfile.v0 is not supported")
-    no_cache = options.get("no-cache")
+    no_cache, group = options.get("no-cache"), options.get("cgroup-parent", "")
+    if group and not is_group(group):
+        raise BuildError(f"cgroup-parent={group[:60]}: is not a control group, such as /jobs")
     return BuildRequest(
         dockerfile=options.get("filename") or DOCKERFILE,
         target=options.get("target", ""),
@@ -62,6 +65,7 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
         network=options.get("force-network-mode") or "default",
         hosts=tuple(item.replace("=", ":", 1) for item in _items(options.get("add-hosts", ""))),
         shm_bytes=int(options.get("shm-size") or 0),
+        cgroup_parent=group,
         ulimits=tuple(_read_ulimit(item) for item in _items(options.get("ulimit", ""))),
     )
 
@@ -69,7 +73,7 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
 KNOWN = frozenset(
     {
         "target", "requestid", "no-cache", "image-resolve-mode", "force-network-mode", "add-hosts",
-        "shm-size", "ulimit", "cache-imports",
+        "shm-size", "ulimit", "cache-imports", "cgroup-parent",
     }
 )  # fmt: skip
 
