@@ -376,6 +376,10 @@ class _Builder:
                 yield FdbEntry(namespace, device, EVERYBODY, vtep)
 
     def _sandbox(self, sandbox: Sandbox) -> Iterator[Resource]:
+        """What its user sets of an interface comes after ours, and takes its place."""
+        yield from {one.key: one for one in self._interfaces(sandbox)}.values()
+
+    def _interfaces(self, sandbox: Sandbox) -> Iterator[Resource]:
         topology, namespace = self._topology, str(sandbox.id)
         port = naming.sandbox_port(sandbox.id)
         yield Namespace(namespace)

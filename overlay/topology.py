@@ -46,6 +46,7 @@ ALIAS_LENGTH_MAX = 253
 
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,127}")
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
+_DISABLE_IPV6 = "ipv6/conf", "disable_ipv6"
 _MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 #: As the kernel's dev_valid_name(), minus what would need quoting in a rule.
 _INTERFACE = re.compile(r"[A-Za-z0-9_.-]{1,15}")
@@ -156,7 +157,7 @@ class Endpoint:
     vtep: IPAddress
 
     def __post_init__(self) -> None:
-        _check_mac(self.mac)
+        check_mac(self.mac)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -175,9 +176,11 @@ class Attachment:
     settings: Settings = ()
 
     def __post_init__(self) -> None:
-        _check_mac(self.mac)
+        check_mac(self.mac)
         _check_interface(self.interface)
         _check_settings(self.settings)
+        if self.has_ipv6 and ipv6_switch(self.settings) is False:
+            raise ValueError("disable_ipv6 is set for an interface that has an address of IPv6")
 
     @property
     def has_ipv6(self) -> bool:
@@ -208,7 +211,7 @@ class GatewayPort:
     meets: bool = False
 
     def __post_init__(self) -> None:
-        _check_mac(self.mac)
+        check_mac(self.mac)
         _check_interface(self.interface)
         _check_settings(self.settings)
 
@@ -348,7 +351,7 @@ class IngressGateway:
     vtep: IPAddress
 
     def __post_init__(self) -> None:
-        _check_mac(self.mac)
+        check_mac(self.mac)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -532,7 +535,7 @@ def _check_name(value: str, most: int = NAME_LENGTH_MAX) -> None:
         raise ValueError(f"{value!r} cannot be asked for in DNS")
 
 
-def _check_mac(value: str) -> None:
+def check_mac(value: str) -> None:
     if not _MAC.fullmatch(value):
         raise ValueError(f"{value!r} is not a MAC address in lower case with colons")
     if int(value[:2], 16) & 1:
@@ -547,6 +550,12 @@ def is_interface(value: str) -> bool:
 def _check_interface(value: str) -> None:
     if not is_interface(value):
         raise ValueError(f"{value!r} is not the name of an interface")
+
+
+def ipv6_switch(settings: Settings) -> bool | None:
+    """Whether *settings* turn IPv6 on or off; None if they say nothing of it."""
+    said = [value for folder, name, value in settings if (folder, name) == _DISABLE_IPV6]
+    return said[-1] == "0" if said else None
 
 
 def _check_settings(settings: Settings) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from ipaddress import IPv6Address, IPv6Network
 
@@ -39,23 +39,31 @@ def mac_of(address: IPAddress) -> str:
 
 
 def give_gateways(
-    gateway: IPNetwork, known: Mapping[str, int], wanted: Collection[str]
-) -> dict[str, int]:
-    """Return a place on the host-local bridge for each sandbox: kept, or the next free one.
+    gateway: IPNetwork, known: Mapping[str, int], wanted: Mapping[str, str]
+) -> tuple[dict[str, int], dict[str, str]]:
+    """Return a place on the host's bridge for each sandbox, kept or the next free one; and of those
+    that get none, why.
 
-    Raises:
-        ValueError: the bridge's subnet is full.
+    *wanted* are the sandboxes with the MACs that they ask for; "": that of the place. Of two with
+    one MAC the second would take the frames of the first.
     """
     given = {sandbox: offset for sandbox, offset in known.items() if sandbox in wanted}
-    taken = set(given.values())
-    free = (n for n in range(2, gateway.num_addresses - 1) if n not in taken)
-    for sandbox in sorted(wanted):
-        if sandbox not in given:
-            try:
-                given[sandbox] = next(free)
-            except StopIteration:
-                raise ValueError(
-                    f"the host's gateway network {gateway} has no free address: set a larger "
-                    "gateway_subnet in the configuration"
-                ) from None
-    return given
+    taken, asked = set(given.values()), set(filter(None, wanted.values()))
+    free = (
+        n
+        for n in range(2, gateway.num_addresses - 1)
+        if n not in taken and not (asked and mac_of(gateway[n]) in asked)
+    )
+    refused = {}
+    for sandbox in sorted(wanted.keys() - given.keys()):
+        mac = wanted[sandbox]
+        if mac and any(mac == (wanted[id_] or mac_of(gateway[n])) for id_, n in given.items()):
+            refused[sandbox] = f"MAC address {mac} is taken on network bridge"
+        elif (offset := next(free, None)) is None:
+            refused[sandbox] = (
+                f"this host's network for containers, {gateway}, has no free address: give the "
+                "daemon a larger --gateway-subnet"
+            )
+        else:
+            given[sandbox] = offset
+    return given, refused

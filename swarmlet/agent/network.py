@@ -127,7 +127,7 @@ class HostNetwork:
         self._left_out: dict[str, str] = {}  # own tasks whose records are faulty, and why
         self._configs: Mapping[str, str] = {}
         self._link_kinds: set[str] = set()  # of interfaces that the kernel is known to make
-        self._off_lan: dict[str, str] = {}  # sandboxes whose LAN this host is not on, and why
+        self._refused: dict[str, str] = {}  # sandboxes without their LAN or an address, and why
         self._faults = Faults()
         self.topology: Topology | None = None  # the latest that the kernel was to have
         self._drafts = Drafts()
@@ -322,7 +322,7 @@ class HostNetwork:
     async def wait_attached(self, sandbox: str) -> None:
         """Return when *sandbox* is as was wished last. Raises NetworkFailed."""
         await self._wait_granted(self._wish.rung)
-        if reason := self._off_lan.get(sandbox):
+        if reason := self._local.faults.get(sandbox) or self._refused.get(sandbox):
             raise NetworkFailed(reason)
         with trio.move_on_after(ATTACH_PATIENCE):
             while sandbox in self._failures:
@@ -522,8 +522,8 @@ class HostNetwork:
     async def _topology(self) -> Topology:
         # As of now: they may change while the disk is written.
         sandboxes, local = frozenset(self._sandboxes), self._local
-        wanted = self._all_sandboxes()
-        gateways = give_gateways(self._gateway, self._gateways, wanted)
+        wanted = dict.fromkeys(sandboxes, "") | {one.id: one.mac for one in local.sandboxes}
+        gateways, crowded = give_gateways(self._gateway, self._gateways, wanted)
         lasting = {id_: n for id_, n in gateways.items() if id_ not in self._passing}
         if not lasting.items() <= self._kept.items():
             # Before the address is used, so that it is the same one after a reboot. What is gone
@@ -531,6 +531,8 @@ class HostNetwork:
             await self._store_places(lasting)
             self._kept = lasting
         self._gateways = gateways
+        if crowded:
+            sandboxes, local = sandboxes.difference(crowded), local.without(crowded)
         wires = await self._look_at_wires()
         of_overlays = partial(
             build,
@@ -548,10 +550,11 @@ class HostNetwork:
         )
 
         def make(assignment: Assignment) -> Topology:
-            topology, self._off_lan = of_overlays(assignment), {}
+            topology, self._refused = of_overlays(assignment), crowded
             networks = list(assignment.all(Kind.NETWORK, NetworkView))
             if any(network.lan for network in networks):
-                topology, self._off_lan = put_on_lans(topology, networks, self._configs, wires)
+                topology, off_lan = put_on_lans(topology, networks, self._configs, wires)
+                self._refused = crowded | off_lan
             return topology
 
         try:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import replace
+from dataclasses import field, replace
 from functools import cached_property, lru_cache, partial
 from ipaddress import IPv6Address, IPv6Network
 from typing import Any, TypeAlias
@@ -43,6 +43,7 @@ from overlay.topology import (
     Topology,
     Underlay,
     VirtualIp,
+    is_interface,
 )
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
@@ -92,16 +93,34 @@ class LocalSandbox:
     name_servers: tuple[IPAddress, ...] = ()
     manages_itself: bool = False
 
+    def __post_init__(self) -> None:
+        names = ["lo", self.interface, *(attachment.interface for attachment in self.attachments)]
+        for name in filter(None, names):
+            # The last two are the kernel's words for the settings of many interfaces.
+            if not is_interface(name) or names.count(name) > 1 or name in ("all", "default"):
+                raise ValueError(
+                    f"an interface cannot be called {name[:40]!r}: choose another name"
+                )
+
 
 @dataclass(frozen=True, kw_only=True)
 class LocalTopology:
-    """What this host's own containers need beside the assignment."""
+    """What this host's own containers need beside the assignment.
+
+    *faults* say why containers are left out of it, by their ids.
+    """
 
     networks: tuple[Network, ...] = ()
     sandboxes: tuple[LocalSandbox, ...] = ()
     host_ports: tuple[HostPort, ...] = ()
     openings: tuple[Opening, ...] = ()
     names: tuple[Name, ...] = ()
+    faults: Mapping[str, str] = field(default_factory=dict)
+
+    def without(self, ids: Collection[str]) -> LocalTopology:
+        sandboxes = tuple(sandbox for sandbox in self.sandboxes if sandbox.id not in ids)
+        ports = tuple(port for port in self.host_ports if port.sandbox not in ids)
+        return replace(self, sandboxes=sandboxes, host_ports=ports)
 
     @cached_property
     def host_ports_by_number(self) -> Mapping[tuple[Protocol, int], list[HostPort]]:

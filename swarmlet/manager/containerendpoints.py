@@ -7,8 +7,9 @@ nothing. A worker asks for its own containers, so what it says is checked here.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.encrypting import WHAT_TO_DO, can_join
 from swarmlet.manager.errors import Denied
@@ -48,10 +49,23 @@ def put(
     else:
         if asked.address_ipv6:
             require_of_nodes(state, CHOSEN_IPV6, "addresses of --ip6")
+        if asked.endpoint.mac and asked.endpoint.mac in _macs_beside(state, asked):
+            reason = f"{asked.endpoint.mac} is taken on network {network.spec.name}"
+            raise SpecError("MacAddress", reason)
         endpoint = allocator.endpoint_as_asked(network, asked.endpoint, asked.address_ipv6)
         given = dataclasses.replace(asked, endpoint=endpoint)
     draft.put(given)
     return given
+
+
+def _macs_beside(state: ClusterState, asked: ContainerEndpoint) -> Iterator[str]:
+    """Those in use on its network. What a node that is away had may go to another one."""
+    network = asked.endpoint.network
+    for row in on_network(state, network):
+        if row.id != asked.id and not is_away(state, row.node):
+            yield row.endpoint.mac
+    for task in state.tasks.values():
+        yield from (one.mac for one in task.endpoints if one.network == network)
 
 
 def remove(state: ClusterState, draft: Draft, ids: Collection[str], node: NodeId) -> str:

@@ -14,7 +14,7 @@ from overlay.topology import Attachment, HostPort, Protocol, SandboxId, Topology
 from overlay.topology import NetworkId as OverlayId
 from swarmlet.agent.assignment import Assignment, load
 from swarmlet.agent.faulty import concerned, leave_out
-from swarmlet.agent.gateways import give_gateways
+from swarmlet.agent.gateways import give_gateways, mac_of
 from swarmlet.agent.topology import LocalSandbox, LocalTopology, build
 from swarmlet.codec import pack
 from swarmlet.model import (
@@ -139,7 +139,7 @@ def built(given: Assignment, *, masked: tuple[str, ...] = (), **more: Any) -> To
         gateway=GATEWAY,
         sandboxes=sandboxes,
         masked=[NodeId(name) for name in masked],
-        **{"gateways": give_gateways(GATEWAY, {}, sandboxes), **more},
+        **{"gateways": give_gateways(GATEWAY, {}, dict.fromkeys(sandboxes, ""))[0], **more},
     )
 
 
@@ -323,9 +323,20 @@ def test_a_change_makes_anew_only_what_it_concerns() -> None:
 
 
 def test_places_on_the_bridge_are_kept_and_given_again_when_free() -> None:
-    first = give_gateways(GATEWAY, {}, ["a", "b"])
+    first, _ = give_gateways(GATEWAY, {}, {"a": "", "b": ""})
     assert first == {"a": 2, "b": 3}
-    assert give_gateways(GATEWAY, first, ["b", "c"]) == {"b": 3, "c": 2}
+    assert give_gateways(GATEWAY, first, {"b": "", "c": ""}) == ({"b": 3, "c": 2}, {})
+
+
+def test_no_mac_is_twice_on_the_bridge() -> None:
+    """Tools that make a container again ask for the MAC that `inspect` showed."""
+    second, third = mac_of(GATEWAY[2]), mac_of(GATEWAY[3])
+    given, refused = give_gateways(
+        GATEWAY, {"a": 2}, {"a": "", "b": second, "c": third, "d": third}
+    )
+    assert given == {"a": 2, "c": 4}
+    assert refused.keys() == {"b", "d"}
+    assert give_gateways(GATEWAY, given, {"a": "", "c": third, "e": ""})[0]["e"] == 5
 
 
 def test_a_faulty_record_keeps_only_its_own_tasks_from_their_network() -> None:
@@ -353,12 +364,14 @@ def test_a_container_run_by_hand_is_on_the_swarms_network_as_tasks_are() -> None
         for on in (SHOP, "gone")
     )
     mine = LocalSandbox(
-        id="d" * 64, attachments=(attachments[0], replace(attachments[1], interface="eth1"))
+        id="d" * 64,
+        attachments=(attachments[0], replace(attachments[1], interface="eth1")),
+        interface="gw0",
     )
     topology = built(
         usual((Kind.ENDPOINT, f"{mine.id}.{SHOP}", db)),
-        local=LocalTopology(sandboxes=(replace(mine, interface="gw0"),)),
-        gateways=give_gateways(GATEWAY, {}, ["t5", mine.id]),
+        local=LocalTopology(sandboxes=(mine,)),
+        gateways={"t5": 2, mine.id: 3},
     )
     (sandbox,) = (s for s in topology.sandboxes if s.id == mine.id)
     assert [a.network for a in sandbox.attachments] == [OverlayId(SHOP)], (

@@ -9,6 +9,7 @@ from typing import Any
 from swarmlet.api.host.system import file_system_of
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.model import NodeState, Outcome, Table, TaskState
+from swarmlet.model.validation import MTU_OPTION
 from tests.api.fake import H1, H2, H3, NOW
 from tests.api.serving import Api
 
@@ -307,6 +308,10 @@ async def test_networks_that_cannot_be_are_refused_by_path(api: Api) -> None:
         ({"EnableIPv4": False}, "needs --ipv6"),
         ({"EnableIPv4": False, "EnableIPv6": True, "Ingress": True}, "ingress network has IPv4"),
         ({"Scope": "local"}, "Scope: 'local'"),
+        ({"IPAM": {"Config": [{"Subnet": "224.1.0.0/24"}]}}, "has multicast addresses"),
+        ({"Driver": "bridge", "IPAM": {"Config": [{"Subnet": "fe80::/64"}]}}, "has link-local"),
+        ({"EnableIPv6": True, "Options": {MTU_OPTION: "600"}}, "too little for IPv6"),
+        ({"Driver": "macvlan", "Options": {"parent": "lo"}}, "lo is not on a LAN"),
         ({"Driver": "bridge", "Scope": "global"}, "Scope: 'global' is not local or swarm"),
         ({"Driver": "bridge", "Options": {GATEWAY_MODE: "open"}}, f"{GATEWAY_MODE}: 'open'"),
         ({"Driver": "bridge", "Options": {GATEWAY_MODE: "isolated"}}, "with --internal"),

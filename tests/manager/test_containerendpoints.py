@@ -36,13 +36,20 @@ def with_shop(*, attachable: bool = True) -> tuple[World, Network]:
 
 
 def join(
-    world: World, network: Network, container: str, node: str, *, address: str = "", ipv6: str = ""
+    world: World,
+    network: Network,
+    container: str,
+    node: str,
+    *,
+    address: str = "",
+    ipv6: str = "",
+    mac: str = "",
 ) -> ContainerEndpoint:
     asked = ContainerEndpoint(
         id=endpoint_id(container, network.id),
         container=container,
         node=NodeId(node),
-        endpoint=Endpoint(network=network.id, address=address),
+        endpoint=Endpoint(network=network.id, address=address, mac=mac),
         names=("db", container[:12]),
         address_ipv6=ipv6,
     )
@@ -76,6 +83,16 @@ def test_an_address_is_given_once_and_kept() -> None:
         with pytest.raises(SpecError):
             join(world, shop, CACHE, "n2", address=taken)
     assert join(world, shop, CACHE, "n2").endpoint.address != first.address
+
+
+def test_a_mac_is_one_containers_until_its_node_is_lost() -> None:
+    world, shop = with_shop()
+    mac = join(world, shop, DB, "n1").endpoint.mac
+    assert join(world, shop, DB, "n1", address="10.128.0.9", mac=mac).endpoint.mac == mac
+    with pytest.raises(SpecError, match=f"{mac} is taken on network shop"):
+        join(world, shop, CACHE, "n2", mac=mac)
+    world.write(dataclasses.replace(world.state.nodes[NodeId("n1")], state=NodeState.DOWN))
+    assert join(world, shop, CACHE, "n2", mac=mac).endpoint.mac == mac
 
 
 def with_both_families() -> tuple[World, Network]:

@@ -550,8 +550,14 @@ class Engine(Holdings):
         """Put the container on another network, also while it runs."""
         swarm = await self.overlays.find(self.networks.strangers([network]))
         async with self.loops.hold(container):
-            record = self.networks.connected(container.record, network, asked, swarm)
-            await self._reconnect(container, record)
+            before = container.record
+            record = self.networks.connected(before, network, asked, swarm)
+            try:
+                await self._reconnect(container, record)
+            except NetworkFailed:
+                with suppress(NetworkFailed):
+                    await self._reconnect(container, before)
+                raise
         if container.runs:  # else it joins when it starts
             self.networks.tell("connect", network, record)
 

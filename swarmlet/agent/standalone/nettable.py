@@ -503,6 +503,8 @@ def _check_parent(name: str) -> None:
     example = "name the host's interface on the LAN, as in -o parent=eth0"
     if not name:
         raise Invalid(f"Options.{PARENT_OPTION}: is missing: {example}")
+    if name == "lo":
+        raise Invalid(f"Options.{PARENT_OPTION}: lo is not on a LAN: {example}")
     try:
         socket.if_nametoindex(name)
     except OSError:

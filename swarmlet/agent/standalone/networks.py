@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from overlay.drafts import Drafts
+from overlay.naming import derived_mac
 from overlay.topology import (
     NAME_LENGTH_MAX,
     Alias,
@@ -24,13 +25,15 @@ from overlay.topology import (
     Name,
     Network,
     NetworkId,
+    check_mac,
+    ipv6_switch,
     is_name,
 )
 from overlay.topology import Attachment as Interface
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.standalone import routing
-from swarmlet.agent.standalone.errors import Conflict, Taken
+from swarmlet.agent.standalone.errors import Conflict, Invalid, Taken
 from swarmlet.agent.standalone.ports import host_ports, openings_of
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
@@ -88,11 +91,34 @@ def topology_of(
     """Return what the host's network must have for *records*, the containers that are up.
 
     *drafts* are of the topology before. In the networks of the containers *managed* is another one
-    that may change them.
+    that may change them. A container whose network cannot be is left out, and harms no other.
     """
     drafts = drafts or Drafts()
     drafts.turn()
     records = sorted((r for r in records if has_sandbox(r)), key=lambda record: record.id)
+    try:
+        return _topology_of(records, networks, drafts, managed)
+    except ValueError:
+        faults = {r.id: fault for r in records if (fault := fault_of(r, networks))}
+        rest = [record for record in records if record.id not in faults]
+        return replace(_topology_of(rest, networks, drafts, managed), faults=faults)
+
+
+def fault_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> str:
+    """Why no kernel can give *record* its network; "" if one can."""
+    try:
+        _topology_of([record], networks, Drafts(), ())
+    except ValueError as exc:
+        return str(exc)
+    return ""
+
+
+def _topology_of(
+    records: Sequence[ContainerRecord],
+    networks: Mapping[str, LocalNetwork],
+    drafts: Drafts,
+    managed: Collection[str],
+) -> LocalTopology:
     attached = [r for r in records if any(a.network in networks for a in r.config.attachments)]
     used = {a.network for r in attached for a in r.config.attachments if a.network in networks}
     return LocalTopology(
@@ -163,6 +189,8 @@ def _sandbox(
     interface = ""
     if default is not None:
         interface = default.interface or "eth0"
+        if default.asked_mac:
+            check_mac(default.asked_mac)
     elif not routing.is_shut_in(attached, networks):
         interface = WAY_OUT
     return LocalSandbox(
@@ -249,13 +277,14 @@ def attach(
     Raises:
         Taken: an address is another's, or a network is full.
         Conflict: a network was removed while the container was stopped.
+        Invalid: it asks for what no kernel can do.
     """
     attachments: list[Attachment] = []
     taken: dict[str, set[str]] = {}
     chooses = any(a.network not in BUILT_IN for a in record.config.attachments)
     for other in others if chooses else ():
         for a in other.config.attachments:
-            theirs = (a.address, a.asked_address, a.address_ipv6, a.asked_ipv6)
+            theirs = (a.address, a.asked_address, a.address_ipv6, a.asked_ipv6, a.mac)
             taken.setdefault(a.network, set()).update(filter(None, theirs))
     named = [a.interface or a.options.get(NAME_OPTION) for a in record.config.attachments]
     for a, name in zip(record.config.attachments, named, strict=True):
@@ -281,12 +310,21 @@ def attach(
         asked = a.asked_address if network.has_ipv4 else a.asked_ipv6
         address = a.address or _first_address(network, used, asked)
         address_ipv6 = a.address_ipv6
-        if network.ipv6 and not address_ipv6:
+        if network.ipv6 and not (
+            address_ipv6 or ipv6_switch(endpoint_settings(a.options)) is False
+        ):
             address_ipv6 = free_address(network, network.ipv6, used, a.asked_ipv6)
         has = replace(a, network=network.id, address=address, address_ipv6=address_ipv6)
         mac = a.mac or a.asked_mac or mac_of(ipaddress.ip_address(address))
+        if mac in used and not a.mac:  # it would take the frames of the one that has it
+            if a.asked_mac:
+                raise Taken(f"MAC address {mac} is taken on network {network.name}")
+            mac = derived_mac(address, record.id)
         attachments.append(replace(has, mac=mac, interface=interface))
-    return record.changed(config=replace(record.config, attachments=tuple(attachments)))
+    record = record.changed(config=replace(record.config, attachments=tuple(attachments)))
+    if has_sandbox(record) and (fault := fault_of(record, networks)):
+        raise Invalid(fault)
+    return record
 
 
 def _named(networks: Mapping[str, LocalNetwork], name: str) -> LocalNetwork | None:
@@ -313,13 +351,14 @@ def _first_address(network: LocalNetwork, used: Collection[str], asked: str) -> 
 
 def free_address(network: LocalNetwork, pool: Pool, used: Collection[str], asked: str = "") -> str:
     """Return the address *asked* for, or the next one of *pool*. Raises Taken."""
-    others = {pool.gateway, *network.reserved.values()}
+    subnet = ipaddress.ip_network(pool.subnet)
+    others = {pool.gateway, *network.reserved.values(), str(subnet.network_address)}
+    if not asked or subnet.version == 4:
+        others.add(str(subnet.broadcast_address))
     if asked:
         if asked in used or asked in others:
             raise Taken(f"Address already in use: {asked} is taken on network {network.name}")
         return asked
-    subnet = ipaddress.ip_network(pool.subnet)
-    others |= {str(subnet.network_address), str(subnet.broadcast_address)}
     chosen = ipaddress.ip_network(pool.ip_range) if pool.ip_range else subnet
     for host in chosen:
         address = str(host)

@@ -400,11 +400,9 @@ def _read_networks(config: ContainerConfig, fields: Fields | None, mac: str) -> 
             attachments.append(read_endpoint(network, Fields(value.value, value.path)))
     attachments = [a for a in attachments if a.network not in (HOST_NETWORK, NO_NETWORK)]
     if mac:  # of clients before API 1.44
-        if not MAC.match(mac):
-            raise SpecError("MacAddress", f"{mac[:40]!r} is not a MAC address")
         own = next((a for a in attachments if a.network == config.network), None)
         rest = [a for a in attachments if a is not own]
-        own = replace(own or Attachment(network=config.network), asked_mac=_mac(mac))
+        own = replace(own or Attachment(network=config.network), asked_mac=_mac(mac, "MacAddress"))
         attachments = [own, *rest]
     return _place_links(replace(config, attachments=tuple(attachments)))
 
@@ -446,14 +444,12 @@ def read_endpoint(network: str, fields: Fields) -> Attachment:
         "GlobalIPv6PrefixLen",
         "DNSNames",
     )
-    if mac and not MAC.match(mac):
-        raise SpecError(fields.at("MacAddress"), f"{mac[:40]!r} is not a MAC address")
     return Attachment(
         network=network,
         aliases=aliases,
         asked_address=address,
         asked_ipv6=address_ipv6,
-        asked_mac=_mac(mac),
+        asked_mac=_mac(mac, fields.at("MacAddress")) if mac else "",
         options=options,
         link_local=link_local,
         links=tuple(_read_links(fields)),
@@ -481,8 +477,13 @@ def _own_address(ipam: Fields, version: int) -> str:
     return address
 
 
-def _mac(text: str) -> str:
-    return text.lower().replace("-", ":")
+def _mac(text: str, path: str) -> str:
+    if not MAC.match(text):
+        raise SpecError(path, f"{text[:40]!r} is not a MAC address")
+    mac = text.lower().replace("-", ":")
+    if int(mac[:2], 16) & 1 or not mac.strip("0:"):
+        raise SpecError(path, f"{text!r} is not the address of one interface; begin it with 02:")
+    return mac
 
 
 def _check(config: ContainerConfig) -> None:

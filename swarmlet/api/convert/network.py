@@ -21,8 +21,16 @@ from swarmlet.model.attachments import SYSCTLS_OPTION, endpoint_settings
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import ipv6_beside, length_of
-from swarmlet.model.validation import SWARM_DRIVERS, VXLAN_OPTION
+from swarmlet.model.validation import MTU_OPTION, SWARM_DRIVERS, VXLAN_OPTION, read_mtu
 from swarmlet.quickclass import dataclass
+
+IPV6_MTU_MIN = 1280  # RFC 8200
+SPECIAL = {
+    ip_network("224.0.0.0/4"): "multicast addresses",
+    ip_network("ff00::/8"): "multicast addresses",
+    ip_network("fe80::/10"): "link-local addresses",
+    ip_network("::1/128"): "the loopback address",
+}
 
 #: What `GET /networks?asked=true` adds: IPAM without what the swarm has chosen.
 ASKED = "AskedIPAM"
@@ -47,7 +55,7 @@ def read_network_spec(body: Any) -> NetworkSpec:
         ingress=fields.flag("Ingress"),
         subnet=ipam.subnet or ("" if has_ipv4 else _subnet_ipv6(fields.text("Name"))),
         gateway=ipam.gateway,
-        options=fields.text_map("Options"),
+        options=read_network_options(fields, has_ipv6=has_ipv6),
         ipv6=has_ipv6,
         subnet_ipv6=ipam.ipv6.subnet if ipam.ipv6 else "",
         ip_range=ipam.ip_range,
@@ -77,6 +85,14 @@ def read_families(fields: Fields) -> tuple[bool, bool]:
     if not (has_ipv4 or has_ipv6):
         raise SpecError("EnableIPv4", "a network without IPv4 needs --ipv6")
     return has_ipv4, has_ipv6
+
+
+def read_network_options(fields: Fields, *, has_ipv6: bool) -> dict[str, str]:
+    """Raises SpecError."""
+    options, path = dict(fields.text_map("Options")), f"Options.{MTU_OPTION}"
+    if has_ipv6 and (mtu := options.get(MTU_OPTION)) and read_mtu(mtu, path) < IPV6_MTU_MIN:
+        raise SpecError(path, f"{mtu} is too little for IPv6, which needs {IPV6_MTU_MIN}")
+    return options
 
 
 def _read_driver(fields: Fields) -> str:
@@ -113,6 +129,7 @@ def read_ipam(fields: Fields | None, *, has_ipv4: bool = True) -> Ipam:
         reserved |= config.text_map("AuxiliaryAddresses") or config.text_map("AuxAddress")
         pool = Pool(config.text("Subnet"), config.text("Gateway"), config.text("IPRange"))
         is_ipv6 = ":" in f"{pool.subnet}{pool.gateway}{pool.ip_range}"
+        _refuse_special(pool.subnet, config.at("Subnet"))
         if pools.setdefault(is_ipv6, pool) is pool:
             continue
         if is_ipv6:
@@ -123,6 +140,16 @@ def read_ipam(fields: Fields | None, *, has_ipv4: bool = True) -> Ipam:
     own = pools.get(not has_ipv4, Pool())
     ipv6 = pools.get(True) if has_ipv4 else None
     return Ipam(own.subnet, own.gateway, own.ip_range, reserved, ipv6, tuple(more))
+
+
+def _refuse_special(text: str, path: str) -> None:
+    try:
+        subnet = ip_network(text)
+    except ValueError:
+        return  # whoever uses it says what is wrong with it
+    for special, what in SPECIAL.items():
+        if special.version == subnet.version and special.overlaps(subnet):
+            raise SpecError(path, f"{text} has {what}, which no container can have; choose another")
 
 
 def write_network(network: Network) -> dict[str, Any]:

@@ -32,7 +32,7 @@ from swarmlet.agent.standalone.routing import (
     trusted_of,
 )
 from swarmlet.agent.surroundings import NAMING
-from swarmlet.api.convert.network import Ipam, read_families, read_ipam
+from swarmlet.api.convert.network import Ipam, read_families, read_ipam, read_network_options
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
@@ -45,7 +45,7 @@ NAME_CHARACTERS_MAX = 255
 #: What `--config-only` keeps for networks to come.
 SETTINGS = ("IPAM", "Options", "Labels", "Internal", "EnableIPv6")
 _PREFIX = "com.docker.network.bridge."
-NAME_OPTION = f"{_PREFIX}name"
+BRIDGE_NAME = f"{_PREFIX}name"
 #: With a number behind it, the kernel takes it.
 INTERFACE_PREFIX = re.compile(r"[A-Za-z][\w-]{0,10}(?<!gw)", re.ASCII)
 #: Options that change who reaches whom, with the values that each can have. Others, such as a
@@ -132,7 +132,7 @@ def read_local_network(body: Any) -> Asked | None:
     name = fields.text("Name")
     _check_name(name)
     has_ipv4, has_ipv6 = read_families(fields)
-    options = fields.text_map("Options")
+    options = read_network_options(fields, has_ipv6=has_ipv6)
     ipam = read_ipam(fields.child("IPAM"), has_ipv4=has_ipv4)
     if ipam.more and driver not in LAN_MODES and not fields.flag("ConfigOnly"):
         reason = "a bridge has one subnet of IPv4; give one, or make an overlay"
@@ -184,10 +184,10 @@ def _read_options(options: Mapping[str, str]) -> int:
 
 def warning_for(asked: Asked) -> str:
     """What would otherwise be found out by a rule of the firewall that never matches."""
-    if NAME_OPTION not in asked.options:
+    if BRIDGE_NAME not in asked.options:
         return ""
     return (
-        f"{NAME_OPTION} has no effect: the host has one interface for all networks, "
+        f"{BRIDGE_NAME} has no effect: the host has one interface for all networks, "
         f"{NAMING.gateway_link}. Name that one in rules of the firewall"
     )
 
@@ -250,7 +250,7 @@ def write_built_in(name: str, gateway: IPv4Network | IPv6Network, mtu_bytes: int
         TOGETHER_OPTION: "true",
         MASQUERADE_OPTION: "true",
         BINDING_OPTION: ANY_IPV4,
-        NAME_OPTION: NAMING.gateway_link,
+        BRIDGE_NAME: NAMING.gateway_link,
         **({MTU_OPTION: str(mtu_bytes)} if mtu_bytes else {}),
     }
     return {**_write(name, id_, driver, timestamp(0), [config]), "Options": options}
