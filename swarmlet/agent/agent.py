@@ -19,6 +19,7 @@ from swarmlet.agent.imaging import Images
 from swarmlet.agent.journal import Journal
 from swarmlet.agent.link import Link, ReachNode
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.storing import Storing
 from swarmlet.agent.templates import Place
@@ -51,6 +52,7 @@ class Agent:
         node: NodeId,
         node_name: str,
         volumes: Volumes,
+        amendments: Amendments,
         network: HostNetwork,
         journal: Journal,
         supervisor: Supervisor,
@@ -89,6 +91,7 @@ class Agent:
             network=self.network,
             place=Place(node, node_name, os.uname().machine, address),
             volumes=volumes,
+            amendments=amendments,
             connected=lambda: self.link.connected,
             report=self._report,
             boundary=boundary,

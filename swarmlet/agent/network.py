@@ -35,17 +35,13 @@ from swarmlet.agent.encryption import Encryption, Wanted
 from swarmlet.agent.faulty import concerned, leave_out
 from swarmlet.agent.gateways import give_gateways
 from swarmlet.agent.lans import Wires, needed_kinds, put_on_lans
+from swarmlet.agent.localtopology import NOTHING_LOCAL, LocalTopology
 from swarmlet.agent.pathmtu import PathMtus
 from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.standalone.records import Places
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.surroundings import Surroundings
-from swarmlet.agent.topology import (
-    NOTHING_LOCAL,
-    LocalTopology,
-    build,
-    ip,
-)
+from swarmlet.agent.topology import build, ip
 from swarmlet.agent.tunnelkeys import peers
 from swarmlet.model import NodeId
 from swarmlet.session import ClusterView, EndpointView, Kind, NetworkView, NodeView

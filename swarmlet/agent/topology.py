@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import field, replace
-from functools import cached_property, lru_cache, partial
+from dataclasses import replace
+from functools import lru_cache, partial
 from ipaddress import IPv6Address, IPv6Network
 from typing import Any, TypeAlias
 
@@ -20,7 +20,6 @@ from overlay.drafts import Drafts
 from overlay.topology import (
     DETOUR_MTU_BYTES,
     NAME_LENGTH_MAX,
-    Alias,
     Attachment,
     Detour,
     Endpoint,
@@ -34,21 +33,19 @@ from overlay.topology import (
     Name,
     Network,
     NetworkId,
-    Opening,
     Protocol,
     PublishedPort,
     Sandbox,
     SandboxId,
-    Settings,
     Topology,
     Underlay,
     VirtualIp,
-    is_interface,
 )
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.gateways import ipv6_beyond, mac_of, way_out_6
 from swarmlet.agent.hostnames import host_names
+from swarmlet.agent.localtopology import NOTHING_LOCAL, LocalTopology, connected, local_sandbox
 from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.tunnelkeys import tunnels
 from swarmlet.model import (
@@ -62,7 +59,6 @@ from swarmlet.model import (
 )
 from swarmlet.model.attachments import endpoint_settings
 from swarmlet.model.subnets import ipv6_beside
-from swarmlet.quickclass import dataclass
 from swarmlet.session import (
     ClusterView,
     EndpointView,
@@ -75,62 +71,6 @@ from swarmlet.session import (
 
 #: Addresses that are parsed once: at each change that took half of the time, with 400 services.
 ADDRESSES_KEPT = 1 << 14
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LocalSandbox:
-    """The network of a container that is not a task's. *interface* is its way out, or ""."""
-
-    id: str
-    attachments: tuple[Attachment, ...] = ()
-    interface: str = "eth0"
-    mac: str = ""
-    settings: Settings = ()  # of that interface
-    is_on_bridge: bool = False  # on the default network, where all reach each other
-    network_in: int = 0  # the most that each interface takes in, in bits a second; 0: no limit
-    network_out: int = 0
-    aliases: tuple[Alias, ...] = ()  # what it alone calls others
-    name_servers: tuple[IPAddress, ...] = ()
-    manages_itself: bool = False
-
-    def __post_init__(self) -> None:
-        names = ["lo", self.interface, *(attachment.interface for attachment in self.attachments)]
-        for name in filter(None, names):
-            # The last two are the kernel's words for the settings of many interfaces.
-            if not is_interface(name) or names.count(name) > 1 or name in ("all", "default"):
-                raise ValueError(
-                    f"an interface cannot be called {name[:40]!r}: choose another name"
-                )
-
-
-@dataclass(frozen=True, kw_only=True)
-class LocalTopology:
-    """What this host's own containers need beside the assignment.
-
-    *faults* say why containers are left out of it, by their ids.
-    """
-
-    networks: tuple[Network, ...] = ()
-    sandboxes: tuple[LocalSandbox, ...] = ()
-    host_ports: tuple[HostPort, ...] = ()
-    openings: tuple[Opening, ...] = ()
-    names: tuple[Name, ...] = ()
-    faults: Mapping[str, str] = field(default_factory=dict)
-
-    def without(self, ids: Collection[str]) -> LocalTopology:
-        sandboxes = tuple(sandbox for sandbox in self.sandboxes if sandbox.id not in ids)
-        ports = tuple(port for port in self.host_ports if port.sandbox not in ids)
-        return replace(self, sandboxes=sandboxes, host_ports=ports)
-
-    @cached_property
-    def host_ports_by_number(self) -> Mapping[tuple[Protocol, int], list[HostPort]]:
-        found: dict[tuple[Protocol, int], list[HostPort]] = {}
-        for port in self.host_ports:
-            found.setdefault((port.protocol, port.port), []).append(port)
-        return found
-
-
-NOTHING_LOCAL = LocalTopology()
 
 
 def build(
@@ -341,7 +281,8 @@ def _sandboxes(
     for task in tasks:
         basis = task, gateway, gateways[task.id], [networks.get(e.network) for e in task.endpoints]
         make = partial(_sandbox, task, networks, gateway, gateways[task.id])
-        yield drafts.make(task.id, basis, make)
+        made, more = drafts.make(task.id, basis, make), local.of_tasks.get(task.id)
+        yield connected(made, more, gateway, gateways[task.id]) if more else made
     known = networks.keys() | {network.id for network in local.networks}
     for sandbox in local.sandboxes:
         place = gateways[sandbox.id]
@@ -351,7 +292,7 @@ def _sandboxes(
             for a in sandbox.attachments
             if a.network in known
         )
-        make = partial(_local_sandbox, sandbox, attachments, gateway, place)
+        make = partial(local_sandbox, sandbox, attachments, gateway, place)
         yield drafts.make(sandbox.id, (sandbox, attachments, gateway, place), make)
 
 
@@ -397,33 +338,6 @@ def _sandbox(
         bytes_out=limits.network_out // 8,
         name_servers=tuple(map(ip, task.template.container.dns_servers)),
         manages_itself=any(map(manages_network, task.template.containers)),
-    )
-
-
-def _local_sandbox(
-    sandbox: LocalSandbox, attachments: tuple[Attachment, ...], gateway: IPNetwork, offset: int
-) -> Sandbox:
-    port = None
-    if sandbox.interface:
-        place = gateway[offset]
-        mac = sandbox.mac or mac_of(place)
-        port = GatewayPort(
-            address=place,
-            mac=mac,
-            address_ipv6=way_out_6(attachments, gateway, offset),
-            interface=sandbox.interface,
-            settings=sandbox.settings,
-            meets=sandbox.is_on_bridge,
-        )
-    return Sandbox(
-        id=SandboxId(sandbox.id),
-        attachments=attachments,
-        gateway=port,
-        bytes_in=sandbox.network_in // 8,
-        bytes_out=sandbox.network_out // 8,
-        name_servers=sandbox.name_servers,
-        aliases=sandbox.aliases,
-        manages_itself=sandbox.manages_itself,
     )
 
 

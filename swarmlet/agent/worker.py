@@ -44,6 +44,7 @@ from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork, NetworkFailed
 from swarmlet.agent.readiness import await_readiness, follow_readiness, wait_unused
 from swarmlet.agent.remains import Remains, by_task, recall_failure
+from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
 from swarmlet.boundary import Boundary
@@ -89,7 +90,9 @@ class Worker:
         connected: Callable[[], bool],
         report: Callable[[TaskId, Observation], None],
         boundary: Boundary,
+        amendments: Amendments | None = None,
     ) -> None:
+        self._amendments = amendments
         self._supervisor = supervisor
         self._network = network
         self._place = place
@@ -284,8 +287,10 @@ class Worker:
 
     async def _adjust(self, entry: Entry, task: TaskAssignment) -> None:
         """Give the running container the limits that the task has now."""
-        state = self._supervisor.state_of(entry.container)
         wanted = containers.resources_of(task.template)
+        if self._amendments is not None:
+            wanted = await self._amendments.resources_of(task) or wanted
+        state = self._supervisor.state_of(entry.container)
         if (
             state is None
             or not state.status.alive

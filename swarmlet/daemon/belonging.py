@@ -19,6 +19,7 @@ import trio
 
 from swarmlet.agent.entry import Entry, task_of
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.api.backend import (
     InitRequest,
@@ -95,6 +96,7 @@ class Belonging:
         images: ImageStore,
         supervisor: Supervisor,
         volumes: Volumes,
+        amendments: Amendments,
         network: HostNetwork,
         respond: Respond,
         nursery: trio.Nursery,
@@ -106,6 +108,7 @@ class Belonging:
         self._images = images
         self._supervisor = supervisor
         self._volumes = volumes
+        self._amendments = amendments
         self._network = network
         self._respond = respond
         self._nursery = nursery
@@ -163,6 +166,7 @@ class Belonging:
             supervisor=self._supervisor,
             images=self._images,
             volumes=self._volumes,
+            amendments=self._amendments,
             network=self._network,
             boundary=self._boundary,
             respond=self._respond,

@@ -170,6 +170,7 @@ class Daemon:
                 images=self.images,
                 supervisor=self.supervisor,
                 volumes=self.standalone.volumes,
+                amendments=self.standalone.amendments,
                 network=self.network,
                 respond=self._respond,
                 nursery=self._nursery,

@@ -21,6 +21,7 @@ from swarmlet.agent.cards import way_to
 from swarmlet.agent.detours import elsewhere
 from swarmlet.agent.imaging import serve_blob
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.api.calls.exchange import Peer as ApiPeer
 from swarmlet.api.calls.http import Respond, serve_stream
@@ -100,6 +101,7 @@ class Node:
         supervisor: Supervisor,
         images: ImageStore,
         volumes: Volumes,
+        amendments: Amendments,
         network: HostNetwork,
         boundary: Boundary,
         respond: Respond,
@@ -172,6 +174,7 @@ class Node:
             node=self.id,
             node_name=settings.host_name,
             volumes=volumes,
+            amendments=amendments,
             network=network,
             journal=self.journal,
             supervisor=supervisor,

@@ -15,9 +15,9 @@ from overlay.resources import HOST, Namespace, Resource, Ruleset
 from overlay.topology import HostPort, Protocol, SandboxId, Topology
 from swarmlet.agent import network
 from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
 from swarmlet.agent.network import ATTACH_PATIENCE, HostNetwork, NetworkFailed
 from swarmlet.agent.sixports import SixPorts
-from swarmlet.agent.topology import LocalSandbox, LocalTopology
 from swarmlet.model import NodeId
 
 SLOW = 3 * ATTACH_PATIENCE

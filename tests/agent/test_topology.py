@@ -15,7 +15,8 @@ from overlay.topology import NetworkId as OverlayId
 from swarmlet.agent.assignment import Assignment, load
 from swarmlet.agent.faulty import concerned, leave_out
 from swarmlet.agent.gateways import give_gateways, mac_of
-from swarmlet.agent.topology import LocalSandbox, LocalTopology, build
+from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
+from swarmlet.agent.topology import build
 from swarmlet.codec import pack
 from swarmlet.model import (
     ContainerTemplate,

@@ -572,9 +572,8 @@ class Engine(Holdings):
     async def _reconnect(self, container: Container, record: ContainerRecord) -> None:
         before = self.addresses_of(container.record)
         if container.is_up:
-            others = [r for r in self.table.records() if r.id != record.id]
             joined = await self.overlays.join(record)
-            record = nets.attach(joined, self.networks.table, others)
+            record = nets.attach(joined, self.networks.table, self.networks.others(record.id))
         with self.sandboxes.taking_over(container, record):
             container.record = record
             await self.starter.store(container.record)

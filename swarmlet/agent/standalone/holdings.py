@@ -16,6 +16,7 @@ import trio
 from overlay.topology import IPNetwork
 from swarmlet.agent.building import MARK
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.imagemounts import ImageMounts
 from swarmlet.agent.standalone.lifecycle import (
@@ -73,10 +74,19 @@ class Holdings:
         self.left = Bell()  # a user has left a volume
         self.volumes = Volumes(state_dir / "volumes", self.left.ring)
         self.networks = NetworkTable(
-            state_dir / "local" / "networks", network, self.table.records, publish, rng, pools
+            state_dir / "local" / "networks", network, self._records, publish, rng, pools
         )
         self.overlays = Overlays(network, self.table, swarm)
-        self.sandboxes = Sandboxes(self.table, self.networks, self.overlays, network, supervisor)
+        self.amendments = Amendments(
+            state_dir / "local" / "amendments",
+            network,
+            self.networks,
+            supervisor,
+            lambda: self.sandboxes.show(),
+        )
+        self.sandboxes: Sandboxes = Sandboxes(
+            self.table, self.networks, self.overlays, network, supervisor, self.amendments.records
+        )
         self.starter = Starter(
             images=images,
             volumes=self.volumes,
@@ -99,6 +109,9 @@ class Holdings:
     @property
     def containers(self) -> Mapping[str, Container]:
         return self.table
+
+    def _records(self) -> list[ContainerRecord]:
+        return [*self.table.records(), *self.amendments.records()]
 
     def find(self, reference: str) -> Container:
         """By id, by name, by the beginning of the id. Raises NoSuch, Invalid."""

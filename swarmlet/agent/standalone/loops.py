@@ -67,6 +67,7 @@ class Loops:
         await trio.to_thread.run_sync(self._own.volumes.recover)
         await trio.to_thread.run_sync(self._own.image_mounts.recover)
         await self._own.networks.load()
+        await self._own.amendments.load()
         for record in await trio.to_thread.run_sync(self._read_all):
             if record.config.of_build:  # its build ended with the daemon before
                 record = record.changed(removing=True)
@@ -92,6 +93,7 @@ class Loops:
                 unmount_idle, self._own.volumes, self._own.supervisor, self._own.left
             )
             nursery.start_soon(self._own.overlays.run)
+            nursery.start_soon(self._own.amendments.run)
             for container in list(self._own.table.values()):
                 nursery.start_soon(self._live, container)
             task_status.started()

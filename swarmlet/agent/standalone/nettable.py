@@ -350,6 +350,10 @@ class NetworkTable:
             if any(a.network == network for a in record.config.attachments)
         ]
 
+    def others(self, id_: str) -> list[ContainerRecord]:
+        """All that may have addresses on these networks, but for *id_*."""
+        return [record for record in self._records() if record.id != id_]
+
     # Containers on networks.
 
     def strangers(self, references: Iterable[str]) -> list[str]:

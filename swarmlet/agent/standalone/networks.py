@@ -31,6 +31,7 @@ from overlay.topology import (
 )
 from overlay.topology import Attachment as Interface
 from swarmlet.agent.gateways import mac_of
+from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
 from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.standalone import routing
 from swarmlet.agent.standalone.errors import Conflict, Invalid, Taken
@@ -47,7 +48,6 @@ from swarmlet.agent.standalone.records import (
     LocalNetwork,
     Pool,
 )
-from swarmlet.agent.topology import LocalSandbox, LocalTopology
 from swarmlet.model.attachments import NAME_OPTION, endpoint_settings
 from swarmlet.model.subnets import free_subnet
 

@@ -7,7 +7,7 @@ another one is in it (`--network container:vpn`): a restart of one does not cut 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 
 from overlay.drafts import Drafts
@@ -38,7 +38,10 @@ class Sandboxes:
         overlays: Overlays,
         host: HostNetwork,
         supervisor: Supervisor,
+        tasks: Callable[[], Iterable[ContainerRecord]],
     ) -> None:
+        """*tasks* gives those that were connected to networks of this host."""
+        self._tasks = tasks
         self._table = table
         self._networks = networks
         self._overlays = overlays
@@ -100,7 +103,7 @@ class Sandboxes:
         if container.is_up:
             return
         self._networks.check_parents(container.record)
-        others = [r for r in self._table.records() if r.id != container.id]
+        others = self._networks.others(container.id)
         record = nets.attach(container.record, self._networks.table, others)
         published = nets.has_sandbox(record) and (record.config.ports or record.config.publish_all)
         if published and not ports.is_on_lan(record, self._networks.table):
@@ -159,8 +162,9 @@ class Sandboxes:
         up = [container.record for container in containers]
         managed = {owner.id for owner in map(self._managed_by, containers) if owner is not None}
         passing = frozenset(record.id for record in up if recordfiles.is_fleeting(record))
-        topology = nets.topology_of(up, self._networks.table, self._drafts, managed)
-        self._host.set_local(topology, passing)
+        tasks = [record for record in self._tasks() if record.config.attachments]
+        topology = nets.topology_of([*up, *tasks], self._networks.table, self._drafts, managed)
+        self._host.set_local(topology.with_tasks({record.id for record in tasks}), passing)
 
     # Namespaces that are shared.
 

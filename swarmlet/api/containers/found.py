@@ -7,7 +7,7 @@ from dataclasses import field, replace
 
 from swarmlet.agent.building import MARK
 from swarmlet.agent.container import TASK_ID, TASK_NAME, config_in
-from swarmlet.agent.entry import task_of
+from swarmlet.agent.entry import companion_of, task_of
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.standalone.container import Container, Phase
 from swarmlet.agent.standalone.errors import NoSuch
@@ -211,6 +211,8 @@ def _of_task(node: LocalNode, state: ContainerState, known: TaskContainer | None
     addresses = [attachment.address.partition("/")[0] for attachment in config.attachments]
     if config.network == DEFAULT_NETWORK:
         addresses = [node.standalone.bridge_address_of(task_of(state.id))]
+    if runs:
+        config = _amended(node, state, config)
     digest = config.image.partition("@")[2] or config.image
     return Found(
         record=ContainerRecord(
@@ -232,6 +234,16 @@ def _of_task(node: LocalNode, state: ContainerState, known: TaskContainer | None
         address=next(iter(addresses), "") if runs else "",
         health=_shown(known.health, PHASES[state.status]) if known is not None else HealthLog(),
     )
+
+
+def _amended(node: LocalNode, state: ContainerState, config: ContainerConfig) -> ContainerConfig:
+    """Return *config* with what a user has changed of this one task."""
+    amendments, task = node.standalone.amendments, task_of(state.id)
+    if more := amendments.networks_of(task):
+        config = replace(config, attachments=(*config.attachments, *more))
+    limits = amendments.limits_of(task, config.limits)
+    is_same = limits is config.limits or companion_of(state.id)
+    return config if is_same else replace(config, limits=limits)
 
 
 def _id_of(node: LocalNode, digest: str) -> str:

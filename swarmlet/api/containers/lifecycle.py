@@ -13,11 +13,12 @@ from signal import SIGKILL
 
 import trio
 
+from swarmlet.agent.entry import companion_of, task_of
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch, not_running
 from swarmlet.agent.standalone.mounting import propagation_notices
 from swarmlet.agent.standalone.platforms import choose_image, platform_notices
-from swarmlet.agent.standalone.records import HOST_NETWORK, NO_NETWORK, MountKind
+from swarmlet.agent.standalone.records import HOST_NETWORK, NO_NETWORK, Limits, MountKind
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.calls.rights import Right
@@ -231,13 +232,13 @@ async def rename_container(call: Call) -> Answer:
 
 
 async def update_container(call: Call) -> Answer:
-    container = _by_hand(call, "update", "`swarmlet service update` changes a service's limits")
+    found = find_container(call.node, call.params["id"])
     fields = Fields(await call.request.body.json())
     policy = fields.child("RestartPolicy")
     # An update of limits comes with an empty restart policy.
     says = policy is not None and policy.has("Name")
     restart = read_restart(policy)
-    changed = merge_limits(container.record.config.limits, read_limits(fields))
+    changed = merge_limits(found.config.limits, read_limits(fields))
     for name in (
         "CgroupParent",
         "CpuCount",
@@ -254,9 +255,29 @@ async def update_container(call: Call) -> Answer:
         "Ulimits",
     ):
         fields.refuse(name, "cannot be changed while the container lives; make another one")
-    await call.node.standalone.update(container, limits=changed, restart=restart if says else None)
+    if found.standalone is None:
+        await _update_task(call, found, changed, restarts=says and restart != found.config.restart)
+    else:
+        await call.node.standalone.update(
+            found.standalone, limits=changed, restart=restart if says else None
+        )
     warnings = discarded(changed, call.node.supervisor.host.controls)
     return json_response({"Warnings": warnings or None})
+
+
+async def _update_task(call: Call, found: Found, limits: Limits, *, restarts: bool) -> None:
+    before = found.config.limits
+    rates = (limits.network_in, limits.network_out) != (before.network_in, before.network_out)
+    for is_asked, what in (
+        (restarts, "its restart policy"),
+        (rates, "the limits of its network"),
+        (companion_of(found.id), "the limits of its companions"),
+    ):
+        if is_asked:
+            text = f"container {found.name} is a task of a service: `swarmlet service update`"
+            raise ApiError(409, f"{text} changes {what}")
+    await call.node.standalone.amendments.update(task_of(found.id), found.record, limits)
+    tell(call.node, found, "update")
 
 
 async def resize_container(call: Call) -> Answer:

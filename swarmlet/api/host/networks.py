@@ -15,6 +15,7 @@ from typing import Any
 
 import trio
 
+from swarmlet.agent.entry import task_of
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.records import BUILT_IN, Pool
 from swarmlet.api.backend import LocalNode, LocalState
@@ -41,7 +42,7 @@ from swarmlet.api.calls.filters import (
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import answer_as
 from swarmlet.api.calls.upstream import Broken, fetch
-from swarmlet.api.containers.found import all_containers, find_container
+from swarmlet.api.containers.found import Found, all_containers, find_container
 from swarmlet.api.convert.create import read_endpoint
 from swarmlet.api.convert.network import (
     with_warnings,
@@ -297,13 +298,13 @@ async def connect_network(call: Call) -> Answer:
     network = name_of_built_in(call.params["id"])
     asked = read_endpoint(network, endpoint)
     found = find_container(call.node, reference)
-    if found.standalone is None:
-        raise ApiError(
-            409,
-            f"container {found.name} is a task of a service: `docker service update "
-            "--network-add` connects a service's tasks",
+    if found.standalone is not None:
+        await call.node.standalone.connect(found.standalone, network, asked)
+    else:
+        await _check_own(call.node, found, network, "--network-add` connects")
+        await call.node.standalone.amendments.connect(
+            task_of(found.id), found.record, network, asked
         )
-    await call.node.standalone.connect(found.standalone, network, asked)
     return Response(200)
 
 
@@ -312,14 +313,25 @@ async def disconnect_network(call: Call) -> Answer:
     reference = fields.text("Container")
     fields.ignore("Force")  # nothing of a container stays connected when it is gone
     found = find_container(call.node, reference)
-    if found.standalone is None:
+    network = name_of_built_in(call.params["id"])
+    if found.standalone is not None:
+        await call.node.standalone.disconnect(found.standalone, network)
+    else:
+        await _check_own(call.node, found, network, "--network-rm` disconnects")
+        await call.node.standalone.amendments.disconnect(task_of(found.id), found.record, network)
+    return Response(200)
+
+
+async def _check_own(node: LocalNode, task: Found, network: str, instead: str) -> None:
+    """One task alone can be put on what was made on this host, and on nothing else."""
+    strangers = node.standalone.networks.strangers([network])
+    is_its_own = any(network in (a.name, a.network) for a in task.config.attachments if strangers)
+    if network in BUILT_IN or is_its_own or await node.standalone.overlays.find(strangers):
         raise ApiError(
             409,
-            f"container {found.name} is a task of a service: `docker service update "
-            "--network-rm` disconnects a service's tasks",
+            f"container {task.name} is a task of a service, and {network} is not a network that "
+            f"was made on this host: `docker service update {instead} a service's tasks",
         )
-    await call.node.standalone.disconnect(found.standalone, name_of_built_in(call.params["id"]))
-    return Response(200)
 
 
 async def prune_networks(call: Call) -> Answer:

@@ -1,0 +1,227 @@
+"""What users change of a task by hand: its limits (`update`), and networks of this host.
+
+No manager knows of it. It lasts as long as the task, also when the container or the host starts
+again; the task that replaces this one is as its service says. Limits last until those of the
+service change.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+import trio
+
+from swarmlet.agent.building import resources_of
+from swarmlet.agent.container import limits_of
+from swarmlet.agent.entry import task_of
+from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone import networks as nets
+from swarmlet.agent.standalone.devices import io_limits
+from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError
+from swarmlet.agent.standalone.nettable import NetworkTable
+from swarmlet.agent.standalone.records import (
+    DEFAULT_NETWORK,
+    Attachment,
+    ContainerConfig,
+    ContainerRecord,
+    Limits,
+)
+from swarmlet.agent.standalone.starting import check_cpus
+from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
+from swarmlet.model import Desired
+from swarmlet.quickclass import dataclass
+from swarmlet.runtime.spec import Resources
+from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.session import Kind, TaskAssignment
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Amendment:
+    """Stored: fields are append-only.
+
+    *record* has the id of the task, and what was changed. Its limits count in the place of
+    *instead_of*, the service's at that time; None: they were not changed.
+    """
+
+    record: ContainerRecord
+    instead_of: Limits | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    amendments: tuple[Amendment, ...] = ()
+
+
+async def _resources_here(limits: Limits) -> Resources:
+    """Raises UnusableTemplate, LocalError."""
+    io = await trio.to_thread.run_sync(io_limits, limits) if limits.io else ()
+    return resources_of(limits, io)
+
+
+class Amendments:
+    """*show* has the host's network follow records()."""
+
+    def __init__(
+        self,
+        path: Path,
+        host: HostNetwork,
+        networks: NetworkTable,
+        supervisor: Supervisor,
+        show: Callable[[], None],
+    ) -> None:
+        self._path = path
+        self._host = host
+        self._networks = networks
+        self._supervisor = supervisor
+        self._show = show
+        self._changing = trio.Lock()
+        self._table: Mapping[str, Amendment] = {}
+
+    async def load(self) -> None:
+        try:
+            found = await trio.to_thread.run_sync(read_record, self._path, Stored)
+        except DamagedRecord as exc:
+            logger.error("tasks are as their services say again reason=%s", exc)
+            found = None
+        self._table = {one.record.id: one for one in found.amendments} if found else {}
+
+    def records(self) -> Iterator[ContainerRecord]:
+        return (one.record for one in self._table.values())
+
+    def limits_of(self, task: str, of_service: Limits) -> Limits:
+        """The limits that count for the container of *task*."""
+        found = self._table.get(task)
+        is_changed = found is not None and found.instead_of == of_service
+        return found.record.config.limits if found and is_changed else of_service
+
+    async def resources_of(self, task: TaskAssignment) -> Resources | None:
+        """The same for the runtime; None: as its service says."""
+        found = self._table.get(task.id)
+        if found is None or found.instead_of != limits_of(task.template):
+            return None
+        try:
+            return await _resources_here(found.record.config.limits)
+        except LocalError as exc:  # a disk that they name is gone
+            logger.warning("task has its service's limits again id=%s reason=%s", task.id, exc)
+            return None
+
+    def networks_of(self, task: str) -> tuple[Attachment, ...]:
+        """Those beside its service's."""
+        found = self._table.get(task)
+        return found.record.config.attachments if found else ()
+
+    async def update(self, task: str, container: ContainerRecord, limits: Limits) -> None:
+        """Give the *container* of *task* other limits. Raises LocalError, RuntimeFailure."""
+        check_cpus(limits)
+        resources = await _resources_here(limits)
+        async with self._changing:
+            before, of_service = self._table, limits_of(self._task(task, container).template)
+            record = self._amendment(task, container).record
+            record = record.changed(config=replace(record.config, limits=limits))
+            # At once: else the task's worker, when it looks meanwhile, puts the old ones back.
+            self._table = {**before, task: Amendment(record, of_service)}
+            try:
+                await self._supervisor.update(container.id, resources)
+                await self._store()
+            except BaseException:
+                self._table = before
+                raise
+
+    async def connect(
+        self, task: str, container: ContainerRecord, network: str, asked: Attachment
+    ) -> None:
+        """Put *task* on a network of this host. Raises LocalError, NetworkFailed."""
+        async with self._changing:
+            assigned, before = self._task(task, container), self._amendment(task, container)
+            mode = assigned.template.network_mode or DEFAULT_NETWORK
+            # The names of the interfaces that its service gives it are taken.
+            own = [
+                Attachment(network=DEFAULT_NETWORK, interface=f"eth{number}")
+                for number in range(len(assigned.endpoints) + 1)
+            ]
+            whole = _with_networks(before.record, (*own, *self.networks_of(task)))
+            whole = whole.changed(config=replace(whole.config, network=mode))
+            whole = self._networks.connected(whole, network, asked, {})
+            self._networks.check_parents(whole)
+            whole = nets.attach(whole, self._networks.table, self._networks.others(task))
+            if (name := whole.config.attachments[-1].interface) in {a.interface for a in own}:
+                raise Invalid(f"an interface cannot be called {name!r}: choose another name")
+            record = _with_networks(before.record, whole.config.attachments[len(own) :])
+            await self._reconnect(replace(before, record=record))
+        self._networks.tell("connect", network, record.changed(id=container.id))
+
+    async def disconnect(self, task: str, container: ContainerRecord, network: str) -> None:
+        """Raises LocalError, NetworkFailed."""
+        async with self._changing:
+            before = self._amendment(task, container)
+            record = self._networks.disconnected(before.record, network)
+            await self._reconnect(replace(before, record=record))
+        self._networks.tell("disconnect", network, before.record.changed(id=container.id))
+
+    async def run(self) -> None:
+        """Until cancelled: forget what is over."""
+        while True:
+            await self._host.wait_open()
+            wish = self._host.wished
+            if self._table:
+                async with self._changing:
+                    await self._forget()
+            await self._host.wait_wished(wish)
+
+    async def _forget(self) -> None:
+        kept = {}
+        states = self._supervisor.containers.values()
+        running = {task_of(state.id) for state in states if state.status.running}
+        for id_, one in self._table.items():
+            task = self._host.assignment.find(Kind.TASK, id_, TaskAssignment)
+            if task is not None and task.desired <= Desired.RUNNING:
+                is_current = one.instead_of == limits_of(task.template)
+                kept[id_] = one if is_current else replace(one, instead_of=None)
+            elif id_ in running:  # it is stopping, or this manager is locked and knows no task
+                kept[id_] = one
+        if kept != self._table:
+            self._table = kept
+            self._show()
+            try:
+                await self._store()
+            except OSError as exc:
+                logger.warning("changes of ended tasks stay on the disk reason=%s", exc)
+
+    def _task(self, id_: str, container: ContainerRecord) -> TaskAssignment:
+        task = self._host.assignment.find(Kind.TASK, id_, TaskAssignment)
+        state = self._supervisor.state_of(container.id)
+        if task is None or state is None or not state.status.running:
+            raise Conflict(f"container {container.name} is a task of a service, and has ended")
+        return task
+
+    def _amendment(self, task: str, container: ContainerRecord) -> Amendment:
+        config = ContainerConfig(image="", hostname=container.config.hostname)
+        record = ContainerRecord(
+            id=task, name=container.name, created_at=0.0, config=config, image="", image_id=""
+        )
+        return self._table.get(task) or Amendment(record)
+
+    async def _reconnect(self, amendment: Amendment) -> None:
+        """If the kernel refuses it, the task is as before: nobody could mend it but its user."""
+        before, task = self._table, amendment.record.id
+        self._table = {**before, task: amendment}
+        try:
+            self._show()
+            await self._host.wait_attached(task)
+            await self._store()
+        except BaseException:
+            self._table = before
+            self._show()
+            raise
+
+    async def _store(self) -> None:
+        await trio.to_thread.run_sync(write_record, self._path, Stored(tuple(self._table.values())))
+
+
+def _with_networks(record: ContainerRecord, attachments: tuple[Attachment, ...]) -> ContainerRecord:
+    return record.changed(config=replace(record.config, attachments=attachments))

@@ -1,0 +1,71 @@
+"""`update` and `network connect` of one task's container."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab import eventually
+from tests.swarm.cluster import swarm
+
+pytestmark = pytest.mark.level5
+
+
+async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
+    async with swarm(1, 0) as s:
+        host = s.first
+
+        async def out(*words: str) -> str:
+            return (await host.run("docker", *words, check=False)).stdout.strip()
+
+        async def refused(*words: str) -> str:
+            done = await host.run("docker", *words, check=False)
+            assert done.code == 1
+            return done.stderr
+
+        async def memory() -> str:
+            said = await out("stats", "--no-stream", "--format", "{{.MemUsage}}", "web.1")
+            return said.partition("/ ")[2]
+
+        async def is_reached() -> bool:
+            return bool(await out("exec", "db", "timeout", "3", "wget", "-qO-", "front"))
+
+        await host.run("docker", "network", "create", "-d", "overlay", "shop")
+        await host.run("docker", "network", "create", "--ipv6", "yard")
+        await s.create("web", "--network", "shop", "--limit-memory", "64m", "--publish", "8080:80")
+        await s.running("web")
+
+        await host.run("docker", "update", "-m", "48m", "--cpuset-cpus", "0", "web.1")
+        await host.run("docker", "network", "connect", "--alias", "front", "yard", "web.1")
+        assert "active endpoints (web.1." in await refused("network", "rm", "yard")
+        await host.run("docker", "run", "-d", "--name", "db", "--network", "yard", "busybox", "top")
+        assert await is_reached()
+        await host.run("docker", "exec", "web.1", "ping", "-6", "-c1", "db")
+        await host.run("curl", "-fsm5", f"http://{host.address}:8080/")
+        shown = "{{.HostConfig.CpusetCpus}} {{.NetworkSettings.Networks.yard.Aliases}}"
+        assert await out("inspect", "-f", shown, "web.1") == "0 [front]"
+        assert await out("network", "inspect", "-f", "{{len .Containers}}", "yard") == "2"
+
+        assert "its restart policy" in await refused("update", "--restart", "always", "web.1")
+        assert "--network-rm" in await refused("network", "disconnect", "shop", "web.1")
+        assert "--network-add" in await refused("network", "connect", "bridge", "web.1")
+        assert "not found" in await refused("network", "connect", "nosuch", "web.1")
+        assert "already exists" in await refused("network", "connect", "yard", "web.1")
+        await host.run("docker", "network", "create", "shed")
+        name = "--driver-opt=com.docker.network.endpoint.ifname=eth1"
+        assert "'eth1'" in await refused("network", "connect", name, "shed", "web.1")
+
+        # The daemon looks at each task when it starts, and would put the service's limits back.
+        await host.stop_daemon()
+        await host.start_daemon()
+        await host.wait_ready()
+        await s.running("web")
+        assert (await memory(), await out("exec", "web.1", "nproc")) == ("48MiB", "1")
+        assert await is_reached()
+
+        await host.run("docker", "network", "disconnect", "yard", "web.1")
+        assert not await is_reached()
+        await host.run("docker", "network", "connect", "shed", "web.1")
+        await host.run("swarmlet", "service", "update", "--limit-memory", "96m", "web")
+        await eventually(memory, until=lambda said: said == "96MiB")
+        await host.run("docker", "service", "rm", "web")
+        await eventually(lambda: out("network", "rm", "shed"), until=bool)
