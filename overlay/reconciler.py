@@ -12,6 +12,7 @@ when everything is read.
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
 from collections import Counter
@@ -60,6 +61,7 @@ NOTICE_SECONDS = 0.5
 #: in the background, and its VNI is free only then). Without refusals the first look finds work,
 #: the second perhaps what went with a link that was made again, the third nothing.
 ATTEMPT_PAUSES = (0.0, 0.05, 0.2, 0.5, 1.0)
+INVALID = os.strerror(errno.EINVAL)
 #: Operations that an error or a log line names.
 NAMED_MAX = 3
 #: /proc/self is the process: in a thread that wandered off, too.
@@ -176,6 +178,7 @@ class Reconciler:
         self._measured_for: Underlay | None = None
         self._counts: Counter[str] = Counter()
         self._differing = 0
+        self._differs: NotConverged | None = None  # how the last wish ended
         self._last_pass_seconds = 0.0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -358,9 +361,12 @@ class Reconciler:
         try:
             operations = await self._converge(topology)
         except NotConverged as exc:
-            logger.warning("network not converged %s", exc)
+            if str(exc) != str(self._differs):
+                logger.warning("network not converged %s", exc)
+            self._differs = exc
             await self._hand_over(topology, exc.namespaces)
             return exc
+        self._differs = None
         await self._hand_over(topology, frozenset())
         wish.operations = len(operations)
         if operations and wish.topology is None:
@@ -464,11 +470,18 @@ class Reconciler:
     async def _reach(
         self, wanted: frozenset[Resource], scope: frozenset[str] | None
     ) -> list[Operation]:
-        """Bring the namespaces of *scope* (None: all) to *wanted*, and return what that took."""
+        """Bring the namespaces of *scope* (None: all) to *wanted*, and return what that took.
+
+        Everybody waits for this. So there is no pause for a namespace for which pauses did not
+        help the last time, or where the kernel has called something invalid.
+        """
+        hopeless = set(self._differs.namespaces if self._differs else ())
         done: list[Operation] = []
         failures: list[Failure] = []
         for pause in ATTEMPT_PAUSES:
-            await trio.sleep(pause if failures else 0)
+            hopeless |= {f.operation.resource.namespace for f in failures if INVALID in f.reason}
+            may_pass = any(f.operation.resource.namespace not in hopeless for f in failures)
+            await trio.sleep(pause if may_pass else 0)
             started = trio.current_time()
             step = partial(_step, wanted, scope, self._leeway)
             operations, failures = await self._in_kernel(step)

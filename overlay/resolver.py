@@ -175,12 +175,19 @@ class Resolver:
         self._updates += 1
         self._wake.set()
 
+    async def wait_looked(self) -> None:
+        """Return when the resolver has tried to listen in all sandboxes of the last update."""
+        await trio.lowlevel.checkpoint()
+        updates = self._updates
+        while self._updates_seen < updates:
+            await self._looked.wait()
+
     async def wait_serving(self, sandboxes: Iterable[SandboxId]) -> None:
         """Return when the resolver listens in all of *sandboxes* that it has views of."""
-        await trio.lowlevel.checkpoint()
-        wanted, updates = set(sandboxes), self._updates
+        wanted = set(sandboxes)
         # What was served before the update may be an earlier namespace of the same name.
-        while self._updates_seen < updates or wanted & self._views.keys() - self._served.keys():
+        await self.wait_looked()
+        while wanted & self._views.keys() - self._served.keys():
             await self._looked.wait()
 
     def statistics(self) -> ResolverStatistics:

@@ -487,11 +487,10 @@ class HostNetwork:
             await self._done.wait()
 
     async def _serve_names(self, topology: Topology) -> None:
-        """A task must not start before its resolver answers."""
-        names = views(topology)
-        self._resolver.update(names)
+        """A task must not start before its resolver answers, nor wait for another's that cannot."""
+        self._resolver.update(views(topology))
         with trio.move_on_after(RESOLVER_PATIENCE):
-            await self._resolver.wait_serving(names)
+            await self._resolver.wait_looked()
 
     def _fail(self, failures: dict[str, str]) -> None:
         if failures and failures != self._failures:

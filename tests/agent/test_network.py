@@ -50,7 +50,7 @@ class Names:
 
     def update(self, names: Mapping[str, object]) -> None: ...
 
-    async def wait_serving(self, names: Mapping[str, object]) -> None:
+    async def wait_looked(self) -> None:
         await trio.lowlevel.checkpoint()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -116,3 +117,27 @@ async def test_a_sandbox_that_cannot_be_read_keeps_no_other_from_its_network(
         await here.reconciler.converge(topology_of(lab, here, [LATER]))
         assert not here.sandbox(VICTIM.name).exists()
     assert caplog.text.count("Traceback") == 1
+
+
+async def test_nobody_waits_for_a_sandbox_that_cannot_have_its_network(
+    host: tuple[Lab, Host], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    lab, here = host
+    monkeypatch.setattr("overlay.reconciler.ATTEMPT_PAUSES", (0.0, 3600.0, 3600.0, 3600.0))
+    resolver = Resolver(run_dir=here.run_dir, upstreams=list)
+    async with reconciling(here), trio.open_nursery() as nursery:
+        await nursery.start(resolver.run)
+        for others in ([], [LATER]):
+            topology = topology_of(lab, here, [VICTIM, *others])
+            victim, *rest = topology.sandboxes
+            odd = replace(victim.attachments[0], settings=(("ipv4/conf", "rp_filter", "9" * 20),))
+            topology = replace(topology, sandboxes=(replace(victim, attachments=(odd,)), *rest))
+            with trio.fail_after(PATIENCE), pytest.raises(NotConverged) as caught:
+                await here.reconciler.converge(topology)
+            assert caught.value.namespaces == {VICTIM.name}
+        resolver.update(views(topology_of(lab, here, [NEIGHBOUR, LATER])))  # the first is not there
+        with trio.fail_after(PATIENCE):
+            await resolver.wait_looked()
+        assert resolver.statistics().sandboxes == 1
+        nursery.cancel_scope.cancel()
+    assert caplog.text.count("network not converged") == 1

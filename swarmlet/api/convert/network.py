@@ -29,6 +29,7 @@ SPECIAL = {
     ip_network("224.0.0.0/4"): "multicast addresses",
     ip_network("ff00::/8"): "multicast addresses",
     ip_network("fe80::/10"): "link-local addresses",
+    ip_network("127.0.0.0/8"): "loopback addresses",
     ip_network("::1/128"): "the loopback address",
 }
 
