@@ -298,7 +298,8 @@ class _Builder:
         link = self._names.gateway_link
         for network in self._topology.networks:
             for address in _host_addresses(network):
-                yield InterfaceAddress(HOST, link, address, address.max_prefixlen)
+                if address.version == 4 or self._topology.gateway_ipv6:  # else the link has none
+                    yield InterfaceAddress(HOST, link, address, address.max_prefixlen)
         for sandbox in self._topology.sandboxes:
             if (gateway := sandbox.gateway) is None:
                 continue

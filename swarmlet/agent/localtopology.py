@@ -20,6 +20,7 @@ from overlay.topology import (
     Sandbox,
     SandboxId,
     Settings,
+    ipv6_switch,
     is_interface,
 )
 from swarmlet.agent.gateways import mac_of, way_out_6
@@ -50,6 +51,7 @@ class LocalSandbox:
                 raise ValueError(
                     f"an interface cannot be called {name[:40]!r}: choose another name"
                 )
+        Sandbox(id=SandboxId(self.id), attachments=self.attachments)  # for what that refuses
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,10 +98,11 @@ def local_sandbox(
     if sandbox.interface:
         place = gateway[offset]
         mac = sandbox.mac or mac_of(place)
+        may_have_ipv6 = ipv6_switch(sandbox.settings) is not False
         port = GatewayPort(
             address=place,
             mac=mac,
-            address_ipv6=way_out_6(attachments, gateway, offset),
+            address_ipv6=way_out_6(attachments, gateway, offset) if may_have_ipv6 else None,
             interface=sandbox.interface,
             settings=sandbox.settings,
             meets=sandbox.is_on_bridge,

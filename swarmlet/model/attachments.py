@@ -21,5 +21,5 @@ def endpoint_settings(options: Mapping[str, str]) -> tuple[tuple[str, str, str],
         match = _SYSCTL.fullmatch(name.strip())
         if match is None or not is_number(value.strip().removeprefix("-")):
             raise ValueError(f"{text[:60]!r} is not such as net.ipv4.conf.IFNAME.log_martians=1")
-        found.append((f"{match[1]}/{match[2]}", match[3], value.strip()))
+        found.append((f"{match[1]}/{match[2]}", match[3], str(int(value))))  # as read back
     return tuple(found)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from typing import Any
 
@@ -24,6 +25,13 @@ def test_a_stored_container_whose_network_cannot_be_is_left_out_alone(fault: Any
     found = nets.topology_of([bad, good], NETWORKS)
     assert found.faults.keys() == {bad.id}
     assert replace(found, faults={}) == nets.topology_of([good], NETWORKS)
+
+
+def test_a_container_is_once_on_a_network_that_was_made_again() -> None:
+    """It was stopped on the old one, and then connected to the new one."""
+    old, new = (Attachment(network=id_, name="yard") for id_ in ("b" * 64, YARD.id))
+    (attachment,) = nets.attach(record(old, new), NETWORKS, ()).config.attachments
+    assert attachment.network == YARD.id
 
 
 def test_a_mac_that_was_copied_from_inspect_is_not_given_to_another() -> None:
@@ -58,19 +66,22 @@ async def test_a_container_is_refused_and_the_others_go_on() -> None:
         for network in ("yard", "bridge"):
             said = await b.refused("run", "--network", network, *mac, "busybox", "true", code=125)
             assert f"is taken on network {network}" in said
+        asked = json.dumps({"Container": "db", "EndpointConfig": {"MacAddress": mac[1]}}).encode()
+        answer = await b.host.api("POST", "/networks/bridge/connect", asked)
+        assert b"is taken on network bridge" in answer.body
         group = ("--mac-address", "01:00:00:00:00:05", "busybox", "true")
         assert "not the address of one interface" in await b.refused("run", *group, code=125)
 
         # What is set of an interface takes the place of what the network would set.
         for network, name, value, has_ipv6 in (
             ("yard", "disable_ipv6", "1", False),
-            ("yard", "accept_ra", "2", True),
+            ("yard", "accept_ra", "02", True),
             ("shed", "disable_ipv6", "0", True),
         ):
             on = f"name={network},driver-opt={SYSCTLS_OPTION}=net.ipv6.conf.IFNAME.{name}={value}"
             script = f"cat /proc/sys/net/ipv6/conf/eth0/{name}; ip address show eth0"
             said = await b.out("run", "--rm", "--network", on, "busybox", "sh", "-c", script)
-            assert (said[0], "inet6" in said) == (value, has_ipv6)
+            assert (said[0], "inet6" in said) == (value[-1], has_ipv6)
 
         for _ in range(3):
             await b.docker("run", "-d", "busybox", "top")

@@ -572,6 +572,7 @@ class Engine(Holdings):
     async def _reconnect(self, container: Container, record: ContainerRecord) -> None:
         before = self.addresses_of(container.record)
         if container.is_up:
+            self.sandboxes.check_bridge(record)
             joined = await self.overlays.join(record)
             record = nets.attach(joined, self.networks.table, self.networks.others(record.id))
         with self.sandboxes.taking_over(container, record):

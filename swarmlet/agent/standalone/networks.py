@@ -306,6 +306,8 @@ def attach(
                 f"network {name} was removed while container {record.name} was stopped: create it "
                 f"again, or take the container off it: `network disconnect {name} {record.name}`"
             )
+        if network.id != a.network and network.id in {b.network for b in record.config.attachments}:
+            continue  # it was connected to the new network of that name meanwhile
         used = taken.get(network.id, set())
         asked = a.asked_address if network.has_ipv4 else a.asked_ipv6
         address = a.address or _first_address(network, used, asked)

@@ -18,11 +18,11 @@ from swarmlet.agent.protocols import check_protocols
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import ports, recordfiles
 from swarmlet.agent.standalone.container import Container
-from swarmlet.agent.standalone.errors import Invalid
+from swarmlet.agent.standalone.errors import Invalid, Taken
 from swarmlet.agent.standalone.lifecycle import Stage, Tie, ended_with
 from swarmlet.agent.standalone.nettable import NetworkTable
 from swarmlet.agent.standalone.overlays import Overlays
-from swarmlet.agent.standalone.records import ContainerRecord
+from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
 from swarmlet.agent.standalone.routing import routed_versions
 from swarmlet.agent.standalone.starting import check_address
 from swarmlet.agent.standalone.table import Table
@@ -83,6 +83,13 @@ class Sandboxes:
                 stack.enter_context(self._host.given(record.id, namespace))
             self.show()
             await self._host.wait_attached(record.id)
+
+    def check_bridge(self, record: ContainerRecord) -> None:
+        """Raises Taken if *record* asks for a MAC on the default bridge that another one has."""
+        asked = {a.asked_mac for a in record.config.attachments if a.network == DEFAULT_NETWORK}
+        for other in self._host.topology.sandboxes if self._host.topology else ():
+            if other.id != record.id and other.gateway and other.gateway.mac in asked:
+                raise Taken(f"MAC address {other.gateway.mac} is taken on network bridge")
 
     @contextmanager
     def taking_over(self, container: Container, record: ContainerRecord) -> Iterator[None]:
