@@ -40,7 +40,7 @@ class Contexts:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._keys: dict[str, str] = {}  # by token
-        self._staging = threading.Lock()
+        self._changing = threading.RLock()  # builds begin and end side by side
         self._large: set[str] = set()  # tokens of contexts that are not kept
 
     def stage(self, name: str, listing: bytes) -> tuple[str, list[int]]:
@@ -51,7 +51,7 @@ class Contexts:
         """
         now = _read(listing)
         size = sum(int(how.split(b" ")[1]) for how in now.values())
-        with self._staging:
+        with self._changing:
             return self._stage(name, listing, now, size)
 
     def _stage(
@@ -93,18 +93,20 @@ class Contexts:
         if token in self._large:
             self.drop(token)
             return
-        place, kept = self._place(token), self._folder / self._keys.pop(token)
-        source.rename(place / "files")
-        os.utime(place)
-        if kept.exists():  # of a build that went on at the same time
-            remove_tree(kept)
-        place.rename(kept)
+        with self._changing:
+            place, kept = self._place(token), self._folder / self._keys.pop(token)
+            source.rename(place / "files")
+            os.utime(place)
+            if kept.exists():  # of a build that went on at the same time
+                remove_tree(kept)
+            place.rename(kept)
 
     def drop(self, token: str) -> None:
         """Forget what take() has given: not all of it came."""
-        self._keys.pop(token, None)
-        self._large.discard(token)
-        remove_tree(self._place(token))
+        with self._changing:
+            self._keys.pop(token, None)
+            self._large.discard(token)
+            remove_tree(self._place(token))
 
     def remove_all(self) -> list[Path]:
         """Take all that no build has out of use, and return it."""

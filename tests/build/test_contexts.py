@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -83,3 +84,18 @@ async def test_build_sees_the_folder_as_it_is_now() -> None:
         (root / "src/sub").write_text("22")
         (root / "src/0").write_text("3")
         assert await built() == ["152", "151", "23"]
+
+
+def test_builds_of_one_folder_begin_and_end_side_by_side(tmp_path: Path) -> None:
+    kept = Contexts(tmp_path / "contexts")
+
+    def build(number: int) -> None:
+        token, _ = kept.stage("shop", b"")
+        target = tmp_path / str(number)
+        target.mkdir()
+        kept.take(token, target)
+        kept.give_back(token, target)
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(build, range(400)))
+    assert len(list((tmp_path / "contexts").iterdir())) == 1
