@@ -179,7 +179,7 @@ class Attachment:
         check_mac(self.mac)
         _check_interface(self.interface)
         _check_settings(self.settings)
-        if self.has_ipv6 and ipv6_switch(self.settings) is False:
+        if self.has_ipv6 and disables_ipv6(self.settings):
             raise ValueError("disable_ipv6 is set for an interface that has an address of IPv6")
 
     @property
@@ -552,10 +552,9 @@ def _check_interface(value: str) -> None:
         raise ValueError(f"{value!r} is not the name of an interface")
 
 
-def ipv6_switch(settings: Settings) -> bool | None:
-    """Whether *settings* turn IPv6 on or off; None if they say nothing of it."""
+def disables_ipv6(settings: Settings) -> bool:
     said = [value for folder, name, value in settings if (folder, name) == _DISABLE_IPV6]
-    return said[-1] == "0" if said else None
+    return bool(said) and said[-1] != "0"
 
 
 def _check_settings(settings: Settings) -> None:

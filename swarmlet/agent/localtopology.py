@@ -20,7 +20,7 @@ from overlay.topology import (
     Sandbox,
     SandboxId,
     Settings,
-    ipv6_switch,
+    disables_ipv6,
     is_interface,
 )
 from swarmlet.agent.gateways import mac_of, way_out_6
@@ -98,7 +98,7 @@ def local_sandbox(
     if sandbox.interface:
         place = gateway[offset]
         mac = sandbox.mac or mac_of(place)
-        may_have_ipv6 = ipv6_switch(sandbox.settings) is not False
+        may_have_ipv6 = not disables_ipv6(sandbox.settings)
         port = GatewayPort(
             address=place,
             mac=mac,

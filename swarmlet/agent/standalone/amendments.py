@@ -93,19 +93,18 @@ class Amendments:
     def records(self) -> Iterator[ContainerRecord]:
         return (one.record for one in self._table.values())
 
-    def limits_of(self, task: str, of_service: Limits) -> Limits:
-        """The limits that count for the container of *task*."""
+    def limits_of(self, task: str, of_service: Limits) -> Limits | None:
+        """The limits that a user gave the container of *task*; None: as its service says."""
         found = self._table.get(task)
-        is_changed = found is not None and found.instead_of == of_service
-        return found.record.config.limits if found and is_changed else of_service
+        return found.record.config.limits if found and found.instead_of == of_service else None
 
     async def resources_of(self, task: TaskAssignment) -> Resources | None:
-        """The same for the runtime; None: as its service says."""
-        found = self._table.get(task.id)
-        if found is None or found.instead_of != limits_of(task.template):
+        """The same for the runtime."""
+        limits = self.limits_of(task.id, limits_of(task.template))
+        if limits is None:
             return None
         try:
-            return await _resources_here(found.record.config.limits)
+            return await _resources_here(limits)
         except LocalError as exc:  # a disk that they name is gone
             logger.warning("task has its service's limits again id=%s reason=%s", task.id, exc)
             return None

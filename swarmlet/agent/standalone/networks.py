@@ -26,7 +26,7 @@ from overlay.topology import (
     Network,
     NetworkId,
     check_mac,
-    ipv6_switch,
+    disables_ipv6,
     is_name,
 )
 from overlay.topology import Attachment as Interface
@@ -312,9 +312,7 @@ def attach(
         asked = a.asked_address if network.has_ipv4 else a.asked_ipv6
         address = a.address or _first_address(network, used, asked)
         address_ipv6 = a.address_ipv6
-        if network.ipv6 and not (
-            address_ipv6 or ipv6_switch(endpoint_settings(a.options)) is False
-        ):
+        if network.ipv6 and not (address_ipv6 or disables_ipv6(endpoint_settings(a.options))):
             address_ipv6 = free_address(network, network.ipv6, used, a.asked_ipv6)
         has = replace(a, network=network.id, address=address, address_ipv6=address_ipv6)
         mac = a.mac or a.asked_mac or mac_of(ipaddress.ip_address(address))

@@ -242,8 +242,7 @@ def _amended(node: LocalNode, state: ContainerState, config: ContainerConfig) ->
     if more := amendments.networks_of(task):
         config = replace(config, attachments=(*config.attachments, *more))
     limits = amendments.limits_of(task, config.limits)
-    is_same = limits is config.limits or companion_of(state.id)
-    return config if is_same else replace(config, limits=limits)
+    return config if limits is None or companion_of(state.id) else replace(config, limits=limits)
 
 
 def _id_of(node: LocalNode, digest: str) -> str:

@@ -325,7 +325,7 @@ async def disconnect_network(call: Call) -> Answer:
 async def _check_own(node: LocalNode, task: Found, network: str, instead: str) -> None:
     """One task alone can be put on what was made on this host, and on nothing else."""
     strangers = node.standalone.networks.strangers([network])
-    is_its_own = any(network in (a.name, a.network) for a in task.config.attachments if strangers)
+    is_its_own = strangers and any(network in (a.name, a.network) for a in task.config.attachments)
     if network in BUILT_IN or is_its_own or await node.standalone.overlays.find(strangers):
         raise ApiError(
             409,
