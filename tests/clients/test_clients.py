@@ -28,9 +28,10 @@ COMMANDS = {
     "node": (PROGRAMS / "node", HERE / "node_clients.js"),
     "discovery": (PROGRAMS / "python", "-m", "tests.clients.discovery"),
     "lazydocker": (PROGRAMS / "python", "-m", "tests.clients.lazy"),
-    # The one in PATH, and the distribution's, which may be years older.
+    # The one in PATH, the distribution's, which may be years older, and the newest.
     "docker": ("sh", HERE / "docker_cli.sh", "docker"),
     "older_docker": ("sh", HERE / "docker_cli.sh", PROGRAMS / "docker"),
+    "newer_docker": ("sh", HERE / "docker_cli.sh", CLIENTS / "forge/bin/docker"),
     "ansible": (PROGRAMS / "ansible-playbook", HERE / "playbook.yml"),
 }
 

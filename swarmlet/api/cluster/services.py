@@ -97,9 +97,10 @@ async def update_service(call: Call) -> Sequence[str]:
     if version < 0:
         raise ApiError(400, "version: the version of the service that you changed is missing")
     rollback = query.text("rollback")
-    if rollback not in ("", "previous"):
-        raise ApiError(400, f"rollback: {rollback[:60]!r} is not 'previous'")
-    if rollback:
+    if rollback not in ("", "none", "previous"):  # Docker's client says "none" from 29 on
+        raise ApiError(400, f"rollback: {rollback[:60]!r} is neither 'previous' nor 'none'")
+    is_rollback = rollback == "previous"
+    if is_rollback:
         if service.previous_spec is None:
             raise ApiError(
                 400,
@@ -116,7 +117,7 @@ async def update_service(call: Call) -> Sequence[str]:
         service.id,
         spec,
         version=version,
-        rollback=bool(rollback),
+        rollback=is_rollback,
         registry_auth=_registry_auth(call),
         ask_registry=_asks_registry(call, spec),
     )
