@@ -16,7 +16,8 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import all_containers, users_of_images
 from swarmlet.api.containers.queries import around_of, sizes_of
 from swarmlet.api.convert.containers import write_row
-from swarmlet.api.host.images import write_image_row, write_removal
+from swarmlet.api.convert.images import write_image_row
+from swarmlet.api.host.images import write_removal
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
 from swarmlet.api.host.volumes import measured_volumes
 from swarmlet.docker.times import timestamp

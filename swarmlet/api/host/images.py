@@ -16,13 +16,13 @@ from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Stream
 from swarmlet.api.calls.filters import parse_filters
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import users_of_images
+from swarmlet.api.convert.images import write_image, write_image_row
 from swarmlet.api.host.imagefilters import IMAGE_FILTERS, choose
 from swarmlet.api.host.progress import progress
 from swarmlet.api.sharing import write_shared
-from swarmlet.docker.times import timestamp
-from swarmlet.fields.reader import Fields, without_empty
+from swarmlet.fields.reader import Fields
 from swarmlet.images.catalog import SHORT_ID, ImageRecord
-from swarmlet.images.config import ImageConfig, moment_of
+from swarmlet.images.config import moment_of
 from swarmlet.images.errors import (
     BlobNotFound,
     ImageError,
@@ -40,7 +40,7 @@ from swarmlet.images.reference import (
     parse_reference,
 )
 from swarmlet.images.store import ImageStore
-from swarmlet.images.summaries import ImageSummary, Removal
+from swarmlet.images.summaries import Removal
 from swarmlet.images.tags import REGISTRY_PATIENCE
 from swarmlet.images.whole import complete_image
 
@@ -82,9 +82,9 @@ async def inspect_image(call: Call) -> Answer:
         reference = parse_reference(call.params["name"])
         platform = read_asked_platform(call) or store.platform
         image = await look_up(reference, store.registries, auth, platform)
-        return json_response(_write_image(image, replace(store.summary(image), size=image.size)))
+        return json_response(write_image(image, replace(store.summary(image), size=image.size)))
     image = _find_image(call)
-    document = _write_image(image, store.summary(image))
+    document = write_image(image, store.summary(image))
     # Debian 12's docker-compose asks for the newest API, and recreates nothing without this.
     is_old_compose = call.request.headers.get("user-agent", "").startswith("docker-compose/1.")
     if is_old_compose or (0, 0) < call.request.version < (1, 45):
@@ -425,82 +425,6 @@ def _write_distribution(target: Descriptor, platforms: Sequence[Platform] = ()) 
         for one in platforms
     ]
     return json_response({"Descriptor": descriptor, "Platforms": shown})
-
-
-def write_image_row(image: ImageSummary) -> dict[str, Any]:
-    names = sorted(image.references)
-    return {
-        "Id": image.id,
-        "ParentId": "",
-        "RepoTags": names,
-        # One that was fetched for a task came with a name and a digest, and without a tag.
-        "RepoDigests": [f"{name}@{image.digest}" for name in image.repositories],
-        "Created": int(image.created_at),
-        "Size": image.size,
-        "VirtualSize": image.size,  # what clients before API 1.44 show
-        "SharedSize": -1,
-        "Labels": dict(image.labels) or None,
-        "Containers": -1,
-    }
-
-
-def _write_image(image: ImageRecord, summary: ImageSummary) -> dict[str, Any]:
-    config = image.config
-    names = sorted(image.references)
-    return {
-        "Id": image.id,
-        "RepoTags": names,
-        "RepoDigests": [f"{name}@{image.digest}" for name in summary.repositories],
-        "Parent": "",
-        "Comment": config.history[-1].comment if config.history else "",
-        "Created": config.created or timestamp(0),
-        "DockerVersion": "",
-        "Author": config.author,
-        "Config": _write_config(config),
-        "Architecture": config.architecture,
-        "Variant": config.variant,
-        "Os": config.os,
-        "Size": summary.size,
-        "VirtualSize": summary.size,
-        "GraphDriver": {"Name": "overlayfs", "Data": None},
-        "RootFS": {"Type": "layers", "Layers": list(config.diff_ids)},
-        "Metadata": {"LastTagTime": timestamp(summary.tagged_at)},
-        "Descriptor": {
-            "mediaType": image.target.media_type,
-            "digest": image.digest,
-            "size": image.target.size,
-        },
-        "Swarmlet": {"UnpackedSize": summary.unpacked_size},
-    }
-
-
-def _write_config(config: ImageConfig) -> dict[str, Any]:
-    document: dict[str, Any] = {
-        "User": config.user,
-        "ExposedPorts": {port: {} for port in config.exposed_ports} or None,
-        "Env": list(config.env),
-        "Cmd": list(config.cmd) if config.cmd is not None else None,
-        "Volumes": {path: {} for path in config.volumes} or None,
-        "WorkingDir": config.working_dir,
-        "Entrypoint": list(config.entrypoint) if config.entrypoint is not None else None,
-        "OnBuild": list(config.on_build) or None,
-        "Labels": dict(config.labels) or None,
-        "StopSignal": config.stop_signal,
-    }
-    if config.shell:
-        document["Shell"] = list(config.shell)
-    if (check := config.healthcheck) is not None:
-        document["Healthcheck"] = without_empty(
-            {
-                "Test": list(check.test),
-                "Interval": check.interval,
-                "Timeout": check.timeout,
-                "StartPeriod": check.start_period,
-                "StartInterval": check.start_interval,
-                "Retries": check.retries,
-            }
-        )
-    return document
 
 
 async def find_shared(call: Call) -> Answer:

@@ -1,0 +1,87 @@
+"""Images in Docker's documents. Pure."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.reader import without_empty
+from swarmlet.images.catalog import ImageRecord
+from swarmlet.images.config import ImageConfig
+from swarmlet.images.summaries import ImageSummary
+
+
+def write_image_row(image: ImageSummary) -> dict[str, Any]:
+    names = sorted(image.references)
+    return {
+        "Id": image.id,
+        "ParentId": "",
+        "RepoTags": names,
+        # One that was fetched for a task came with a name and a digest, and without a tag.
+        "RepoDigests": [f"{name}@{image.digest}" for name in image.repositories],
+        "Created": int(image.created_at),
+        "Size": image.size,
+        "VirtualSize": image.size,  # what clients before API 1.44 show
+        "SharedSize": -1,
+        "Labels": dict(image.labels) or None,
+        "Containers": -1,
+    }
+
+
+def write_image(image: ImageRecord, summary: ImageSummary) -> dict[str, Any]:
+    config = image.config
+    names = sorted(image.references)
+    return {
+        "Id": image.id,
+        "RepoTags": names,
+        "RepoDigests": [f"{name}@{image.digest}" for name in summary.repositories],
+        "Parent": "",
+        "Comment": config.history[-1].comment if config.history else "",
+        "Created": config.created or timestamp(0),
+        "DockerVersion": "",
+        "Author": config.author,
+        "Config": _write_config(config),
+        "Architecture": config.architecture,
+        "Variant": config.variant,
+        "Os": config.os,
+        "Size": summary.size,
+        "VirtualSize": summary.size,
+        "GraphDriver": {"Name": "overlayfs", "Data": None},
+        "RootFS": {"Type": "layers", "Layers": list(config.diff_ids)},
+        "Metadata": {"LastTagTime": timestamp(summary.tagged_at)},
+        "Descriptor": {
+            "mediaType": image.target.media_type,
+            "digest": image.digest,
+            "size": image.target.size,
+        },
+        "Swarmlet": {"UnpackedSize": summary.unpacked_size},
+    }
+
+
+def _write_config(config: ImageConfig) -> dict[str, Any]:
+    document: dict[str, Any] = {
+        "User": config.user,
+        "ExposedPorts": {port: {} for port in config.exposed_ports} or None,
+        "Env": list(config.env),
+        "Cmd": list(config.cmd) if config.cmd is not None else None,
+        "Volumes": {path: {} for path in config.volumes} or None,
+        "WorkingDir": config.working_dir,
+        "Entrypoint": list(config.entrypoint) if config.entrypoint is not None else None,
+        "OnBuild": list(config.on_build) or None,
+        "Labels": dict(config.labels) or None,
+        "StopSignal": config.stop_signal,
+    }
+    if config.shell:
+        document["Shell"] = list(config.shell)
+    if (check := config.healthcheck) is not None:
+        document["Healthcheck"] = without_empty(
+            {
+                "Test": list(check.test),
+                "Interval": check.interval,
+                "Timeout": check.timeout,
+                "StartPeriod": check.start_period,
+                "StartInterval": check.start_interval,
+                "Retries": check.retries,
+            }
+        )
+    return document
