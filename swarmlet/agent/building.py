@@ -193,6 +193,7 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
         masked_paths=() if privileged else masked,
         readonly_paths=() if privileged else readonly,
         writable_system=privileged,
+        writable_cgroups=config.writable_cgroups,
         shm_bytes=0 if config.ipc == "none" else config.shm_bytes or SHM_BYTES,
         shm_of=around.shm_of,
         stop_signal=config.stop_signal or "SIGTERM",

@@ -30,6 +30,13 @@ COLUMNS = (
     ("SIZE", "Size"),
     ("USED BY", "UsedBy"),
 )
+TREE_COLUMNS = (
+    ("IMAGE", "Name"),
+    ("ID", "ID"),
+    ("DISK USAGE", "DiskUsage"),
+    ("CONTENT SIZE", "ContentSize"),
+    ("CONTAINERS", "Containers"),
+)
 HISTORY_COLUMNS = (
     ("IMAGE", "ID"),
     ("CREATED", "CreatedSince"),
@@ -169,7 +176,7 @@ def save(app: App, images: tuple[str, ...], file: str, platform: str) -> None:
 @quiet_option
 @no_trunc_option
 @option("-a", "--all", "all_", is_flag=True, hidden=True)
-@refused_flag("--tree", reason="images of several platforms are not listed apart")
+@option("--tree", is_flag=True, help="Show the platforms of each image.")
 @option("--digests", is_flag=True, help="Show the digests of images.")
 @argument("name", metavar="[NAME]", default="")
 @pass_app
@@ -181,6 +188,7 @@ def ls(
     no_trunc: bool,
     all_: bool,
     digests: bool,
+    tree: bool,
     name: str,
 ) -> None:
     """List the images of this node.
@@ -190,13 +198,39 @@ def ls(
     query = filters_query(filters) or {}
     if name:
         query.setdefault("reference", []).append(name)
-    images = app.client.get("/images/json", filters=query or None)
+    images = app.client.get("/images/json", filters=query or None, manifests=tree or None)
+    if tree:
+        if quiet or digests:
+            raise Misuse("--tree cannot be combined with --quiet or --digests")
+        show([row for one in images for row in _tree(one, no_trunc)], TREE_COLUMNS, format_)
+        return
     rows = [row for document in images for row in _rows(document, no_trunc)]
     if quiet:
         for row in rows:
             emit(row["ID"])
         return
     show(rows, DIGEST_COLUMNS if digests else COLUMNS, format_)
+
+
+def _tree(document: dict[str, Any], no_trunc: bool) -> list[dict[str, str]]:
+    """A row for the image, and one for each of its platforms."""
+
+    def row(name: str, id_: str, parts: list[dict[str, Any]]) -> dict[str, str]:
+        return {
+            "Name": name,
+            "ID": short_id(id_, no_trunc),
+            "DiskUsage": human_size(sum(part["Size"]["Total"] for part in parts)),
+            "ContentSize": human_size(sum(part["Size"]["Content"] for part in parts)),
+            "Containers": str(sum(len(part["ImageData"]["Containers"]) for part in parts)),
+        }
+
+    parts = document.get("Manifests", [])
+    rows = [row(", ".join(document["RepoTags"]) or "<untagged>", document["Id"], parts)]
+    for part in parts:
+        platform = part["ImageData"]["Platform"]
+        words = [platform[key] for key in ("os", "architecture", "variant") if key in platform]
+        rows.append(row(f"  {'/'.join(words)}", part["ID"], [part]))
+    return rows
 
 
 def _rows(document: dict[str, Any], no_trunc: bool) -> list[dict[str, str]]:

@@ -200,7 +200,7 @@ def prepare(spec: ContainerSpec, driver: Driver, place: Place) -> list[HostStep]
 
 def controllers(spec: ContainerSpec) -> tuple[str, ...]:
     """Those of cgroup v1 that the container has beside those of its limits."""
-    if spec.writable_system:
+    if spec.writable_system or spec.writable_cgroups:
         return ALL
     limits, process = spec.resources, spec.process
     sizes = limits.memory_bytes, limits.cpu_quota_us, limits.cpu_shares, limits.cpuset_cpus

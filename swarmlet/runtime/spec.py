@@ -99,6 +99,7 @@ class ContainerSpec:
     readonly_paths: tuple[str, ...] = defaults.READONLY_PATHS
     #: /sys and its own cgroups can be written, as docker, systemd and k3s inside of it need
     writable_system: bool = False
+    writable_cgroups: bool | None = None  # its own cgroups alone; None: as *writable_system*
     shm_bytes: int = defaults.SHM_BYTES  # 0: there is no /dev/shm
     #: file of a mount namespace whose /dev/shm it shares, with the IPC namespace that is joined
     shm_of: str = ""

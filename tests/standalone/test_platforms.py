@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
@@ -46,3 +48,41 @@ async def test_each_platform_gets_its_own_files(client: str, tmp_path: Path) -> 
         assert "was found but does not match the specified platform" in other
         warned = await b.docker(*run, "pi:1", "true")
         assert "platform (linux/arm64) does not match the detected host platform" in warned.stderr
+
+
+async def test_platforms_are_listed_apart_and_go_together(tmp_path: Path) -> None:
+    busybox_rootfs(tmp_path / "base.tar")
+    base = (tmp_path / "base.tar").read_bytes()
+    images = [
+        (make_image(base, tar_of(("for", name.encode())), compress=False, architecture=name), name)
+        for name in ("amd64", "arm64")
+    ]
+    (tmp_path / "all").write_bytes(oci_archive(make_index(*images), "app:1", media_type=OCI_INDEX))
+    (tmp_path / "pi").write_bytes(oci_archive(images[1][0], "pi:1"))
+    async with box(image=False) as b:
+        for archive in ("all", "pi"):
+            await b.docker("load", "-i", str(tmp_path / archive))
+        own = await b.out("create", "--name", "own", "--annotation", "a=b", "app:1", "true")
+        (row,) = json.loads((await b.host.api("GET", "/containers/json?all=1")).body)
+        assert row["ImageManifestDescriptor"]["platform"]["architecture"] == "amd64"
+        assert row["HostConfig"]["Annotations"] == {"a": "b"}
+
+        listed = await b.host.api("GET", "/images/json?manifests=1&shared-size=1")
+        app, pi = sorted(json.loads(listed.body), key=lambda image: image["RepoTags"])
+        assert (app["Containers"], pi["Containers"]) == (1, 0)
+        assert len(base) // 2 < app["SharedSize"] < app["Size"]
+        parts = [part["ImageData"] for part in app["Manifests"]]
+        users = {part["Platform"]["architecture"]: part["Containers"] for part in parts}
+        assert users == {"amd64": [own], "arm64": []}
+        tree = await b.swarmlet("images", "--tree", "--format", "{{.Name}} {{.Containers}}", "app")
+        assert tree.stdout.splitlines() == ["app:1 1", "  linux/amd64 1", "  linux/arm64 0"]
+
+        async def remove(name: str, architecture: str) -> int:
+            platform = quote(json.dumps({"os": "linux", "architecture": architecture}))
+            target = f"/images/{name}?force=1&platforms={platform}"
+            return (await b.host.api("DELETE", target)).status
+
+        assert await remove("app:1", "arm64") == 409
+        assert await remove("pi:1", "amd64") == 404
+        assert await remove("pi:1", "arm64") == 200
+        assert await b.out("images", "--format", "{{.Repository}}") == "app"

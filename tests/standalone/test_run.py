@@ -421,9 +421,28 @@ async def test_gpus_are_what_their_vendor_s_file_says(client: str) -> None:
         for flags in (["--gpus", "all"], ["--gpus", "device=0"], ["--device", "nvidia.com/gpu=0"]):
             done = await b.docker("run", "--rm", *flags, *look)
             assert done.stdout == "yes /dev/nvidia0\n"
+        info = json.loads((await b.host.api("GET", "/info")).body)
+        assert info["CDISpecDirs"] == ["/etc/cdi", "/var/run/cdi"]
+        assert info["DiscoveredDevices"] == [{"Source": "cdi", "ID": "nvidia.com/gpu=0"}]
         assert "gpu=3: this host has nvidia.com/gpu=0" in await b.refused(
             "run", "--rm", "--gpus", "device=3", *look, code=125
         )
+
+
+async def test_control_groups_are_writable_as_asked() -> None:
+    script = """
+        [ -e /sys/fs/cgroup/cgroup.procs ] && cd /sys/fs/cgroup || cd /sys/fs/cgroup/pids
+        mkdir below && echo $$ > below/cgroup.procs && echo groups
+        grep -q '^sysfs /sys sysfs rw' /proc/mounts && echo sys; true
+    """
+    async with box() as b:
+        for options, written in (
+            ((), ""),
+            (("--security-opt", "writable-cgroups=true"), "groups"),
+            (("--privileged", "--security-opt", "writable-cgroups=false"), "sys"),
+        ):
+            run = "run", "--rm", "--pids-limit", "30", *options, "busybox"
+            assert await b.out(*run, "sh", "-c", script) == written
 
 
 async def test_what_cannot_be_is_refused_by_name() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from tests.lab import eventually
@@ -69,3 +71,34 @@ async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
         await eventually(memory, until=lambda said: said == "96MiB")
         await host.run("docker", "service", "rm", "web")
         await eventually(lambda: out("network", "rm", "shed"), until=bool)
+
+
+async def test_a_damaged_file_of_changes_costs_only_these_changes() -> None:
+    async with swarm(1, 0) as s:
+        host = s.first
+        await s.create("web", "--limit-memory", "64m", "--publish", "8080:80")
+        await host.run("docker", "network", "create", "yard")
+        await host.run("docker", "network", "connect", "yard", "web.1")
+        (before,) = await s.running("web")
+        await host.stop_daemon()
+        file = Path(host.state_dir) / "local/amendments"
+        file.write_bytes(file.read_bytes()[:9])
+        await host.start_daemon()
+        await host.wait_ready()
+        assert [task["ID"] for task in await s.wait_running("web", 1)] == [before["ID"]]
+        await host.run("curl", "-fsm5", f"http://{host.address}:8080/")
+        await host.run("docker", "network", "connect", "yard", "web.1")
+
+
+async def test_a_reboot_leaves_no_change_that_holds_a_network() -> None:
+    async with swarm(1, 0) as s:
+        host = s.first
+        await s.create("web", "--publish", "8080:80")
+        await host.run("docker", "network", "create", "yard")
+        await host.run("docker", "network", "connect", "yard", "web.1")
+        await host.reboot()
+        await host.start_daemon()
+        await host.wait_ready()
+        await eventually(lambda: s.ask(host), until=bool, within=60)
+        await host.run("docker", "service", "rm", "web")
+        await eventually(lambda: host.run("docker", "network", "rm", "yard"), until=bool)

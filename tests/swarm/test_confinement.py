@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
+import shutil
+import struct
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,6 +18,9 @@ pytestmark = pytest.mark.level5
 
 SCRIPT = "cat /etc/passwd || echo refused; grep Seccomp: /proc/self/status; sleep 1000"
 
+
+#: What `setcap cap_chown+ep` writes.
+CAP_CHOWN = struct.pack("<5I", 0x02000001, 1, 0, 0, 0)
 
 #: A program with the setuid bit, called by nobody.
 SUDO = """
@@ -82,6 +89,21 @@ async def test_a_service_may_gain_privileges_if_it_is_allowed_to() -> None:
         ).status == 200
         privileges = (await _spec(host))["TaskTemplate"]["ContainerSpec"]["Privileges"]
         assert privileges == {"NoNewPrivileges": False}
+
+
+async def test_a_file_s_capabilities_count_if_the_service_allows_it() -> None:
+    async with swarm(1, 0) as s:
+        host, folder = s.first, Path(s.lab.folder) / "own"
+        folder.mkdir()
+        shutil.copy("/bin/busybox", folder / "grep")
+        os.setxattr(folder / "grep", "security.capability", CAP_CHOWN)
+        mount = "--mount", f"type=bind,src={folder},dst=/own", "--user", "7"
+        look = "sh", "-c", "/own/grep CapEff /proc/self/status; sleep 1000"
+        await s.create("web", "--detach", *mount, command=look)
+        await _said(host, "CapEff:\t0000000000000000")
+        update = ("swarmlet", "service", "update", "--detach", "--security-opt")
+        await host.run(*update, "no-new-privileges=false", "web")
+        await _said(host, "CapEff:\t0000000000000001")
 
 
 async def _spec(host: Host) -> dict[str, Any]:

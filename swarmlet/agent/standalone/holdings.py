@@ -146,12 +146,18 @@ class Holdings:
 
     async def size_of(self, container: Container) -> tuple[int, int]:
         """Bytes of the container's own layer, and of its image."""
-        upper = Path(self.starter.upper(container.record))
+        return await self._sizes(self.starter.upper(container.record), container.record.image)
+
+    async def size_of_task(self, state: ContainerState, image: str) -> tuple[int, int]:
+        """The same of a task's container, which was made of *image*."""
+        return await self._sizes(self.starter.upper_of_task(state), image)
+
+    async def _sizes(self, upper: str, digest: str) -> tuple[int, int]:
         own = await trio.to_thread.run_sync(size_of, upper)
-        if has_runtimes_mtab(str(upper)):
+        if has_runtimes_mtab(upper):
             own = max(0, own - len(MOUNTS))
         try:
-            image = self.images.find(Digest(container.record.image))
+            image = self.images.find(Digest(digest))
         except ImageError:
             return own, 0
         return own, self.images.summary(image).unpacked_size or image.size

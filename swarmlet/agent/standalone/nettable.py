@@ -69,7 +69,7 @@ class NetworkTable:
         pools: Sequence[nets.SubnetPool],
     ) -> None:
         self._path = path
-        self._pools = pools
+        self.pools = pools
         self._host = host
         self._records = records
         self._publish = publish
@@ -240,7 +240,7 @@ class NetworkTable:
         if not asked:
             try:
                 return nets.choose_subnet(
-                    self._pools, [*taken, *(one.subnet for one in surroundings.networks)]
+                    self.pools, [*taken, *(one.subnet for one in surroundings.networks)]
                 )
             except Taken as exc:
                 raise Conflict(str(exc)) from exc

@@ -265,6 +265,7 @@ class ContainerConfig:
     links: tuple[str, ...] = ()  # "container:alias"
     of_build: bool = False  # a step of one, which ends with this daemon
     cgroup_parent: str = ""  # a control group of the host's; "": the daemon's
+    writable_cgroups: bool | None = None  # None: if it is privileged
 
     @property
     def argv(self) -> tuple[str, ...]:

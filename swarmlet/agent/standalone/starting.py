@@ -133,6 +133,10 @@ class Starter:
     def upper(self, record: ContainerRecord) -> str:
         return str(self.place(record) / UPPER)
 
+    def upper_of_task(self, state: ContainerState) -> str:
+        place = Place(id=state.id, state=str(self._runtime_folder / state.id), run="")
+        return upper_of(state.spec, place)[0]
+
     async def layers(self, image: str) -> tuple[str, ...]:
         """The image's layers, base first, unpacked. Raises ImageError."""
         if not self._images.is_unpacked(Digest(image)):
@@ -327,14 +331,12 @@ class Starter:
 
     def subject_of_task(self, state: ContainerState) -> Subject:
         """The files of a container that the agent made."""
-        spec, folder = state.spec, self._runtime_folder / state.id
-        place = Place(id=state.id, state=str(folder), run="")
-        empty = folder / VIEW_FOLDER
+        spec, empty = state.spec, self._runtime_folder / state.id / VIEW_FOLDER
         empty.mkdir(mode=0o700, parents=True, exist_ok=True)
         disk = Stored(
             layers=spec.root.layers,
             place=str(empty),
-            upper=upper_of(spec, place)[0],
+            upper=self.upper_of_task(state),
             own_users=spec.own_users,
         )
         rest = self._at_rest(replace(disk, read_only=spec.root.readonly), state, spec.mounts)

@@ -62,6 +62,11 @@ class Found:
         return self.record.name
 
     @property
+    def short_name(self) -> str:
+        """Of a task's container without the id: `web.1`."""
+        return self.name.rpartition(".")[0] if self.task else self.name
+
+    @property
     def config(self) -> ContainerConfig:
         return self.record.config
 
@@ -106,18 +111,14 @@ def all_containers(node: LocalNode) -> list[Found]:
     return sorted(found, key=lambda container: container.created_at, reverse=True)
 
 
-def users_of_images(node: LocalNode, *, running: bool = False) -> dict[Digest, list[str]]:
-    """The containers of this node by the digests of their images: `db`, and of a task `web.1`.
-
-    *running*: only those that run.
-    """
-    users: dict[Digest, list[str]] = {}
+def users_of_images(node: LocalNode, *, running: bool = False) -> dict[Digest, list[Found]]:
+    """The containers of this node by the digests of their images; *running*: those that run."""
+    users: dict[Digest, list[Found]] = {}
     for found in reversed(all_containers(node)):
         if running and not found.runs:
             continue
-        name = found.name.rpartition(".")[0] if found.task else found.name
         for image in found.record.images:
-            users.setdefault(Digest(image), []).append(name)
+            users.setdefault(Digest(image), []).append(found)
     return users
 
 

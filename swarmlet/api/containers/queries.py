@@ -40,9 +40,11 @@ from swarmlet.api.containers.logoptions import (
 )
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.containers import Around, write_container, write_row
+from swarmlet.api.convert.images import write_used_manifest
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import ImageError
+from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import NotFound
 from swarmlet.runtime.logs import Entries
@@ -98,8 +100,8 @@ async def list_containers(call: Call) -> Answer:
         and _matches(node, found, filters)
     ]
     around = around_of(node)
-    sizes = await sizes_of(node, containers) if query.flag("size") else {}
     shown = containers[:limit] if limit > 0 else containers
+    sizes = await sizes_of(node, shown) if query.flag("size") else {}
     rows, aliases = [], _link_names(node)
     for number, found in enumerate(shown, 1):
         rows.append(write_row(found, around, aliases.get(found.name, ())) | sizes.get(found.id, {}))
@@ -119,12 +121,15 @@ def _link_names(node: LocalNode) -> dict[str, list[str]]:
 
 
 async def sizes_of(node: LocalNode, containers: list[Found]) -> dict[str, dict[str, int]]:
-    """SizeRw and SizeRootFs of containers run by hand."""
+    """SizeRw and SizeRootFs by the containers' ids."""
     found = {}
     for container in containers:
         if container.standalone is not None:
             own, image = await node.standalone.size_of(container.standalone)
-            found[container.id] = {"SizeRw": own, "SizeRootFs": own + image}
+        else:
+            assert container.state is not None
+            own, image = await node.standalone.size_of_task(container.state, container.record.image)
+        found[container.id] = {"SizeRw": own, "SizeRootFs": own + image}
     return found
 
 
@@ -172,7 +177,15 @@ def around_of(node: LocalNode) -> Around:
         volumes=str(local.volumes.folder),
         now=time.time(),
         image_of=cache(partial(_image_of, node.images)),
+        manifest_of=cache(partial(_manifest_of, node.images)),
     )
+
+
+def _manifest_of(images: ImageStore, digest: str) -> dict[str, Any] | None:
+    try:
+        return write_used_manifest(images.find(Digest(digest)))
+    except ImageError:
+        return None
 
 
 def _image_of(images: ImageStore, name: str) -> str:

@@ -57,6 +57,8 @@ class Around:
     volumes: str
     now: float
     image_of: Callable[[str], str]  # the digest of what a name means now; "": nothing
+    #: the manifest that a container of the image with this digest is made of; None: it is gone
+    manifest_of: Callable[[str], dict[str, Any] | None] = lambda _: None
 
 
 def command_text(words: Iterable[str]) -> str:
@@ -68,19 +70,21 @@ def write_row(container: Found, around: Around, aliases: Iterable[str] = ()) -> 
     """A row of `docker ps`. *aliases* are its names in containers with a `--link` to it."""
     record, config = container.record, container.config
     is_renamed = container.standalone is not None and around.image_of(config.image) != record.image
+    annotations = without_empty({"Annotations": dict(config.annotations)})
     return {
         "Id": record.id,
         "Names": [f"/{record.name}", *aliases],
         # A name that means another image by now would mislead.
         "Image": record.image_id if is_renamed else config.image,
         "ImageID": record.image_id,
+        **without_empty({"ImageManifestDescriptor": around.manifest_of(record.image)}),
         "Command": command_text(config.argv),
         "Created": int(record.created_at),
         "Ports": write_ports_row(container, around),
         "Labels": dict(config.labels),
         "State": str(container.phase),
         "Status": status_text(container, around.now),
-        "HostConfig": {"NetworkMode": network_mode(config, around)},
+        "HostConfig": {"NetworkMode": network_mode(config, around), **annotations},
         "NetworkSettings": {"Networks": write_endpoints(container, around)},
         "Mounts": write_points(config.mounts, around.volumes),
     }
@@ -147,6 +151,7 @@ def write_container(
         "Mounts": write_points(config.mounts, around.volumes),
         "Config": _write_config(container),
         "NetworkSettings": _write_network_settings(container, around),
+        **without_empty({"ImageManifestDescriptor": around.manifest_of(record.image)}),
     }
 
 
@@ -243,6 +248,8 @@ def write_host_config(record: ContainerRecord, around: Around) -> dict[str, Any]
     security += [f"seccomp={config.seccomp}"] if config.seccomp else []
     security += [f"apparmor={config.apparmor}"] if config.apparmor else []
     security += [f"landlock={','.join(config.landlock)}"] if config.landlock else []
+    if config.writable_cgroups is not None:
+        security.append(f"writable-cgroups={str(config.writable_cgroups).lower()}")
     bindings: dict[str, list[dict[str, str]]] = {}
     for port in config.ports:
         text = f"{port.first}-{port.last}" if port.last > port.first else str(port.first or "")

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import without_empty
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.config import ImageConfig
+from swarmlet.images.manifest import describe
+from swarmlet.images.reference import Digest
 from swarmlet.images.summaries import ImageSummary
 
 
-def write_image_row(image: ImageSummary) -> dict[str, Any]:
+def write_image_row(image: ImageSummary, containers: int) -> dict[str, Any]:
     names = sorted(image.references)
     return {
         "Id": image.id,
@@ -24,8 +28,49 @@ def write_image_row(image: ImageSummary) -> dict[str, Any]:
         "VirtualSize": image.size,  # what clients before API 1.44 show
         "SharedSize": -1,
         "Labels": dict(image.labels) or None,
-        "Containers": -1,
+        "Containers": containers,
     }
+
+
+def write_descriptor(image: ImageRecord) -> dict[str, Any]:
+    """The manifest or index that the image's digest means."""
+    return {"mediaType": image.target.media_type, "digest": image.digest, "size": image.target.size}
+
+
+def write_used_manifest(image: ImageRecord) -> dict[str, Any]:
+    """The manifest that containers of *image* are made of here, with its platform."""
+    used = next((one for one in image.variants if one.digest == image.manifest_digest), image)
+    return describe(replace(used.target, platform=used.platform))
+
+
+def write_manifests(
+    image: ImageRecord,
+    summary_of: Callable[[ImageRecord], ImageSummary],
+    users: Mapping[Digest, Sequence[str]],
+) -> list[dict[str, Any]]:
+    """A row for each platform that is here. *users* are ids of containers, by their images."""
+    rows = []
+    for variant in image.variants or (image,):
+        summary, descriptor = summary_of(variant), write_used_manifest(variant)
+        containers = [*users.get(variant.digest, ())]
+        if image.digest != variant.digest == image.manifest_digest:
+            containers += users.get(image.digest, ())
+        data = {
+            "Platform": descriptor["platform"],
+            "Containers": containers,
+            "Size": {"Unpacked": summary.unpacked_size or 0},
+        }
+        rows.append(
+            {
+                "ID": variant.digest,
+                "Descriptor": descriptor,
+                "Available": True,
+                "Size": {"Content": variant.size, "Total": sum(summary.parts.values())},
+                "Kind": "image",
+                "ImageData": data,
+            }
+        )
+    return rows
 
 
 def write_image(image: ImageRecord, summary: ImageSummary) -> dict[str, Any]:
@@ -49,11 +94,7 @@ def write_image(image: ImageRecord, summary: ImageSummary) -> dict[str, Any]:
         "GraphDriver": {"Name": "overlayfs", "Data": None},
         "RootFS": {"Type": "layers", "Layers": list(config.diff_ids)},
         "Metadata": {"LastTagTime": timestamp(summary.tagged_at)},
-        "Descriptor": {
-            "mediaType": image.target.media_type,
-            "digest": image.digest,
-            "size": image.target.size,
-        },
+        "Descriptor": write_descriptor(image),
         "Swarmlet": {"UnpackedSize": summary.unpacked_size},
     }
 

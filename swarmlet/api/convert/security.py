@@ -26,6 +26,8 @@ def read_security(config: ContainerConfig, host: Fields) -> ContainerConfig:
         match name, value:
             case "no-new-privileges", ("" | "true" | "false"):
                 config = replace(config, no_new_privileges=value != "false")
+            case "writable-cgroups", ("" | "true" | "false"):
+                config = replace(config, writable_cgroups=value != "false")
             case "seccomp", _:
                 config = replace(config, seccomp=_seccomp(value, path))
             case "apparmor", _:
@@ -40,7 +42,8 @@ def read_security(config: ContainerConfig, host: Fields) -> ContainerConfig:
                 raise SpecError(
                     path,
                     f"{text[:60]!r} is not supported; there are no-new-privileges, "
-                    "seccomp=PROFILE, apparmor=PROFILE, landlock=RULES and systempaths=unconfined",
+                    "seccomp=PROFILE, apparmor=PROFILE, landlock=RULES, writable-cgroups and "
+                    "systempaths=unconfined",
                 )
     return config
 

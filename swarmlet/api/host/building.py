@@ -145,6 +145,7 @@ def _known(exc: Exception, call: Call) -> Exception:
 
 
 def _tell(call: Call, request: BuildRequest, id_: str) -> None:
+    tell_of_image(call, "create", id_)
     for name in request.names:
         tell_of_image(call, "tag", id_, name.familiar)
 

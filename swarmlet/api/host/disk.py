@@ -60,8 +60,7 @@ def _images(node: LocalNode) -> list[dict[str, Any]]:
     having = Counter(digest for image in images for digest in image.parts)
     return [
         {
-            **write_image_row(image),
-            "Containers": len(users.get(image.digest, ())),
+            **write_image_row(image, len(users.get(image.digest, ()))),
             "Size": (size := sum(image.parts.values())),
             "SharedSize": sum(size for id_, size in image.parts.items() if having[id_] > 1),
             "VirtualSize": size,  # by which clients before API 1.44 count

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections import Counter
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
@@ -15,8 +16,13 @@ from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.calls.filters import parse_filters
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.found import users_of_images
-from swarmlet.api.convert.images import write_image, write_image_row
+from swarmlet.api.containers.found import Found, users_of_images
+from swarmlet.api.convert.images import (
+    write_descriptor,
+    write_image,
+    write_image_row,
+    write_manifests,
+)
 from swarmlet.api.host.imagefilters import IMAGE_FILTERS, choose
 from swarmlet.api.host.progress import progress
 from swarmlet.api.sharing import write_shared
@@ -27,6 +33,7 @@ from swarmlet.images.errors import (
     BlobNotFound,
     ImageError,
     ImageNotFound,
+    NoPlatform,
     RegistryDenied,
     RegistryUnavailable,
 )
@@ -52,21 +59,32 @@ IMAGES_SAVED_MAX = 100
 
 
 async def list_images(call: Call) -> Answer:
-    filters, store = parse_filters(call.request.query, IMAGE_FILTERS), call.node.images
-    if name := call.request.query.text("filter"):  # of clients before API 1.41
+    query, store = call.request.query, call.node.images
+    filters = parse_filters(query, IMAGE_FILTERS)
+    if name := query.text("filter"):  # of clients before API 1.41
         filters = {**filters, "reference": (name,)}
 
     def created_at(text: str) -> float:
         return store.resolve(text).config.created_at
 
-    images = choose(store.images(), filters, created_at, time.time())
-    users, needed = users_of_images(call.node), call.node.needed_images()
-    rows = []
-    for image in images:
-        names = users.get(image.digest, [])
+    every, users = store.images(), users_of_images(call.node)
+    having = Counter(layer for image in every for layer in image.layers)
+    rows, needed, ids = [], call.node.needed_images(), _ids_of(users)
+    for image in choose(every, filters, created_at, time.time()):
+        names = [found.short_name for found in users.get(image.digest, ())]
         more = {"UsedBy": names, "NeededByService": image.digest in needed and not names}
-        rows.append(write_image_row(image) | {"Swarmlet": more})
+        record = store.find(image.digest)
+        row = write_image_row(image, len(names)) | {"Descriptor": write_descriptor(record)}
+        if query.flag("shared-size"):
+            row["SharedSize"] = sum(size for id_, size in image.layers.items() if having[id_] > 1)
+        if query.flag("manifests"):
+            row["Manifests"] = write_manifests(record, store.summary, ids)
+        rows.append(row | {"Swarmlet": more})
     return json_response(rows)
+
+
+def _ids_of(users: Mapping[Digest, Sequence[Found]]) -> dict[Digest, list[str]]:
+    return {digest: [found.id for found in some] for digest, some in users.items()}
 
 
 async def inspect_image(call: Call) -> Answer:
@@ -85,6 +103,9 @@ async def inspect_image(call: Call) -> Answer:
         return json_response(write_image(image, replace(store.summary(image), size=image.size)))
     image = _find_image(call)
     document = write_image(image, store.summary(image))
+    if call.request.query.flag("manifests"):
+        users = _ids_of(users_of_images(call.node))
+        document["Manifests"] = write_manifests(image, store.summary, users)
     # Debian 12's docker-compose asks for the newest API, and recreates nothing without this.
     is_old_compose = call.request.headers.get("user-agent", "").startswith("docker-compose/1.")
     if is_old_compose or (0, 0) < call.request.version < (1, 45):
@@ -166,11 +187,12 @@ async def create_image(call: Call) -> Answer:
 
 
 def read_asked_platform(call: Call) -> Platform | None:
-    """Return the platform that is asked for: `linux/arm64`, or a JSON object as in OCI indexes.
+    """Return the platform that is asked for, if any. Raises ApiError."""
+    return _read_platform(call, call.request.query.text("platform"))
 
-    Raises ApiError.
-    """
-    text = call.request.query.text("platform")
+
+def _read_platform(call: Call, text: str) -> Platform | None:
+    """*text* is `linux/arm64`, or a JSON object as in OCI indexes. Raises ApiError."""
     try:
         if text.startswith("{"):
             fields = Fields(json.loads(text))
@@ -291,6 +313,7 @@ async def tag_image(call: Call) -> Answer:
 
 async def remove_image(call: Call) -> Answer:
     query = call.request.query
+    _refuse_partial_removal(call)
     removal = await call.node.images.remove(
         call.params["name"],
         force=query.flag("force"),
@@ -298,6 +321,25 @@ async def remove_image(call: Call) -> Answer:
         running=users_of_images(call.node, running=True).keys(),
     )
     return json_response(write_removal(call, removal))
+
+
+def _refuse_partial_removal(call: Call) -> None:
+    """Raise ApiError unless the platforms that are named, if any, are all that the image has."""
+    platforms = [_read_platform(call, text) for text in call.request.query.all("platforms")]
+    if not any(platforms):
+        return
+    name = call.params["name"]
+    image = call.node.images.resolve(name)
+    try:
+        asked = {image.on(platform).digest for platform in platforms if platform}
+    except NoPlatform as exc:
+        raise ApiError(404, str(exc)) from None
+    if others := [str(one.platform) for one in image.variants if one.digest not in asked]:
+        raise ApiError(
+            409,
+            f"{name} is here for {', '.join(others)} as well, and an image is removed for all of"
+            " its platforms or for none; leave out --platform",
+        )
 
 
 def write_removal(call: Call, removal: Removal) -> list[dict[str, Any]]:

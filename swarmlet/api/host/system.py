@@ -13,7 +13,9 @@ from typing import Any
 import trio
 
 from swarmlet.agent.disk import advice_for, disk_fault
+from swarmlet.agent.standalone.networks import POOLS
 from swarmlet.agent.vendordevices import FOLDERS as CDI_FOLDERS
+from swarmlet.agent.vendordevices import read_registry
 from swarmlet.api.backend import Event, LocalNode, LocalState, LocalStatus
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -173,7 +175,14 @@ async def info(call: Call) -> Answer:
         **{f"{part}Commit": {"ID": "", "Expected": ""} for part in ("Containerd", "Runc", "Init")},
         "CDISpecDirs": [str(folder) for folder in CDI_FOLDERS],
         "SecurityOptions": _security(node),
+        "FirewallBackend": {"Driver": "nftables"},
+        "GenericResources": None,
     }
+    if (pools := node.standalone.networks.pools) != POOLS:  # Docker shows those that were set
+        document["DefaultAddressPools"] = [{"Base": str(net), "Size": size} for net, size in pools]
+    kinds = (await trio.to_thread.run_sync(read_registry)).kinds
+    names = [f"{kind}={name}" for kind, devices in kinds.items() for name in devices]
+    document["DiscoveredDevices"] = [{"Source": "cdi", "ID": name} for name in names]
     disk = await trio.to_thread.run_sync(disk_fault, here.state_dir)
     faults = [f"the disk of {here.state_dir} is {disk}: {advice_for(disk)}"] if disk else []
     faults += [here.registry_fault] if here.registry_fault else []

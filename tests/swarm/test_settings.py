@@ -1,0 +1,45 @@
+"""Addresses that a host or a swarm is told, and what `info` and `ps` say of the host."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.lab import Lab, eventually
+from tests.swarm.cluster import swarm
+
+pytestmark = pytest.mark.level5
+
+
+@pytest.mark.parametrize("init", ["swarmlet init", "docker swarm init"])
+async def test_networks_take_their_subnets_from_the_pools(init: str) -> None:
+    async with Lab(1) as lab:
+        host = lab.hosts[0]
+        await host.start_daemon("--address-pool=10.80.0.0/16:26")
+        await host.wait_ready()
+        pool = "--default-addr-pool", "10.81.0.0/16", "--default-addr-pool-mask-length", "25"
+        await host.run(*init.split(), *pool)
+        subnet = "docker", "network", "inspect", "-f", "{{(index .IPAM.Config 0).Subnet}}"
+        for driver, begins, ends in (("bridge", "10.80.", "/26"), ("overlay", "10.81.", "/25")):
+            await host.run("docker", "network", "create", "-d", driver, f"my-{driver}")
+            found = (await host.run(*subnet, f"my-{driver}")).stdout.strip()
+            assert (found[:6], found[-3:]) == (begins, ends)
+        info = json.loads((await host.api("GET", "/info")).body)
+        assert info["DefaultAddressPools"] == [{"Base": "10.80.0.0/16", "Size": 26}]
+        assert info["Swarm"]["Cluster"]["DefaultAddrPool"] == ["10.81.0.0/16"]
+        shown = "{{.RuncCommit.ID}}{{.ContainerdCommit.ID}}{{.InitCommit.ID}}."
+        assert (await host.run("docker", "info", "-f", shown)).stdout == ".\n"
+
+
+async def test_a_task_reaches_its_host_as_host_gateway_and_has_a_size() -> None:
+    async with swarm(1, 0) as s:
+        host = s.first
+        await host.run("docker", "network", "create", "-d", "overlay", "shop")
+        serve = "sh", "-c", "printf 12345 > /tmp/index.html; httpd -f -p 8000 -h /tmp"
+        await host.run("docker", "run", "-d", "--network", "host", "busybox", *serve)
+        await s.create("web", "--network", "shop", "--host", "box:host-gateway", command=["top"])
+        fetch = "docker", "exec", "web.1", "wget", "-qO", "/fetched", "box:8000"
+        await eventually(lambda: host.run(*fetch), until=bool)
+        listed = json.loads((await host.api("GET", "/containers/json?size=1&limit=1")).body)
+        assert [(row["Names"][0][:6], row["SizeRw"]) for row in listed] == [("/web.1", 5)]
