@@ -12,6 +12,7 @@ import trio
 
 from swarmlet.agent.entry import task_of
 from swarmlet.agent.errors import UnusableTemplate
+from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.mounting import (
     all_in_use,
     mount_volumes,
@@ -48,11 +49,13 @@ async def clear_volumes(volumes: Volumes, supervisor: Supervisor, task: str) -> 
     Not from under a container that has them by `--volumes-from`, and may be saving them.
     """
     volumes.leave(task)
+
+    def users(name: str) -> list[str]:
+        return ["another container"] if name in all_in_use(supervisor, volumes) else []
+
     for name in _own_volumes(volumes, task):
-        if name in all_in_use(supervisor, volumes):
-            continue
-        with suppress(OSError):  # `volume prune` takes what is left
-            await remove_volume(volumes, name)
+        with suppress(OSError, LocalError):  # `volume prune` takes what is left
+            await remove_volume(volumes, name, partial(users, name))
 
 
 def _own_volumes(volumes: Volumes, task: str) -> list[str]:

@@ -94,6 +94,7 @@ class Daemon:
             swarm=SwarmNetworks(lambda: self._respond, lambda: self.node is not None),
             pools=pools_of(settings.address_pools),
         )
+        self.images.in_use = self.needed_images
         self._belonging: Belonging | None = None
         self._nursery: trio.Nursery | None = None
 

@@ -282,3 +282,11 @@ def plan_removal(
             " away only"
         )
     return gone, not (stays or pinned)
+
+
+def read_new_name(text: str) -> Reference:
+    """Return the name that an image is to get. Raises BadReference."""
+    name = parse_reference(text)
+    if name.digest:
+        raise BadReference(f"{text!r}: a name that is given to an image has no digest")
+    return name

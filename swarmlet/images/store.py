@@ -22,7 +22,7 @@ from collections.abc import (
     Iterator,
     Sequence,
 )
-from contextlib import ExitStack, aclosing, asynccontextmanager, contextmanager
+from contextlib import ExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -33,14 +33,9 @@ from swarmlet.files.trees import remove_tree
 from swarmlet.images.archive import Saved, rechunk, save_archive, saved_of
 from swarmlet.images.blobs import Blobs, holding
 from swarmlet.images.builds import Builds
-from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal
+from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal, read_new_name
 from swarmlet.images.config import ImageConfig
-from swarmlet.images.errors import (
-    BadReference,
-    BlobNotFound,
-    ImageError,
-    ImageNotFound,
-)
+from swarmlet.images.errors import BlobNotFound, ImageError, ImageInUse, ImageNotFound
 from swarmlet.images.intake import Hold, Intake
 from swarmlet.images.layers import Layers
 from swarmlet.images.manifest import Descriptor, Platform, host_platform
@@ -108,6 +103,8 @@ class ImageStore:
         self._unpacking = Unpacking(self._blobs, self._layers, self.workers, self._fetcher)
         #: Has other nodes give an image by its name; False if none does. The daemon sets it.
         self.ask_others: Callable[[str], Awaitable[bool]] = _ask_nobody
+        #: The images that containers have at this moment; none is removed. The daemon sets it.
+        self.in_use: Callable[[], Collection[Digest]] = tuple
         self._catalog = Catalog()
         #: Held during a change of the catalog, from reading it to having written it.
         self._changing = trio.Lock()
@@ -234,7 +231,7 @@ class ImageStore:
             BadReference, BadChange: Before a byte is read.
             BadLayer: The tar is none, or is hostile. Nothing is left of it.
         """
-        names = (_taggable(reference),) if reference else ()
+        names = (read_new_name(reference),) if reference else ()
         async with self._incoming() as hold:
             image = await self._intake.import_rootfs(tar, names, changes, message, platform, hold)
             await self._add([image])
@@ -320,7 +317,7 @@ class ImageStore:
             joined = await self._intake.join(images, names, hold)
             await self._add([joined])
         async with self._changing:
-            gone = {image.digest for image in images if not self.find(image.digest).references}
+            gone = {image.digest for image in images} & self._catalog.unwanted(self.in_use())
             await self._commit(self._catalog.without(gone))
         return self.find(joined.digest)
 
@@ -419,7 +416,7 @@ class ImageStore:
     # Naming and removing.
     async def tag(self, source: str, target: str) -> None:
         """Give the image *source* the name *target*, taking it from the one that had it."""
-        name = _taggable(target)
+        name = read_new_name(target)
         async with self._changing:
             image = self.resolve(source)
             await self._commit(self._catalog.with_name(image.digest, name, time.time()))
@@ -443,7 +440,7 @@ class ImageStore:
             ImageNotFound, ImageInUse: Nothing was done.
         """
         async with self._changing:
-            image = self.resolve(text)
+            image, pins = self.resolve(text), {*pins, *self.in_use()}
             gone, is_deleted = plan_removal(image, text, pins, running, force=force)
             catalog = self._catalog.without_names(gone)
             deleted = (image,) if is_deleted else ()
@@ -463,10 +460,13 @@ class ImageStore:
         (`image prune --all`).
         """
         async with self._changing:
-            unwanted = self._catalog.unwanted(pins, tagged_too=tagged_too)
-            images = [image for image in self._catalog if image.digest in unwanted]
-            if images:
-                await self._commit(self._catalog.without(unwanted))
+            while True:
+                unwanted = self._catalog.unwanted({*pins, *self.in_use()}, tagged_too=tagged_too)
+                images = [image for image in self._catalog if image.digest in unwanted]
+                with suppress(ImageInUse):
+                    if images:
+                        await self._commit(self._catalog.without(unwanted))
+                    break
             gone = {blob.digest for image in images for blob in image.content}
             orphans = set(self._blobs.digests()) - self._needed() - gone
             aged = await self.workers.run(partial(self._blobs.older, orphans, ORPHAN_AGE))
@@ -571,21 +571,21 @@ class ImageStore:
             logger.info("image added digest=%s names=%s", image.digest, ",".join(image.references))
 
     async def _commit(self, catalog: Catalog) -> None:
-        """Write *catalog*, then believe it. The caller has the lock."""
+        """Write *catalog*, then believe it. The caller has the lock. Raises ImageInUse."""
         entries = sum(max(1, len(image.names)) for image in catalog)
         if entries > ENTRIES_MAX:
             raise ImageError(f"the store would have {entries} names; {ENTRIES_MAX} are allowed")
-        await self.workers.run(partial(write_catalog, self._root, self._blobs, catalog))
+        write = partial(write_catalog, self._root, self._blobs)
+        await self.workers.run(partial(write, catalog))
+        # The disk may have taken seconds, and a container may run on these layers by now.
+        dropped = self._catalog.without(catalog.images)
+        if dropped.images and dropped.unwanted(self.in_use(), tagged_too=True) != {*dropped.images}:
+            with trio.CancelScope(shield=True):
+                await self.workers.run(partial(write, self._catalog))
+            raise ImageInUse("conflict: unable to delete the image - a container has just taken it")
         self._catalog = catalog
         self.changed.ring()
 
 
 async def _ask_nobody(_: str) -> bool:
     return False
-
-
-def _taggable(text: str) -> Reference:
-    name = parse_reference(text)
-    if name.digest:
-        raise BadReference(f"{text!r}: a name that is given to an image has no digest")
-    return name

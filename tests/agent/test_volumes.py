@@ -13,6 +13,7 @@ import trio.testing
 
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone import mounter, mounting, volumemounts
+from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.mounting import mount_volumes, remove_volume, wait_for_servers
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.volumeoptions import FileSystem, read_options, read_size
@@ -131,9 +132,39 @@ async def test_what_is_mounted_is_never_removed(tmp_path: Path, kernel: Kernel) 
     volumes.create("nas", labels={}, options=TMPFS)
     kernel.mounted.add(volumes.data("nas"))
     (volumes.data("nas") / "precious").touch()
+    volumes.condemn("nas")
     with pytest.raises(OSError, match="volume nas is mounted"):
         volumes.remove("nas")
     assert (volumes.data("nas") / "precious").exists()
+
+
+def test_who_asks_for_a_volume_that_is_being_removed_gets_one_that_stays(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    volumes.create("data", labels={}, options={})
+    (volumes.data("data") / "old").write_text("123")
+    volumes.condemn("data")
+    volumes.create("data", labels={}, options={})
+    (volumes.data("data") / "new").touch()
+    assert volumes.remove("data") == 3
+    assert [path.name for path in tmp_path.glob("*/_data/*")] == ["new"]
+
+
+async def test_a_user_who_comes_while_a_removal_waits_keeps_the_volume(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    volumes.create("data", labels={}, options={})
+
+    async def remove() -> None:
+        with pytest.raises(Conflict, match=r"in use - \[backup\]"):
+            await remove_volume(volumes, "data", lambda: volumes.users("data"))
+
+    async with trio.open_nursery() as nursery, volumes.turn("data"):
+        nursery.start_soon(remove)
+        await trio.testing.wait_all_tasks_blocked()
+        await mount_volumes(volumes, ["data"], "backup")
+    volumes.leave("backup")
+    await remove_volume(volumes, "data", lambda: volumes.users("data"))
+    with pytest.raises(NoSuch):
+        await remove_volume(volumes, "data")
 
 
 def test_another_volume_of_that_name_is_not_taken_for_it(tmp_path: Path) -> None:

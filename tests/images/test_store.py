@@ -10,6 +10,7 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -565,3 +566,31 @@ async def test_collect_spares_what_is_on_its_way(
         assert (await store.collect(())).freed_bytes == 0
         proceed.set()
     assert store.is_complete(image.digest)
+
+
+@pytest.mark.parametrize("how", ["remove", "collect"])
+@pytest.mark.parametrize("when", ["before", "while the table is written"])
+async def test_an_image_that_comes_into_use_stays(
+    store: ImageStore, monkeypatch: pytest.MonkeyPatch, how: str, when: str
+) -> None:
+    """The caller's pins are of the time before it waited for its turn, and for the disk."""
+    image, idle = make_image(tar_of(("a", b"1"))), make_image(tar_of(("b", b"2")))
+    await store.load(stream(oci_archive(image, "x:1")))
+    await store.load(stream(oci_archive(idle, "y:1")))
+    (layer,) = await store.unpack(image.digest)
+    used = {image.digest} if when == "before" else set()
+    store.in_use, tables = lambda: used, []
+
+    def write(root: Path, blobs: Any, catalog: Any) -> None:
+        used.add(image.digest)
+        tables.append(set(catalog.images))
+
+    monkeypatch.setattr("swarmlet.images.store.write_catalog", write)
+    if how == "remove":
+        with pytest.raises(ImageInUse):
+            await store.remove("x:1")
+    else:
+        assert (await store.collect((), tagged_too=True)).deleted == (idle.id,)
+    assert store.resolve("x:1").digest == image.digest
+    assert (layer / "a").exists()
+    assert all(image.digest in table for table in tables[-1:])

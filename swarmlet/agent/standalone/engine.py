@@ -106,6 +106,7 @@ class Engine(Holdings):
             image_id=image.id,
         )
         self._check(record)
+        self.images.resolve(image.digest)  # it may have been removed meanwhile; from now on not
         container = self.new(record, Stage.RESTING)
         container.lock.acquire_nowait()  # a call that finds it by its name waits until it is whole
         # The name is taken before the disk is asked: another call may want the same one.
@@ -437,11 +438,8 @@ class Engine(Holdings):
         return record
 
     async def remove_volume(self, name: str) -> int:
-        """Remove it and return its size. Raises Conflict while a container has it, OSError."""
-        users = self.volumes_in_use().get(name)
-        if users:
-            raise Conflict(f"remove {name}: volume is in use - [{', '.join(users)}]")
-        size = await remove_volume(self.volumes, name)
+        """Remove it and return its size. Raises Conflict while it is in use, NoSuch, OSError."""
+        size = await remove_volume(self.volumes, name, partial(self.users_of_volume, name))
         self.publish("volume", "destroy", name, {"driver": "local"})
         return size
 

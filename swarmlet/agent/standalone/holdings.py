@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -169,7 +170,8 @@ class Holdings:
 
     async def remove_files(self, record: ContainerRecord, *, volumes: bool) -> None:
         if volumes:
-            await remove_anonymous(self.volumes, record, self.volumes_in_use(besides=record.id))
+            others = partial(self.volumes_in_use, besides=record.id)
+            await remove_anonymous(self.volumes, record, others)
         await trio.to_thread.run_sync(self.starter.remove, record)
 
     async def remove_from_runtime(self, id_: str) -> None:
@@ -183,6 +185,10 @@ class Holdings:
         return volumes_in_use(
             self.table, self.supervisor.containers.values(), self.volumes.folder, besides
         )
+
+    def users_of_volume(self, name: str) -> list[str]:
+        """Its containers, those that are being made, and backups that read it."""
+        return sorted({*self.volumes_in_use().get(name, ()), *self.volumes.users(name)})
 
     def new(self, record: ContainerRecord, stage: Stage) -> Container:
         return Container(record, self.supervisor.state_of, stage)

@@ -8,13 +8,24 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import asynccontextmanager, suppress
+from functools import partial
+from itertools import count
 from pathlib import Path
 
 import trio
 
 from swarmlet.agent.standalone import volumemounts
+from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.records import ContainerRecord, MountKind, MountPoint
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.runtime.failures import RuntimeFailure
@@ -30,6 +41,8 @@ OF_SERVERS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "fuse.sshfs", "fuse.gluster
 #: Threads that look into what is mounted: a server may go away before they are done.
 TOUCHING_MAX = 20
 touching = trio.CapacityLimiter(TOUCHING_MAX)
+#: Two backups of one volume, or two copies out of one container, are two users.
+_visits = count(1)
 
 
 async def mount_volumes(volumes: Volumes, names: Iterable[str], user: str) -> bool:
@@ -40,12 +53,13 @@ async def mount_volumes(volumes: Volumes, names: Iterable[str], user: str) -> bo
     """
     found = False
     for name in names:
+        volumes.hold(name, user)
         source = await trio.to_thread.run_sync(volumes.file_system, name)
         if source is None:
             continue
         found = True
-        volumes.ask(name, user)
-        async with volumes.turns[name]:  # a server that does not answer holds up no other volume
+        volumes.ask(name)
+        async with volumes.turn(name):  # a server that does not answer holds up no other volume
             if volumes.is_mounted(name):
                 await volumemounts.look(volumemounts.named(name, source), volumes.data(name))
                 continue
@@ -73,24 +87,44 @@ def _served(folders: Iterable[str]) -> dict[str, str]:
     return {folder: fstype for folder, fstype in types.items() if fstype in OF_SERVERS}
 
 
-async def remove_volume(volumes: Volumes, name: str) -> int:
-    """Remove the volume and return its size. Raises OSError.
+async def remove_volume(
+    volumes: Volumes, name: str, users: Callable[[], Collection[str]] = tuple
+) -> int:
+    """Remove the volume and return its size. Raises Conflict if it has *users*, NoSuch, OSError.
 
     What is mounted there stays as it is: only the folder goes.
     """
-    async with volumes.turns[name]:
+
+    def check() -> None:
+        if found := users():
+            raise Conflict(f"remove {name}: volume is in use - [{', '.join(found)}]")
+
+    check()  # without waiting for a server that does not answer
+    async with volumes.turn(name):
+        check()
         await _unmount(volumes, name)
-        return await trio.to_thread.run_sync(volumes.remove, name)
+        check()
+        with trio.CancelScope(shield=True):
+            volumes.condemn(name)
+            try:
+                size = await trio.to_thread.run_sync(volumes.remove, name)
+            except FileNotFoundError:
+                raise NoSuch("volume", name) from None
+    return size
 
 
 async def remove_anonymous(
-    volumes: Volumes, record: ContainerRecord, used: Collection[str]
+    volumes: Volumes, record: ContainerRecord, others: Callable[[], Mapping[str, Sequence[str]]]
 ) -> None:
-    """Remove the volumes that a container has without a name, but for those in *used*."""
+    """Remove the volumes that a container has without a name, but for those that *others* have."""
+
+    def users(name: str) -> Sequence[str]:
+        return others().get(name, ())
+
     for point in record.config.mounts:
-        if point.anonymous and point.source not in used:
-            with suppress(FileNotFoundError):
-                await remove_volume(volumes, point.source)
+        if point.anonymous:
+            with suppress(Conflict, NoSuch):
+                await remove_volume(volumes, point.source, partial(users, point.source))
 
 
 async def _unmount(volumes: Volumes, name: str) -> None:
@@ -110,7 +144,7 @@ async def unmount_idle(volumes: Volumes, supervisor: Supervisor, left: Bell) -> 
                 left.ring()
 
     async def unmount(name: str, uses: int) -> None:
-        async with volumes.turns[name]:
+        async with volumes.turn(name):
             try:
                 if volumes.is_idle(name, uses):
                     await _unmount(volumes, name)
@@ -126,7 +160,7 @@ async def unmount_idle(volumes: Volumes, supervisor: Supervisor, left: Bell) -> 
             # Few hosts have such volumes: without one the containers need not be searched.
             idle = volumes.idle(all_in_use(supervisor, volumes)) if volumes.idle(()) else {}
             for name, uses in idle.items():
-                if not volumes.turns[name].locked():
+                if not volumes.is_busy(name):
                     nursery.start_soon(unmount, name, uses)
             await left.wait_beyond(rung)
 
@@ -165,6 +199,7 @@ async def at_rest(volumes: Volumes, supervisor: Supervisor, name: str) -> AsyncI
 @asynccontextmanager
 async def volume_in_place(volumes: Volumes, name: str, user: str) -> AsyncIterator[Path]:
     """Within the block the volume is mounted, if it is one of those that are; yields its folder."""
+    user = f"{user} #{next(_visits)}"
     try:
         await mount_volumes(volumes, [name], user)
         yield volumes.data(name)
@@ -188,7 +223,7 @@ def _in_use(states: Iterable[ContainerState], folder: Path) -> Iterator[str]:
 @asynccontextmanager
 async def mounted(volumes: Volumes, record: ContainerRecord) -> AsyncIterator[None]:
     """Within the block the volumes of a container that may rest are in their places."""
-    user = f"files of {record.id}"
+    user = f"files of {record.id} #{next(_visits)}"
     try:
         await mount_volumes(volumes, volumes_of(record), user)
         yield

@@ -4,8 +4,8 @@ Sync: call it in a worker thread. <folder>/<name>/_data is the volume, <folder>/
 record; one without a record is of an older release, and as good as any.
 
 A volume whose options name a file system is mounted when its first user comes, and unmounted when
-its last one has gone (mounting.py). Its users are the containers that there are; `ask`
-holds it until there is one, from before its mount to `leave`.
+its last one has gone (mounting.py). Its users are the containers that there are; `hold`
+keeps it until there is one, from before its mount to `leave`.
 """
 
 from __future__ import annotations
@@ -17,8 +17,9 @@ import re
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -49,12 +50,22 @@ class Volumes:
         self.folder = folder
         self._left = left
         self._making = threading.Lock()  # two tasks of a service may need it at the same time
+        self._condemned: set[str] = set()
         # What follows is the event loop's.
         self._users: dict[str, set[str]] = defaultdict(set)  # by volume
         self._uses: dict[str, int] = defaultdict(int)  # how often it was asked for
         self._mounted: set[str] = set()
-        #: By volume: held to mount, unmount or remove it.
-        self.turns: dict[str, trio.Lock] = defaultdict(trio.Lock)
+        self._turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+
+    @contextlib.asynccontextmanager
+    async def turn(self, name: str) -> AsyncIterator[None]:
+        """Within the block nobody else mounts, unmounts or removes the volume."""
+        lock = self._turns.setdefault(name, trio.Lock())
+        async with lock:
+            yield
+
+    def is_busy(self, name: str) -> bool:
+        return name in self._turns and self._turns[name].locked()
 
     def data(self, name: str) -> Path:
         return self.folder / name / DATA
@@ -100,6 +111,9 @@ class Volumes:
         check_name(name)
         read_options(options)
         with self._making:
+            if name in self._condemned:
+                with contextlib.suppress(FileNotFoundError):
+                    self._set_aside(name)
             return self._create(name, labels, options, anonymous=anonymous)
 
     def _create(
@@ -151,9 +165,15 @@ class Volumes:
         record = self.find(name)
         return None if record is None else read_options(record.options)
 
-    def ask(self, name: str, user: str) -> None:
+    def hold(self, name: str, user: str) -> None:
         """Have the volume for *user*, from before it is mounted until `leave`."""
         self._users[name].add(user)
+
+    def users(self, name: str) -> Collection[str]:
+        return self._users.get(name, ())
+
+    def ask(self, name: str) -> None:
+        """Note that the volume's file system is wanted again."""
         self._uses[name] += 1
 
     def is_mounted(self, name: str) -> bool:
@@ -169,9 +189,11 @@ class Volumes:
 
         A volume is never idle in between.
         """
-        found = [users for users in self._users.values() if user in users]
-        for users in found:
-            users.discard(user)
+        found = [name for name, users in self._users.items() if user in users]
+        for name in found:
+            self._users[name].remove(user)
+            if not self._users[name]:
+                del self._users[name]
         if found:
             self._left()
 
@@ -180,28 +202,46 @@ class Volumes:
         return {
             name: self._uses[name]
             for name in self._mounted
-            if name not in used and not self._users[name]
+            if name not in used and name not in self._users
         }
 
     def is_idle(self, name: str, uses: int) -> bool:
         """Whether no user has asked for it since `idle` named it."""
         return self._uses[name] == uses
 
+    def condemn(self, name: str) -> None:
+        """Say in the event loop, when it was seen to have no user, that `remove` will follow.
+
+        Whoever asks for that name from now on gets a new volume, however late the thread comes.
+        """
+        self._condemned.add(name)
+
     def remove(self, name: str) -> int:
-        """Remove the volume and return the size of its files.
+        """Remove the volume that was condemned, and return the size of its files.
 
         Raises OSError, also while it is mounted.
         """
-        place, going = self.folder / name, self.folder / f"{name}{GOING}"
+        with self._making:
+            try:
+                if name in self._condemned:
+                    self._set_aside(name)
+            finally:
+                self._condemned.discard(name)
+        going = self.folder / f"{name}{GOING}"
+        sync_folder(self.folder)
+        size = size_of(going / DATA)
+        remove_all(going)
+        return size
+
+    def _set_aside(self, name: str) -> None:
+        """Take the name away at once and for good; what is inside may take its time."""
+        place = self.folder / name
         if self.data(name) in volumemounts.mounted_below(place):
             raise OSError(errno.EBUSY, f"volume {name} is mounted")
         if self._read(name).options.get("size"):
             quota.lift(str(self.data(name)))
-        size = size_of(self.data(name))
-        place.rename(going)  # at once and for good; what is inside may take its time
-        sync_folder(self.folder)
-        remove_all(going)
-        return size
+        place.rename(self.folder / f"{name}{GOING}")
+        self._condemned.discard(name)
 
     def _read(self, name: str) -> VolumeRecord:
         place = self.folder / name

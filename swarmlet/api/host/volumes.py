@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import Any
 
 import trio
 
-from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.mounting import at_rest, volume_in_place
 from swarmlet.agent.standalone.records import VolumeRecord
 from swarmlet.agent.standalone.rootfs import Folder
@@ -97,12 +97,10 @@ async def inspect_volume(call: Call) -> Answer:
 
 async def remove_volume(call: Call) -> Answer:
     try:
-        record = await _find(call)
+        await call.node.standalone.remove_volume((await _find(call)).name)
     except NoSuch:
-        if call.request.query.flag("force"):
-            return Response(204)
-        raise
-    await call.node.standalone.remove_volume(record.name)
+        if not call.request.query.flag("force"):
+            raise
     return Response(204)
 
 
@@ -144,7 +142,7 @@ async def receive_volume(call: Call) -> Answer:
             await archives.receive_path(Folder(str(folder)), "/", receive, keep_kinds=False)
     except BaseException:
         if is_new:
-            with trio.CancelScope(shield=True):
+            with trio.CancelScope(shield=True), suppress(Conflict, NoSuch):
                 await engine.remove_volume(name)
         raise
     return Response(201)
@@ -171,13 +169,12 @@ async def prune_volumes(call: Call) -> Answer:
     found = await trio.to_thread.run_sync(call.node.standalone.volumes.all)
     removed, freed = [], 0
     for name, record in found.items():
-        if name in call.node.standalone.volumes_in_use() or not (record.anonymous or every):
-            continue
-        if record.options:
+        if record.options or not (record.anonymous or every):
             continue
         if may_prune(filters, record.labels, record.created_at):
-            freed += await call.node.standalone.remove_volume(name)
-            removed.append(name)
+            with suppress(Conflict, NoSuch):
+                freed += await call.node.standalone.remove_volume(name)
+                removed.append(name)
     tell_prune(call, "volume", freed)
     return json_response({"VolumesDeleted": removed or None, "SpaceReclaimed": freed})
 
