@@ -224,6 +224,7 @@ class Builder:
 
         async with AsyncExitStack() as stack:
             hold = stack.enter_context(self._images.holding())
+            stack.enter_context(self._images.builds.sparing())
             site = Site(
                 images=self._images,
                 hands=hands,

@@ -13,6 +13,7 @@ import pickle
 import struct
 import threading
 import traceback
+from contextlib import suppress
 from typing import IO, Any
 
 from swarmlet import VERSION
@@ -64,5 +65,5 @@ def _send(
     target: IO[bytes], writing: threading.Lock, serial: int, result: Any, failure: Exception | None
 ) -> None:
     data = pickle.dumps((serial, result, failure))
-    with writing:
+    with writing, suppress(BrokenPipeError):  # the daemon has ended, and this process will
         target.write(HEAD.pack(len(data)) + data)

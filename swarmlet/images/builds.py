@@ -71,6 +71,27 @@ class Builds:
         self._steps: dict[str, Done] = {}
         self._drafts: dict[Digest, ImageRecord] = {}
         self._uses: Counter[Digest] = Counter()
+        self._watches: dict[object, set[Digest]] = {}
+
+    # Results.
+    @contextmanager
+    def sparing(self) -> Iterator[None]:
+        """No image that comes within the block is collected before its end.
+
+        The result of a build gets its name last.
+        """
+        self._watches[key := object()] = set()
+        try:
+            yield
+        finally:
+            del self._watches[key]
+
+    def note_image(self, digest: Digest) -> None:
+        for came in self._watches.values():
+            came.add(digest)
+
+    def spared(self) -> set[Digest]:
+        return {digest for came in self._watches.values() for digest in came}
 
     # Drafts.
 

@@ -461,7 +461,8 @@ class ImageStore:
         """
         async with self._changing:
             while True:
-                unwanted = self._catalog.unwanted({*pins, *self.in_use()}, tagged_too=tagged_too)
+                kept = {*pins, *self.in_use(), *self.builds.spared()}
+                unwanted = self._catalog.unwanted(kept, tagged_too=tagged_too)
                 images = [image for image in self._catalog if image.digest in unwanted]
                 with suppress(ImageInUse):
                     if images:
@@ -564,6 +565,7 @@ class ImageStore:
         async with self._changing:
             catalog = self._catalog
             for image in images:
+                self.builds.note_image(image.digest)
                 tagged_at = time.time() if image.references else 0.0
                 catalog = catalog.with_image(replace(image, tagged_at=tagged_at))
             await self._commit(catalog)

@@ -536,6 +536,8 @@ class Supervisor:
             return end.status
 
         if pipes is None:
+            if not answer.descriptors:  # killed before it had made its terminal
+                raise RuntimeFailure(container_id, "the container ended before the command began")
             (master,) = answer.descriptors
             terminal = TerminalStream(master)
             return Session(

@@ -164,6 +164,24 @@ async def test_context_comes_from_the_clients_standard_input(yard: Yard) -> None
 
 
 @pytest.mark.level4
+async def test_a_result_is_not_collected_before_it_has_its_name(
+    yard: Yard, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tag = yard.images.tag
+
+    async def collect_first(source: str, target: str) -> None:
+        await yard.images.collect(())
+        await tag(source, target)
+
+    monkeypatch.setattr(yard.images, "tag", collect_first)
+    async with Client(yard, {}).connected() as connection:
+        options = {"context": "http://buildkit-session/one"}
+        await Client(yard, {}).build(connection, "docker.io/library/shop:1", **options)
+    built = yard.images.resolve("shop:1").id
+    assert built in (await yard.images.collect((), tagged_too=True)).deleted
+
+
+@pytest.mark.level4
 async def test_dockerfile_is_asked_without_a_build(yard: Yard) -> None:
     client = Client(yard, {"dockerfile": {"Web": b"FROM busybox AS web\nARG A=1\nCMD top\n"}})
 

@@ -31,6 +31,8 @@ from swarmlet.images.tarstream import Blocks, Entry, Kind, TarReader, split_path
 ENTRIES_MAX = 2_000_000
 #: Folders whose times are remembered until all is in them; those of more are the copy's own.
 FOLDERS_MAX = 20_000
+#: For one entry, whose name others may take in the moment between its removal and its making.
+TRIES_MAX = 10
 #: Docker's words, which clients search for.
 MARKED_READ_ONLY = "the mounted volume or container rootfs is marked read-only"
 #: Errors of a place that cannot be written to, and of an archive that does not fit there.
@@ -110,11 +112,14 @@ class _Extractor:
 
     def _place(self, entry: Entry, reader: TarReader) -> None:
         path = f"{self._base}/{_text(entry.path)}"
-        try:
-            self._place_at(path, entry, reader)
-        except FileNotFoundError:
-            make_folders(self._root, path.rpartition("/")[0])
-            self._place_at(path, entry, reader)
+        for _ in range(TRIES_MAX - 1):
+            try:
+                return self._place_at(path, entry, reader)
+            except FileNotFoundError:
+                make_folders(self._root, path.rpartition("/")[0])
+            except FileExistsError:
+                pass  # the container or another copy has just made it; nothing was read yet
+        return self._place_at(path, entry, reader)
 
     def _place_at(self, path: str, entry: Entry, reader: TarReader) -> None:
         with parent_of(self._root, path) as (folder, name):

@@ -94,7 +94,7 @@ async def prune_containers(call: Call) -> Answer:
     removed, freed = [], 0
     for container in list(engine.containers.values()):
         record = container.record
-        idle = container.phase.value in ("created", "exited")
+        idle = container.phase.value in ("created", "exited") and not record.config.of_build
         if not idle or not may_prune(filters, record.config.labels, record.created_at):
             continue
         own, _ = await engine.size_of(container)

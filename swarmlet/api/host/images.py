@@ -150,7 +150,8 @@ async def _load(call: Call) -> list[dict[str, Any]]:
     async with aclosing(_body(call)) as body:
         names = await call.node.images.load(body)
     for name in names:
-        tell_of_image(call, "load", call.node.images.resolve(name).id, name)
+        with suppress(ImageNotFound):  # somebody removed it meanwhile
+            tell_of_image(call, "load", call.node.images.resolve(name).id, name)
     # Docker's words: what has no name is told by its id.
     kinds = ["Loaded image ID" if is_digest(name) else "Loaded image" for name in names]
     return [{"stream": f"{k}: {name}\n"} for k, name in zip(kinds, names, strict=True)]

@@ -165,6 +165,10 @@ class Control:
         return self._solvings[ref]
 
     async def _solve(self, call: Call) -> None:
+        with self._images.builds.sparing():
+            await self._see_through(call)
+
+    async def _see_through(self, call: Call) -> None:
         request = control["SolveRequest"].FromString(await _message(call))
         solving = self._solving(request.Ref)
         solving.session, solving.entitlements = request.Session, tuple(request.Entitlements)
