@@ -293,7 +293,8 @@ def _create(link: str, namespace: str) -> None:
     """Make the device in the host's namespace and move it away: its socket stays."""
     from pyroute2 import IPRoute, NetlinkError
 
-    with IPRoute() as routes:
+    # Opened first: if its last network goes meanwhile, the device ends with it, not on the host.
+    with open(namespace, "rb") as target, IPRoute() as routes:
         if not is_there(link):  # an earlier try may have been cut off
             (SOCKETS / f"{link}.sock").unlink(missing_ok=True)  # of a program that is gone
             try:
@@ -302,8 +303,7 @@ def _create(link: str, namespace: str) -> None:
                 if exc.code != errno.EOPNOTSUPP:
                     raise
                 _start_program(link)
-        with open(namespace, "rb") as target:
-            routes.link("set", index=socket.if_nametoindex(link), net_ns_fd=target.fileno())
+        routes.link("set", index=socket.if_nametoindex(link), net_ns_fd=target.fileno())
 
 
 def _start_program(link: str) -> None:

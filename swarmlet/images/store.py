@@ -234,8 +234,8 @@ class ImageStore:
         names = (read_new_name(reference),) if reference else ()
         async with self._incoming() as hold:
             image = await self._intake.import_rootfs(tar, names, changes, message, platform, hold)
-            await self._add([image])
-        return self.summary(self.find(image.digest))
+            (image,) = await self._add([image])
+        return self.summary(image)
 
     async def make(
         self,
@@ -250,8 +250,8 @@ class ImageStore:
         """
         async with self._incoming() as hold:
             image = await self._intake.make(config, layers, names, hold, extras)
-            await self._add([image])
-        return self.find(image.digest)
+            (image,) = await self._add([image])
+        return image
 
     async def load(self, tar: Tar) -> tuple[str, ...]:
         """Take in the images of an archive; return their names, or ids where they have none.
@@ -297,10 +297,10 @@ class ImageStore:
                 image = await intake.fetch(digest, sources, names, hold, name, follow, bypass)
                 if platform:
                     image = await self._intake.read(digest, names, platform)
-                await self._add([image])
+                (image,) = await self._add([image])
         finally:
             self.arrivals.forget(name)
-        return self.find(digest)
+        return image
 
     async def fetch_for(
         self, platform: Platform, digest: Digest, *sources: BlobSource
@@ -561,7 +561,7 @@ class ImageStore:
                 await self._discard(came)
 
     # The catalog.
-    async def _add(self, images: Sequence[ImageRecord]) -> None:
+    async def _add(self, images: Sequence[ImageRecord]) -> list[ImageRecord]:
         async with self._changing:
             catalog = self._catalog
             for image in images:
@@ -571,6 +571,7 @@ class ImageStore:
             await self._commit(catalog)
         for image in images:
             logger.info("image added digest=%s names=%s", image.digest, ",".join(image.references))
+        return [catalog.images[image.digest] for image in images]  # with all of their names
 
     async def _commit(self, catalog: Catalog) -> None:
         """Write *catalog*, then believe it. The caller has the lock. Raises ImageInUse."""

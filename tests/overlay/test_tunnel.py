@@ -24,7 +24,7 @@ from overlay import netns
 from overlay.modules import has_module
 from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
 from overlay.topology import Network, NetworkId, Topology
-from overlay.tunnel import MISSING, Device, Peer, Tunnel
+from overlay.tunnel import MISSING, Device, Peer, Tunnel, _create
 from tests.overlay.lab import (
     PATIENCE,
     Host,
@@ -161,7 +161,21 @@ async def asking(namespace: Path, address: object) -> AsyncIterator[list[int]]:
             ends.set()
 
 
-@pytest.mark.skipif(not (has_module("wireguard") or shutil.which("wireguard-go")), reason=MISSING)
+needs_wireguard = pytest.mark.skipif(
+    not (has_module("wireguard") or shutil.which("wireguard-go")), reason=MISSING
+)
+
+
+@needs_wireguard
+def test_no_device_stays_on_the_host_if_its_namespace_has_just_gone(tmp_path: Path) -> None:
+    link = f"wg{secrets.token_hex(4)}"
+    with laboratory(tmp_path, hosts=1) as lab:
+        with pytest.raises(FileNotFoundError):
+            netns.run_in_netns(lab.hosts[0].namespace, lambda: _create(link, f"{tmp_path}/gone"))
+        assert link not in run_in(lab.hosts[0].namespace, "ip", "link")
+
+
+@needs_wireguard
 async def test_no_word_of_an_encrypted_network_leaves_in_plain_text(tmp_path: Path) -> None:
     with laboratory(tmp_path, hosts=2) as lab:
         first, second = (Member(host) for host in lab.hosts)

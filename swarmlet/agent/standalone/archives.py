@@ -131,7 +131,9 @@ def _unread(view: View) -> frozenset[int]:
         return unread_in("thread-self")  # alone this thread sees its mounts
     try:
         return unread_in(str(view.pid))
-    except FileNotFoundError:
+    except OSError as exc:
+        if exc.errno not in (errno.ENOENT, errno.EINVAL):  # the second until it is reaped
+            raise
         raise ProcessLookupError(errno.ESRCH, "the container has just stopped") from None
 
 
