@@ -73,6 +73,11 @@ class Builder:
         self._start_soon = start_soon
         self._lender = Lender(start_soon)
 
+    @property
+    def host_gateway(self) -> str:
+        """The host's address for the containers of steps."""
+        return str(self._engine.gateway[1])
+
     @cached_property
     def kit(self) -> Control:
         """BuildKit's protocol. Raises ImportError without the packages of the extra `build`."""
@@ -276,7 +281,7 @@ class Builder:
                 await write_caches(site, recipes, offers)
             if len(made) == 1:
                 return made[0]
-            return await self._images.join(made, request.names)
+            return await self._images.join(made, request.names, request.index_annotations)
 
     async def usage(self) -> list[Usage]:
         return await measure(self._folder.parent, self._images)

@@ -100,6 +100,7 @@ class BuildRequest:
             Dockerfile alone.
         platforms: For which the image is; without one for this host's.
         contexts: By the names that a Dockerfile has for them, see bases.py.
+        annotations, index_annotations: Of each manifest, and of the index for several platforms.
         question: What to answer about the Dockerfile, and build nothing (questions.py).
         no_cache_of: Stages whose steps are all done again; with *no_cache* those of every stage.
         network: Of commands that do not choose one.
@@ -122,6 +123,8 @@ class BuildRequest:
     target: str = ""
     arguments: Mapping[str, str] = field(default_factory=dict)
     labels: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = field(default_factory=dict)
+    index_annotations: Mapping[str, str] = field(default_factory=dict)
     no_cache: bool = False
     no_cache_of: tuple[str, ...] = ()
     pull: bool = False
@@ -130,6 +133,7 @@ class BuildRequest:
     cache_from: tuple[CachePlace, ...] = ()
     cache_to: tuple[CachePlace, ...] = ()
     network: str = "default"
+    hostname: str = ""
     hosts: tuple[str, ...] = ()
     shm_bytes: int = 0
     ulimits: tuple[Ulimit, ...] = ()

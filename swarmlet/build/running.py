@@ -44,6 +44,7 @@ def config_of(
         user=step.config.user,
         directory=step.config.working_dir,
         network=DEFAULT_NETWORK if network in ("", "default") else network,
+        hostname=request.hostname,
         hosts=request.hosts,
         shm_bytes=request.shm_bytes,
         ulimits=request.ulimits,

@@ -126,7 +126,9 @@ class Solver:
         if any(place.is_inline for place in self._request.cache_to):
             extras[INLINE] = write_inline(self.recipes.records(whole=False))
         names = self._request.names if len(self._request.platforms) < 2 else ()
-        return await self._images.make(config, snapshot.layers, names, extras)
+        return await self._images.make(
+            config, snapshot.layers, names, extras, self._request.annotations
+        )
 
     @property
     def count(self) -> int:

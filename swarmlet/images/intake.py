@@ -88,23 +88,26 @@ class Intake:
         names: Sequence[Reference],
         hold: Hold,
         extras: Mapping[str, str] | None = None,
+        annotations: Mapping[str, str] | None = None,
     ) -> ImageRecord:
         """Make an image of *layers* that are here, bottom first."""
-        return await self.workers.run(
-            partial(self._put_image, encode_config(config, extras), layers, names, hold)
-        )
+        data = encode_config(config, extras)
 
-    def _put_image(
-        self, config: bytes, layers: Sequence[Descriptor], names: Sequence[Reference], hold: Hold
-    ) -> ImageRecord:
-        hold(digest_of(config))
-        described = Descriptor(self.blobs.put(config), len(config), OCI_CONFIG)
-        manifest = encode_manifest(Manifest(described, tuple(layers)))
-        hold(digest_of(manifest))
-        return read_image(self.blobs, self.blobs.put(manifest), names, self.platform)
+        def put() -> ImageRecord:
+            hold(digest_of(data))
+            described = Descriptor(self.blobs.put(data), len(data), OCI_CONFIG)
+            manifest = Manifest(described, tuple(layers), annotations=annotations or {})
+            hold(digest_of(encoded := encode_manifest(manifest)))
+            return read_image(self.blobs, self.blobs.put(encoded), names, self.platform)
+
+        return await self.workers.run(put)
 
     async def join(
-        self, images: Sequence[ImageRecord], names: Sequence[Reference], hold: Hold
+        self,
+        images: Sequence[ImageRecord],
+        names: Sequence[Reference],
+        hold: Hold,
+        annotations: Mapping[str, str],
     ) -> ImageRecord:
         """Make an index of *images*."""
         entries = tuple(
@@ -114,7 +117,7 @@ class Intake:
         for image in images:
             for blob in image.content:
                 hold(blob.digest)
-        data = encode_index(Index(entries))
+        data = encode_index(Index(entries, annotations=annotations))
         hold(digest_of(data))
 
         def put() -> ImageRecord:

@@ -20,6 +20,7 @@ from collections.abc import (
     Collection,
     Generator,
     Iterator,
+    Mapping,
     Sequence,
 )
 from contextlib import ExitStack, aclosing, asynccontextmanager, contextmanager, suppress
@@ -242,14 +243,15 @@ class ImageStore:
         config: ImageConfig,
         layers: Sequence[Descriptor],
         names: Sequence[Reference] = (),
-        extras: dict[str, str] | None = None,
+        extras: Mapping[str, str] | None = None,
+        annotations: Mapping[str, str] | None = None,
     ) -> ImageRecord:
         """Make an image of *layers* that are here, bottom first. Raises NoSpace.
 
-        *extras* are further members of its configuration.
+        *extras* are further members of its configuration, *annotations* are its manifest's.
         """
         async with self._incoming() as hold:
-            image = await self._intake.make(config, layers, names, hold, extras)
+            image = await self._intake.make(config, layers, names, hold, extras, annotations)
             (image,) = await self._add([image])
         return image
 
@@ -311,10 +313,12 @@ class ImageStore:
         with holding(self._blobs) as hold:
             return await intake.fetch(digest, sources, (), hold, digest)
 
-    async def join(self, images: Sequence[ImageRecord], names: Sequence[Reference]) -> ImageRecord:
-        """Make one image of those for several platforms, which have no names of their own."""
+    async def join(
+        self, images: Sequence[ImageRecord], names: Sequence[Reference], notes: Mapping[str, str]
+    ) -> ImageRecord:
+        """Make one image of those for several platforms; *notes* are its annotations."""
         async with self._incoming() as hold:
-            joined = await self._intake.join(images, names, hold)
+            joined = await self._intake.join(images, names, hold, notes)
             await self._add([joined])
         async with self._changing:
             gone = {image.digest for image in images} & self._catalog.unwanted(self.in_use())

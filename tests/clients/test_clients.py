@@ -32,6 +32,7 @@ COMMANDS = {
     "docker": ("sh", HERE / "docker_cli.sh", "docker"),
     "older_docker": ("sh", HERE / "docker_cli.sh", PROGRAMS / "docker"),
     "newer_docker": ("sh", HERE / "docker_cli.sh", CLIENTS / "forge/bin/docker"),
+    "newer_buildx": ("sh", HERE / "buildx.sh", CLIENTS / "forge/bin"),
     "ansible": (PROGRAMS / "ansible-playbook", HERE / "playbook.yml"),
 }
 

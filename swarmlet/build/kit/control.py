@@ -16,8 +16,9 @@ import trio
 
 from swarmlet import VERSION
 from swarmlet.build.errors import BuildError, DockerfileError
-from swarmlet.build.events import Event, Said
+from swarmlet.build.events import Event, Noted, Said
 from swarmlet.build.hints import find_hints
+from swarmlet.build.kit.exporters import ARCHIVES, TO_STORE, Exporter, annotations_of, read_exporter
 from swarmlet.build.kit.files import read_files, send_folder
 from swarmlet.build.kit.frontend import DOCKERFILE_V0, read_options
 from swarmlet.build.kit.inputs import define, with_inputs
@@ -25,6 +26,7 @@ from swarmlet.build.kit.linting import warn_of
 from swarmlet.build.kit.protocol import control, gateway
 from swarmlet.build.kit.sessions import UPLOADS, Client, Sessions
 from swarmlet.build.kit.status import Status as Steps
+from swarmlet.build.kit.status import now
 from swarmlet.build.outputs import send_files
 from swarmlet.build.patterns import ignore_files, read_patterns
 from swarmlet.build.pruning import IDS, Pruning, kinds_of
@@ -32,9 +34,9 @@ from swarmlet.build.questions import Answered, write_answer
 from swarmlet.build.reading import read_dockerfile
 from swarmlet.build.request import CachePlace, read_cache_place
 from swarmlet.grpc.connection import Call, Code, Status
-from swarmlet.images.errors import BadReference, ImageError
+from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import describe
-from swarmlet.images.reference import Digest, Reference, parse_reference
+from swarmlet.images.reference import Digest, Reference
 from swarmlet.waiting import Bell
 
 if TYPE_CHECKING:
@@ -47,11 +49,12 @@ logger = logging.getLogger(__name__)
 CONTROL, BRIDGE = "/moby.buildkit.v1.Control/", "/moby.buildkit.v1.frontend.LLBBridge/"
 #: The header by which the calls of a build's frontend name their build.
 BUILD_ID = "buildkit-controlapi-buildid"
-#: Exporters that leave the image in the store. "" is for builds whose result is not wanted.
-TO_STORE = ("", "moby", "image")
-TO_CLIENT = ("local", "tar", "oci", "docker")
 #: What a worker has by whose label buildx knows that caches and archives can be written.
 SNAPSHOTTER = {"org.mobyproject.buildkit.worker.snapshotter": "overlayfs"}
+#: The label from which buildx takes the address for `--add-host NAME:host-gateway`.
+HOST_GATEWAY = "org.mobyproject.buildkit.worker.moby.host-gateway-ip"
+#: Without it buildx refuses `--push --load`, and any other two outputs.
+SEVERAL_OUTPUTS = "exporter.multiple"
 #: What a frontend may ask of us, in BuildKit's words.
 CAPABILITIES = (
     *("solve.base", "resolveimage", "return", "returnmap", "proto.refarray"),
@@ -71,6 +74,7 @@ class Solving:
     session: str = ""
     entitlements: tuple[str, ...] = ()
     caches: tuple[CachePlace, ...] = ()  # to write
+    exporters: Sequence[Exporter] = ()
     known: trio.Event = field(default_factory=trio.Event)  # Control.Solve has come
     returned: trio.Event = field(default_factory=trio.Event)
     images: dict[str, Digest] = field(default_factory=dict)
@@ -79,6 +83,10 @@ class Solving:
     steps: deque[Any] = field(default_factory=deque)
     bell: Bell = field(default_factory=Bell)
     is_over: bool = False
+
+    def tell(self, message: Any) -> None:
+        self.steps.append(message.SerializeToString())
+        self.bell.ring()
 
     def end(self) -> None:
         self.is_over = True
@@ -121,7 +129,8 @@ class Control:
         platform = control["Platform"](
             Architecture=here.architecture, OS=here.os, Variant=here.variant
         )
-        worker = control["WorkerRecord"](ID="swarmlet", Labels=SNAPSHOTTER, platforms=[platform])
+        labels = SNAPSHOTTER | {HOST_GATEWAY: self._builder.host_gateway}
+        worker = control["WorkerRecord"](ID="swarmlet", Labels=labels, platforms=[platform])
         await _reply(call, control["ListWorkersResponse"](record=[worker]))
 
     async def _info(self, call: Call) -> None:
@@ -130,7 +139,8 @@ class Control:
 
     async def _ping(self, call: Call) -> None:
         capabilities = [gateway["APICap"](ID=name, Enabled=True) for name in CAPABILITIES]
-        await _reply(call, gateway["PongResponse"](FrontendAPICaps=capabilities))
+        several = [gateway["APICap"](ID=SEVERAL_OUTPUTS, Enabled=True)]
+        await _reply(call, gateway["PongResponse"](FrontendAPICaps=capabilities, LLBCaps=several))
 
     async def _disk_usage(self, call: Call) -> None:
         found = await self._builder.usage()
@@ -174,11 +184,10 @@ class Control:
         solving.session, solving.entitlements = request.Session, tuple(request.Entitlements)
         try:
             solving.caches = tuple(_read_cache(one) for one in request.Cache.Exports)
+            asked = [(one.Type, one.Attrs) for one in request.Exporters]
+            asked = asked or [(request.Exporter, request.ExporterAttrs)]
+            solving.exporters = [read_exporter(at, *one) for at, one in enumerate(asked)]
             solving.known.set()
-            exporters = [(one.Type, one.Attrs) for one in request.Exporters]
-            exporters = exporters or [(request.Exporter, request.ExporterAttrs)]
-            for kind, attributes in exporters:
-                _check_exporter(kind, attributes)
             if request.Frontend:
                 options = dict(request.FrontendAttrs)
                 solving.result = await self._build_image(solving, request.Frontend, options)
@@ -186,14 +195,11 @@ class Control:
                 await solving.returned.wait()
             if solving.failure is not None:
                 raise solving.failure
-            names = [
-                _read_name(text) for _, a in exporters for text in a["name"].split(",") if text
-            ]
-            stays = not all(kind in TO_CLIENT for kind, _ in exporters)
-            answer = await self._finish(solving, names, stays=stays)
+            stays = any(exporter.kind in TO_STORE for exporter in solving.exporters)
+            answer = await self._finish(solving, stays=stays)
             try:
-                for kind, _ in exporters if solving.result in solving.images else ():
-                    await self._export(solving, kind, names)
+                for exporter in solving.exporters if solving.result in solving.images else ():
+                    answer.ExporterResponse.update(await self._export(solving, exporter))
             finally:
                 if not stays:
                     await self._forget(solving)
@@ -205,24 +211,46 @@ class Control:
             solving.end()
             self._solvings.pop(solving.ref, None)
 
-    async def _export(self, solving: Solving, kind: str, names: Sequence[Reference]) -> None:
-        """Give the files of the image to the client, if it wants them."""
-        if kind in TO_STORE:
-            return
+    async def _export(self, solving: Solving, exporter: Exporter) -> dict[str, str]:
+        """Send the result where *exporter* wants it; return what the client is told of that."""
+        if exporter.kind in TO_STORE:
+            pushed = [await self._push(solving, name) for name in exporter.names if exporter.pushes]
+            return {"containerimage.digest": pushed[-1]} if pushed else {}
         from swarmlet.build.kit import exports
 
-        client = await self.sessions.find(solving.session)
-        if kind in ("oci", "docker"):
-            image = solving.images[solving.result]
-            archive = self._images.save([image], whole=kind == "oci", names=names)
-            await exports.export_archive(client.connection, archive)
-            return
+        client, image = await self.sessions.find(solving.session), solving.images[solving.result]
+        if exporter.is_layout:
+            return await exports.export_layout(client, self._images, image)
+        target = exports.Target(client.connection, exporter.number)
+        if exporter.kind in ARCHIVES:
+            archive = self._images.save([image], whole=exporter.kind == "oci", names=exporter.names)
+            await exports.export_archive(target, archive)
+            return {}
         with self._builder.lend_folder() as place:
-            write = partial(send_files, self._images, solving.images[solving.result], place)
-            if kind == "tar":
-                await exports.export_tar(client.connection, write)
+            write = partial(send_files, self._images, image, place)
+            if exporter.kind == "tar":
+                await exports.export_tar(target, write)
             else:
-                await exports.export_folder(client.connection, write, place.parent)
+                await exports.export_folder(target, write, place.parent)
+        return {}
+
+    async def _push(self, solving: Solving, name: Reference) -> Digest:
+        """Send the result to the registry of *name*, and return its digest there.
+
+        Older versions of buildx then push it once more by itself, which finds everything there.
+        """
+        from swarmlet.images.pushing import push
+        from swarmlet.images.registry import decode_credentials_untrusted
+
+        client, steps = await self.sessions.find(solving.session), Steps(f"{solving.ref} {name}")
+        credentials = decode_credentials_untrusted(await client.find_login(name.registry))
+        solving.tell(steps.take(Noted(f"pushing {name}")))
+        try:
+            done = await push(self._images, name, credentials=credentials)
+        except ImageError as error:
+            raise Status(Code.UNKNOWN, f"failed to push {name}: {error}") from error
+        solving.tell(steps.take(Noted(f"pushed {name}@{done.digest}")))
+        return done.digest
 
     async def _forget(self, solving: Solving) -> None:
         """An image that was only made for its files need not stay, unless it has a name."""
@@ -231,21 +259,24 @@ class Control:
                 if not self._images.find(digest).references:
                     await self._images.remove(digest)
 
-    async def _finish(self, solving: Solving, names: list[Reference], *, stays: bool) -> Any:
+    async def _finish(self, solving: Solving, *, stays: bool) -> Any:
         """Give the image its names, if it *stays* here; return what the client is told."""
         digest = solving.images.get(solving.result)
         if digest is None:
             return control["SolveResponse"]()
-        for name in names if stays else ():
-            await self._images.tag(digest, str(name))
+        for exporter in solving.exporters:
+            for name in exporter.names if exporter.kind in TO_STORE else ():
+                await self._images.tag(digest, str(name))
+        names = dict.fromkeys(name for exporter in solving.exporters for name in exporter.names)
         id_ = self._images.find(digest).id
-        response = {
+        response: dict[str, str] = {
             # Of an image in the store Docker says the id here. Compose notes it on its containers,
             # and makes them again at the next `up` if that is not the image's id.
             "containerimage.digest": id_ if stays else digest,
             "containerimage.config.digest": id_,
-            "image.name": ",".join(map(str, names)),
         }
+        if names:
+            response["image.name"] = ",".join(map(str, names))
         if solving.caches and (written := (await self.sessions.find(solving.session)).written):
             response["cache.manifest"] = json.dumps(describe(written))
         return control["SolveResponse"](ExporterResponse=response)
@@ -291,8 +322,7 @@ class Control:
             if message is not None and not (
                 isinstance(event, Said) and len(solving.steps) > WAITING_MAX
             ):
-                solving.steps.append(message.SerializeToString())
-                solving.bell.ring()
+                solving.tell(message)
 
         client = await self.sessions.find(solving.session)
         try:
@@ -300,6 +330,8 @@ class Control:
                 read_options(options, self._images.platform),
                 allowed=solving.entitlements,
                 cache_to=solving.caches,
+                annotations=annotations_of(solving.exporters, "manifest"),
+                index_annotations=annotations_of(solving.exporters, "index"),
                 ask_store=client.open_store,
                 ask_folder=client.send_folder,
                 ask_secret=client.find_secret,
@@ -326,7 +358,7 @@ class Control:
                     if not request.question and (
                         hints := find_hints(read_dockerfile(request.text, request.file))
                     ):
-                        solving.steps.append(warn_of(hints).SerializeToString())
+                        solving.tell(warn_of(hints))
                 besides = read_patterns(left_out or b"")
                 if request.question:
                     context = _no_files()
@@ -380,7 +412,9 @@ async def _no_files() -> AsyncGenerator[bytes, None]:
 
 
 def _usage(kind: str, size: int, description: str = "") -> Any:
-    return control["UsageRecord"](ID=IDS[kind], Size=size, Description=description, RecordType=kind)
+    return control["UsageRecord"](
+        ID=IDS[kind], Size=size, CreatedAt=now(), Description=description, RecordType=kind
+    )
 
 
 async def _message(call: Call) -> bytes:
@@ -391,24 +425,8 @@ async def _reply(call: Call, message: Any) -> None:
     await call.send(message.SerializeToString())
 
 
-def _read_name(text: str) -> Reference:
-    try:
-        return parse_reference(text)
-    except BadReference as error:
-        raise Status(Code.INVALID_ARGUMENT, str(error)) from None
-
-
 def _read_cache(entry: Any) -> CachePlace:
     try:
         return read_cache_place({"type": entry.Type, **entry.Attrs}, writes=True)
     except BuildError as error:
         raise Status(Code.INVALID_ARGUMENT, str(error)) from None
-
-
-def _check_exporter(kind: str, attributes: Any) -> None:
-    if kind not in (*TO_STORE, *TO_CLIENT):
-        text = f"output type {kind} is not supported for buildx; use `swarmlet build --output`"
-        raise Status(Code.UNIMPLEMENTED, text)
-    # buildx pushes by itself what a builder of the kind `moby` has made.
-    if kind != "moby" and attributes["push"] not in ("", "false"):
-        raise Status(Code.UNIMPLEMENTED, "pushing with the build is not supported; push the image")

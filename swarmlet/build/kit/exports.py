@@ -1,11 +1,14 @@
-"""`--output` of buildx: the files of an image to the client, as a folder or as a tar. Trio."""
+"""`--output` of buildx: an image or its files to the client, as a folder or as a tar. Trio."""
 
 from __future__ import annotations
 
+import json
 import tarfile
 import tempfile
+from base64 import b64encode
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import aclosing, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any
 
@@ -14,7 +17,11 @@ import trio
 from swarmlet.agent.standalone.archives import Send, go_mode
 from swarmlet.build.kit.files import DATA, FIN, REQUEST, STAT
 from swarmlet.build.kit.protocol import session
+from swarmlet.build.kit.sessions import Client
 from swarmlet.grpc.connection import Call, Connection
+from swarmlet.images.manifest import describe
+from swarmlet.images.reference import Digest
+from swarmlet.images.store import ImageStore
 
 DIFF_COPY = "/moby.filesync.v1.FileSend/DiffCopy"
 PIECE_BYTES = 32 * 1024
@@ -23,22 +30,44 @@ READ_BYTES = 1 << 20
 KINDS = {tarfile.DIRTYPE: 0o040000, tarfile.SYMTYPE: 0o120000, tarfile.FIFOTYPE: 0o010000}
 
 
-async def export_tar(client: Connection, write: Callable[[Send], Awaitable[None]]) -> None:
+@dataclass(frozen=True, slots=True)
+class Target:
+    """One of a client's outputs."""
+
+    client: Connection
+    number: int
+
+    def call(self) -> AbstractAsyncContextManager[Call]:
+        return self.client.call(DIFF_COPY, [("buildkit-attachable-exporter-id", str(self.number))])
+
+
+async def export_layout(client: Client, images: ImageStore, digest: Digest) -> dict[str, str]:
+    """Put the blobs of an image into the client's folder; it writes the index from our answer."""
+    image, store = images.find(digest), client.open_store("export")
+    for blob in image.content:
+        if not await store.has(blob.digest):
+            async with images.open_blob(blob.digest) as stream:
+                await store.put(blob, stream.chunks)
+    described = json.dumps(describe(image.target)).encode()
+    return {"containerimage.descriptor": b64encode(described).decode()}
+
+
+async def export_tar(target: Target, write: Callable[[Send], Awaitable[None]]) -> None:
     """Have *write* send a tar to where the client wants it."""
-    async with _file_of(client) as send:
+    async with _file_of(target) as send:
         await write(send)
 
 
-async def export_archive(client: Connection, archive: AsyncGenerator[bytes, None]) -> None:
-    async with _file_of(client) as send, aclosing(archive):
+async def export_archive(target: Target, archive: AsyncGenerator[bytes, None]) -> None:
+    async with _file_of(target) as send, aclosing(archive):
         async for piece in archive:
             await send(piece)
 
 
 @asynccontextmanager
-async def _file_of(client: Connection) -> AsyncIterator[Send]:
+async def _file_of(target: Target) -> AsyncIterator[Send]:
     """Within the block pieces can be sent to the file that the client has asked for."""
-    async with client.call(DIFF_COPY) as call:
+    async with target.call() as call:
 
         async def send(piece: bytes) -> None:
             for at in range(0, len(piece), PIECE_BYTES):
@@ -51,7 +80,7 @@ async def _file_of(client: Connection) -> AsyncIterator[Send]:
 
 
 async def export_folder(
-    client: Connection, write: Callable[[Send], Awaitable[None]], folder: Path
+    target: Target, write: Callable[[Send], Awaitable[None]], folder: Path
 ) -> None:
     """Give the files of the tar that *write* sends to the client one by one, as it asks for them
     (fsutil's protocol). Meanwhile the tar is in *folder*."""
@@ -63,7 +92,7 @@ async def export_folder(
         await write(keep)
         file.seek(0)
         entries = await trio.to_thread.run_sync(_list, file)
-        async with client.call(DIFF_COPY) as call, trio.open_nursery() as nursery:
+        async with target.call() as call, trio.open_nursery() as nursery:
             nursery.start_soon(_tell, call, entries)
             while (data := await call.receive()) is not None:
                 packet = session["Packet"].FromString(data)

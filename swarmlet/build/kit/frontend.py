@@ -16,7 +16,7 @@ DOCKERFILE_V0 = "dockerfile.v0"
 #: What changes nothing of the image, or what only says how the client came to it.
 IGNORED = frozenset(
     {
-        "cmdline", "context", "filename", "frontend.caps", "hostname", "multi-platform", "source",
+        "cmdline", "context", "filename", "frontend.caps", "multi-platform", "source",
         "contextkey", "dockerfilekey",
         "cache-from", "platform", "build-arg:BUILDKIT_INLINE_CACHE",
         "build-arg:BUILDKIT_CONTEXT_KEEP_GIT_DIR", "build-arg:BUILDKIT_SYNTAX",
@@ -63,6 +63,7 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
         pull=options.get("image-resolve-mode") == "pull",
         cache_from=tuple(_read_caches(options.get("cache-imports", ""))),
         network=options.get("force-network-mode") or "default",
+        hostname=arguments.pop("BUILDKIT_SANDBOX_HOSTNAME", options.get("hostname", "")),
         hosts=tuple(item.replace("=", ":", 1) for item in _items(options.get("add-hosts", ""))),
         shm_bytes=int(options.get("shm-size") or 0),
         cgroup_parent=group,
@@ -73,7 +74,7 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
 KNOWN = frozenset(
     {
         "target", "requestid", "no-cache", "image-resolve-mode", "force-network-mode", "add-hosts",
-        "shm-size", "ulimit", "cache-imports", "cgroup-parent",
+        "shm-size", "ulimit", "cache-imports", "cgroup-parent", "hostname",
     }
 )  # fmt: skip
 

@@ -40,7 +40,7 @@ gateway = make_messages(
     "moby.buildkit.v1.frontend",
     {
         "APICap": "1 ID string, 2 Enabled bool",
-        "PongResponse": "1 FrontendAPICaps APICap*",
+        "PongResponse": "1 FrontendAPICaps APICap*, 2 LLBCaps APICap*",
         "Input": "1 digest string",
         "SourceOp": "1 identifier string",
         "Op": "1 inputs Input*, 3 source SourceOp",

@@ -20,13 +20,13 @@ class Status:
 
     def take(self, event: Event) -> Any | None:
         """Return the message; None for events that clients do not get."""
-        now = _now()
+        moment = now()
         match event:
             case Noted(text):
                 self._notes += 1
                 vertex = self._vertex(-self._notes, text)
-                vertex.started.CopyFrom(now)
-                vertex.completed.CopyFrom(now)
+                vertex.started.CopyFrom(moment)
+                vertex.completed.CopyFrom(moment)
                 return control["StatusResponse"](vertexes=[vertex])
             case Planned(vertices):
                 planned = {
@@ -36,15 +36,15 @@ class Status:
                 self._vertices |= planned
                 return control["StatusResponse"](vertexes=list(planned.values()))
             case Began(number) if vertex := self._vertices.get(number):
-                vertex.started.CopyFrom(now)
+                vertex.started.CopyFrom(moment)
                 return control["StatusResponse"](vertexes=[vertex])
             case Said(number, output) if vertex := self._vertices.get(number):
                 log = control["VertexLog"](
-                    vertex=vertex.digest, timestamp=now, stream=1, msg=output
+                    vertex=vertex.digest, timestamp=moment, stream=1, msg=output
                 )
                 return control["StatusResponse"](logs=[log])
             case Ended(number, cached, error) if vertex := self._vertices.get(number):
-                vertex.completed.CopyFrom(now)
+                vertex.completed.CopyFrom(moment)
                 vertex.cached, vertex.error = cached, error
                 return control["StatusResponse"](vertexes=[vertex])
         return None
@@ -54,6 +54,6 @@ class Status:
         return control["Vertex"](digest=f"sha256:{digest}", name=name)
 
 
-def _now() -> Any:
+def now() -> Any:
     seconds, nanos = divmod(time.time_ns(), 1_000_000_000)
     return control["Timestamp"](seconds=seconds, nanos=nanos)
