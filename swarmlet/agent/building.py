@@ -187,7 +187,7 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
         resources=resources_of(config.limits, around.io),
         devices=around.devices,
         device_rules=tuple(rules),
-        sysctls=dict(config.sysctls),
+        sysctls={_dotted(name): value for name, value in config.sysctls.items()},
         joins_network=around.joins_network,
         seccomp=seccomp_of(UNCONFINED if privileged else config.seccomp),
         masked_paths=() if privileged else masked,
@@ -444,3 +444,8 @@ def seccomp_of(text: str) -> runtime.Seccomp:
     if text == "unconfined":
         return runtime.Seccomp(profile="unconfined")
     return runtime.Seccomp(profile="custom", document=text)
+
+
+def _dotted(sysctl: str) -> str:
+    """sysctl(8) takes `net/core/somaxconn`, too."""
+    return sysctl if "." in sysctl else sysctl.replace("/", ".")

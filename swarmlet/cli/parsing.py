@@ -484,6 +484,10 @@ def parse_spread(text: str) -> dict[str, Any]:
     strategy, separator, descriptor = text.partition("=")
     if strategy != "spread" or not separator or not descriptor:
         raise ValueError(f"{text!r} is not a preference; write spread=node.labels.zone")
+    from swarmlet.docker.placement import spread_faults  # `re` is slow to load
+
+    for fault in spread_faults([descriptor]):
+        raise ValueError(fault)
     return {"Spread": {"SpreadDescriptor": descriptor}}
 
 

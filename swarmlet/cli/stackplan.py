@@ -13,6 +13,7 @@ from typing import Any
 
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.service import read_service_spec
+from swarmlet.docker.placement import spread_faults
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE
 from swarmlet.model.validation import check_service
@@ -104,7 +105,9 @@ def find_changes(stack: Stack, present: Present, *, prune: bool) -> list[Change]
 def _check(spec: Document, present: Present) -> None:
     """What the daemon would refuse is refused before anything is made."""
     try:
-        check_service(read_service_spec(named(spec, present)))
+        check_service(read := read_service_spec(named(spec, present)))
+        for fault in spread_faults(read.task.placement.spread):
+            raise SpecError("placement.preferences", fault)
     except SpecError as exc:
         raise SpecError(f"service {spec['Name']}: {exc.path}", exc.reason) from None
 

@@ -88,12 +88,11 @@ CONSTRAINT = re.compile(
 )
 #: Between conditions of which one is enough.
 EITHER = "||"
-SPREAD = re.compile(r"(node|engine)\.labels\.[\w./-]+\Z|node\.(id|hostname)\Z")
 RUNTIME = re.compile(r"[\w.-]+\Z|/[^\0]+\Z")
 #: A DNS label: it is a part of the names that the container has.
 COMPANION = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\Z")
 DEVICE = re.compile(r"/[^:\0]+:/[^:\0]+:[rwm]{1,3}\Z")
-SIGNAL = re.compile(r"(SIG)?[A-Z][A-Z0-9+\-]{1,9}\Z|[0-9]{1,2}\Z")
+SIGNAL = re.compile(r"(SIG)?[A-Z][A-Z0-9+\-]{1,9}\Z|[0-9]{1,2}\Z", re.IGNORECASE)
 
 
 def check_line(text: str, path: str) -> None:
@@ -211,11 +210,7 @@ def _check_task(task: TaskTemplate, path: str) -> None:
                 "node.labels.zone!=north",
             )
     for position, spread in enumerate(placement.spread):
-        if not SPREAD.match(spread):
-            raise SpecError(
-                f"{path}.placement.preferences[{position}]",
-                f"{spread!r} cannot be spread over; write for example spread=node.labels.zone",
-            )
+        check_line(spread, f"{path}.placement.preferences[{position}]")
     if placement.max_replicas_per_node < 0:
         raise SpecError(f"{path}.placement.max_replicas", "must not be negative")
     _check_networks(task, path)

@@ -33,6 +33,7 @@ COMMANDS = {
     "older_docker": ("sh", HERE / "docker_cli.sh", PROGRAMS / "docker"),
     "newer_docker": ("sh", HERE / "docker_cli.sh", CLIENTS / "forge/bin/docker"),
     "newer_buildx": ("sh", HERE / "buildx.sh", CLIENTS / "forge/bin"),
+    "terraform": ("sh", HERE / "terraform.sh", CLIENTS / "forge"),
     "ansible": (PROGRAMS / "ansible-playbook", HERE / "playbook.yml"),
 }
 

@@ -36,6 +36,26 @@ async def test_paths_may_climb_and_options_without_effect_are_taken() -> None:
         assert "belongs to the runtime" in refused.stderr
 
 
+async def test_inspect_repeats_what_clients_compare_with_their_wish() -> None:
+    host = {
+        "SecurityOpt": ["label:disable", "no-new-privileges:true", "apparmor=docker-default"],
+        "Tmpfs": {"/t/": "size=1m"},
+        "Mounts": [{"Type": "volume", "Source": "data", "Target": "/v/", "Consistency": "cached"}],
+        "Sysctls": {"net/core/somaxconn": "9"},
+        "Isolation": "default",
+        "VolumeDriver": "local",
+        "ContainerIDFile": "/tmp/id",
+    }
+    script = "cat /proc/sys/net/core/somaxconn; grep NoNewPrivs /proc/self/status"
+    async with box() as b:
+        body = {"Image": "busybox", "Cmd": ["sh", "-c", script], "HostConfig": host}
+        await b.host.api("POST", "/containers/create?name=web", json.dumps(body).encode())
+        await b.restart_daemon()
+        shown = (await b.inspect("web"))["HostConfig"]
+        assert {name: shown[name] for name in host} == host
+        assert (await b.out("start", "-a", "web")).split() == ["9", "NoNewPrivs:", "1"]
+
+
 async def test_mounts_below_a_read_only_bind_stay_writable_if_asked() -> None:
     async with box() as b:
         tree = Path(b.host.folder) / "tree"

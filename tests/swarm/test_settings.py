@@ -1,4 +1,4 @@
-"""Addresses that a host or a swarm is told, and what `info` and `ps` say of the host."""
+"""Settings of hosts, swarms and services, from the command that gives them to their effect."""
 
 from __future__ import annotations
 
@@ -30,6 +30,18 @@ async def test_networks_take_their_subnets_from_the_pools(init: str) -> None:
         assert info["Swarm"]["Cluster"]["DefaultAddrPool"] == ["10.81.0.0/16"]
         shown = "{{.RuncCommit.ID}}{{.ContainerdCommit.ID}}{{.InitCommit.ID}}."
         assert (await host.run("docker", "info", "-f", shown)).stdout == ".\n"
+
+
+async def test_a_service_is_taken_as_docker_takes_it() -> None:
+    async with swarm(1, 0) as s:
+        loose = ["--stop-signal=sigkill", "--constraint=Node.Role==Manager", "--limit-pids=-1"]
+        useless = "--placement-pref=spread=node.role"
+        create = "service", "create", "--name", "web", "--detach", "--no-resolve-image"
+        ours = await s.first.run("swarmlet", *create, useless, "busybox", check=False)
+        assert (ours.code, "cannot be spread over" in ours.stderr) == (2, True)
+        theirs = await s.first.run("docker", *create, *loose, useless, "busybox", "top")
+        assert "cannot be spread over" in theirs.stderr
+        await s.wait_running("web", 1)
 
 
 async def test_a_task_reaches_its_host_as_host_gateway_and_has_a_size() -> None:

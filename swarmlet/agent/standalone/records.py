@@ -87,6 +87,8 @@ class MountPoint:
     asked: str = ""
     writable_below: bool = False  # bind: *read_only* is not for what is mounted below it
     image: str = ""  # image: the digest that *source* stood for when the container was made
+    asked_target: str = ""  # as it was written, where that is not *target*
+    consistency: str = ""  # only shown: it means something on macOS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -266,6 +268,8 @@ class ContainerConfig:
     of_build: bool = False  # a step of one, which ends with this daemon
     cgroup_parent: str = ""  # a control group of the host's; "": the daemon's
     writable_cgroups: bool | None = None  # None: if it is privileged
+    #: Fields of HostConfig in JSON, as their client wrote them: it may compare the two later.
+    as_written: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def argv(self) -> tuple[str, ...]:

@@ -24,6 +24,7 @@ from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.masking import mask_service
 from swarmlet.api.convert.service import read_service_spec, write_service
 from swarmlet.api.convert.task import state_of
+from swarmlet.docker.placement import spread_faults
 from swarmlet.manager.errors import SpecError
 from swarmlet.manager.hosts import port_faults
 from swarmlet.manager.view import View
@@ -78,7 +79,7 @@ async def create_service(call: Call) -> Sequence[str]:
     await control.create_service(
         spec, registry_auth=_registry_auth(call), ask_registry=_asks_registry(call, spec)
     )
-    return control.warnings
+    return [*control.warnings, *spread_faults(spec.task.placement.spread)]
 
 
 async def inspect_service(call: Call) -> Answer:
@@ -121,7 +122,7 @@ async def update_service(call: Call) -> Sequence[str]:
         registry_auth=_registry_auth(call),
         ask_registry=_asks_registry(call, spec),
     )
-    return control.warnings
+    return [*control.warnings, *spread_faults(spec.task.placement.spread)]
 
 
 async def remove_service(call: Call) -> None:

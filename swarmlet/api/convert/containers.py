@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Mapping
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
@@ -248,8 +249,6 @@ def write_host_config(record: ContainerRecord, around: Around) -> dict[str, Any]
     security += [f"seccomp={config.seccomp}"] if config.seccomp else []
     security += [f"apparmor={config.apparmor}"] if config.apparmor else []
     security += [f"landlock={','.join(config.landlock)}"] if config.landlock else []
-    if config.writable_cgroups is not None:
-        security.append(f"writable-cgroups={str(config.writable_cgroups).lower()}")
     bindings: dict[str, list[dict[str, str]]] = {}
     for port in config.ports:
         text = f"{port.first}-{port.last}" if port.last > port.first else str(port.first or "")
@@ -325,6 +324,7 @@ def write_host_config(record: ContainerRecord, around: Around) -> dict[str, Any]
         "MaskedPaths": [] if config.privileged else list(masked),
         "ReadonlyPaths": [] if config.privileged else list(readonly),
     }
+    document |= {name: json.loads(text) for name, text in config.as_written.items()}
     return _in_order(document, HOST_ORDER)
 
 

@@ -7,6 +7,7 @@ empty values that Docker's client sends for what was not asked for are not a req
 from __future__ import annotations
 
 import ipaddress
+import json
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
@@ -190,8 +191,8 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
     check_mode(config.userns, host.at("UsernsMode"), USERS)
     check_ulimits(config.ulimits, host.at("Ulimits"))
     config = read_security(config, host)
-    _refuse_rest(host)
-    return config
+    shown = {name: json.dumps(text) for name, text in _read_rest(host).items() if text}
+    return replace(config, as_written={**config.as_written, **shown})
 
 
 def read_group(host: Fields) -> str:
@@ -213,8 +214,8 @@ def read_console(fields: Fields, usual: tuple[int, int]) -> tuple[int, int]:
     return (size[0], size[1]) if all(size) else usual
 
 
-def _refuse_rest(host: Fields) -> None:
-    """What Docker has and we do not, by name."""
+def _read_rest(host: Fields) -> dict[str, str]:
+    """Refuse by name what Docker has and we do not; return what has no effect and is shown."""
     for name, reason in (
         ("KernelMemory", "kernels have no such limit any more; use --memory"),
         ("KernelMemoryTCP", "kernels have no such limit any more; use --memory"),
@@ -225,6 +226,7 @@ def _refuse_rest(host: Fields) -> None:
         ("Cgroup", "does not exist on Linux"),
     ):
         host.refuse(name, reason)
+    shown = {"ContainerIDFile": host.text("ContainerIDFile")}
     for name, allowed, reason in (
         ("Isolation", ("", "default"), "exists on Windows only"),
         (
@@ -233,11 +235,11 @@ def _refuse_rest(host: Fields) -> None:
             "volumes are folders of this host: the only driver is local",
         ),
     ):
-        value = host.text(name)
+        value = shown[name] = host.text(name)
         if value not in allowed:
             raise SpecError(host.at(name), f"{value!r}: {reason}")
     host.flag("OomKillDisable")  # create_container() tells of it
-    host.ignore("ContainerIDFile")
+    return shown
 
 
 def read_restart(fields: Fields | None) -> RestartPolicy:

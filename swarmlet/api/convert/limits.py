@@ -206,7 +206,7 @@ def read_task_limit(fields: Fields | None) -> Resources:
     resources = Resources(
         nano_cpus=fields.integer("NanoCPUs"),
         memory_bytes=fields.integer("MemoryBytes"),
-        pids=fields.integer("Pids"),
+        pids=max(fields.integer("Pids", least=-1), 0),  # -1 is "no limit", too
     )
     return resources
 

@@ -76,8 +76,13 @@ def read_bind(text: str, path: str) -> MountPoint:
 
 def read_mount(fields: Fields) -> MountPoint:
     """One of HostConfig.Mounts. Raises SpecError."""
-    point = read_point(fields)
-    return replace(point, target=normpath(point.target))
+    consistency = fields.text("Consistency")
+    return _with_plain_target(replace(read_point(fields), consistency=consistency))
+
+
+def _with_plain_target(point: MountPoint) -> MountPoint:
+    plain = normpath(point.target)
+    return replace(point, target=plain, asked_target="" if plain == point.target else point.target)
 
 
 def read_point(fields: Fields, usual: str = "") -> MountPoint:
@@ -225,10 +230,11 @@ def read_tmpfs(target: str, text: str) -> MountPoint:
         raise SpecError(path, "is not an absolute path")
     point = MountPoint(
         kind=MountKind.TMPFS,
-        target=normpath(target),
+        target=target,
         options=TMPFS_DEFAULTS,
         asked=BY_TMPFS + text,
     )
+    point = _with_plain_target(point)
     for word in filter(None, text.split(",")):
         point = _tmpfs_option(point, word, path)
     return point
@@ -346,9 +352,10 @@ def write_mount(point: MountPoint) -> dict[str, Any]:
     }[point.kind]
     return {
         "Type": str(point.kind),
-        "Target": point.target,
+        "Target": point.asked_target or point.target,
         **without_empty(
             {
+                "Consistency": point.consistency,
                 "Source": "" if point.anonymous else point.source,
                 "ReadOnly": point.read_only,
                 f"{point.kind.capitalize()}Options": without_empty(options),
@@ -361,10 +368,10 @@ def write_tmpfs(mounts: Iterable[MountPoint]) -> dict[str, str] | None:
     found = {}
     for point in mounts:
         if point.asked.startswith(BY_TMPFS):
-            found[point.target] = point.asked.removeprefix(BY_TMPFS)
+            found[point.asked_target or point.target] = point.asked.removeprefix(BY_TMPFS)
         elif point.kind is MountKind.TMPFS and not point.asked:
             words = [*point.options]
             words += [f"size={point.size_bytes}"] if point.size_bytes else []
             words += [f"mode={point.mode:o}"] if point.mode else []
-            found[point.target] = ",".join(words)
+            found[point.asked_target or point.target] = ",".join(words)
     return found or None

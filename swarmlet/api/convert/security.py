@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 from swarmlet.agent.standalone.records import ContainerConfig
@@ -18,7 +19,9 @@ LABELS = ("disable", "nested", "user", "role", "type", "level", "filetype")
 
 
 def read_security(config: ContainerConfig, host: Fields) -> ContainerConfig:
-    for index, text in enumerate(host.texts("SecurityOpt")):
+    if texts := host.texts("SecurityOpt"):
+        config = replace(config, as_written={**config.as_written, "SecurityOpt": json.dumps(texts)})
+    for index, text in enumerate(texts):
         path = f"{host.at('SecurityOpt')}[{index}]"
         name, separator, value = text.partition("=")
         if not separator:

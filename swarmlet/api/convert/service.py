@@ -48,6 +48,7 @@ from swarmlet.api.convert.replication import (
     write_schedule,
 )
 from swarmlet.api.convert.standalone_network import name_of_built_in
+from swarmlet.docker.placement import plain_constraint
 from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields, without_empty
@@ -194,7 +195,7 @@ def _read_placement(fields: Fields | None) -> Placement:
             raise SpecError(preference.at("Spread"), "is missing: spread is the only preference")
         spreads.append(spread.text("SpreadDescriptor"))
     placement = Placement(
-        constraints=fields.texts("Constraints"),
+        constraints=tuple(map(plain_constraint, fields.texts("Constraints"))),
         spread=tuple(spreads),
         max_replicas_per_node=fields.integer("MaxReplicas", least=0),
         platforms=tuple(_read_platform(platform) for platform in fields.children("Platforms")),
