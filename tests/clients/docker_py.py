@@ -84,6 +84,12 @@ def exec_() -> None:
     code, output = box.exec_run("nosuch")
     assert code == 127, code
     assert b"nosuch" in output
+    for _ in range(10):  # as Nomad and Testcontainers for Go wait for the end
+        asked = api.exec_create(box.id, ["sh", "-c", "exit 3"])["Id"]
+        with api.exec_start(asked, socket=True):
+            while (seen := api.exec_inspect(asked))["Running"]:
+                pass
+        assert seen["ExitCode"] == 3
     made = api.exec_create(box.id, "cat", stdin=True, detach_keys="ctrl-p,ctrl-q")["Id"]
     assert api.exec_inspect(made)["ExitCode"] is None
     socket = api.exec_start(made, socket=True)

@@ -105,7 +105,7 @@ async def start_exec(call: Call) -> Answer:
         raise ApiError(409, f"Exec command {exec_.id} has already run; create another one")
     if find_container(call.node, exec_.container).status != "running":
         raise ApiError(409, f"container {exec_.container} is not running")
-    exec_.was_started = True
+    exec_.was_started = exec_.is_starting = True
     exec_.process = dataclasses.replace(process, console_rows=rows, console_columns=columns)
     if detach:
         call.start_soon(_drain, call, exec_, await _begin(call, exec_))
@@ -155,6 +155,8 @@ async def _begin(call: Call, exec_: Exec) -> Session:
     except RuntimeFailure as failure:
         exec_.exit = ExitStatus(command_failure(failure)[1])
         raise
+    finally:
+        exec_.is_starting = False
     if exec_.process is not process:  # its terminal got another size while it was made
         session.resize(exec_.process.console_rows, exec_.process.console_columns)
     exec_.session = session
@@ -222,7 +224,8 @@ async def inspect_exec(call: Call) -> Answer:
     process = exec_.process
     document: dict[str, Any] = {
         "ID": exec_.id,
-        "Running": exec_.session is not None and exec_.exit is None,
+        # Clients ask as soon as they have the head of the answer, and take "no" for its end.
+        "Running": exec_.is_starting or (exec_.session is not None and exec_.exit is None),
         "ExitCode": exec_.exit.code if exec_.exit is not None else None,
         "ProcessConfig": {
             "tty": process.terminal,

@@ -32,6 +32,7 @@ class Exec:
     keys: bytes = b""
     privileged: bool = False
     session: Session | None = None
+    is_starting: bool = False  # its process is being made
     exit: ExitStatus | None = None
     was_started: bool = False
     is_detached: bool = False
