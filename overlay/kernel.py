@@ -81,6 +81,7 @@ class Failure:
 
     operation: Operation
     reason: str
+    is_invalid: bool = False  # EINVAL: waiting does not help
 
 
 @dataclass(slots=True)
@@ -338,7 +339,7 @@ class Pass:
             self.doubted.add(operation.resource.namespace)
             return
         reason = self._memory.faults.reason_of(error, operation.resource.namespace or "host")
-        yield Failure(operation, reason)
+        yield Failure(operation, reason, isinstance(error, OSError) and error.errno == errno.EINVAL)
 
     def _apply_one(self, operation: Operation) -> None:
         create = isinstance(operation, Create)

@@ -12,7 +12,6 @@ when everything is read.
 
 from __future__ import annotations
 
-import errno
 import logging
 import os
 from collections import Counter
@@ -36,7 +35,7 @@ from overlay.netns import run_in_netns
 from overlay.nftables import has_legacy_tables, has_others
 from overlay.notices import Notices
 from overlay.plan import Create, Operation, doubtful, plan, touched
-from overlay.resources import HOST, Namespace, Resource, Ruleset
+from overlay.resources import HOST, Namespace, Resource, Ruleset, Sysctl
 from overlay.retirement import survivors
 from overlay.shortcuts import can_cut_short
 from overlay.topology import (
@@ -61,7 +60,6 @@ NOTICE_SECONDS = 0.5
 #: in the background, and its VNI is free only then). Without refusals the first look finds work,
 #: the second perhaps what went with a link that was made again, the third nothing.
 ATTEMPT_PAUSES = (0.0, 0.05, 0.2, 0.5, 1.0)
-INVALID = os.strerror(errno.EINVAL)
 #: Operations that an error or a log line names.
 NAMED_MAX = 3
 #: /proc/self is the process: in a thread that wandered off, too.
@@ -91,6 +89,16 @@ class NotConverged(Exception):
     def namespaces(self) -> frozenset[str]:
         """Where something differs: ids of sandboxes, HOST, or an overlay's namespace."""
         return frozenset(operation.resource.namespace for operation in self.operations)
+
+    @property
+    def misconfigured(self) -> dict[str, str]:
+        """Namespaces for which a sysctl is wanted with a value that cannot be set, and which."""
+        invalid = (failure.operation.resource for failure in self.failures if failure.is_invalid)
+        return {
+            one.namespace: f"the kernel does not take {one.value} for net/{one.name}"
+            for one in invalid
+            if isinstance(one, Sysctl)
+        }
 
     @property
     def lacks_ports(self) -> bool:
@@ -479,7 +487,7 @@ class Reconciler:
         done: list[Operation] = []
         failures: list[Failure] = []
         for pause in ATTEMPT_PAUSES:
-            hopeless |= {f.operation.resource.namespace for f in failures if INVALID in f.reason}
+            hopeless |= {f.operation.resource.namespace for f in failures if f.is_invalid}
             may_pass = any(f.operation.resource.namespace not in hopeless for f in failures)
             await trio.sleep(pause if may_pass else 0)
             started = trio.current_time()

@@ -120,6 +120,7 @@ class HostNetwork:
         self.applied = 0  # the index of the assignment that the kernel follows
         self._tell_leader: Callable[[], None] = lambda: None
         self._failures: dict[str, str] = {}
+        self._misconfigured: dict[str, str] = {}  # of them, those that will not mend
         self._left_out: dict[str, str] = {}  # own tasks whose records are faulty, and why
         self._configs: Mapping[str, str] = {}
         self._link_kinds: set[str] = set()  # of interfaces that the kernel is known to make
@@ -321,10 +322,11 @@ class HostNetwork:
         if reason := self._local.faults.get(sandbox) or self._refused.get(sandbox):
             raise NetworkFailed(reason)
         with trio.move_on_after(ATTACH_PATIENCE):
-            while sandbox in self._failures:
+            while sandbox in self._failures and sandbox not in self._misconfigured:
                 await self._done.wait()
+        if sandbox not in self._failures:
             return
-        reason = self._failures[sandbox]
+        reason = self._misconfigured.get(sandbox) or self._failures[sandbox]
         raise NetworkFailed(f"the container's network could not be made: {reason}")
 
     # The loop.
@@ -426,7 +428,9 @@ class HostNetwork:
             try:
                 await self._reconciler.converge(topology)
                 differing: dict[str, str] = {}
+                self._misconfigured = {}
             except NotConverged as exc:
+                self._misconfigured = exc.misconfigured
                 # Else a container would run as if its ports were open.
                 publishing = [port.sandbox for port in topology.host_ports if exc.lacks_ports]
                 differing = dict.fromkeys([*exc.namespaces, *publishing], str(exc))

@@ -286,6 +286,7 @@ REFUSED = {
     "--credential-spec": "it exists on Windows only",
     "--generic-resource": "write --device gpu:2 for two GPUs that no other task has",
     "--isolation": "it exists on Windows only",
+    "--memory-swappiness": "cgroup v2 has no such setting; --memory-swap 0 keeps tasks out of swap",
 }
 #: The same features by the names that `service update` has for them.
 REFUSED_CHANGES = {

@@ -83,6 +83,10 @@ async def test_a_container_is_refused_and_the_others_go_on() -> None:
             said = await b.out("run", "--rm", "--network", on, "busybox", "sh", "-c", script)
             assert (said[0], "inet6" in said) == (value[-1], has_ipv6)
 
+        on = f"name=yard,driver-opt={SYSCTLS_OPTION}=net.ipv6.conf.IFNAME.hop_limit=999"
+        said = await b.refused("run", "--rm", "--network", on, "busybox", "true", code=125)
+        assert "does not take 999 for net/ipv6/conf/eth0/hop_limit" in said
+
         for _ in range(3):
             await b.docker("run", "-d", "busybox", "top")
         assert "larger --gateway-subnet" in await b.refused("run", "busybox", "true", code=125)

@@ -506,12 +506,12 @@ async def test_what_cannot_be_is_refused_by_name() -> None:
             ("unpause one", "is not paused"),
             ("exec one", "requires at least 2 arguments"),
             ("exec -u nosuch one true", "nosuch"),
-            ("attach --detach-keys ctrl- one", "400"),
+            ("attach --detach-keys ctrl- one", "400|invalid detach keys"),  # client 29 checks it
             ("update --memory 1m one", "Minimum memory limit"),
         ):
             done = await b.docker(*command.split(), check=False)
             assert done.code != 0, command
-            assert words in done.stdout + done.stderr, done
+            assert any(one in done.stdout + done.stderr for one in words.split("|")), done
 
 
 async def test_a_record_that_rotted_is_named_and_the_others_live_on(tmp_path: Path) -> None:

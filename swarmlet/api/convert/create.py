@@ -198,7 +198,9 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
 def read_group(host: Fields) -> str:
     text = host.text("CgroupParent")
     if text and not is_group(text):
-        raise SpecError(host.at("CgroupParent"), f"{text[:60]!r} is not a control group: /jobs")
+        raise SpecError(
+            host.at("CgroupParent"), f"{text[:60]!r} is not a control group such as /jobs"
+        )
     return text
 
 
