@@ -122,6 +122,18 @@ def parse_reference(text: str) -> Reference:
     return Reference(registry, repository, tag, digest)
 
 
+def with_tag(text: str, tag: str) -> str:
+    """Return the name *text* with *tag*, or a digest, in the place of its own; "" changes nothing.
+
+    Docker's API has the two apart, and clients often give the tag in both.
+    """
+    if not (text and tag):
+        return text
+    name, at, digest = text.partition("@")
+    repository, _ = _split_tag(name)
+    return f"{repository}@{tag}" if tag.startswith("sha256:") else f"{repository}:{tag}{at}{digest}"
+
+
 def parse_digest(text: str) -> Digest:
     """Return *text* as a digest, or raise BadReference. SHA-256 is the one algorithm."""
     if not _DIGEST.fullmatch(text):

@@ -113,6 +113,8 @@ def decode_credentials_untrusted(header: str) -> Credentials | None:
     Raises:
         RegistryDenied: It cannot be read.
     """
+    if header.rstrip("=") in ("null", "bnVsbA"):  # "no login" from Java and Go, plain or in base64
+        return None
     try:
         text = header.translate(str.maketrans("-_", "+/")) + "=" * (-len(header) % 4)
         data = base64.b64decode(text, validate=True)

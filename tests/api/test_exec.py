@@ -170,7 +170,7 @@ async def test_calls_refuse_what_cannot_be(api: Api) -> None:
     shown = (await api.call("GET", f"/exec/{id_}/json")).json
     assert (shown["Running"], shown["ExitCode"], shown["OpenStdin"]) == (False, None, True)
     assert shown["ProcessConfig"]["entrypoint"] == "true"
-    assert (await api.call("POST", f"/exec/{id_}/resize?h=0&w=1")).status == 400
+    assert (await api.call("POST", f"/exec/{id_}/resize?w=1")).status == 400
     assert (await api.call("POST", f"/exec/{id_}/resize?h=24&w=80")).status == 200
     assert (await api.call("GET", "/exec/nope/json")).message == "No such exec instance: nope"
     supervisor.end(state.id, 0)

@@ -281,7 +281,7 @@ async def test_container_logs_by_name_id_and_beginning(web: Api) -> None:
     )
     reply = await web.call("GET", f"/containers/nope/logs?{ALL}")
     assert (reply.status, reply.message) == (404, "No such container: nope")
-    for query in ("since=yesterday", "until=1e99"):
+    for query in ("since=yesterday", "until=nan"):
         reply = await web.call("GET", f"/containers/{state.id}/logs?{ALL}&{query}")
         assert reply.status == 400
 

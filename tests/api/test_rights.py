@@ -152,6 +152,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
     assert by_right[Right.BOTH] == [
         "DELETE /networks/{id}",
         "GET /networks",
+        "GET /networks/",
         "GET /networks/{id...}",
         "POST /networks/create",
         "POST /networks/prune",

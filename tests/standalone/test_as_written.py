@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.images.registry import decode_credentials_untrusted
 from tests.lab import eventually
 from tests.standalone.box import box
 
@@ -54,6 +55,35 @@ async def test_inspect_repeats_what_clients_compare_with_their_wish() -> None:
         shown = (await b.inspect("web"))["HostConfig"]
         assert {name: shown[name] for name in host} == host
         assert (await b.out("start", "-a", "web")).split() == ["9", "NoNewPrivs:", "1"]
+
+
+async def test_queries_are_taken_as_libraries_of_other_languages_write_them() -> None:
+    async with box() as b:
+        await b.docker("run", "-dt", "--name", "web", "busybox", "sh", "-c", "echo one; top -b")
+        for method, target in (
+            ("GET", "/containers/json?filters=null"),
+            ("GET", "/networks/?filters=%7B%22label%22:null%7D"),
+            ("POST", "/containers/web/resize?h=0&w=0"),
+            ("POST", "/images/busybox/tag?repo=localhost:5000/app:old&tag=new"),
+            ("POST", "/images/localhost:5000/app:new/push?tag=new"),
+            ("POST", "/images/create?fromImage=localhost:5000/app:new&tag=new"),
+            ("POST", "/commit?container=web&repo=saved:old&tag=new"),
+            ("POST", "/commit?container=web&tag=latest"),
+        ):
+            answer = await b.host.api(method, target)
+            assert (answer.status < 300, b"errorDetail" in answer.body) == (True, False), target
+        names = await b.out("images", "-f", "reference=*:new", "--format", "{{.Repository}}")
+        assert "saved" in names.split()
+        await b.docker("image", "inspect", "localhost:5000/app:new")
+        logs = "/containers/web/logs?stdout=1&"
+        in_milliseconds = await b.host.api("GET", f"{logs}since=1700000000000")
+        assert (in_milliseconds.status, in_milliseconds.body) == (200, b"")
+        assert (await b.host.api("GET", f"{logs}since=-1")).body.startswith(b"one")
+
+
+@pytest.mark.parametrize("header", ["null", "bnVsbA==", "e30="])
+def test_clients_have_several_words_for_no_login(header: str) -> None:
+    assert decode_credentials_untrusted(header) is None
 
 
 async def test_mounts_below_a_read_only_bind_stay_writable_if_asked() -> None:

@@ -20,7 +20,7 @@ VALUES_MAX = 1000
 def parse_filters(query: Query, known: Iterable[str]) -> Filters:
     """Return the filters of *query*. Raises ApiError for one that is not in *known*."""
     text = query.text("filters")
-    if not text:
+    if text in ("", "null"):  # Go's word for a map that was never filled
         return {}
     try:
         document = json.loads(text)
@@ -34,7 +34,8 @@ def parse_filters(query: Query, known: Iterable[str]) -> Filters:
         if name not in allowed:
             shown = ", ".join(word for word in allowed if not word.startswith("_"))
             raise ApiError(400, f"invalid filter '{name[:60]}'; known here are {shown}")
-        filters[name] = _values(name, values)
+        if values is not None:
+            filters[name] = _values(name, values)
     return filters
 
 

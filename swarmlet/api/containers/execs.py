@@ -204,8 +204,9 @@ def _tell(call: Call, exec_: Exec, action: str) -> None:
 
 def terminal_size(call: Call) -> tuple[int, int]:
     """Rows and columns of a call of resize. Raises ApiError."""
-    rows, columns = (call.request.query.number(name, 0) for name in ("h", "w"))
-    if not (0 < rows <= CONSOLE_SIDE_MAX and 0 < columns <= CONSOLE_SIDE_MAX):
+    # Zero is the size of a terminal that nobody looks at, as in a CI job.
+    rows, columns = (call.request.query.number(name, -1) for name in ("h", "w"))
+    if not (0 <= rows <= CONSOLE_SIDE_MAX and 0 <= columns <= CONSOLE_SIDE_MAX):
         raise ApiError(400, "h, w: the size of the terminal is missing or too large")
     return rows, columns
 

@@ -29,7 +29,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.commit import with_given
-from swarmlet.api.host.images import tell_of_image
+from swarmlet.api.host.images import read_asked_name, tell_of_image
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.whole import complete_image
 
@@ -130,12 +130,7 @@ async def commit_container(call: Call) -> Answer:
     query = call.request.query
     container = find_container(call.node, query.text("container"))
     body = await call.request.body.json()
-    repository, tag = query.text("repo"), query.text("tag")
-    if tag and not repository:
-        raise ApiError(400, "tag: is given without repo")
-    reference = (
-        parse_reference(f"{repository}:{tag}" if tag else repository) if repository else None
-    )
+    reference = parse_reference(name) if (name := read_asked_name(call)) else None
     changes = [part for text in query.all("changes") for part in text.split("\n") if part]
     engine = call.node.standalone
     await complete_image(call.node.images, container.record.image)

@@ -17,6 +17,9 @@ from swarmlet.quickclass import dataclass
 #: More lines than that are "all".
 TAIL_MAX = 1_000_000
 
+#: Just before the year 10000, where datetime ends. Milliseconds taken for seconds are later.
+LAST_MOMENT = 253_402_000_000
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogOptions:
@@ -45,10 +48,7 @@ def parse_log_options(query: Query) -> LogOptions:
     stdout, stderr = query.flag("stdout"), query.flag("stderr")
     if not (stdout or stderr):
         raise ApiError(400, "Bad parameters: you must choose at least one stream")
-    since, until = query.moment("since"), query.moment("until")
-    for moment in (since, until):
-        if not 0 <= moment < 253_402_300_800:  # the year 10000, where datetime ends
-            raise ApiError(400, "since, until: a time before 1970 or after 9999")
+    since, until = (min(max(query.moment(name), 0), LAST_MOMENT) for name in ("since", "until"))
     return LogOptions(
         follow=query.flag("follow"),
         stdout=stdout,

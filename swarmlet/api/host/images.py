@@ -45,6 +45,7 @@ from swarmlet.images.reference import (
     Reference,
     is_digest,
     parse_reference,
+    with_tag,
 )
 from swarmlet.images.store import ImageStore
 from swarmlet.images.summaries import Removal
@@ -164,8 +165,7 @@ async def create_image(call: Call) -> Answer:
         return _pull(call)
     if query.text("fromSrc") != "-":
         raise ApiError(400, "fromSrc: only '-' is understood; fetch the file and send it")
-    repository, tag = query.text("repo"), query.text("tag")
-    reference = f"{repository}:{tag}" if repository and tag else repository
+    reference = read_asked_name(call)
     name = parse_reference(reference).familiar if reference else ""
     changes = [part for change in query.all("changes") for part in change.split("\n") if part]
     platform = read_asked_platform(call)
@@ -185,6 +185,11 @@ async def create_image(call: Call) -> Answer:
         return [{"status": image.id}]
 
     return progress(call, take, may_refuse=True)
+
+
+def read_asked_name(call: Call) -> str:
+    """Return the name that an image is to get, or ""."""
+    return with_tag(call.request.query.text("repo"), call.request.query.text("tag"))
 
 
 def read_asked_platform(call: Call) -> Platform | None:
@@ -213,8 +218,7 @@ def _pull(call: Call) -> Answer:
     if not name:
         raise ApiError(400, "fromImage: the name of the image is missing")
     platform = read_asked_platform(call)
-    text = name if not tag else f"{name}{'@' if tag.startswith('sha256:') else ':'}{tag}"
-    reference = parse_reference(text)
+    reference = parse_reference(with_tag(name, tag))
     # Loaded when it is used: it brings TLS and much else with it.
     from swarmlet.images.registry import Registry, decode_credentials_untrusted, pull
 
@@ -299,11 +303,8 @@ async def _body(call: Call) -> AsyncGenerator[bytes, None]:
 
 
 async def tag_image(call: Call) -> Answer:
-    query = call.request.query
-    repository, tag = query.text("repo"), query.text("tag")
-    if not repository:
+    if not (target := read_asked_name(call)):
         raise ApiError(400, "repo: the new name is missing")
-    target = f"{repository}:{tag}" if tag else repository
     await call.node.images.tag(call.params["name"], target)
     with suppress(BlobNotFound):  # other nodes learn the names of whole images only
         await complete_image(call.node.images, call.node.images.resolve(target).digest)
@@ -482,7 +483,7 @@ async def push_image(call: Call) -> Answer:
     """`docker push`: one tag, or all that the name has here if none is given."""
     query, name = call.request.query, call.params["name"]
     platform, tag = read_asked_platform(call), query.text("tag")
-    reference = parse_reference(f"{name}:{tag}" if tag else name)
+    reference = parse_reference(with_tag(name, tag))
     if reference.digest:
         raise ApiError(400, "cannot push a digest reference; give the image a tag")
     all_tags = not tag and ":" not in name.rpartition("/")[2]

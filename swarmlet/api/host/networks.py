@@ -360,6 +360,7 @@ async def prune_networks(call: Call) -> Answer:
 
 ROUTES = (
     Route("GET", "/networks", list_networks, Right.BOTH),
+    Route("GET", "/networks/", list_networks, Right.BOTH),
     Route("POST", "/networks/create", create_network, Right.BOTH),
     Route("POST", "/networks/prune", prune_networks, Right.BOTH),
     Route("POST", "/networks/{id}/connect", connect_network, Right.NODE),
