@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarmlet.images.registry import decode_credentials_untrusted
+from tests.images.making import tar_of
 from tests.lab import eventually
 from tests.standalone.box import box
 
@@ -72,6 +73,17 @@ async def test_queries_are_taken_as_libraries_of_other_languages_write_them() ->
         ):
             answer = await b.host.api(method, target)
             assert (answer.status < 300, b"errorDetail" in answer.body) == (True, False), target
+        empty = {
+            "Image": "busybox",
+            "Cmd": ["ip", "route"],
+            "HostConfig": {"Dns": [""], "DnsSearch": [""], "DnsOptions": [""]},
+            "NetworkingConfig": {"EndpointsConfig": {"": {}}},
+        }
+        await b.host.api("POST", "/containers/create?name=empty", json.dumps(empty).encode())
+        assert "default via" in await b.out("start", "-a", "empty")
+        build = "/build?squash=False&extrahosts=&cachefrom=%5B%22%22%5D"
+        built = await b.host.api("POST", build, tar_of(("Dockerfile", b"FROM busybox\n")))
+        assert b"Successfully built" in built.body
         names = await b.out("images", "-f", "reference=*:new", "--format", "{{.Repository}}")
         assert "saved" in names.split()
         await b.docker("image", "inspect", "localhost:5000/app:new")

@@ -120,7 +120,7 @@ def from_query(query: Query, logins: Mapping[str, str]) -> dict[str, Any]:
             501, "this client is too old to build with BuildKit here; set DOCKER_BUILDKIT=0"
         )
     for name, reason in REFUSED.items():
-        if query.text(name) not in ("", "0", "false", "null", "[]"):
+        if query.flag(name) and query.text(name) not in ("null", "[]"):
             raise ApiError(400, f"{name}: {reason}")
     name = query.text("dockerfile")
     document: dict[str, Any] = {
@@ -133,9 +133,9 @@ def from_query(query: Query, logins: Mapping[str, str]) -> dict[str, Any]:
         "Labels": _json(query, "labels", {}),
         "NoCache": query.flag("nocache"),
         "Pull": query.flag("pull"),
-        "CacheFrom": [{"ref": name} for name in _json(query, "cachefrom", [])],
+        "CacheFrom": [{"ref": name} for name in _json(query, "cachefrom", []) if name],
         "NetworkMode": query.text("networkmode"),
-        "ExtraHosts": query.all("extrahosts"),
+        "ExtraHosts": [host for host in query.all("extrahosts") if host],
         "Ulimits": _json(query, "ulimits", []),
         "CgroupParent": query.text("cgroupparent"),
         "CpusetCpus": query.text("cpusetcpus"),
@@ -158,6 +158,8 @@ def _json(query: Query, name: str, empty: Any) -> Any:
 
 def read_logins(header: str) -> dict[str, str]:
     """Return what X-Registry-Config holds: each registry's login as in X-Registry-Auth."""
+    if header == "null":
+        return {}
     try:
         found = json.loads(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)) or b"{}")
         return {

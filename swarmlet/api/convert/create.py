@@ -188,6 +188,9 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
         links=tuple(_read_links(host)),
         cgroup_parent=read_group(host),
     )
+    # Compose sends "" for a variable that is not set.
+    search, options = (tuple(filter(None, one)) for one in (config.dns_search, config.dns_options))
+    config = replace(config, dns_search=search, dns_options=options)
     check_mode(config.userns, host.at("UsernsMode"), USERS)
     check_ulimits(config.ulimits, host.at("Ulimits"))
     config = read_security(config, host)
@@ -342,7 +345,7 @@ def _host_address(text: str, path: str) -> str:
 
 
 def _addresses(host: Fields, name: str) -> tuple[str, ...]:
-    found = host.texts(name)
+    found = tuple(filter(None, host.texts(name)))
     for index, text in enumerate(found):
         try:
             ipaddress.ip_address(text)
@@ -400,7 +403,10 @@ def _read_networks(config: ContainerConfig, fields: Fields | None, mac: str) -> 
     attachments: list[Attachment] = []
     if fields is not None:
         for name, value in fields.field("EndpointsConfig").members().items():
-            network = DEFAULT_NETWORK if name == "default" else name
+            if not (name or has_own_network(config.network)):
+                continue
+            # Programs in Go put in the name of their setting, also where that is empty.
+            network = DEFAULT_NETWORK if name == "default" else name or config.network
             attachments.append(read_endpoint(network, Fields(value.value, value.path)))
     attachments = [a for a in attachments if a.network not in (HOST_NETWORK, NO_NETWORK)]
     if mac:  # of clients before API 1.44
