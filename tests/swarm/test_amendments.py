@@ -48,6 +48,8 @@ async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
         assert await out("network", "inspect", "-f", "{{len .Containers}}", "yard") == "2"
 
         assert "its restart policy" in await refused("update", "--restart", "always", "web.1")
+        rate = await host.api("POST", "/containers/web.1/update", b'{"NetworkIn": 1000000}')
+        assert 400 <= rate.status < 500, rate.body
         assert "--network-rm" in await refused("network", "disconnect", "shop", "web.1")
         assert "--network-add" in await refused("network", "connect", "bridge", "web.1")
         assert "not found" in await refused("network", "connect", "nosuch", "web.1")
