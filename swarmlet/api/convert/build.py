@@ -21,9 +21,10 @@ from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.build.request import BuildRequest, CachePlace, read_cache_place
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
+from swarmlet.images.catalog import read_new_name
 from swarmlet.images.errors import BadReference
 from swarmlet.images.manifest import Platform, read_platforms
-from swarmlet.images.reference import Reference, parse_reference
+from swarmlet.images.reference import Reference
 
 #: The numbers in Docker's query, and their names in a HostConfig.
 NUMBERS = {
@@ -105,12 +106,9 @@ def _read_caches(fields: Fields, name: str, *, writes: bool) -> tuple[CachePlace
 
 def _read_name(text: str, path: str) -> Reference:
     try:
-        name = parse_reference(text)
+        return read_new_name(text)
     except BadReference as error:
         raise SpecError(path, str(error)) from None
-    if name.digest:
-        raise SpecError(path, f"{text!r}: a name that is given to an image has no digest")
-    return name
 
 
 def from_query(query: Query, logins: Mapping[str, str]) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import without_empty
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.config import ImageConfig
-from swarmlet.images.manifest import describe
+from swarmlet.images.manifest import Descriptor, describe
 from swarmlet.images.reference import Digest
 from swarmlet.images.summaries import ImageSummary
 
@@ -32,9 +32,9 @@ def write_image_row(image: ImageSummary, containers: int) -> dict[str, Any]:
     }
 
 
-def write_descriptor(image: ImageRecord) -> dict[str, Any]:
-    """The manifest or index that the image's digest means."""
-    return {"mediaType": image.target.media_type, "digest": image.digest, "size": image.target.size}
+def write_descriptor(target: Descriptor) -> dict[str, Any]:
+    """The manifest or index that a digest means, without what an index says of it besides."""
+    return {"mediaType": target.media_type, "digest": target.digest, "size": target.size}
 
 
 def write_used_manifest(image: ImageRecord) -> dict[str, Any]:
@@ -94,7 +94,7 @@ def write_image(image: ImageRecord, summary: ImageSummary) -> dict[str, Any]:
         "GraphDriver": {"Name": "overlayfs", "Data": None},
         "RootFS": {"Type": "layers", "Layers": list(config.diff_ids)},
         "Metadata": {"LastTagTime": timestamp(summary.tagged_at)},
-        "Descriptor": write_descriptor(image),
+        "Descriptor": write_descriptor(image.target),
         "Swarmlet": {"UnpackedSize": summary.unpacked_size},
     }
 

@@ -69,16 +69,18 @@ async def list_images(call: Call) -> Answer:
         return store.resolve(text).config.created_at
 
     every, users = store.images(), users_of_images(call.node)
-    having = Counter(layer for image in every for layer in image.layers)
-    rows, needed, ids = [], call.node.needed_images(), _ids_of(users)
+    shares, manifests = query.flag("shared-size"), query.flag("manifests")
+    having = Counter(layer for image in every for layer in image.layers) if shares else Counter()
+    ids = _ids_of(users) if manifests else {}
+    rows, needed = [], call.node.needed_images()
     for image in choose(every, filters, created_at, time.time()):
         names = [found.short_name for found in users.get(image.digest, ())]
         more = {"UsedBy": names, "NeededByService": image.digest in needed and not names}
         record = store.find(image.digest)
-        row = write_image_row(image, len(names)) | {"Descriptor": write_descriptor(record)}
-        if query.flag("shared-size"):
+        row = write_image_row(image, len(names)) | {"Descriptor": write_descriptor(record.target)}
+        if shares:
             row["SharedSize"] = sum(size for id_, size in image.layers.items() if having[id_] > 1)
-        if query.flag("manifests"):
+        if manifests:
             row["Manifests"] = write_manifests(record, store.summary, ids)
         rows.append(row | {"Swarmlet": more})
     return json_response(rows)
@@ -462,13 +464,12 @@ async def inspect_distribution(call: Call) -> Answer:
 
 def _write_distribution(target: Descriptor, platforms: Sequence[Platform] = ()) -> Answer:
     """The client has the tasks of a service run on nodes of these *platforms* only."""
-    descriptor = {"mediaType": target.media_type, "digest": target.digest, "size": target.size}
     shown = [
         {"architecture": one.architecture, "os": one.os}
         | ({"variant": one.variant} if one.variant else {})
         for one in platforms
     ]
-    return json_response({"Descriptor": descriptor, "Platforms": shown})
+    return json_response({"Descriptor": write_descriptor(target), "Platforms": shown})
 
 
 async def find_shared(call: Call) -> Answer:
