@@ -28,6 +28,8 @@ d build -f Copy --push -t localhost:5000/shop:2 --platform linux/amd64,linux/arm
 raw shop:2 | grep arm64 | grep '"annotations":{"c":"d"}'
 if d build -f Copy --push -t localhost:1/shop . 2>../said; then exit 1; fi
 grep 'failed to push localhost:1/shop' ../said
+if timeout -s KILL 60 "$programs/docker" build -o type=gcr . 2>../said; then exit 1; fi
+grep 'output type gcr is not supported' ../said
 
 d build -f Copy -o type=local,dest=../files -o type=tar,dest=../files.tar -o type=oci,tar=false,dest=../layout .
 cmp Dockerfile ../files/Dockerfile

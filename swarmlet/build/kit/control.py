@@ -90,6 +90,7 @@ class Solving:
 
     def end(self) -> None:
         self.is_over = True
+        self.known.set()  # nothing waits for it any longer
         self.bell.ring()
 
 
@@ -168,7 +169,9 @@ class Control:
         """A client makes its calls about a build at once, in any order."""
         if ref not in self._solvings:
             # What only came after its build is over has no end of its own.
-            early = [key for key, one in self._solvings.items() if not one.known.is_set()]
+            early = [
+                k for k, one in self._solvings.items() if one.is_over or not one.known.is_set()
+            ]
             for key in early[:-EARLY_MAX]:
                 self._solvings.pop(key).end()
             self._solvings[ref] = Solving(ref)
@@ -187,7 +190,13 @@ class Control:
             asked = [(one.Type, one.Attrs) for one in request.Exporters]
             asked = asked or [(request.Exporter, request.ExporterAttrs)]
             solving.exporters = [read_exporter(at, *one) for at, one in enumerate(asked)]
-            solving.known.set()
+        except Status as refusal:
+            # It stays in the table: the client shows nothing before its other calls are answered.
+            solving.failure = refusal
+            solving.end()
+            raise
+        solving.known.set()
+        try:
             if request.Frontend:
                 options = dict(request.FrontendAttrs)
                 solving.result = await self._build_image(solving, request.Frontend, options)
@@ -285,6 +294,8 @@ class Control:
         request = gateway["SolveRequest"].FromString(await _message(call))
         solving = self._solving(call.metadata.get(BUILD_ID, ""))
         await solving.known.wait()
+        if solving.is_over:
+            raise solving.failure or Status(Code.UNKNOWN, "this build is over")
         try:
             options = with_inputs(request.FrontendOpt, request.FrontendInputs)
             id_ = await self._build_image(solving, request.Frontend, options)
