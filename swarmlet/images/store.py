@@ -18,12 +18,17 @@ from collections.abc import (
     Awaitable,
     Callable,
     Collection,
-    Generator,
     Iterator,
     Mapping,
     Sequence,
 )
-from contextlib import ExitStack, aclosing, asynccontextmanager, contextmanager, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -31,15 +36,16 @@ from pathlib import Path
 import trio
 
 from swarmlet.files.trees import remove_tree
-from swarmlet.images.archive import Saved, rechunk, save_archive, saved_of
+from swarmlet.images.archive import saved_of
 from swarmlet.images.blobs import Blobs, holding
 from swarmlet.images.builds import Builds
 from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal, read_new_name
 from swarmlet.images.config import ImageConfig
-from swarmlet.images.errors import BlobNotFound, ImageError, ImageInUse, ImageNotFound
+from swarmlet.images.errors import ImageError, ImageInUse, ImageNotFound
 from swarmlet.images.intake import Hold, Intake
 from swarmlet.images.layers import Layers
 from swarmlet.images.manifest import Descriptor, Platform, host_platform
+from swarmlet.images.outlet import Outlet
 from swarmlet.images.placing import Limits
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.records import missing_blobs, read_catalog, write_catalog
@@ -98,6 +104,7 @@ class ImageStore:
         self._fetcher = Fetcher(self._blobs, self.workers)
         self.arrivals = self._fetcher.arrivals
         self._intake = Intake(self._blobs, self.workers, self._fetcher, self.platform, limits)
+        self._outlet = Outlet(self._blobs, self.workers)
         #: What this node's registry was given.
         self.shelf = Shelf(root, self._blobs, self.workers, self.changed)
         self.uploads = Uploads(self._blobs, self.workers)
@@ -347,29 +354,20 @@ class ImageStore:
         await self._fetcher.ingest(digest, size, opened)
 
     # Giving out.
-    @asynccontextmanager
-    async def open_blob(
+    def open_blob(
         self,
         digest: Digest,
         *,
         offset: int = 0,
         media_type: str | None = None,
         urls: Sequence[str] = (),
-    ) -> AsyncIterator[BlobStream]:
+    ) -> AbstractAsyncContextManager[BlobStream]:
         """Open a blob for a peer: a store is a BlobSource.
 
         A blob that is read from its start is verified on the way, and the last bytes of a rotten
         one never leave: DigestMismatch ends the stream, and the blob is gone from here.
         """
-        size = self._blobs.size(digest)
-        if size is None:
-            raise BlobNotFound(f"{digest} is not on this node")
-        offset = min(offset, size)
-        with holding(self._blobs, [digest]):
-            blocks = self._blobs.read_blocks(digest, offset)
-            async with aclosing(self._stream(blocks)) as chunks:
-                pour = partial(self._blobs.pour, digest, offset)
-                yield BlobStream(size, offset, chunks, pour)
+        return self._outlet.open_blob(digest, offset)
 
     def save(
         self,
@@ -400,13 +398,7 @@ class ImageStore:
                     name = parse_reference(text).tagged
                 if name and name not in carried:
                     carried.append(name)
-        return self._save([saved_of(*one, whole=whole) for one in chosen.values()])
-
-    async def _save(self, images: Sequence[Saved]) -> AsyncGenerator[bytes, None]:
-        with holding(self._blobs, [blob.digest for image in images for blob in image.content]):
-            async with aclosing(self._stream(rechunk(save_archive(images, self._blobs)))) as blocks:
-                async for block in blocks:
-                    yield block
+        return self._outlet.archive([saved_of(*one, whole=whole) for one in chosen.values()])
 
     async def unpack(self, digest: Digest) -> tuple[Path, ...]:
         """Have every layer of an image unpacked; return the lower directories, topmost first.
@@ -539,14 +531,6 @@ class ImageStore:
     async def take_layer(self, file: Path, digest: Digest) -> None:
         """Take a whole layer that is on the disk for good. Hold it before."""
         await self.workers.run(partial(self._blobs.adopt, file, digest))
-
-    async def _stream(self, blocks: Generator[bytes, None, None]) -> AsyncGenerator[bytes, None]:
-        """Take *blocks*, which read the disk, one by one in a thread."""
-        try:
-            while block := await self.workers.run(partial(next, blocks, b"")):
-                yield block
-        finally:
-            blocks.close()
 
     @asynccontextmanager
     async def _incoming(self) -> AsyncIterator[Hold]:
