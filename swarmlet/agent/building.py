@@ -237,13 +237,14 @@ def hostname_of(record: ContainerRecord, host_name: str) -> str:
 def process_of(record: ContainerRecord, hostname: str) -> runtime.Process:
     config = record.config
     user = runtime.User.parse(config.user)
+    umask = user.umask if config.umask is None else config.umask
     # The user may have taken away the usual PATH.
     no_path = () if any(entry.startswith("PATH=") for entry in config.env) else ("PATH",)
     return runtime.Process(
         args=config.argv,
         env=merge_env((*first_env(hostname, config.tty), *no_path, *config.env)),
         cwd=posixpath.normpath(config.directory or "/"),
-        user=replace(user, additional_groups=config.groups),
+        user=replace(user, additional_groups=config.groups, umask=umask),
         capabilities=capabilities_of(config),
         no_new_privileges=config.no_new_privileges,
         rlimits=rlimits_of(config.ulimits),

@@ -1,4 +1,4 @@
-"""The Docker Engine API, 1.24 to 1.50, on a Unix socket and between nodes.
+"""The Docker Engine API, 1.24 to 1.57, on a Unix socket and between nodes.
 
 What for
     The public interface of a node is Docker's: the stock `docker` client, Compose and other clients

@@ -17,6 +17,7 @@ if TYPE_CHECKING:  # typing takes 3 ms to load
     from typing import IO, Any
 
 DEFAULT_HOST = "unix:///run/swarmlet/swarmlet.sock"
+#: Not the newest: the daemon that runs may be older than this command, until it is restarted.
 API_PREFIX = "/v1.50"
 CONNECT_SECONDS = 5.0
 #: The longest wait for an answer: a change needs the managers to agree, a join its certificate.

@@ -25,6 +25,7 @@ from swarmlet.cli.parsing import (
     parse_extra_host,
     parse_gpus,
     parse_huge_pages,
+    parse_mode,
     parse_pair,
     parse_rate,
     parse_restart,
@@ -46,6 +47,7 @@ VALUES: Mapping[Any, str] = {
     parse_duration: "duration",
     parse_pair: "key=value",
     parse_cpus: "number",
+    parse_mode: "mode",
 }
 
 
@@ -246,6 +248,9 @@ CREATE = (
             "Seconds to wait for the container to stop before it is killed.",
             int,
             "StopTimeout",
+        ),
+        Flag(
+            "--umask", "Umask of its processes, in octal (default 022).", parse_mode, f"{HOST}Umask"
         ),
         Flag("-a --attach", "Attach to stdin, stdout or stderr.", many=True),
         Flag("--cidfile", "Write the container's id to a file."),

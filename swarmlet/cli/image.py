@@ -14,11 +14,12 @@ from swarmlet.cli.base import (
     no_trunc_option,
     quiet_option,
 )
-from swarmlet.cli.declare import argument, command, option, pass_app, refused_flag, refused_option
+from swarmlet.cli.declare import argument, command, option, pass_app, refused_flag
 from swarmlet.cli.output import ago, date_of, human_size, inspect_each, short_id, shortened, show
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 
@@ -133,15 +134,24 @@ def push(app: App, name: str, all_tags: bool, quiet: bool, platform: str) -> Non
         emit(name if all_tags else pulling.with_tag(name))
 
 
+def platforms_option(what: str) -> Callable[..., Any]:
+    text = f"{what}, such as linux/amd64,linux/arm64."
+    return option("--platform", "platforms", multiple=True, help=text)
+
+
+def _each(platforms: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(one.strip() for text in platforms for one in text.split(",") if one.strip())
+
+
 @command()
 @option("-i", "--input", "file", default="-", help="Archive to read (default: standard input).")
-@refused_option("--platform", reason="an archive is loaded whole; leave it out")
+@platforms_option("Load only the images for these platforms")
 @option(
     "-q", "--quiet", is_flag=True, help="Accepted for compatibility with Docker; has no effect."
 )
 @argument("archive", metavar="[FILE]", default="")
 @pass_app
-def load(app: App, file: str, archive: str, quiet: bool) -> None:
+def load(app: App, file: str, archive: str, quiet: bool, platforms: tuple[str, ...]) -> None:
     """Load images from an archive: one of `docker save`, or an OCI layout.
 
     swarmlet image load nginx.tar
@@ -150,23 +160,24 @@ def load(app: App, file: str, archive: str, quiet: bool) -> None:
 
     if archive and file != "-":
         raise Misuse("the archive is named twice; give FILE or --input")
-    for line in archives.send_archive(app, archive or file, "/images/load", {"quiet": 1}):
+    query = {"quiet": 1, "platform": _each(platforms)}
+    for line in archives.send_archive(app, archive or file, "/images/load", query):
         emit(line.get("stream", "").strip())
 
 
 @command()
 @option("-o", "--output", "file", default="-", help="Write to a file.")
-@option("--platform", default="", help="Save the image for this platform (default: the node's).")
+@platforms_option("Save the images for these platforms instead of the node's")
 @argument("images", metavar="IMAGE...", nargs=-1, required=True)
 @pass_app
-def save(app: App, images: tuple[str, ...], file: str, platform: str) -> None:
+def save(app: App, images: tuple[str, ...], file: str, platforms: tuple[str, ...]) -> None:
     """Save images to an archive, which `swarmlet image load` and `docker load` read.
 
     swarmlet image save --output nginx.tar nginx
     """
     from swarmlet.cli.archives import write_archive
 
-    query = {"names": images, "platform": platform or None}
+    query = {"names": images, "platform": _each(platforms)}
     write_archive(file, lambda: app.client.stream("GET", "/images/get", query=query))
 
 
@@ -225,7 +236,9 @@ def _tree(document: dict[str, Any], no_trunc: bool) -> list[dict[str, str]]:
         }
 
     parts = document.get("Manifests", [])
-    rows = [row(", ".join(document["RepoTags"]) or "<untagged>", document["Id"], parts)]
+    whole = row(", ".join(document["RepoTags"]) or "<untagged>", document["Id"], parts)
+    sizes = document["Swarmlet"]
+    rows = [whole | {key: human_size(sizes[key]) for key in ("DiskUsage", "ContentSize")}]
     for part in parts:
         platform = part["ImageData"]["Platform"]
         words = [platform[key] for key in ("os", "architecture", "variant") if key in platform]
@@ -340,17 +353,18 @@ def tag(app: App, source: str, target: str) -> None:
 @command()
 @option("-f", "--force", is_flag=True, help="Remove names also while a container uses the image.")
 @refused_flag("--no-prune", reason="layers that no image needs are never kept")
-@refused_option("--platform", reason="an image is removed for all platforms; leave it out")
+@platforms_option("Remove only the images for these platforms")
 @argument("images", metavar="IMAGE...", nargs=-1, required=True)
 @pass_app
-def rm(app: App, images: tuple[str, ...], force: bool) -> None:
+def rm(app: App, images: tuple[str, ...], force: bool, platforms: tuple[str, ...]) -> None:
     """Remove names of images. An image is deleted with its last name.
 
     swarmlet image rm nginx:1.26
     """
 
     def remove(name: str) -> None:
-        for row in app.client.delete(f"/images/{name}", force=force or None):
+        rows = app.client.delete(f"/images/{name}", force=force or None, platforms=_each(platforms))
+        for row in rows:
             for what, value in row.items():
                 emit(f"{what}: {value}")
 

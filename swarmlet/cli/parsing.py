@@ -228,7 +228,7 @@ def parse_mount(text: str) -> dict[str, Any]:
             case "tmpfs-size":
                 tmpfs["SizeBytes"] = parse_size(value)
             case "tmpfs-mode":
-                tmpfs["Mode"] = _octal(value)
+                tmpfs["Mode"] = parse_mode(value)
             case _:
                 raise ValueError(
                     f"{key!r} is not known in {text!r}; known are type, source, target, readonly, "
@@ -270,7 +270,7 @@ def parse_file(text: str, kind: str) -> dict[str, Any]:
                     raise ValueError(f"{key} {value!r} is not a number")
                 file[key.upper()] = value
             case "mode":
-                file["Mode"] = _octal(value)
+                file["Mode"] = parse_mode(value)
             case _:
                 known = "source, target, uid, gid and mode"
                 raise ValueError(f"{key!r} is not known in {text!r}; known are {known}")
@@ -511,7 +511,7 @@ def _truth(text: str) -> bool:
     raise ValueError(f"{text!r} is not true or false")
 
 
-def _octal(text: str) -> int:
+def parse_mode(text: str) -> int:
     try:
         return int(text[:12], 8)
     except ValueError:

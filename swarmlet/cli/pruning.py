@@ -10,10 +10,16 @@ from swarmlet.docker.sizes import parse_size
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Iterable, Mapping
     from typing import Any
 
 
+DF_KINDS = {
+    "Images": "ImageUsage",
+    "Containers": "ContainerUsage",
+    "Local Volumes": "VolumeUsage",
+    "Build Cache": "BuildCacheUsage",
+}
 DF_COLUMNS = (
     ("TYPE", "Type"),
     ("TOTAL", "TotalCount"),
@@ -218,39 +224,7 @@ def df(app: App, format_: str, verbose: bool) -> None:
     if verbose:
         _show_verbose(document)
         return
-    show(_df_rows(document), DF_COLUMNS, format_)
-
-
-def _df_rows(document: Mapping[str, Any]) -> list[dict[str, str]]:
-    images, containers = document["Images"] or [], document["Containers"] or []
-    volumes = document["Volumes"] or []
-
-    def idle(container: Mapping[str, Any]) -> bool:
-        return container["State"] not in ("running", "paused", "restarting")
-
-    return [
-        _df_row(
-            "Images",
-            images,
-            lambda i: i["Containers"] > 0,
-            lambda i: i["Size"],
-            total=document["LayersSize"],
-            free=document["Swarmlet"]["ReclaimableImages"],
-        ),
-        _df_row("Containers", containers, lambda c: not idle(c), lambda c: c.get("SizeRw", 0)),
-        _df_row(
-            "Local Volumes",
-            volumes,
-            lambda v: v["UsageData"]["RefCount"] > 0,
-            lambda v: max(v["UsageData"]["Size"], 0),
-        ),
-        _df_row(
-            "Build Cache",
-            document.get("BuildCache") or [],
-            lambda step: step["InUse"],
-            lambda step: step["Size"],
-        ),
-    ]
+    show([_df_row(kind, document[key]) for kind, key in DF_KINDS.items()], DF_COLUMNS, format_)
 
 
 def _volume_size(size: int) -> str:
@@ -258,23 +232,13 @@ def _volume_size(size: int) -> str:
     return "N/A" if size < 0 else human_size(size)
 
 
-def _df_row(
-    kind: str,
-    items: list[Mapping[str, Any]],
-    is_active: Callable[[Mapping[str, Any]], bool],
-    size_of: Callable[[Mapping[str, Any]], int],
-    *,
-    total: int | None = None,
-    free: int | None = None,
-) -> dict[str, str]:
-    size = sum(map(size_of, items)) if total is None else total
-    if free is None:
-        free = sum(size_of(item) for item in items if not is_active(item))
+def _df_row(kind: str, usage: Mapping[str, int]) -> dict[str, str]:
+    size, free = usage["TotalSize"], usage["Reclaimable"]
     percent = f" ({min(100, 100 * free // size)}%)" if size else ""
     return {
         "Type": kind,
-        "TotalCount": str(len(items)),
-        "Active": str(sum(map(is_active, items))),
+        "TotalCount": str(usage["TotalCount"]),
+        "Active": str(usage["ActiveCount"]),
         "Size": human_size(size),
         "Reclaimable": f"{human_size(free)}{percent}",
     }
@@ -325,4 +289,4 @@ def _show_verbose(document: Mapping[str, Any]) -> None:
         columns = [(header, header) for header in headers]
         for line in render_table([dict(zip(headers, row, strict=True)) for row in rows], columns):
             emit(line)
-    emit(f"\nBuild cache usage: {human_size(document.get('BuilderSize') or 0)}")
+    emit(f"\nBuild cache usage: {human_size(document['BuildCacheUsage']['TotalSize'])}")

@@ -40,7 +40,8 @@ Files
 -----
 
 Pure: reference.py (names), document.py (strangers' JSON), manifest.py, config.py, changes.py
-(`--change`), words.py, catalog.py, table.py (index.json), tarstream.py, compression.py.
+(`--change`), words.py, catalog.py, variants.py, table.py (index.json), tarstream.py,
+compression.py.
 Sync, in worker threads: files.py, blobs.py, following.py, placing.py, unpack.py, layers.py,
 records.py, archive.py.
 Trio: transfer.py, intake.py, outlet.py, unpacking.py, store.py, whole.py; registry.py and http.py,

@@ -226,6 +226,15 @@ class Catalog:
             if not is_pinned(image, pins) and (tagged_too or not image.references)
         }
 
+    def lost_in(self, later: Catalog) -> Catalog:
+        """Return the images that this host could run, and of which *later* lacks what it ran."""
+        kept = [
+            key
+            for key, image in self.images.items()
+            if (now := later.images.get(key)) and (now is image or _has_own_of(now, image))
+        ]
+        return self.without({*kept})
+
     def blobs(self) -> set[Digest]:
         return {blob.digest for image in self for blob in image.content}
 
@@ -235,6 +244,12 @@ class Catalog:
 
 def is_pinned(image: ImageRecord, pins: Collection[Digest]) -> bool:
     return image.digest in pins or image.manifest_digest in pins or image.id in pins
+
+
+def _has_own_of(now: ImageRecord, before: ImageRecord) -> bool:
+    own = before.manifest_digest
+    was_whole = not before.variants or any(one.digest == own for one in before.variants)
+    return not was_whole or any(blob.digest == own for blob in now.content)
 
 
 def _is_prefix(text: str) -> bool:

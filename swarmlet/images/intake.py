@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -130,6 +130,11 @@ class Intake:
             tar, lambda source, pulse: load_archive(source, self.blobs, hold, pulse)
         )
         return await self.workers.run(partial(self._read_loaded, loaded))
+
+    async def without(self, image: ImageRecord, manifests: Collection[Digest]) -> ImageRecord:
+        """Return *image* as it is when those of its *manifests* are gone."""
+        read = partial(read_image, self.blobs, image.digest, image.names, self.platform, manifests)
+        return await self.workers.run(read) if manifests else image
 
     def _read_loaded(self, loaded: Iterable[Loaded]) -> list[ImageRecord]:
         images = []

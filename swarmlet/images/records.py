@@ -6,7 +6,7 @@ Sync: call it in a worker thread.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -38,9 +38,13 @@ LAST = 1_000
 
 
 def read_image(
-    blobs: Blobs, digest: Digest, names: Sequence[Reference], host: Platform
+    blobs: Blobs,
+    digest: Digest,
+    names: Sequence[Reference],
+    host: Platform,
+    without: Collection[Digest] = (),
 ) -> ImageRecord:
-    """Return the image *digest* as *host* uses it.
+    """Return the image *digest* as *host* uses it, as if the manifests *without* were not here.
 
     Of an index all platforms that are here count as content, for the nodes that run those; where
     none of them is the host's, the first stands for the image.
@@ -57,15 +61,20 @@ def read_image(
         config = read_config(blobs, decoded)
         content = (target, decoded.config, *decoded.layers)
         return ImageRecord(target, digest, decoded, config, _unique(content), tuple(names))
-    return _read_index(blobs, target, decoded, names, host)
+    return _read_index(blobs, target, decoded, names, host, without)
 
 
 def _read_index(
-    blobs: Blobs, target: Descriptor, index: Index, names: Sequence[Reference], host: Platform
+    blobs: Blobs,
+    target: Descriptor,
+    index: Index,
+    names: Sequence[Reference],
+    host: Platform,
+    without: Collection[Digest],
 ) -> ImageRecord:
     found: list[tuple[tuple[int, bool], Descriptor, Manifest, ImageConfig]] = []
     content = [target]
-    for entry in _entries(blobs, index, {target.digest}):
+    for entry in _entries(blobs, index, {target.digest, *without}):
         if entry.media_type in INDEXES:
             content.append(entry)
             continue

@@ -58,6 +58,7 @@ from swarmlet.images.tags import Tags
 from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Workers
 from swarmlet.images.unpacking import Unpacking
 from swarmlet.images.uploads import Uploads
+from swarmlet.images.variants import choose_loaded, narrowed, plan_partial_removal
 from swarmlet.waiting import Bell
 
 logger = logging.getLogger(__name__)
@@ -262,16 +263,20 @@ class ImageStore:
             (image,) = await self._add([image])
         return image
 
-    async def load(self, tar: Tar) -> tuple[str, ...]:
+    async def load(self, tar: Tar, platforms: Sequence[Platform] = ()) -> tuple[str, ...]:
         """Take in the images of an archive; return their names, or ids where they have none.
 
-        The archive is `docker save`'s or an OCI layout, compressed or not. All of it or nothing.
+        The archive is `docker save`'s or an OCI layout, compressed or not. All of it, or all that
+        is for *platforms*, or nothing.
 
         Raises:
-            BadArchive: What is wrong with it.
+            BadArchive, NoPlatform: What is wrong with it.
         """
         async with self._incoming() as hold:
             images = await self._intake.load(tar, hold)
+            if platforms:
+                chosen = choose_loaded(images, platforms, self._catalog)
+                images = [await self._intake.without(*one) for one in chosen]
             await self._add(images)
         return tuple(text for image in images for text in (image.references or (image.id,)))
 
@@ -375,7 +380,7 @@ class ImageStore:
         *,
         whole: bool = False,
         names: Sequence[Reference] = (),
-        platform: Platform | None = None,
+        platforms: Sequence[Platform] = (),
     ) -> AsyncGenerator[bytes, None]:
         """Return an archive of the images *texts*, for `docker load`, skopeo and load().
 
@@ -384,7 +389,7 @@ class ImageStore:
 
         With *whole* an image keeps its digest, by which services name it, and has all platforms
         that are here. *names* are given to all of them there. Otherwise it is as hosts with
-        *platform* use it, or this one.
+        *platforms* use it, or this one.
 
         Raises:
             ImageNotFound, NoPlatform: At once, before the first byte.
@@ -392,13 +397,14 @@ class ImageStore:
         chosen: dict[Digest, tuple[ImageRecord, list[Reference]]] = {}
         for text in texts:
             for found, name in self._catalog.named(text):
-                image = found.on(platform) if platform else found
+                image = narrowed(found, platforms) if platforms else found
                 _, carried = chosen.setdefault(image.digest, (image, [*names]))
                 if whole and name is None and not is_digest(text):
                     name = parse_reference(text).tagged
                 if name and name not in carried:
                     carried.append(name)
-        return self._outlet.archive([saved_of(*one, whole=whole) for one in chosen.values()])
+        is_whole = whole or len(platforms) > 1
+        return self._outlet.archive([saved_of(*one, whole=is_whole) for one in chosen.values()])
 
     async def unpack(self, digest: Digest) -> tuple[Path, ...]:
         """Have every layer of an image unpacked; return the lower directories, topmost first.
@@ -425,18 +431,26 @@ class ImageStore:
         force: bool = False,
         pins: Collection[Digest] = (),
         running: Collection[Digest] = (),
+        platforms: Sequence[Platform] = (),
     ) -> Removal:
         """Take a name away, and with its last name the image, as `docker image rm` does.
 
         *pins* are the images that something on this node or in the cluster's specs needs. With
         *force* a pinned image loses its names only, and an id may stand for all of its names; not
-        for those of an image that is *running*, as in Docker.
+        for those of an image that is *running*, as in Docker. With *platforms* it loses those
+        alone, if it has others.
 
         Raises:
-            ImageNotFound, ImageInUse: Nothing was done.
+            ImageNotFound, ImageInUse, NoPlatform: Nothing was done.
         """
         async with self._changing:
             image, pins = self.resolve(text), {*pins, *self.in_use()}
+            parts, others = plan_partial_removal(image, platforms, self._catalog, pins)
+            if parts:
+                rest = await self._intake.without(image, parts)
+                await self._commit(self._catalog.without(others).with_image(rest))
+                freed = await self._discard({blob.digest for blob in image.content})
+                return Removal.of([v for v in image.variants if v.digest in parts], {}, freed)
             gone, is_deleted = plan_removal(image, text, pins, running, force=force)
             catalog = self._catalog.without_names(gone)
             deleted = (image,) if is_deleted else ()
@@ -569,7 +583,7 @@ class ImageStore:
         write = partial(write_catalog, self._root, self._blobs)
         await self.workers.run(partial(write, catalog))
         # The disk may have taken seconds, and a container may run on these layers by now.
-        dropped = self._catalog.without(catalog.images)
+        dropped = self._catalog.lost_in(catalog)
         if dropped.images and dropped.unwanted(self.in_use(), tagged_too=True) != {*dropped.images}:
             with trio.CancelScope(shield=True):
                 await self.workers.run(partial(write, self._catalog))

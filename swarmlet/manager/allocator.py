@@ -43,7 +43,7 @@ from swarmlet.model import (
     Task,
     VirtualAddress,
 )
-from swarmlet.model.subnets import IPNetwork, free_subnet, hides
+from swarmlet.model.subnets import IPNetwork, free_subnet, hides, ipv6_beside
 from swarmlet.numerals import is_number
 from swarmlet.session import HostView
 from swarmlet.state import ClusterState
@@ -419,6 +419,21 @@ class Allocator:
                 given = node.created_at, node.ingress, True
                 found.setdefault(node.ingress.network, []).append(given)
         return found
+
+    def in_use(self, network: Network) -> set[str]:
+        """The addresses that nobody else can have, of IPv4 and of IPv6."""
+        taken = self._taken(network)
+        if not network.subnet_ipv6:
+            return taken
+        rows = self._state.rows(Table.CONTAINER_ENDPOINT).values()
+        own = (row for row in rows if row.endpoint.network == network.id)
+        chosen = {row.endpoint.address: row.address_ipv6 for row in own}
+        subnets = [_subnet(one.subnet) for one in network.subnets]
+        return taken | {
+            chosen.get(str(at)) or str(ipv6_beside(str(at), network.subnet, network.subnet_ipv6))
+            for at in map(ipaddress.ip_address, filter(None, taken))
+            if any(at in subnet and at not in _ends(subnet) for subnet in subnets)
+        }
 
     def _taken(self, network: Network) -> set[str]:
         taken = self._addresses.get(network.id)

@@ -298,7 +298,8 @@ class Child(Launcher):
             self.kernel.chroot(".")
             self.kernel.close(outside)
         process = document.get("process", document)
-        process["user"] = {"uid": self.uid, "gid": self.gid, "additionalGids": self.groups}
+        ids = {"uid": self.uid, "gid": self.gid, "additionalGids": self.groups}
+        process["user"] = process.get("user", {}) | ids
         if not any(entry.startswith("HOME=") for entry in process["env"]):
             process["env"].append(f"HOME={self.home}")
         left = memoryview(dumps(document).encode())

@@ -67,7 +67,7 @@ def tail(word: str) -> str:
 
 
 async def test_version_and_info_name_the_node_and_its_swarm(docker: Docker) -> None:
-    assert "API version:      1.50 (minimum version 1.24)" in await docker.run("version")
+    assert "API version:      1.57 (minimum version 1.24)" in await docker.run("version")
     for node in (H1, H2):
         text = await docker.run("info", on=node)
         assert "Swarm: active" in text

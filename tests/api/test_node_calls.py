@@ -42,11 +42,11 @@ def rootfs() -> bytes:
 
 
 async def test_versions_outside_the_range_are_refused_in_dockers_words(api: Api) -> None:
-    for version in ("1.24", "1.41", "1.50"):
+    for version in ("1.24", "1.41", "1.50", "1.57"):
         reply = await api.call("GET", f"/v{version}/version")
-        assert (reply.json["ApiVersion"], reply.json["MinAPIVersion"]) == ("1.50", "1.24")
-    reply = await api.call("GET", "/v1.51/version")
-    assert reply.message.startswith("client version 1.51 is too new. Maximum supported")
+        assert (reply.json["ApiVersion"], reply.json["MinAPIVersion"]) == ("1.57", "1.24")
+    reply = await api.call("GET", "/v1.58/version")
+    assert reply.message.startswith("client version 1.58 is too new. Maximum supported")
     reply = await api.call("GET", "/v1.23/version")
     assert reply.message.startswith("client version 1.23 is too old. Minimum supported")
 
@@ -55,7 +55,7 @@ async def test_ping_tells_versions_and_the_swarm(api: Api) -> None:
     for method, body in (("GET", b"OK"), ("HEAD", b"")):
         reply = await api.call(method, "/_ping", node=H3)
         assert (reply.status, reply.text) == (200, body)
-        assert reply.headers["api-version"] == "1.50"
+        assert reply.headers["api-version"] == "1.57"
         assert reply.headers["swarm"] == "active/worker"
 
 

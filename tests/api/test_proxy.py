@@ -102,6 +102,16 @@ async def test_leader_that_loses_its_power_while_it_is_dialled(
     assert not patience
 
 
+async def test_the_leader_is_asked_in_a_version_that_its_release_takes(api: Api) -> None:
+    async def echo(call: Call) -> Answer:
+        return Response(200, call.request.target.encode())
+
+    api.fake.more_routes = (Route("GET", "/t/echo", echo, Right.READ),)
+    for asked, passed in (("/v1.57", "/v1.50"), ("/v1.41", "/v1.41"), ("", "")):
+        reply = await api.call("GET", f"{asked}/t/echo?a=/b", node=H2)
+        assert reply.text == f"{passed}/t/echo?a=/b".encode()
+
+
 async def test_large_answer_passes_with_its_headers(long_api: Api) -> None:
     reply = await long_api.call("GET", "/t/large", node=H2)
     assert len(reply.text) == WHOLE_BYTES_MAX + 1

@@ -39,6 +39,8 @@ d pause web && d unpause web && d restart -t 0 web && d rename web site
 d stop -t 0 site && d wait site && d start site && d kill site
 d inspect -f '{{.State.Status}} {{json .HostConfig.PortBindings}}' site
 d events --since 10m --until "$(date +%s)" --filter container=site >/dev/null
+is "$(d system df --format '{{.Type}} {{.TotalCount}} {{.Active}}' | grep Volumes)" 'Local Volumes 1 1'
+d system df -v | grep -q '^data '
 d rm -v site && d rmi web:1 web:2 built && d network rm yard && d volume rm data
 d system df && d system prune -f
 
@@ -49,6 +51,10 @@ d service create --name web --no-resolve-image --network shop --secret token --r
 d service ls && d service ps web
 again service update --detach --no-resolve-image --env-add A=b --update-delay 0s web
 again service scale --detach web=1
+if d service create --help | grep -q -e --memory-swap; then
+  d service create -d --name swap --no-resolve-image --replicas 0 --limit-memory 64m --memory-swap 32m --memory-swappiness 9 busybox
+  is "$(d service inspect -f '{{.Spec.TaskTemplate.Resources.SwapBytes}}' swap)" 33554432
+fi
 d service logs web
 d service inspect --pretty web
 d node ls && again node update --label-add a=b "$(hostname)"

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.images.errors import NoPlatform
-from swarmlet.images.manifest import Platform
+from swarmlet.images.errors import ImageInUse, NoPlatform
+from swarmlet.images.manifest import OCI_INDEX, Platform
 from swarmlet.images.store import ImageStore
 from tests.images.making import make_image, make_index, oci_archive, stream, tar_of
 from tests.images.shelf import Shelf
@@ -58,7 +58,7 @@ async def test_an_image_for_other_nodes_is_kept_beside_this_hosts_own(tmp_path: 
     assert not store.is_ready(index.digest)
     assert store.resolve("x:1").on(arm).id == other.id
     with pytest.raises(NoPlatform, match="only for linux/arm64"):
-        store.save(["x:1"], platform=AMD64)
+        store.save(["x:1"], platforms=[AMD64])
     await store.fetch(index.digest, Shelf(index.blobs))
     for again in (store, await open_store(tmp_path / "images")):
         image = again.resolve("x:1")
@@ -66,7 +66,7 @@ async def test_an_image_for_other_nodes_is_kept_beside_this_hosts_own(tmp_path: 
         assert (image.id, image.on(arm).id) == (mine.id, other.id)
         pi = ImageStore(tmp_path / "pi", platform=arm)
         await pi.open()
-        await pi.load(again.save(["x:1"], platform=arm))
+        await pi.load(again.save(["x:1"], platforms=[arm]))
         assert pi.resolve("x:1").id == other.id
 
 
@@ -75,3 +75,73 @@ async def test_an_image_for_another_platform_than_asked_is_refused(store: ImageS
     with pytest.raises(NoPlatform, match="made for linux/amd64, and not for linux/arm64"):
         await store.fetch(image.digest, Shelf(image.blobs), platform=Platform("linux", "arm64"))
     assert store.images() == ()
+
+
+ARM64, I386 = Platform("linux", "arm64"), Platform("linux", "386")
+THREE = {
+    name: make_image(tar_of(("a", name.encode())), architecture=name)
+    for name in ("amd64", "arm64", "386")
+}
+INDEX = make_index(*((image, name) for name, image in THREE.items()))
+ARCHIVE = oci_archive(INDEX, "x:1", media_type=OCI_INDEX)
+
+
+async def platforms_in(store: ImageStore, folder: Path) -> list[str]:
+    """Those of x:1, which are the same after a restart, and the only ones with blobs."""
+    found = [one.platform.architecture for one in store.resolve("x:1").variants]
+    again = await open_store(folder)
+    assert [one.platform.architecture for one in again.resolve("x:1").variants] == found
+    for name, image in THREE.items():
+        assert {store.has(digest) for digest in image.blobs} == {name in found}
+    return found
+
+
+async def test_several_platforms_are_saved_with_their_index(tmp_path: Path) -> None:
+    store, other = await open_store(tmp_path / "a"), await open_store(tmp_path / "b")
+    await store.load(stream(ARCHIVE))
+    await other.load(store.save(["x:1"], platforms=[ARM64, I386]))
+    assert other.resolve("x:1").digest == INDEX.digest
+    assert await platforms_in(other, tmp_path / "b") == ["arm64", "386"]
+
+
+async def test_platforms_are_loaded_beside_those_that_are_here(tmp_path: Path) -> None:
+    store = await open_store(tmp_path)
+    with pytest.raises(NoPlatform, match="no image for linux/s390x, only for linux/386, linux/am"):
+        await store.load(stream(ARCHIVE), [ARM64, Platform("linux", "s390x")])
+    assert (store.images(), store.disk_usage().blob_bytes) == ((), 0)
+    await store.load(stream(ARCHIVE), [ARM64])
+    assert await platforms_in(store, tmp_path) == ["arm64"]
+    await store.load(stream(ARCHIVE), [AMD64])
+    assert await platforms_in(store, tmp_path) == ["amd64", "arm64"]
+    assert store.is_ready(INDEX.digest)
+
+
+async def test_platforms_are_removed_one_by_one(tmp_path: Path) -> None:
+    store = await open_store(tmp_path)
+    await store.load(stream(ARCHIVE))
+    (layer,) = await store.unpack(INDEX.digest)
+    with pytest.raises(ImageInUse, match="the image for linux/amd64"):
+        await store.remove("x:1", pins=[INDEX.digest], platforms=[AMD64], force=True)
+    removal = await store.remove("x:1", pins=[INDEX.digest], platforms=[I386])
+    assert (removal.deleted, removal.untagged) == ((THREE["386"].id,), ())
+    assert await platforms_in(store, tmp_path) == ["amd64", "arm64"]
+    assert layer.exists()
+    await store.remove("x:1", platforms=[AMD64])
+    assert await platforms_in(store, tmp_path) == ["arm64"]
+    assert not layer.exists()
+    assert (await store.remove("x:1", platforms=[ARM64])).untagged == ("x:1",)
+    assert store.disk_usage().blob_bytes == 0
+
+
+async def test_a_platform_stays_that_a_container_has_or_takes_meanwhile(tmp_path: Path) -> None:
+    store = await open_store(tmp_path)
+    await store.load(stream(ARCHIVE))
+    part = await store.fetch(THREE["386"].digest)  # as `run --platform` does
+    with pytest.raises(ImageInUse, match="it is in use"):
+        await store.remove("x:1", pins=[part.digest], platforms=[I386])
+    looks = iter([()])
+    store.in_use = lambda: next(looks, (INDEX.digest,))
+    with pytest.raises(ImageInUse, match="a container has just taken it"):
+        await store.remove("x:1", platforms=[AMD64])
+    await store.remove("x:1", platforms=[I386])
+    assert await platforms_in(store, tmp_path) == ["amd64", "arm64"]

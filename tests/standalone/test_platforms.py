@@ -50,7 +50,7 @@ async def test_each_platform_gets_its_own_files(client: str, tmp_path: Path) -> 
         assert "platform (linux/arm64) does not match the detected host platform" in warned.stderr
 
 
-async def test_platforms_are_listed_apart_and_go_together(tmp_path: Path) -> None:
+async def test_platforms_are_listed_and_removed_apart(tmp_path: Path) -> None:
     busybox_rootfs(tmp_path / "base.tar")
     base = (tmp_path / "base.tar").read_bytes()
     images = [
@@ -82,7 +82,23 @@ async def test_platforms_are_listed_apart_and_go_together(tmp_path: Path) -> Non
             target = f"/images/{name}?force=1&platforms={platform}"
             return (await b.host.api("DELETE", target)).status
 
-        assert await remove("app:1", "arm64") == 409
+        sizes = await b.swarmlet("images", "--tree", "--format", "{{.ContentSize}}", "app")
+        whole, one, _ = (float(line.removesuffix("MB")) for line in sizes.stdout.split())
+        assert whole < 1.1 * one, "the layer that both have is there once"
+        assert await remove("app:1", "amd64") == 409  # a container has it
+        assert await remove("app:1", "arm64") == 409  # pi:1 has it
         assert await remove("pi:1", "amd64") == 404
         assert await remove("pi:1", "arm64") == 200
         assert await b.out("images", "--format", "{{.Repository}}") == "app"
+
+        async def platforms() -> list[str]:
+            return (await b.swarmlet("images", "--tree", "--format", "{{.Name}}")).stdout.split()[
+                1:
+            ]
+
+        both = ("--platform", "linux/amd64,linux/arm64")
+        await b.swarmlet("save", *both, "-o", f"{b.lab.folder}/both", "app:1")
+        await b.swarmlet("rmi", "--platform", "arm64", "app:1")
+        assert await platforms() == ["linux/amd64"]
+        await b.swarmlet("load", "--platform", "arm64", f"{b.lab.folder}/both")
+        assert await platforms() == ["linux/amd64", "linux/arm64"]

@@ -384,12 +384,13 @@ class Loops:
         # Clients look at it as soon as they hear of the end, and must not find it running. Only
         # coming to rest takes time: all else is its next stage before anybody can look.
         rests = isinstance(follows, Rest)
+        again = {"restarting": "true"} if container.returns or isinstance(follows, Again) else {}
         try:
             if rests:
                 await self.rest(container)
         finally:
             container.exits += 1
-            self._own.tell(container, "die", execDuration=ran, exitCode=str(code))
+            self._own.tell(container, "die", execDuration=ran, exitCode=str(code), **again)
         if not rests:
             await self._follow(container, follows)
 

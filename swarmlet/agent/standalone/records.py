@@ -268,6 +268,7 @@ class ContainerConfig:
     of_build: bool = False  # a step of one, which ends with this daemon
     cgroup_parent: str = ""  # a control group of the host's; "": the daemon's
     writable_cgroups: bool | None = None  # None: if it is privileged
+    umask: int | None = None  # None: the usual 022
     #: Fields of HostConfig in JSON, as their client wrote them: it may compare the two later.
     as_written: Mapping[str, str] = field(default_factory=dict)
 

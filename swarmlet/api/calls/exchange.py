@@ -183,6 +183,10 @@ class Request:
     address: str = ""  # of the client, where that is asked for
     lines: Headers = ()  # the headers as they were written: in their case, and twice if they were
 
+    def is_before(self, major: int, minor: int) -> bool:
+        """Whether its version of the API is older than that. One without any means the newest."""
+        return (0, 0) < self.version < (major, minor)
+
     @property
     def wants_upgrade(self) -> bool:
         return "upgrade" in self.headers

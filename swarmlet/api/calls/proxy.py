@@ -37,6 +37,8 @@ ANSWER_SECONDS = 60.0
 #: The time of a container's node to answer: a container may take long to stop.
 NODE_ANSWER_SECONDS = 3600.0
 UNCLEAR = "the change may have been made or not; look, and repeat it if it is not there"
+#: Nodes of the first release refuse a newer version of the API. What came later is in every answer.
+VERSION_BETWEEN_NODES = (1, 50)
 #: Answers that are no longer are sent on whole, so that the client sees their length.
 WHOLE_BYTES_MAX = 1 << 20
 
@@ -80,7 +82,9 @@ async def forward(
             await trio.sleep(RETRY_PAUSE)
             continue
         try:
-            head = await _ask(request, node, upstream, target or request.target, whom, patience)
+            head = await _ask(
+                request, node, upstream, _for_any_node(request, target), whom, patience
+            )
             is_late = trio.current_time() >= deadline
             # The node that was asked does not lead any more.
             if not repeatable or is_late or head.status not in (Unavailable.status, Unclear.status):
@@ -111,6 +115,14 @@ class _AnswerLost(Exception):
 
 def _only_looks(request: Request) -> bool:
     return request.method in ("GET", "HEAD")
+
+
+def _for_any_node(request: Request, target: str | None) -> str:
+    """Return what to ask for, in a version of the API that nodes of every release take."""
+    target = target or request.target
+    if request.version <= VERSION_BETWEEN_NODES:
+        return target
+    return "/v{}.{}".format(*VERSION_BETWEEN_NODES) + target[target.index("/", 1) :]
 
 
 async def _ask(

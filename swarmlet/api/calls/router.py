@@ -69,7 +69,7 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-API_VERSION = (1, 50)
+API_VERSION = (1, 57)
 API_VERSION_MIN = (1, 24)
 
 #: The first match decides.

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from random import Random
 from typing import Any
 
 from swarmlet.api.calls.call import Call
@@ -26,10 +28,11 @@ from swarmlet.api.convert.network import (
     write_asked,
     write_network,
     write_network_services,
+    write_status,
 )
 from swarmlet.api.host.networks import FILTERS
 from swarmlet.api.host.prunefilters import PRUNE_FILTERS, may_prune
-from swarmlet.manager.allocator import INGRESS_NAME
+from swarmlet.manager.allocator import INGRESS_NAME, Allocator
 from swarmlet.manager.containerendpoints import on_network
 from swarmlet.manager.hosts import address_faults
 from swarmlet.manager.view import View
@@ -73,6 +76,9 @@ async def inspect_network(call: Call) -> Answer:
     known = (n for n in _networks(view) if call.params["id"] in (n.id, n.spec.name))
     network = next(known, None) or find_network(view.state, call.params["id"])
     document = _write(network, view) | error_of(network, view)
+    with suppress(ValueError, IndexError):  # a damaged record is shown, with its error
+        held = Allocator(view.state, Random()).in_use(network) if network.subnet else ()
+        document |= write_status(document, held)
     if call.request.query.flag("verbose"):
         document["Services"] = _services_on(network, view)
     if peers := _peers_on(network, view):

@@ -22,6 +22,7 @@ from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.masking import mask_service
+from swarmlet.api.convert.resources import discarded_of_service
 from swarmlet.api.convert.service import read_service_spec, write_service
 from swarmlet.api.convert.task import state_of
 from swarmlet.docker.placement import spread_faults
@@ -69,7 +70,8 @@ async def list_services(call: Call) -> Answer:
 
 
 async def create_service(call: Call) -> Sequence[str]:
-    spec = read_service_spec(await call.request.body.json())
+    body = await call.request.body.json()
+    spec = read_service_spec(body)
     if not spec.name:
         taken = {service.spec.name for service in call.view.state.services.values()}
         spec = dataclasses.replace(spec, name=generate(taken, secrets.SystemRandom()))
@@ -79,7 +81,11 @@ async def create_service(call: Call) -> Sequence[str]:
     await control.create_service(
         spec, registry_auth=_registry_auth(call), ask_registry=_asks_registry(call, spec)
     )
-    return [*control.warnings, *spread_faults(spec.task.placement.spread)]
+    return [*control.warnings, *_without_effect(spec, body)]
+
+
+def _without_effect(spec: ServiceSpec, body: Any) -> list[str]:
+    return [*spread_faults(spec.task.placement.spread), *discarded_of_service(body)]
 
 
 async def inspect_service(call: Call) -> Answer:
@@ -122,7 +128,7 @@ async def update_service(call: Call) -> Sequence[str]:
         registry_auth=_registry_auth(call),
         ask_registry=_asks_registry(call, spec),
     )
-    return [*control.warnings, *spread_faults(spec.task.placement.spread)]
+    return [*control.warnings, *_without_effect(spec, {} if is_rollback else body)]
 
 
 async def remove_service(call: Call) -> None:

@@ -67,8 +67,9 @@ async def create_exec(call: Call) -> Answer:
         advice = "unpause the container before exec"
         raise ApiError(409, f"Container {call.params['id']} is paused, {advice}")
     own = found.state.spec.process
-    groups = own.user.additional_groups  # of --group-add: as in Docker, every user has them
-    as_whom = dataclasses.replace(User.parse(user), additional_groups=groups) if user else own.user
+    # As in Docker, every user has the groups of --group-add, and the umask.
+    named = User.parse(user) if user else own.user
+    as_whom = dataclasses.replace(own.user, user=named.user, group=named.group)
     process = dataclasses.replace(
         own,
         args=args,

@@ -13,7 +13,6 @@ import trio
 
 from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.entry import attempt_of, companion_of
-from swarmlet.agent.health import Health
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.ports import expand_exposed
 from swarmlet.agent.standalone.records import BUILT_IN_IDS
@@ -39,7 +38,7 @@ from swarmlet.api.containers.logoptions import (
     write_runs,
 )
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.convert.containers import Around, write_container, write_row
+from swarmlet.api.convert.containers import Around, health_of, write_container, write_row
 from swarmlet.api.convert.images import write_used_manifest
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.images.catalog import ImageRecord
@@ -52,6 +51,7 @@ from swarmlet.runtime.state import ContainerState
 
 FILTERS = (
     "ancestor",
+    "annotation",
     "before",
     "exited",
     "expose",
@@ -362,8 +362,9 @@ def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
         matches_prefix(filters, "id", found.id)
         and matches_pattern(filters, "name", found.name, f"/{found.name}")
         and matches_exactly(filters, "status", found.status)
-        and matches_exactly(filters, "health", _health(found))
+        and matches_exactly(filters, "health", health_of(found))
         and matches_labels(filters, "label", found.config.labels)
+        and matches_labels(filters, "annotation", found.config.annotations)
         and ("is-task" not in filters or wants_true(filters, "is-task") is bool(found.task))
     )
 
@@ -395,11 +396,6 @@ def _port_texts(wanted: tuple[str, ...]) -> set[str]:
         return {f"{port}/{kind}" for text in wanted for port, kind in expand_exposed(text)}
     except ValueError as exc:
         raise ApiError(400, f"invalid filter: {exc}") from None
-
-
-def _health(found: Found) -> str:
-    health = found.health.status
-    return "none" if health is Health.NONE else health.value
 
 
 ROUTES = (

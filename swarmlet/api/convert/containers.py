@@ -8,6 +8,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
 from swarmlet.agent.gateways import mac_of
+from swarmlet.agent.health import Health
 from swarmlet.agent.standalone.container import Phase
 from swarmlet.agent.standalone.networks import has_own_network, names_of
 from swarmlet.agent.standalone.ports import shown_ports
@@ -85,10 +86,16 @@ def write_row(container: Found, around: Around, aliases: Iterable[str] = ()) -> 
         "Labels": dict(config.labels),
         "State": str(container.phase),
         "Status": status_text(container, around.now),
+        "Health": {"Status": health_of(container), "FailingStreak": container.health.failures},
         "HostConfig": {"NetworkMode": network_mode(config, around), **annotations},
         "NetworkSettings": {"Networks": write_endpoints(container, around)},
         "Mounts": write_points(config.mounts, around.volumes),
     }
+
+
+def health_of(container: Found) -> str:
+    health = container.health.status
+    return "none" if health is Health.NONE else health.value
 
 
 def status_text(container: Found, now: float) -> str:
@@ -174,7 +181,7 @@ def _write_state(container: Found) -> dict[str, Any]:
         "StartedAt": timestamp(container.record.started_at),
         "FinishedAt": timestamp(ended.at if ended is not None else container.record.ended_before),
     }
-    if health.status.value != "started":
+    if health.status is not Health.NONE:
         document["Health"] = {
             "Status": health.status.value,
             "FailingStreak": health.failures,
@@ -285,6 +292,7 @@ def write_host_config(record: ContainerRecord, around: Around) -> dict[str, Any]
         "SecurityOpt": security or None,
         "Tmpfs": write_tmpfs(config.mounts),
         **({"Mounts": mounts} if (mounts := write_mounts(config.mounts)) else {}),
+        **({} if config.umask is None else {"Umask": config.umask}),
         "UTSMode": config.uts,
         "TimeMode": config.time or "host",
         "ShmSize": config.shm_bytes or SHM_BYTES,

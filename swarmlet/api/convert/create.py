@@ -187,6 +187,7 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
         storage_bytes=read_storage(host),
         links=tuple(_read_links(host)),
         cgroup_parent=read_group(host),
+        umask=_read_umask(host),
     )
     # Compose sends "" for a variable that is not set.
     search, options = (tuple(filter(None, one)) for one in (config.dns_search, config.dns_options))
@@ -196,6 +197,14 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
     config = read_security(config, host)
     shown = {name: json.dumps(text) for name, text in _read_rest(host).items() if text}
     return replace(config, as_written={**config.as_written, **shown})
+
+
+def _read_umask(host: Fields) -> int | None:
+    if not host.has("Umask"):
+        return None
+    if (umask := host.integer("Umask", least=0)) > 0o777:
+        raise SpecError(host.at("Umask"), f"{umask:#o} is not a umask, which is 0 to 777 in octal")
+    return umask
 
 
 def read_group(host: Fields) -> str:

@@ -73,6 +73,12 @@ def write_manifests(
     return rows
 
 
+def disk_usage_of(image: ImageRecord, summary_of: Callable[[ImageRecord], ImageSummary]) -> int:
+    """Return the bytes of all its platforms on the disk."""
+    each = (summary_of(variant).parts for variant in image.variants or (image,))
+    return sum({digest: size for parts in each for digest, size in parts.items()}.values())
+
+
 def write_image(image: ImageRecord, summary: ImageSummary) -> dict[str, Any]:
     config = image.config
     names = sorted(image.references)

@@ -51,7 +51,7 @@ def read_limits(host: Fields) -> Limits:
         network_out=read_bandwidth(host, "NetworkOut"),
         huge_pages=dict(_read_huge_pages(entry) for entry in host.children("HugePages")),
         io_weight=_read_weight(host, "BlkioWeight"),
-        swappiness=_read_swappiness(host),
+        swappiness=read_swappiness(host),
         realtime_us=host.integer("CpuRealtimeRuntime", least=0),
         realtime_period_us=host.integer("CpuRealtimePeriod", least=0),
     )
@@ -71,7 +71,7 @@ def read_limits(host: Fields) -> Limits:
     return limits
 
 
-def _read_swappiness(host: Fields) -> int | None:
+def read_swappiness(host: Fields) -> int | None:
     """None: as the host has it. Raises SpecError."""
     swappiness = host.integer("MemorySwappiness", -1)
     if not -1 <= swappiness <= 100:

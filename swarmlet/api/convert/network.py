@@ -5,10 +5,10 @@ Pure, but for a look at which sysctls the kernel has.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field
 from hashlib import sha256
-from ipaddress import IPv6Network, ip_address, ip_network
+from ipaddress import IPv6Network, ip_address, ip_interface, ip_network
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +25,7 @@ from swarmlet.model.validation import MTU_OPTION, SWARM_DRIVERS, VXLAN_OPTION, r
 from swarmlet.quickclass import dataclass
 
 IPV6_MTU_MIN = 1280  # RFC 8200
+COUNT_MAX = 2**64 - 1  # of addresses: clients read it as a uint64
 SPECIAL = {
     ip_network("224.0.0.0/4"): "multicast addresses",
     ip_network("ff00::/8"): "multicast addresses",
@@ -217,6 +218,24 @@ def addresses_on(network: Network, address: str) -> list[str]:
 def with_warnings(document: dict[str, Any], warnings: Sequence[str]) -> dict[str, Any]:
     """*document* with what is wrong with the network, if anything is; Docker has no word for it."""
     return {**document, "Warnings": list(warnings)} if warnings else document
+
+
+def write_status(document: Mapping[str, Any], held: Iterable[str]) -> dict[str, Any]:
+    """Count the addresses of the network that *document* shows; *held* are those given out."""
+    given = {ip_interface(text).ip for text in held if text}
+    subnets = {}
+    for config in document["IPAM"]["Config"]:
+        subnet = ip_network(config["Subnet"])
+        pool = ip_network(config.get("IPRange") or subnet)
+        named = (config.get("Gateway"), *config.get("AuxiliaryAddresses", {}).values())
+        ends = {subnet.network_address, *([subnet.broadcast_address] * (subnet.version == 4))}
+        taken = given | ends | {ip_address(text) for text in named if text}
+        free = pool.num_addresses - sum(address in pool for address in taken)
+        subnets[str(subnet)] = {
+            "IPsInUse": sum(address in subnet for address in taken),
+            "DynamicIPsAvailable": min(free, COUNT_MAX),
+        }
+    return {"Status": {"IPAM": {"Subnets": subnets}}} if subnets else {}
 
 
 def write_network_services(services: Sequence[tuple[str, str, Sequence[str]]]) -> dict[str, Any]:

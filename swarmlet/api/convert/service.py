@@ -37,8 +37,10 @@ from swarmlet.api.convert.containerspec import (
     write_container,
     write_profile,
 )
-from swarmlet.api.convert.devices import read_generic, with_generic, write_generic
-from swarmlet.api.convert.limits import read_bandwidth, read_task_limit, write_task_limit
+from swarmlet.api.convert.devices import with_generic
+from swarmlet.api.convert.limits import (
+    read_bandwidth,
+)
 from swarmlet.api.convert.network import addresses_on, read_driver_options
 from swarmlet.api.convert.options import keep_options, read_options, write_options
 from swarmlet.api.convert.replication import (
@@ -47,6 +49,7 @@ from swarmlet.api.convert.replication import (
     write_autoscale,
     write_schedule,
 )
+from swarmlet.api.convert.resources import read_resources, write_resources
 from swarmlet.api.convert.standalone_network import name_of_built_in
 from swarmlet.docker.placement import plain_constraint
 from swarmlet.docker.times import nanoseconds, timestamp
@@ -70,7 +73,6 @@ from swarmlet.model import (
     PublishMode,
     Replicated,
     ReplicatedJob,
-    Resources,
     RestartCondition,
     RestartPolicy,
     Service,
@@ -137,7 +139,7 @@ def _read_task(fields: Fields) -> TaskTemplate:
     container = fields.child("ContainerSpec")
     if container is None:
         raise SpecError(fields.at("ContainerSpec"), "is missing: only containers can run here")
-    limits, reservations, devices = _read_resources(fields.child("Resources"))
+    limits, reservations, devices = read_resources(fields.child("Resources"))
     task = TaskTemplate(
         container=dataclasses.replace(read_container(container), devices=devices),
         limits=limits,
@@ -154,23 +156,6 @@ def _read_task(fields: Fields) -> TaskTemplate:
     fields.refuse("PluginSpec", "Docker plugins are not supported")
     fields.refuse("NetworkAttachmentSpec", "is for the engine's own use")
     return task
-
-
-def _read_resources(fields: Fields | None) -> tuple[Resources, Resources, tuple[str, ...]]:
-    """Limits and reservations, and the devices among the latter."""
-    if fields is None:
-        return Resources(), Resources(), ()
-    limits, reservations = fields.child("Limits"), fields.child("Reservations")
-    is_said = fields.has("SwapBytes")
-    swap = fields.integer("SwapBytes", least=-1)
-    fields.refuse("MemorySwappiness", "is not supported; limit with SwapBytes")
-    if reservations is not None:
-        reservations.refuse("Pids", "processes are limited, not reserved: give it in Limits")
-    return (
-        dataclasses.replace(read_task_limit(limits), swap_bytes=swap if is_said else None),
-        read_task_limit(reservations),
-        read_generic(reservations),
-    )
 
 
 def _read_restart(fields: Fields | None) -> RestartPolicy:
@@ -450,12 +435,6 @@ def write_service_spec(spec: ServiceSpec) -> dict[str, Any]:
 
 
 def write_task_template(task: TaskTemplate) -> dict[str, Any]:
-    resources: dict[str, Any] = {
-        "Limits": write_task_limit(task.limits),
-        "Reservations": write_task_limit(task.reservations) | write_generic(task.container.devices),
-    }
-    if task.limits.swap_bytes is not None:
-        resources["SwapBytes"] = task.limits.swap_bytes
     placement = {
         "Constraints": list(task.placement.constraints),
         "Preferences": [{"Spread": {"SpreadDescriptor": s}} for s in task.placement.spread],
@@ -464,7 +443,7 @@ def write_task_template(task: TaskTemplate) -> dict[str, Any]:
     }
     document: dict[str, Any] = {
         "ContainerSpec": write_container(task.container),
-        "Resources": resources,
+        "Resources": write_resources(task),
         "RestartPolicy": {
             "Condition": str(task.restart.condition),
             "Delay": nanoseconds(task.restart.delay),

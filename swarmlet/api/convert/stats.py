@@ -27,6 +27,7 @@ def write_stats(id_: str, name: str, before: Reading | None, now: Reading) -> di
     document: dict[str, Any] = {
         "name": f"/{name}",
         "id": id_,
+        "os_type": "linux",
         "read": timestamp(now.at if now.stats is not None else 0),
         "preread": timestamp(before.at if before is not None and before.stats is not None else 0),
         "num_procs": 0,

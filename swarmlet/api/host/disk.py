@@ -16,6 +16,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import all_containers, users_of_images
 from swarmlet.api.containers.queries import around_of, sizes_of
 from swarmlet.api.convert.containers import write_row
+from swarmlet.api.convert.disk import Usage, write_lists, write_sums
 from swarmlet.api.convert.images import write_image_row
 from swarmlet.api.host.images import write_removal
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
@@ -23,6 +24,7 @@ from swarmlet.api.host.volumes import measured_volumes
 from swarmlet.docker.times import timestamp
 
 KINDS = ("container", "image", "volume", "build-cache")
+ACTIVE = ("running", "paused", "restarting")
 
 
 async def disk_usage(call: Call) -> Answer:
@@ -31,27 +33,41 @@ async def disk_usage(call: Call) -> Answer:
     for kind in kinds:
         if kind not in KINDS:
             raise ApiError(400, f"type: {kind[:40]!r} is not one of {', '.join(KINDS)}")
-    document: dict[str, Any] = {}
-    if "image" in kinds:
-        used = node.images.disk_usage()
-        steps = node.images.steps_size  # a row of its own
-        document["LayersSize"] = used.blob_bytes + used.layer_bytes - steps
-        document["Images"] = _images(node)
-        # Ours: clients of Docker count it from the sizes, without what images share.
-        idle = node.images.idle_bytes(node.needed_images())
-        document["Swarmlet"] = {"ReclaimableImages": idle}
-    if "container" in kinds:
-        found, around = all_containers(node), around_of(node)
-        sizes = await sizes_of(node, found)
-        document["Containers"] = [
-            write_row(container, around) | sizes.get(container.id, {}) for container in found
-        ]
-    if "volume" in kinds:
-        document["Volumes"] = await measured_volumes(node)
-    if "build-cache" in kinds:
-        rows = await _of_builds(node)
-        document |= {"BuildCache": rows, "BuilderSize": sum(row["Size"] for row in rows)}
-    return json_response(document)
+    request = call.request
+    usages = {kind: await MEASURES[kind](node) for kind in KINDS if kind in kinds}
+    is_verbose = request.query.flag("verbose")
+    # Docker drops the lists with 1.53. Programs that read them often take the newest version.
+    lists = write_lists(usages) if request.is_before(1, 52) or not is_verbose else {}
+    return json_response(lists | write_sums(usages, with_items=is_verbose))
+
+
+async def _of_images(node: LocalNode) -> Usage:
+    used, rows = node.images.disk_usage(), _images(node)
+    size = used.blob_bytes + used.layer_bytes - node.images.steps_size  # those are builds'
+    idle = node.images.idle_bytes(node.needed_images())
+    return Usage(rows, sum(row["Containers"] > 0 for row in rows), size, idle)
+
+
+async def _of_containers(node: LocalNode) -> Usage:
+    found, around = all_containers(node), around_of(node)
+    sizes = await sizes_of(node, found)
+    rows = [write_row(container, around) | sizes[container.id] for container in found]
+    return Usage.of(rows, lambda row: row["State"] in ACTIVE, lambda row: row["SizeRw"])
+
+
+async def _of_volumes(node: LocalNode) -> Usage:
+    return Usage.of(
+        await measured_volumes(node),
+        lambda row: row["UsageData"]["RefCount"] > 0,
+        lambda row: max(row["UsageData"]["Size"], 0),  # -1: it has a file system of its own
+    )
+
+
+async def _of_builds(node: LocalNode) -> Usage:
+    return Usage.of(await _steps(node), lambda row: row["InUse"], lambda row: row["Size"])
+
+
+MEASURES = dict(zip(KINDS, (_of_containers, _of_images, _of_volumes, _of_builds), strict=True))
 
 
 def _images(node: LocalNode) -> list[dict[str, Any]]:
@@ -69,7 +85,7 @@ def _images(node: LocalNode) -> list[dict[str, Any]]:
     ]
 
 
-async def _of_builds(node: LocalNode) -> list[dict[str, Any]]:
+async def _steps(node: LocalNode) -> list[dict[str, Any]]:
     from swarmlet.build.pruning import IDS
     from swarmlet.build.usage import measure
 

@@ -18,6 +18,7 @@ from swarmlet.api.calls.filters import parse_filters
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, users_of_images
 from swarmlet.api.convert.images import (
+    disk_usage_of,
     write_descriptor,
     write_image,
     write_image_row,
@@ -33,7 +34,6 @@ from swarmlet.images.errors import (
     BlobNotFound,
     ImageError,
     ImageNotFound,
-    NoPlatform,
     RegistryDenied,
     RegistryUnavailable,
 )
@@ -69,19 +69,24 @@ async def list_images(call: Call) -> Answer:
         return store.resolve(text).config.created_at
 
     every, users = store.images(), users_of_images(call.node)
-    shares, manifests = query.flag("shared-size"), query.flag("manifests")
+    shares, manifests = query.flag("shared-size"), query.flag("manifests") or query.flag("identity")
     having = Counter(layer for image in every for layer in image.layers) if shares else Counter()
     ids = _ids_of(users) if manifests else {}
     rows, needed = [], call.node.needed_images()
     for image in choose(every, filters, created_at, time.time()):
         names = [found.short_name for found in users.get(image.digest, ())]
-        more = {"UsedBy": names, "NeededByService": image.digest in needed and not names}
+        more: dict[str, Any] = {
+            "UsedBy": names,
+            "NeededByService": image.digest in needed and not names,
+        }
         record = store.find(image.digest)
         row = write_image_row(image, len(names)) | {"Descriptor": write_descriptor(record.target)}
         if shares:
             row["SharedSize"] = sum(size for id_, size in image.layers.items() if having[id_] > 1)
         if manifests:
             row["Manifests"] = write_manifests(record, store.summary, ids)
+            # Its platforms may share layers, which the sum of their rows would count twice.
+            more |= {"ContentSize": record.size, "DiskUsage": disk_usage_of(record, store.summary)}
         rows.append(row | {"Swarmlet": more})
     return json_response(rows)
 
@@ -111,7 +116,7 @@ async def inspect_image(call: Call) -> Answer:
         document["Manifests"] = write_manifests(image, store.summary, users)
     # Debian 12's docker-compose asks for the newest API, and recreates nothing without this.
     is_old_compose = call.request.headers.get("user-agent", "").startswith("docker-compose/1.")
-    if is_old_compose or (0, 0) < call.request.version < (1, 45):
+    if is_old_compose or call.request.is_before(1, 45):
         document |= {"Container": "", "ContainerConfig": document["Config"]}
     return json_response(document)
 
@@ -144,14 +149,21 @@ async def image_history(call: Call) -> Answer:
     return json_response(rows)
 
 
+async def list_attestations(call: Call) -> Answer:
+    """The store takes an image without its attestations, so none has any."""
+    _find_image(call)
+    return json_response([])
+
+
 async def load_images(call: Call) -> Answer:
     """An archive of `docker save`, or an OCI layout."""
-    return progress(call, lambda: _load(call))
+    platforms = _read_platforms(call)
+    return progress(call, lambda: _load(call, platforms))
 
 
-async def _load(call: Call) -> list[dict[str, Any]]:
+async def _load(call: Call, platforms: Sequence[Platform]) -> list[dict[str, Any]]:
     async with aclosing(_body(call)) as body:
-        names = await call.node.images.load(body)
+        names = await call.node.images.load(body, platforms)
     for name in names:
         with suppress(ImageNotFound):  # somebody removed it meanwhile
             tell_of_image(call, "load", call.node.images.resolve(name).id, name)
@@ -197,6 +209,11 @@ def read_asked_name(call: Call) -> str:
 def read_asked_platform(call: Call) -> Platform | None:
     """Return the platform that is asked for, if any. Raises ApiError."""
     return _read_platform(call, call.request.query.text("platform"))
+
+
+def _read_platforms(call: Call, name: str = "platform") -> list[Platform]:
+    """Return those that are asked for where there may be several. Raises ApiError."""
+    return [one for text in call.request.query.all(name) if (one := _read_platform(call, text))]
 
 
 def _read_platform(call: Call, text: str) -> Platform | None:
@@ -317,33 +334,14 @@ async def tag_image(call: Call) -> Answer:
 
 async def remove_image(call: Call) -> Answer:
     query = call.request.query
-    _refuse_partial_removal(call)
     removal = await call.node.images.remove(
         call.params["name"],
         force=query.flag("force"),
         pins=call.node.needed_images(),
         running=users_of_images(call.node, running=True).keys(),
+        platforms=_read_platforms(call, "platforms"),
     )
     return json_response(write_removal(call, removal))
-
-
-def _refuse_partial_removal(call: Call) -> None:
-    """Raise ApiError unless the platforms that are named, if any, are all that the image has."""
-    platforms = [_read_platform(call, text) for text in call.request.query.all("platforms")]
-    if not any(platforms):
-        return
-    name = call.params["name"]
-    image = call.node.images.resolve(name)
-    try:
-        asked = {image.on(platform).digest for platform in platforms if platform}
-    except NoPlatform as exc:
-        raise ApiError(404, str(exc)) from None
-    if others := [str(one.platform) for one in image.variants if one.digest not in asked]:
-        raise ApiError(
-            409,
-            f"{name} is here for {', '.join(others)} as well, and an image is removed for all of"
-            " its platforms or for none; leave out --platform",
-        )
 
 
 def write_removal(call: Call, removal: Removal) -> list[dict[str, Any]]:
@@ -400,7 +398,7 @@ async def save_bundle(call: Call) -> Answer:
 async def _save(call: Call, names: list[str], *, whole: bool = False) -> Answer:
     for name in names:
         await complete_image(call.node.images, name)
-    archive = call.node.images.save(names, whole=whole, platform=read_asked_platform(call))
+    archive = call.node.images.save(names, whole=whole, platforms=_read_platforms(call))
 
     async def produce(send: Send) -> None:
         async with aclosing(archive) as chunks:
@@ -529,6 +527,7 @@ ROUTES = (
     Route("GET", "/images/{name...}/get", save_image, Right.NODE),
     Route("GET", "/images/{name...}/json", inspect_image, Right.NODE),
     Route("GET", "/images/{name...}/history", image_history, Right.NODE),
+    Route("GET", "/images/{name...}/attestations", list_attestations, Right.NODE),
     Route("POST", "/images/{name...}/tag", tag_image, Right.NODE),
     Route("DELETE", "/images/{name...}", remove_image, Right.NODE),
     Route("GET", "/swarmlet/bundle", save_bundle, Right.NODE),

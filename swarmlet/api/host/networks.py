@@ -46,6 +46,7 @@ from swarmlet.api.containers.found import Found, all_containers, find_container
 from swarmlet.api.convert.create import read_endpoint
 from swarmlet.api.convert.network import (
     with_warnings,
+    write_status,
 )
 from swarmlet.api.convert.standalone_network import (
     config_source,
@@ -195,7 +196,10 @@ def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
         row, network = write_local_network(found), found.id
         subnets = [one.subnet for one in (found.pool, *found.more, found.ipv6) if one]
         row["Containers"] = _containers_on(node, network, *subnets)
-    return with_warnings(row, node.standalone.networks.faults(network))
+    held = [
+        one[key] for one in row["Containers"].values() for key in ("IPv4Address", "IPv6Address")
+    ]
+    return with_warnings(row | write_status(row, held), node.standalone.networks.faults(network))
 
 
 def _containers_on(node: LocalNode, network: str, *subnets: str) -> dict[str, Any]:

@@ -61,6 +61,13 @@ EVENT_KINDS = (
     "volume",
 )
 EVENT_FILTERS = (*EVENT_KINDS, "event", "label", "scope", "type")
+#: The forms in which events can be had, with what stands before each (RFC 7464).
+EVENT_FORMS = {
+    "application/json": b"",
+    "application/jsonl": b"",
+    "application/x-ndjson": b"",
+    "application/json-seq": b"\x1e",
+}
 
 
 async def ping(call: Call) -> Answer:
@@ -301,11 +308,17 @@ async def events(call: Call) -> Answer:
     asks_for_past = bool(since or until)
     until = until or float("inf")
     happened = call.node.events
+    accepted = re.findall(r"application/[\w-]+", call.request.headers.get("accept", ""))
+    form = next((name for name in accepted if name in EVENT_FORMS), "application/json")
+    is_old = call.request.is_before(1, 57)
 
     async def produce(send: Send) -> None:
         async def show(event: Event) -> None:
             if _event_matches(event, filters):
-                await send(json.dumps(write_event(event)).encode() + b"\n")
+                document = write_event(event)
+                if is_old and event.action == "die":
+                    document["Actor"]["Attributes"].pop("restarting", None)
+                await send(EVENT_FORMS[form] + json.dumps(document).encode() + b"\n")
 
         async with happened.subscribe() as stream:
             # No event is lost between the two: what is not past yet is in the stream.
@@ -315,7 +328,7 @@ async def events(call: Call) -> Answer:
                 async for event in stream:
                     await show(event)
 
-    return Streamed(200, produce, (("Content-Type", "application/json"),))
+    return Streamed(200, produce, (("Content-Type", form),))
 
 
 def write_event(event: Event) -> dict[str, Any]:

@@ -164,7 +164,7 @@ async def prune_volumes(call: Call) -> Answer:
     """
     filters = parse_filters(call.request.query, ("label", "label!", "all"))
     # Before API 1.42 there was no such filter, and named volumes were pruned, too.
-    every = call.request.version < (1, 42) and call.request.version != (0, 0)
+    every = call.request.is_before(1, 42)
     every = every or ("all" in filters and wants_true(filters, "all"))
     found = await trio.to_thread.run_sync(call.node.standalone.volumes.all)
     removed, freed = [], 0

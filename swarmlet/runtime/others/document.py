@@ -18,7 +18,7 @@ from swarmlet.runtime.mounts import MountPoint, entry_of
 from swarmlet.runtime.others import users
 from swarmlet.runtime.plan import device_rules, inner_sysctls
 from swarmlet.runtime.rootfs import Place
-from swarmlet.runtime.spec import ContainerSpec, IdMapping, Process
+from swarmlet.runtime.spec import ContainerSpec, IdMapping, Process, User
 
 VERSION = "1.0.2"
 #: Where an init is seen: in memory, so that no layer has a file of it.
@@ -124,7 +124,7 @@ def config_of(
 
 
 def process_of(process: Process, host: Host) -> dict[str, Any]:
-    """Return the object `process`, of a config.json or of an exec, without its user."""
+    """Return the object `process`, of a config.json or of an exec, without its user's ids."""
     capabilities = process.capabilities
     has_path = any(entry.startswith("PATH=") for entry in process.env)
     document: dict[str, Any] = {
@@ -147,6 +147,8 @@ def process_of(process: Process, host: Host) -> dict[str, Any]:
         document["consoleSize"] = size
     if process.apparmor and process.apparmor != defaults.UNCONFINED:
         document["apparmorProfile"] = process.apparmor
+    if process.user.umask != User().umask:
+        document["user"] = {"umask": process.user.umask}
     if process.oom_score_adj:
         document["oomScoreAdj"] = process.oom_score_adj
     return document
