@@ -16,6 +16,7 @@ import ipaddress
 import random
 import struct
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from overlay.names import NameView
@@ -26,6 +27,7 @@ UDP_BYTES_MAX = 512
 #: The largest that we send to one that names more: nothing on loopback, but answers are handed on
 #: (DNS flag day 2020).
 EDNS_BYTES_MAX = 4096
+TCP_BYTES_MAX = 0xFFFF
 #: A message begins with its number, which each hop changes.
 ID_BYTES = 2
 NAME_BYTES_MAX = 255
@@ -190,11 +192,28 @@ def refusal(query: Query, rcode: Rcode) -> bytes:
     return _message(query, rcode, [], flags=0)
 
 
-def fit(query: Query, reply: bytes) -> bytes:
-    """Return *reply*, or where the client cannot take it by UDP the request to ask by TCP."""
-    if len(reply) <= query.udp_bytes_max:
+def fit(query: Query, reply: bytes, *, by_tcp: bool = False) -> bytes:
+    """Return *reply*, or as many of its answers as the client can take, marked as cut off.
+
+    Most clients then ask by TCP. Those that cannot, such as musl before 1.2.4, use what they have.
+    """
+    room = TCP_BYTES_MAX if by_tcp else query.udp_bytes_max
+    if len(reply) <= room:
         return reply
-    return _message(query, Rcode.NOERROR, [], flags=_TC)
+    room -= _OPT.size * query.has_opt
+    _, _, questions, answers, _, _ = _HEADER.unpack_from(reply)
+    records: list[bytes] = []
+    start = _HEADER.size + len(query.question)
+    # Each stays where it is, so that the pointers in its names stay right.
+    with suppress(BadMessage, struct.error):
+        for _ in range(answers if questions == 1 else 0):
+            fixed = _beyond_name_untrusted(reply, start) - 2
+            end = fixed + _RECORD.size + _RECORD.unpack_from(reply, fixed)[-1]
+            if end > room:
+                break
+            records.append(reply[start:end])
+            start = end
+    return _message(query, Rcode.NOERROR, records, flags=_TC)
 
 
 def is_repeatable(reply: bytes) -> bool:

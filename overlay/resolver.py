@@ -374,7 +374,7 @@ class Resolver:
             self._begin_waiting(served)
             reply = await self._forward(served, query, data, by_tcp=True)
         with trio.move_on_after(IDLE_SECONDS) as sending:
-            await send_message(stream, reply)
+            await send_message(stream, dns.fit(query, reply, by_tcp=True))
         return not sending.cancelled_caught
 
     def _parse(self, data: bytes) -> Query | None:

@@ -174,7 +174,9 @@ def test_an_answer_too_large_for_udp_asks_for_tcp() -> None:
     reply = dns.answer(query, view, random.Random(1))
     assert reply is not None
     short = dnslib.DNSRecord.parse(dns.fit(query, reply))
-    assert (short.header.tc, short.rr) == (1, [])
+    # What fits comes along, for clients that know no TCP: 16 bytes each.
+    assert (short.header.tc, len(short.rr)) == (1, 30)
+    assert {IPv4Address(str(record.rdata)) for record in short.rr} < set(many)
 
     asked = dnslib.DNSRecord.question("x")
     asked.add_ar(dnslib.EDNS0(udp_len=1400))
