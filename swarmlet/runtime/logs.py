@@ -23,10 +23,10 @@ from typing import BinaryIO, ClassVar, TypeAlias, cast
 
 import trio
 
-from swarmlet.runtime import syscalls
 from swarmlet.runtime.birth import EXIT_FILE
 from swarmlet.runtime.compressing import INODE_AT, INODE_MASK
 from swarmlet.runtime.logfile import LINE_END
+from swarmlet.runtime.watching import watching
 from swarmlet.waiting import run_stoppable
 
 #: Bytes read from a log file at a time. To parse them takes the daemon's loop half a millisecond,
@@ -48,13 +48,6 @@ LOOKS_MAX = 100
 #: Of preadv2(2). A Python built for an old C library lacks the name, and may refuse the flag.
 RWF_NOWAIT = 8
 _ROTATED = re.compile(r"(?:\.(\d+)(\.gz)?)?")
-_MASK = (
-    syscalls.IN_MODIFY
-    | syscalls.IN_CREATE
-    | syscalls.IN_MOVED_FROM
-    | syscalls.IN_MOVED_TO
-    | syscalls.IN_DELETE_SELF
-)
 
 
 #: Entries that were written at once: their stream, their time as in the file, with nanoseconds, and
@@ -87,14 +80,9 @@ async def read_logs(
     last_moment = until.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f999Z") if until else ""
     timed = timed or bool(last_moment)
     reader = _Reader(path, follow=follow)
-    watch = -1
-    try:
-        if follow:
-            # Before the first read: what is written after it wakes us.
-            try:
-                watch = syscalls.inotify(os.path.dirname(path), _MASK)
-            except FileNotFoundError:
-                follow = False  # removed a moment ago
+    # Before the first read: what is written after it wakes us.
+    changes = watching(os.path.dirname(path)) if follow else contextlib.nullcontext()
+    with contextlib.closing(reader), changes as watch:
         await run_stoppable(partial(reader.start, tail, sortable_time(since) if since else ""))
         while True:
             # The order matters: what is written before the end is read after it was seen.
@@ -119,15 +107,9 @@ async def read_logs(
                     yield piece
             if texts:
                 continue
-            if over:
+            if over or watch is None:
                 return
-            await trio.lowlevel.wait_readable(watch)
-            with contextlib.suppress(BlockingIOError):
-                os.read(watch, 64 * 1024)
-    finally:
-        reader.close()
-        if watch >= 0:
-            os.close(watch)
+            await watch.wait()
 
 
 def _has_exited(path: str) -> bool:

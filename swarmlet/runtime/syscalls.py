@@ -553,13 +553,21 @@ def bpf_attach_device_program(program_fd: int, cgroup_fd: int) -> None:
         _fail("bpf BPF_PROG_ATTACH")
 
 
-def inotify(path: str, mask: int) -> int:
-    """Return a non-blocking inotify descriptor with one watch, on *path*."""
+def inotify() -> int:
+    """Return a non-blocking inotify descriptor."""
     fd = _libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
     if fd < 0:
         _fail("inotify_init1")
-    if _libc.inotify_add_watch(fd, path.encode(), mask) < 0:
-        code = ctypes.get_errno()
-        os.close(fd)
-        raise OSError(code, f"inotify_add_watch: {os.strerror(code)}", path)
     return int(fd)
+
+
+def add_watch(fd: int, path: str, mask: int) -> int:
+    """Return the number of the watch, which is the same as long as *path* has one."""
+    number = _libc.inotify_add_watch(fd, path.encode(), mask)
+    if number < 0:
+        _fail("inotify_add_watch")
+    return int(number)
+
+
+def remove_watch(fd: int, number: int) -> None:
+    _libc.inotify_rm_watch(fd, number)  # fails only if the watch has gone with its folder
