@@ -9,7 +9,7 @@ import socket
 import typing
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 import trio
 
@@ -44,10 +44,10 @@ from swarmlet.transport.protocols import (
     NEWS_TIMEOUT,
     RULES,
     STRANGER_LIFETIME,
-    STREAMS_PER_NODE_MAX,
     Peer,
     Protocol,
 )
+from swarmlet.transport.turns import Turns
 from swarmlet.transport.verdict import encode_verdict, printable
 
 logger = logging.getLogger(__name__)
@@ -136,6 +136,7 @@ class Transport:
         self.on_ended: Callable[[], object] = lambda: None
         self._census = Census()
         self._complaints = Complaints()
+        self._turns = Turns()
         self._connections: dict[int, _Connection] = {}
         self._numbers = itertools.count()
         self._admitted = self._refused = self._failed_handshakes = self._overflows = 0
@@ -203,7 +204,10 @@ class Transport:
                         await self._handle(handlers[peer.protocol], peer, stream)
                     await close(stream)
                     return
-            with _counted(self._census.nodes, peer.node), self._registered(peer):
+            with (
+                _counted(self._census.counter_of(peer.protocol), peer.node),
+                self._registered(peer),
+            ):
                 await self._handle(handlers[peer.protocol], peer, stream)
         except* BROKEN as failures:
             logger.debug("connection lost reason=%s", _first(failures))
@@ -311,12 +315,8 @@ class Transport:
                 vote_only = admitted.rights is Rights.VOTE_ONLY
                 raise (not_caught_up if vote_only else ended)(certificate.node)
             check_role(protocol, certificate.node, admitted.role)
-        if self._census.node_full(certificate.node):
-            raise Refused(
-                Reason.BUSY,
-                f"node {certificate.node} has {STREAMS_PER_NODE_MAX} connections to this node "
-                "already: it opens them faster than it closes them",
-            )
+        if why := self._census.node_full(certificate.node, admitted.role, protocol):
+            raise Refused(Reason.BUSY, why)
         return Peer(
             protocol=protocol,
             address=address,
@@ -442,10 +442,13 @@ class Transport:
                 role=RULES[protocol].served_by,
             )
 
+        # Users may ask for hundreds at once; what the swarm needs itself does not wait behind them.
+        turn = self._turns.take(address, within) if protocol is Protocol.API else nullcontext()
         try:
-            stream, certificate = await dial(
-                address, own.client_context(protocol), protocol, check=check, within=within
-            )
+            async with turn:
+                stream, certificate = await dial(
+                    address, own.client_context(protocol), protocol, check=check, within=within
+                )
         except PeerRefused as exc:
             if exc.reason == Reason.ENDED:
                 self.on_ended()

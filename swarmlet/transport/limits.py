@@ -9,11 +9,15 @@ import ipaddress
 from collections import Counter, OrderedDict
 from dataclasses import dataclass
 
+from swarmlet.identity import Role
 from swarmlet.transport.protocols import (
+    CALLS_MAX,
+    CALLS_PER_NODE_MAX,
     CONNECTIONS_MAX,
     STRANGERS_MAX,
     STRANGERS_PER_ADDRESS_MAX,
     STREAMS_PER_NODE_MAX,
+    Protocol,
 )
 
 #: Addresses that are remembered at most; the one that was quiet for longest is forgotten.
@@ -86,14 +90,18 @@ class Census:
     def __init__(self) -> None:
         self.strangers: Counter[str] = Counter()
         self.nodes: Counter[str] = Counter()
+        self.calls: Counter[str] = Counter()  # streams of the API, which have bounds of their own
 
     @property
     def connections(self) -> int:
-        return self.strangers.total() + self.nodes.total()
+        return self.strangers.total() + self.nodes.total() + self.calls.total()
+
+    def counter_of(self, protocol: Protocol) -> Counter[str]:
+        return self.calls if protocol is Protocol.API else self.nodes
 
     def full(self, source: str) -> str | None:
         """Return which bound forbids another connection from *source*, None if none does."""
-        if self.connections >= CONNECTIONS_MAX:
+        if self.strangers.total() + self.nodes.total() >= CONNECTIONS_MAX:
             return f"{CONNECTIONS_MAX} connections in all"
         if self.strangers.total() >= STRANGERS_MAX:
             return f"{STRANGERS_MAX} connections that are not admitted yet"
@@ -101,8 +109,17 @@ class Census:
             return f"{STRANGERS_PER_ADDRESS_MAX} connections from there that are not admitted yet"
         return None
 
-    def node_full(self, node: str) -> bool:
-        return self.nodes[node] >= STREAMS_PER_NODE_MAX
+    def node_full(self, node: str, role: Role, protocol: Protocol) -> str | None:
+        """Return why *node* may not have another stream of *protocol*, None if it may."""
+        if protocol is Protocol.API and self.calls.total() >= CALLS_MAX:
+            return f"this node answers {CALLS_MAX} calls of others already"
+        most = CALLS_PER_NODE_MAX[role] if protocol is Protocol.API else STREAMS_PER_NODE_MAX
+        if self.counter_of(protocol)[node] < most:
+            return None
+        return (
+            f"node {node} has {most} connections to this node already: it opens them faster than "
+            "it closes them"
+        )
 
 
 def discharge(counter: Counter[str], key: str) -> None:

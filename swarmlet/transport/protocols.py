@@ -79,12 +79,16 @@ QUEUE_BYTES_MAX = 2 << 20
 
 #: Connections in all: each holds about 35 KB, TLS state included (measured).
 CONNECTIONS_MAX = 2048
+#: Streams of the API besides those: what users ask for must not keep gossip and sessions out.
+CALLS_MAX = 2048
 #: Connections that have not shown a certificate yet, or never will; in all, and from one address
 #: (one /64 of IPv6). A site's nodes behind one NAT come back together after a power cut.
 STRANGERS_MAX = 256
 STRANGERS_PER_ADDRESS_MAX = 64
 #: Streams that one admitted node may have open to us.
 STREAMS_PER_NODE_MAX = 128
+#: And those of the API. A manager has one for each task here whose log it follows.
+CALLS_PER_NODE_MAX = {Role.WORKER: STREAMS_PER_NODE_MAX, Role.MANAGER: 1536}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

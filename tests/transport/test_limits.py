@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from swarmlet.identity import Role
 from swarmlet.transport.limits import (
     ADDRESSES_MAX,
     COMPLAINT_PERIOD,
@@ -21,10 +22,12 @@ from swarmlet.transport.limits import (
     source_of,
 )
 from swarmlet.transport.protocols import (
+    CALLS_MAX,
     CONNECTIONS_MAX,
     STRANGERS_MAX,
     STRANGERS_PER_ADDRESS_MAX,
     STREAMS_PER_NODE_MAX,
+    Protocol,
 )
 
 
@@ -80,9 +83,20 @@ def test_census_has_a_bound_for_an_address_for_strangers_and_for_all() -> None:
     census.strangers.clear()
     census.nodes["n"] = CONNECTIONS_MAX
     assert "in all" in str(census.full("c"))
-    assert census.node_full("n")
-    assert not census.node_full("m")
+    assert census.node_full("n", Role.WORKER, Protocol.SYNC)
+    assert not census.node_full("m", Role.WORKER, Protocol.SYNC)
     assert STREAMS_PER_NODE_MAX < CONNECTIONS_MAX
+
+
+def test_calls_of_the_api_keep_no_other_stream_out() -> None:
+    census = Census()
+    census.calls["n"] = STREAMS_PER_NODE_MAX
+    assert census.node_full("n", Role.WORKER, Protocol.API)
+    assert not census.node_full("n", Role.MANAGER, Protocol.API)
+    census.calls["n"] = CALLS_MAX
+    assert "calls of others" in str(census.node_full("m", Role.MANAGER, Protocol.API))
+    assert not census.node_full("n", Role.MANAGER, Protocol.SYNC)
+    assert census.full("a") is None
 
 
 def test_who_left_leaves_nothing_behind() -> None:
