@@ -22,8 +22,9 @@ if TYPE_CHECKING:
     from swarmlet.state import ClusterState
     from swarmlet.store import Store
 
-#: Events that wait for one listener; a slower one misses the next.
-WAITING_MAX = 256
+#: Events that wait for one listener; a slower one misses the next. A thousand containers that are
+#: removed together make five each before any listener has its turn. All listeners share the events.
+WAITING_MAX = 20_000
 #: Events that are remembered for `--since`, as many as Docker's.
 PAST_MAX = 256
 

@@ -12,7 +12,8 @@ import trio.testing
 from swarmlet.agent.entry import companion_id
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.upstream import Upstream
-from swarmlet.api.cluster.logs import ORDER_SECONDS, Merge, Source
+from swarmlet.api.cluster.logs import ORDER_SECONDS
+from swarmlet.api.cluster.merging import Merge, Source
 from swarmlet.api.containers.logoptions import (
     LogOptions,
     read_run,
@@ -309,8 +310,8 @@ async def test_merge_waits_for_certainty_when_nothing_is_followed() -> None:
     merge.add(one)
     merge.add(two)
     merge.close()
-    one.sender.send_nowait([_line("2")])
-    one.sender.close()
+    await one.send([_line("2")])
+    one.close()
     async with trio.open_nursery() as nursery:
         found = []
 
@@ -322,8 +323,8 @@ async def test_merge_waits_for_certainty_when_nothing_is_followed() -> None:
         nursery.start_soon(collect)
         await trio.testing.wait_all_tasks_blocked()
         assert found == []  # two may have an older one
-        two.sender.send_nowait([_line("1"), _line("3")])
-        two.sender.close()
+        await two.send([_line("1"), _line("3")])
+        two.close()
     assert found == ["1", "2", "3"]
 
 
@@ -335,12 +336,49 @@ async def test_merge_that_follows_waits_once_for_a_silent_source(
     merge.add(busy)
     merge.add(silent)
     began = trio.current_time()
-    busy.sender.send_nowait([_line(f"{number:02}") for number in range(50)])
+    await busy.send([_line(f"{number:02}") for number in range(50)])
     for number in range(50):
         while (merged := merge.take()) is None:
             assert await merge.wait()
         assert merged[1][1] == f"{number:02}"
     assert trio.current_time() - began == pytest.approx(ORDER_SECONDS)
+
+
+async def test_merge_that_follows_waits_once_for_all_that_fell_silent(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    merge, began = Merge(patience=ORDER_SECONDS), trio.current_time()
+    for number in reversed(range(100)):
+        merge.add(source := _source())
+        await source.send([_line(f"{number:02}")])
+    for number in range(100):
+        while (merged := merge.take()) is None:
+            assert await merge.wait()
+        assert merged[1][1] == f"{number:02}"
+    assert trio.current_time() - began == pytest.approx(ORDER_SECONDS)
+
+
+async def test_merge_that_follows_waits_for_a_source_that_it_has_held_up(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    merge, long, short = Merge(patience=ORDER_SECONDS), _source(), _source()
+    merge.add(long)
+    merge.add(short)
+
+    async def read_on() -> None:
+        for number in range(9):
+            await long.send([_line(str(number))])
+            await trio.sleep(ORDER_SECONDS / 2)
+
+    await short.send([_line("9")])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(read_on)
+        for number in range(10):
+            if number % 3 == 0:
+                await trio.sleep(60)  # a slow client
+            while (merged := merge.take()) is None:
+                assert await merge.wait()
+            assert merged[1][1] == str(number)
 
 
 async def test_task_that_was_just_started_again_shows_its_last_words(web: Api) -> None:

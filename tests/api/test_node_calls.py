@@ -501,6 +501,20 @@ async def test_events_are_remembered_streamed_and_filtered(api: Api) -> None:
     await upstream.aclose()
 
 
+async def test_a_listener_misses_nothing_of_a_burst(api: Api) -> None:
+    events, upstream = api.fake.nodes[H1].events, Upstream(api.connect())
+    events.publish(Event(type="node", action="update", id="first", at=NOW))
+    await upstream.request("GET", f"/events?since={NOW}")
+    text = await upstream.receive()  # it listens
+    for n in range(5000):
+        events.publish(Event(type="container", action="die", id=f"c{n}", at=NOW))
+    with trio.fail_after(60):
+        while b"c4999" not in text[-500:]:
+            text += await upstream.receive()
+    assert text.count(b"\n") == 5001
+    await upstream.aclose()
+
+
 async def test_events_of_the_past_end_by_themselves(api: Api) -> None:
     events = api.fake.nodes[H1].events
     for n in range(300):

@@ -32,7 +32,8 @@ from swarmlet.streams.hangups import wait_hung_up
 REQUEST_HEADER = "swarmlet-request"
 #: A body that is read into memory: the largest spec is far below.
 JSON_BYTES_MAX = 4 << 20
-QUERY_FIELDS_MAX = 100
+#: `docker save` has one for each image.
+QUERY_FIELDS_MAX = 1100
 #: The longest text of a refusal.
 MESSAGE_CHARACTERS_MAX = 2000
 

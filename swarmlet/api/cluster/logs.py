@@ -8,11 +8,9 @@ the last lines that it wrote, and how it ended.
 
 from __future__ import annotations
 
-import heapq
 import time
-from collections import deque
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing, closing
 from dataclasses import replace
 
 import trio
@@ -22,6 +20,7 @@ from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.upstream import Broken, Upstream
 from swarmlet.api.cluster.lookup import find_row, find_service
+from swarmlet.api.cluster.merging import Merge, Source
 from swarmlet.api.containers.logoptions import (
     LogOptions,
     parse_log_options,
@@ -32,7 +31,7 @@ from swarmlet.api.containers.logoptions import (
 from swarmlet.api.containers.queries import containers_of_task, open_logs
 from swarmlet.api.convert.node import node_name
 from swarmlet.docker.loglines import read_details
-from swarmlet.docker.multiplexing import STDERR, BadFrame, FrameReader, LogPlace, content_type
+from swarmlet.docker.multiplexing import STDERR, BadFrame, FrameReader, content_type
 from swarmlet.docker.times import parse_timestamp, timestamp
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.view import View
@@ -40,16 +39,13 @@ from swarmlet.model import CONTAINER_NAME, NAMESPACE, Node, Service, Task, TaskI
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logs import Entries
 from swarmlet.state import ClusterState
-from swarmlet.waiting import wait_any
 
 #: A node's time to answer, and to send the next line when its log is not followed.
 NODE_SECONDS = 5.0
 #: Sent at once: a send for each line would take a hundred times as long as reading it.
 SEND_BYTES = 64 * 1024
-#: Pieces of a source, each of what was read at once, that wait to be merged.
-SOURCE_PIECES_MAX = 1
 #: Sources at once: the history of a large service is long, and each holds a stream.
-SOURCES_MAX = 500
+SOURCES_MAX = 1500
 #: While following: so long a line waits for an older one of another source.
 ORDER_SECONDS = 0.2
 #: While following: how often tasks that are new are looked for.
@@ -69,134 +65,6 @@ def _note(text: str, at: str = "") -> Entries:
 
 class NoContainer(Exception):
     """The node of a task has no container of it: not yet, or not any more."""
-
-
-class Source:
-    """What one container of a task wrote, in its order; it comes in pieces.
-
-    Its node knows what is asked for as *id_*: the task, or one of the containers that it had. With
-    a *name* it is the companion of that name.
-    """
-
-    def __init__(self, task: Task, id_: str, name: str = "") -> None:
-        self.task = task
-        self.id = id_
-        self.name = name
-        self.is_over = False
-        self.empty_since = float("inf")
-        self.sender, self._receiver = trio.open_memory_channel[Sequence[Entries]](SOURCE_PIECES_MAX)
-        self._lines: deque[Entries] = deque()
-        self.attributes: Mapping[str, str] = {}  # what its log's options add to the details
-        self.place = LogPlace()  # what its node has sent
-
-    @property
-    def head(self) -> Entries | None:
-        """The next lines that were not merged yet."""
-        return self._lines[0] if self._lines else None
-
-    def take(self) -> Entries:
-        return self._lines.popleft()
-
-    def take_ready(self) -> None:
-        """Fill the head if a line is here already."""
-        try:
-            self._lines.extend(self._receiver.receive_nowait())
-        except trio.WouldBlock:
-            self.empty_since = min(self.empty_since, trio.current_time())
-        except trio.EndOfChannel:
-            self.is_over = True
-        else:
-            self.empty_since = float("inf")
-
-    async def wait_head(self) -> None:
-        """Fill the head, or learn that the source is over."""
-        try:
-            self._lines.extend(await self._receiver.receive())
-        except trio.EndOfChannel:
-            self.is_over = True
-        self.empty_since = float("inf")
-
-
-class Merge:
-    """The lines of many sources by time; used by one task: take() all there is, then wait().
-
-    With infinite *patience* a line is given out when no source can have an older one; else when
-    the sources that have none have had none for so long.
-    """
-
-    def __init__(self, *, patience: float) -> None:
-        self._patience = patience
-        #: A heap of the sources that have lines, by the time of those and the order of add().
-        self._heads: list[tuple[str, int, Source]] = []
-        #: The others that are not over, with that order.
-        self._empty: dict[Source, int] = {}
-        self._added = 0
-        self._is_certain = False  # that none of those has an older line, until one more is empty
-        self._more = trio.Event()
-        self._closed = False
-
-    def __len__(self) -> int:
-        """How many sources are not over, as far as take() saw."""
-        return len(self._heads) + len(self._empty)
-
-    def add(self, source: Source) -> None:
-        self._empty[source], self._is_certain = self._added, False
-        self._added += 1
-        self._more.set()
-
-    def close(self) -> None:
-        """No source will be added any more."""
-        self._closed = True
-        self._more.set()
-
-    def take(self) -> tuple[Source, Entries] | None:
-        """Return the oldest lines if it is certain that they are."""
-        if not self._is_certain:
-            self._look()
-        if not self._is_certain:
-            return None
-        _, place, source = self._heads[0]
-        entries = source.take()
-        if source.head is None:
-            heapq.heappop(self._heads)
-            self._empty[source], self._is_certain = place, False
-        else:
-            heapq.heapreplace(self._heads, (source.head[1], place, source))
-        return source, entries
-
-    def _look(self) -> None:
-        for source in list(self._empty):
-            if source.head is None and not source.is_over:
-                source.take_ready()
-            if source.head is not None:
-                heapq.heappush(self._heads, (source.head[1], self._empty.pop(source), source))
-            elif source.is_over:
-                del self._empty[source]
-        self._is_certain = bool(self._heads) and not self._undecided()
-
-    async def wait(self) -> bool:
-        """Wait until take() may have more; False when all sources are over and none can come."""
-        if not self and self._closed:
-            return False
-        if not self._heads:
-            await self._wait_any(list(self._empty))
-        elif undecided := self._undecided():
-            # One after the other: each has its own task, which reads meanwhile.
-            with trio.move_on_at(max(source.empty_since for source in undecided) + self._patience):
-                for source in undecided:
-                    await source.wait_head()
-        return True
-
-    def _undecided(self) -> list[Source]:
-        """The sources without a line that may still have the oldest."""
-        now = trio.current_time()
-        return [source for source in self._empty if now < source.empty_since + self._patience]
-
-    async def _wait_any(self, sources: list[Source]) -> None:
-        """Until one of *sources* has a line or is over, or a source is added."""
-        more = [] if self._closed else [self._more.wait]
-        await wait_any([*(source.wait_head for source in sources), *more])
-        self._more = trio.Event()
 
 
 class ServiceLogs:
@@ -275,7 +143,7 @@ class ServiceLogs:
         A follower goes on where it was as soon as the task's node answers again: its daemon may
         have been restarted, or the task on it.
         """
-        with source.sender:
+        with closing(source):
             try:
                 problem = await self._fill_once(source)
                 while self._may_come(source.task):
@@ -298,7 +166,7 @@ class ServiceLogs:
                         if (known := source.place.known(at, len(some))) < len(some)
                     ]
                     if new:
-                        await source.sender.send(new)
+                        await source.send(new)
         except NoContainer:
             return NO_CONTAINER
         except (ControlError, RuntimeFailure, Broken, BadFrame, ApiError) as exc:
@@ -319,7 +187,7 @@ class ServiceLogs:
         if node is None:
             problem = "the node was removed from the swarm"
         text = f"warning: the log on {_described(node, source.task)} is not whole: {problem}"
-        await source.sender.send([_note(text)])
+        await source.send([_note(text)])
 
     def _may_come(self, task: Task) -> bool:
         """Whether a follower waits for the container that is not there."""
@@ -348,14 +216,14 @@ class ServiceLogs:
         if self._options.tail is not None:
             kept = kept[max(0, len(kept) - self._options.tail) :]
         if self._options.stdout and kept:
-            await source.sender.send([("stdout", at, [f"{text}\n".encode() for text in kept])])
+            await source.send([("stdout", at, [f"{text}\n".encode() for text in kept])])
         if self._options.stderr and kept_of.log_tail:
             code = f" with exit code {kept_of.exit_code}" if kept_of.exit_code is not None else ""
             text = (
                 f"note: the container is gone; these were its last lines. It ended{code}: "
                 f"{kept_of.error or kept_of.message}"
             )
-            await source.sender.send([_note(text, at)])
+            await source.send([_note(text, at)])
 
     def _read(self, source: Source) -> AsyncGenerator[list[Entries], None]:
         """What the task's log has, in pieces; the last of what is known goes out at once."""
@@ -383,8 +251,7 @@ class ServiceLogs:
     async def _read_there(
         self, source: Source, options: LogOptions
     ) -> AsyncGenerator[list[Entries], None]:
-        with trio.fail_after(NODE_SECONDS):
-            upstream = Upstream(await self._call.node.dial_api(source.task.node))
+        upstream = Upstream(await self._call.node.dial_api(source.task.node))
         try:
             with trio.fail_after(NODE_SECONDS):
                 target = f"/swarmlet/tasks/{source.id}/logs?{write_query(options)}"

@@ -145,7 +145,10 @@ async def start_exec(call: Call) -> Answer:
         await _let_go(exec_, session)
         _tell(call, exec_, "exec_die")
 
-    return Upgraded(run, content_type(call.request.version, terminal=not framed))
+    async def close() -> None:
+        exec_.is_starting = False  # its client may have left before the head of the answer
+
+    return Upgraded(run, content_type(call.request.version, terminal=not framed), close)
 
 
 async def _begin(call: Call, exec_: Exec) -> Session:
@@ -195,6 +198,8 @@ async def _drain(call: Call, exec_: Exec, session: Session, bytes_max: float = m
 
 
 def _tell(call: Call, exec_: Exec, action: str) -> None:
+    if action == "exec_die":
+        call.execs.note_end(exec_)
     if action == "exec_start":
         action = f"exec_start: {' '.join(exec_.process.args)}"
     more = {"exitCode": str(exec_.exit.code)} if exec_.exit is not None else {}

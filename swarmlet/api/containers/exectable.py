@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import secrets
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
+
+import trio
 
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.api.calls.exchange import ApiError
@@ -16,7 +18,10 @@ if TYPE_CHECKING:
     from swarmlet.runtime.state import ExitStatus
 
 #: Remembered at once, ended ones included; the oldest is forgotten for the next.
-EXECS_MAX = 256
+EXECS_MAX = 4096
+#: So many are remembered for good, and further ones for so long after their creation or their end:
+#: then the client starts one, or asks how it ended.
+EXECS_KEPT, KEPT_SECONDS = 256, 60.0
 
 
 @dataclass(slots=True)
@@ -36,6 +41,11 @@ class Exec:
     exit: ExitStatus | None = None
     was_started: bool = False
     is_detached: bool = False
+    changed_at: float = field(default_factory=trio.current_time)
+
+    @property
+    def runs(self) -> bool:
+        return self.is_starting or self.session is not None
 
 
 class ExecTable:
@@ -55,16 +65,30 @@ class ExecTable:
         keys: bytes = b"",
         privileged: bool = False,
     ) -> Exec:
-        while len(self._execs) >= EXECS_MAX:
-            idle = [e.id for e in self._execs.values() if e.session is None]
-            if not idle:
-                raise ApiError(503, f"{EXECS_MAX} execs run at once; end one of them first")
-            del self._execs[idle[0]]
+        self._make_room()
         exec_ = Exec(
             secrets.token_hex(32), container, process, with_stdin, outputs, keys, privileged
         )
         self._execs[exec_.id] = exec_
         return exec_
+
+    def _make_room(self) -> None:
+        """Raises ApiError: all of them run."""
+        old = trio.current_time() - KEPT_SECONDS
+        while len(self._execs) >= EXECS_KEPT:
+            is_full = len(self._execs) >= EXECS_MAX
+            idle = next((one for one in self._execs.values() if not one.runs), None)
+            if idle is None and is_full:
+                raise ApiError(503, f"{EXECS_MAX} execs run at once; end one of them first")
+            if idle is None or (idle.changed_at > old and not is_full):
+                return
+            del self._execs[idle.id]
+
+    def note_end(self, exec_: Exec) -> None:
+        """It is the last to be forgotten now, however long it ran."""
+        exec_.changed_at = trio.current_time()
+        self._execs.pop(exec_.id, None)
+        self._execs[exec_.id] = exec_
 
     def find(self, id_: str) -> Exec:
         exec_ = self._execs.get(id_)

@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from swarmlet.images.pushing import Departure
 
 TAR_STREAM = (("Content-Type", "application/x-tar"),)
-IMAGES_SAVED_MAX = 100
+IMAGES_SAVED_MAX = 1000
 
 
 async def list_images(call: Call) -> Answer:

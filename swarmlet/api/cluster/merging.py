@@ -1,0 +1,143 @@
+"""The lines of many logs in the order of their times. Trio.
+
+A line costs the same however many sources are silent: those that have news say so.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections import OrderedDict, deque
+from collections.abc import Callable, Mapping, Sequence
+
+import trio
+
+from swarmlet.docker.multiplexing import LogPlace
+from swarmlet.model import Task
+from swarmlet.runtime.logs import Entries
+
+#: Pieces of a source, each of what was read at once, that wait to be merged.
+SOURCE_PIECES_MAX = 1
+
+
+class Source:
+    """What one container of a task wrote, in its order; it comes in pieces.
+
+    Its node knows what is asked for as *id_*: the task, or one of the containers that it had. With
+    a *name* it is the companion of that name.
+    """
+
+    def __init__(self, task: Task, id_: str, name: str = "") -> None:
+        self.task = task
+        self.id = id_
+        self.name = name
+        self.is_over = False
+        self.sent_at = math.inf  # when its last piece came; infinite while one does
+        self.on_news: Callable[[Source], None] = lambda _: None
+        self._in, self._out = trio.open_memory_channel[Sequence[Entries]](SOURCE_PIECES_MAX)
+        self.lines: deque[Entries] = deque()  # that were not merged yet
+        self.attributes: Mapping[str, str] = {}  # what its log's options add to the details
+        self.place = LogPlace()  # what its node has sent
+
+    async def send(self, piece: Sequence[Entries]) -> None:
+        self.sent_at = math.inf
+        await self._in.send(piece)
+        self.sent_at = trio.current_time()
+        self.on_news(self)
+
+    def close(self) -> None:
+        self._in.close()
+        self.on_news(self)
+
+    def take_ready(self) -> None:
+        """Take the next piece if it is here already, or learn that there is none."""
+        try:
+            self.lines.extend(self._out.receive_nowait())
+        except trio.WouldBlock:
+            pass
+        except trio.EndOfChannel:
+            self.is_over = True
+
+
+class Merge:
+    """The lines of many sources by time; used by one task: take() all there is, then wait().
+
+    With infinite *patience* a line is given out when no source can have an older one; else when
+    the sources that have none have sent none for so long.
+    """
+
+    def __init__(self, *, patience: float) -> None:
+        self._patience = patience
+        #: A heap of the sources that have lines, by the time of those and the order of add().
+        self._heads: list[tuple[str, int, Source]] = []
+        #: The others that are not over, with that order.
+        self._empty: dict[Source, int] = {}
+        #: Those of them that may still have the oldest line, and until when.
+        self._awaited: OrderedDict[Source, float] = OrderedDict()
+        #: Those of them that are worth a look.
+        self._news: set[Source] = set()
+        self._added = 0
+        self._more = trio.Event()
+        self._closed = False
+
+    def __len__(self) -> int:
+        """How many sources are not over, as far as take() saw."""
+        return len(self._heads) + len(self._empty)
+
+    def add(self, source: Source) -> None:
+        source.on_news = self._note
+        self._empty[source] = self._added
+        self._added += 1
+        self._awaited[source] = trio.current_time() + self._patience
+        self._note(source)
+
+    def close(self) -> None:
+        """No source will be added any more."""
+        self._closed = True
+        self._more.set()
+
+    def _note(self, source: Source) -> None:
+        if source in self._empty:
+            self._news.add(source)
+            self._more.set()
+
+    def take(self) -> tuple[Source, Entries] | None:
+        """Return the oldest lines if it is certain that they are."""
+        if self._news or self._awaited:
+            self._look()
+        if self._awaited or not self._heads:
+            return None
+        _, place, source = self._heads[0]
+        entries = source.lines.popleft()
+        if source.lines:
+            heapq.heapreplace(self._heads, (source.lines[0][1], place, source))
+        else:
+            heapq.heappop(self._heads)
+            self._empty[source] = place
+            self._awaited[source] = min(source.sent_at, trio.current_time()) + self._patience
+            self._news.add(source)
+        return source, entries
+
+    def _look(self) -> None:
+        while self._news:
+            source = self._news.pop()
+            source.take_ready()
+            if source.lines or source.is_over:
+                place = self._empty.pop(source)
+                self._awaited.pop(source, None)
+                if source.lines:
+                    heapq.heappush(self._heads, (source.lines[0][1], place, source))
+        now = trio.current_time()
+        while self._awaited and next(iter(self._awaited.values())) <= now:
+            self._awaited.popitem(last=False)
+
+    async def wait(self) -> bool:
+        """Wait until take() may have more; False when all sources are over and none can come."""
+        if not self and self._closed:
+            return False
+        if not self._news:
+            self._more = trio.Event()
+            until = next(iter(self._awaited.values()), -math.inf) if self._heads else math.inf
+            with trio.move_on_at(until):
+                await self._more.wait()
+        return True

@@ -1,0 +1,50 @@
+"""Which execs are remembered: all that a client may still ask for, and not too many."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.api.calls.exchange import ApiError
+from swarmlet.api.containers.exectable import (
+    EXECS_KEPT,
+    EXECS_MAX,
+    KEPT_SECONDS,
+    Exec,
+    ExecTable,
+)
+from swarmlet.runtime.spec import Process
+
+
+def add(table: ExecTable) -> Exec:
+    return table.add("c", Process(args=("true",)), with_stdin=False, outputs=(True, True))
+
+
+async def test_an_exec_is_kept_until_its_client_had_time_to_ask(autojump_clock: MockClock) -> None:
+    table = ExecTable()
+    long = add(table)
+    long.is_starting = True
+    many = [add(table) for _ in range(2 * EXECS_KEPT)]
+    assert all(table.find(one.id) for one in many)
+    await trio.sleep(KEPT_SECONDS + 1)
+    long.is_starting = False
+    table.note_end(long)
+    for _ in range(EXECS_KEPT):
+        add(table)
+    assert table.find(long.id) is long
+    with pytest.raises(NoSuch):
+        table.find(many[-1].id)
+
+
+async def test_there_is_a_bound() -> None:
+    table = ExecTable()
+    first, *others = [add(table) for _ in range(EXECS_MAX)]
+    for one in others:
+        one.is_starting = True
+    add(table).is_starting = True
+    with pytest.raises(NoSuch):
+        table.find(first.id)
+    with pytest.raises(ApiError, match="execs run at once"):
+        add(table)
