@@ -16,6 +16,7 @@ import trio.testing
 
 from swarmlet.api.calls import clients, http
 from swarmlet.api.calls.exchange import (
+    QUERY_FIELDS_MAX,
     Answer,
     ApiError,
     RawStream,
@@ -129,7 +130,7 @@ async def test_what_is_no_request_is_refused_and_the_connection_closed(
     await wire.ended.wait()
 
 
-@pytest.mark.parametrize("query", [b"a=%ff", b"a=1&" * 200], ids=len)
+@pytest.mark.parametrize("query", [b"a=%ff", b"a=1&" * QUERY_FIELDS_MAX], ids=len)
 @pytest.mark.parametrize(("method", "end"), [(b"GET", b"}\n"), (b"HEAD", b"\r\n\r\n")])
 async def test_a_query_that_cannot_be_read_is_refused(
     nursery: trio.Nursery, query: bytes, method: bytes, end: bytes

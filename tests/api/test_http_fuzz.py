@@ -54,6 +54,10 @@ def make_request(rng: random.Random) -> bytes:
     version = rng.choice(["", "/v1.41", "/v1.50", "/v1.24", "/v9.9", "/v0.1", "/v1"])
     query = "&".join(rng.sample(QUERIES, rng.randint(0, 3)))
     body = json.dumps(rng.choice(BODIES)).encode() if rng.random() < 0.6 else b""
+    if rng.random() < 0.03:
+        # By chance alone a body seldom meets the route that makes something of it.
+        method, path = "POST", f"/{rng.choice(['networks', 'secrets', 'configs'])}/create"
+        body = json.dumps({"Name": f"n{rng.randrange(10**6)}", "Data": "eA=="}).encode()
     if rng.random() < 0.3:
         body = mutate(rng, body)
     headers = ["Host: x", "Connection: close"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -34,7 +35,7 @@ async def check_umask(b: Box) -> None:
         await b.swarmlet("run", *options, "busybox", "sh", "-c", "umask; exec sleep 1000")
         assert await b.out("exec", "-u", "1000", runtime, "sh", "-c", "umask") == "0027"
         found = await eventually(
-            lambda name=runtime: b.inspect(name), until=lambda c: c["State"]["Health"]["Log"]
+            partial(b.inspect, runtime), until=lambda c: c["State"]["Health"]["Log"]
         )
         assert found["State"]["Health"]["Log"][0]["Output"].strip() == "0027"
         assert (found["HostConfig"]["Umask"], await b.out("logs", runtime)) == (0o27, "0027")
