@@ -26,6 +26,10 @@ raw shop:1 | grep '"annotations":{"a":"b"}'
 grep "\"containerimage.digest\": \"sha256:$(raw shop:1 | sha256sum | cut -d' ' -f1)" ../told
 d build -f Copy --push -t localhost:5000/shop:2 --platform linux/amd64,linux/arm64 --annotation index:c=d .
 raw shop:2 | grep arm64 | grep '"annotations":{"c":"d"}'
+began=$(date +%s.%N)
+d build -f Copy -t single .
+told=$(d events --since "$began" --until "$(date +%s.%N)" --filter type=image --format '{{.Action}}')
+is "$(echo $told)" 'create tag'
 if d build -f Copy --push -t localhost:1/shop . 2>../said; then exit 1; fi
 grep 'failed to push localhost:1/shop' ../said
 if timeout -s KILL 60 "$programs/docker" build -o type=gcr . 2>../said; then exit 1; fi

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -35,7 +35,7 @@ from swarmlet.api.host.prunefilters import parse_until, read_prune_filters, tell
 if TYPE_CHECKING:
     from swarmlet.build.events import Event
     from swarmlet.build.kit.control import Control
-    from swarmlet.build.request import BuildRequest
+    from swarmlet.images.reference import Reference
 
 #: Beside those of every prune.
 PRUNE_FILTERS = ("description", "id", "inuse", "parent", "private", "shared", "type", "unused-for")
@@ -73,7 +73,7 @@ async def build_classic(call: Call) -> Answer:
             await drain(call)
             await say(last)
         else:
-            _tell(call, request, image.id)
+            _tell(call, image.id, request.names)
             await say(classic.succeed(image.id, tuple(name.familiar for name in request.names)))
 
     return Streamed(200, produce, JSON_STREAM, reads_body=True)
@@ -106,7 +106,7 @@ async def build(call: Call) -> Answer:
             await drain(call)
             await say(last)
         else:
-            _tell(call, request, image.id)
+            _tell(call, image.id, request.names)
             names = [name.familiar for name in request.names]
             await say({"built": {"id": image.id, "digest": image.digest, "names": names}})
 
@@ -144,9 +144,9 @@ def _known(exc: Exception, call: Call) -> Exception:
     return exc if isinstance(exc, BuildError) else as_api_error(exc, call.request)
 
 
-def _tell(call: Call, request: BuildRequest, id_: str) -> None:
+def _tell(call: Call, id_: str, names: Iterable[Reference]) -> None:
     tell_of_image(call, "create", id_)
-    for name in request.names:
+    for name in names:
         tell_of_image(call, "tag", id_, name.familiar)
 
 
@@ -187,6 +187,7 @@ async def open_session(call: Call) -> Answer:
 async def open_grpc(call: Call) -> Answer:
     """Where buildx and Compose ask for their builds."""
     kit = _kit(call)
+    kit.on_built = partial(_tell, call)
 
     async def run(raw: RawStream) -> None:
         from swarmlet.grpc.connection import Connection

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -99,6 +99,8 @@ class Control:
 
     def __init__(self, builder: Builder, images: ImageStore) -> None:
         self.sessions = Sessions()
+        #: Is told the id and the names of each image that stays in the store.
+        self.on_built: Callable[[str, Iterable[Reference]], None] = lambda _id, _names: None
         self._builder = builder
         self._images = images
         self._solvings: dict[str, Solving] = {}
@@ -273,11 +275,14 @@ class Control:
         digest = solving.images.get(solving.result)
         if digest is None:
             return control["SolveResponse"]()
-        for exporter in solving.exporters:
-            for name in exporter.names if exporter.kind in TO_STORE else ():
-                await self._images.tag(digest, str(name))
+        stored = (exporter for exporter in solving.exporters if exporter.kind in TO_STORE)
+        tags = dict.fromkeys(name for exporter in stored for name in exporter.names)
+        for name in tags:
+            await self._images.tag(digest, str(name))
         names = dict.fromkeys(name for exporter in solving.exporters for name in exporter.names)
         id_ = self._images.find(digest).id
+        if stays:
+            self.on_built(id_, tags)
         response: dict[str, str] = {
             # Of an image in the store Docker says the id here. Compose notes it on its containers,
             # and makes them again at the next `up` if that is not the image's id.
