@@ -24,6 +24,10 @@ if TYPE_CHECKING:
 
 
 POLL_SECONDS = 0.2
+#: Where an answer takes long, the pause is so many times that, up to POLL_SECONDS_MAX: the daemon
+#: that lists a thousand tasks is the one that has to start them.
+POLL_FACTOR = 5
+POLL_SECONDS_MAX = 2.0
 #: A leader may fall in the middle of it; the next one is there long before this.
 PATIENCE_SECONDS = 30.0
 #: For the tasks of a removed service to stop: their grace, and the rest.
@@ -115,7 +119,7 @@ def watch_service(
                     raise Failure(look.error)
                 if look.done:
                     return
-            time.sleep(POLL_SECONDS)  # noqa: TID251
+            patience.pause()
 
 
 def _look(client: Client, id_: str) -> tuple[Any, Any, Any]:
@@ -164,7 +168,7 @@ def _watch_tasks(
                 screen.show([line(left)])
             if time.monotonic() > deadline:
                 raise Failure(f"tasks still run after {REMOVAL_SECONDS:g} s; {advice}")
-            time.sleep(POLL_SECONDS)  # noqa: TID251
+            patience.pause()
 
 
 def watch_rotation(client: Client, *, quiet: bool) -> None:
@@ -177,7 +181,7 @@ def watch_rotation(client: Client, *, quiet: bool) -> None:
                 screen.show(rotation_lines(*looked))
                 if not looked[0]["RootRotationInProgress"]:
                     return
-            time.sleep(POLL_SECONDS)  # noqa: TID251
+            patience.pause()
 
 
 def _is_alive(task: Any) -> bool:
@@ -186,13 +190,20 @@ def _is_alive(task: Any) -> bool:
 
 
 class _Patience:
-    """Bears with a cluster that has no leader for a moment."""
+    """Bears with a cluster that has no leader for a moment, and leaves a busy one its time."""
 
     def __init__(self) -> None:
         self._since: float | None = None
+        self._asked_at = time.monotonic()
+
+    def pause(self) -> None:
+        """Wait until it is time to ask again."""
+        took = time.monotonic() - self._asked_at
+        time.sleep(min(max(POLL_SECONDS, POLL_FACTOR * took), POLL_SECONDS_MAX))  # noqa: TID251
 
     def ask(self, call: Callable[[], T]) -> T | None:
         """Return what *call* returns, None if it has to be tried again. Raises ClientError."""
+        self._asked_at = time.monotonic()
         try:
             answer = call()
         except ClientError as exc:

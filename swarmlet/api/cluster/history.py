@@ -54,7 +54,7 @@ class Row:
 
 
 def rows_of(view: View, tasks: Iterable[Task], *, masked: bool = False) -> Iterator[Row]:
-    """*tasks* has all tasks of a service, or none. *masked*: reasons quote no logs."""
+    """*tasks* has all tasks of a place, or none. *masked*: reasons quote no logs."""
     places: dict[tuple[str, object], list[Task]] = {}
     for task in tasks:
         places.setdefault((task.service, task.place), []).append(task)
