@@ -10,7 +10,7 @@ their maps empty. So a rule with a map is followed by one that needs none.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from overlay.topology import IPAddress
@@ -19,6 +19,9 @@ from overlay.topology import IPAddress
 #: stay here, but every task of the service answers in turn, so that no load hides on one host.
 LOCAL_WEIGHT = 2
 REMOTE_WEIGHT = 1
+#: Up to so many backends share one map. More come in groups, of at least GROUP_LEAST on average.
+UNGROUPED_MAX = 48
+GROUP_LEAST = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +51,35 @@ def spread(backends: Sequence[Backend]) -> list[Backend]:
     return [backends[index] for _, index in sorted(turns)]
 
 
+def groups(backends: Sequence[Backend]) -> list[list[Backend]]:
+    """Return *backends* in groups of neighbouring addresses; a few are one group.
+
+    A map is written whole, in every sandbox of the network. With a map for each group, a task that
+    comes or goes costs its own group and not all hundreds.
+    """
+    if len(backends) <= UNGROUPED_MAX:
+        return [list(backends)]
+    found: dict[int, list[Backend]] = {}
+    for bits in range(GROUP_LEAST.bit_length(), backends[0].address.max_prefixlen + 1):
+        found = {}
+        for backend in backends:
+            found.setdefault(int(backend.address) >> bits, []).append(backend)
+        if len(found) * GROUP_LEAST <= len(backends):
+            break
+    return list(found.values())
+
+
+def dispatch(chains: Mapping[str, Sequence[Backend]]) -> tuple[str, ...]:
+    """Return the rules that send to each of the *chains* the turns of its backends."""
+    elements, first = [], 0
+    for name, backends in chains.items():
+        after = first + sum(backend.weight for backend in backends)
+        turns = f"{first}-{after - 1}" if after - first > 1 else str(first)
+        elements.append(f"{turns} : goto {name}")
+        first = after
+    return f"numgen inc mod {first} vmap {{ {', '.join(elements)} }}", f"goto {next(iter(chains))}"
+
+
 def translations(backends: Sequence[Backend]) -> tuple[str, ...]:
     """Return translation(), and where that has a map, the statement for a packet that misses it."""
     return tuple(dict.fromkeys((translation(backends), translation(backends[:1]))))
@@ -61,7 +93,8 @@ def translation(backends: Sequence[Backend]) -> str:
     assert backends, "no backend: refuse instead"
     assert len({backend.port is None for backend in backends}) == 1
     family = "ip" if backends[0].address.version == 4 else "ip6"
-    turns = spread(backends)
+    # Every sandbox of the network gets this map: it is no longer than it must be.
+    turns = spread(backends) if len({backend.weight for backend in backends}) > 1 else backends
     if len(set(turns)) == 1:
         # No map: one target needs no counter, and 'addr : port' has its own spelling.
         (only,) = set(turns)

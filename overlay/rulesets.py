@@ -32,8 +32,10 @@ In a sandbox (connections of the task, and those that come in through the mesh):
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from typing import TypeAlias
 
-from overlay.balancing import translations
+from overlay.balancing import Backend, dispatch, groups, translations
 from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import (
     PortRange,
@@ -49,6 +51,7 @@ from overlay.topology import (
     NetworkId,
     Sandbox,
     Topology,
+    VirtualIp,
 )
 from overlay.underlay import detour_rules, vxlan_rules
 
@@ -62,6 +65,9 @@ NOBODY = RESOLVER_ADDRESS
 NOBODY_6 = "::1"
 #: IPv4 and TCP headers without options: an MTU less these is the largest segment.
 TCP_HEADERS_BYTES = 40
+
+#: The chains of each virtual IP, by network. Connections go to the last.
+Virtual: TypeAlias = dict[NetworkId, dict[IPAddress, tuple[Chain, ...]]]
 
 
 def host_ruleset(
@@ -266,27 +272,35 @@ def _bridge_chains(topology: Topology) -> Iterator[Chain]:
         yield Chain(name, (f"ip {field} vmap @{name}",), verdicts=verdicts)
 
 
-def virtual_chains(topology: Topology) -> dict[NetworkId, dict[IPAddress, Chain | None]]:
-    """Return the chain of every virtual IP, by network; None where no backend lives.
+def virtual_chains(topology: Topology) -> Virtual:
+    """Return the chains of every virtual IP, by network; none where no backend lives.
 
     The same in all sandboxes, so it is made once for all of them.
     """
     # By address: an address can stand for one thing only, whatever the store says.
-    chains: dict[NetworkId, dict[IPAddress, Chain | None]] = {n.id: {} for n in topology.networks}
+    chains: Virtual = {n.id: {} for n in topology.networks}
     for vip in sorted(topology.virtual_ips, key=lambda vip: int(vip.address)):
         backends = live_backends(topology, vip.network, vip.backends, port=None)
-        rules = [
+        chains[vip.network][vip.address] = _balancing(vip, backends) if backends else ()
+    return chains
+
+
+def _balancing(vip: VirtualIp, backends: list[Backend]) -> tuple[Chain, ...]:
+    """Return the chain of *vip*, and before it those that it sends to."""
+
+    def rules(some: list[Backend]) -> tuple[str, ...]:
+        translated = (
             f"{protocol.value} dport {port} {statement}"
             for protocol, port, target in vip.translated
-            if backends
-            for statement in translations(
-                live_backends(topology, vip.network, vip.backends, port=target)
-            )
-        ]
-        chains[vip.network][vip.address] = (
-            Chain(_chain_of(vip.address), (*rules, *translations(backends))) if backends else None
+            for statement in translations([replace(backend, port=target) for backend in some])
         )
-    return chains
+        return (*translated, *translations(some))
+
+    name, parts = _chain_of(vip.address), groups(backends)
+    if len(parts) == 1:
+        return (Chain(name, rules(backends)),)
+    named = {f"{name}-{int(part[0].address):x}": part for part in parts}
+    return (*(Chain(own, rules(part)) for own, part in named.items()), Chain(name, dispatch(named)))
 
 
 def _chain_of(vip: IPAddress) -> str:
@@ -296,7 +310,7 @@ def _chain_of(vip: IPAddress) -> str:
 def sandbox_ruleset(
     topology: Topology,
     sandbox: Sandbox,
-    virtual: Mapping[NetworkId, Mapping[IPAddress, Chain | None]],
+    virtual: Virtual,
     overlay_mtu_bytes: int,
 ) -> tuple[Chain, ...]:
     """Return the table in the namespace of *sandbox*.
@@ -311,16 +325,16 @@ def sandbox_ruleset(
 
 
 def common_chains(
-    virtual: Mapping[NetworkId, Mapping[IPAddress, Chain | None]],
+    virtual: Virtual,
     networks: Iterable[NetworkId],
     version: int = 4,
 ) -> tuple[Chain, ...]:
     """Return what all sandboxes that are on *networks* have in their tables, or in those for
     IPv6."""
     vips = {
-        vip: chain
+        vip: chains
         for network in networks
-        for vip, chain in virtual[network].items()
+        for vip, chains in virtual[network].items()
         if vip.version == version
     }
     is_ipv4 = version == 4
@@ -329,14 +343,14 @@ def common_chains(
     resolver = (_RESOLVER,) if is_ipv4 else ()
     return (
         refuse,
-        *(chain for chain in vips.values() if chain),
+        *(chain for chains in vips.values() for chain in chains),
         Chain(
             "output",
             (f"{family} daddr vmap @output", *resolver),
             "type nat hook output priority -100",
             tuple(
-                (str(vip), f"goto {chain.name}" if chain else "goto nobody")
-                for vip, chain in vips.items()
+                (str(vip), f"goto {chains[-1].name}" if chains else "goto nobody")
+                for vip, chains in vips.items()
             ),
         ),
         nobody,
@@ -348,7 +362,7 @@ def common_chains(
                 f"ct direction original ct original {family} daddr vmap @refused",
             ),
             "type filter hook input priority filter",
-            tuple((str(vip), "goto refuse") for vip, chain in vips.items() if not chain),
+            tuple((str(vip), "goto refuse") for vip, chains in vips.items() if not chains),
         ),
     )
 

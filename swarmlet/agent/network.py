@@ -34,6 +34,7 @@ from swarmlet.agent.detours import place_of
 from swarmlet.agent.encryption import Encryption, Wanted
 from swarmlet.agent.faulty import concerned, leave_out
 from swarmlet.agent.gateways import give_gateways
+from swarmlet.agent.gathering import Gathering
 from swarmlet.agent.lans import Wires, needed_kinds, put_on_lans
 from swarmlet.agent.localtopology import NOTHING_LOCAL, LocalTopology
 from swarmlet.agent.pathmtu import PathMtus
@@ -128,6 +129,7 @@ class HostNetwork:
         self._faults = Faults()
         self.topology: Topology | None = None  # the latest that the kernel was to have
         self._drafts = Drafts()
+        self._gathering = Gathering()
 
     def path_of(self, sandbox: str) -> str:
         """The namespace file of *sandbox*."""
@@ -391,7 +393,8 @@ class HostNetwork:
             await self.wait_open()
             wish = self._wish.rung
             await self._pass(wish)
-            patience = LINGER if self._is_idle else RETRY if self._failures else float("inf")
+            is_undone = self._failures or self._gathering.holds_back
+            patience = LINGER if self._is_idle else RETRY if is_undone else float("inf")
             with trio.move_on_after(patience) as waiting:
                 await self._wish.wait_beyond(wish)
             if waiting.cancelled_caught and self._is_idle:
@@ -424,6 +427,8 @@ class HostNetwork:
         try:
             topology = await self._topology()
             topology = replace(topology, redirects=self._six_ports.update(topology))
+            crowded, now = self.turn.statistics().tasks_waiting > 0, trio.current_time()
+            topology = self._gathering.step(self.topology, topology, now, crowded=crowded)
             self.topology = topology
             try:
                 await self._reconciler.converge(topology)

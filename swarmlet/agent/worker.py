@@ -147,7 +147,9 @@ class Worker:
         self._assignment = assignment
         if self._nursery is None or self._is_leaving:
             return
-        tasks = {task.id: task for task in assignment.all(Kind.TASK, TaskAssignment)}
+        # By slot: each service gets its first tasks soon, and neighbouring addresses come together.
+        in_order = sorted(assignment.all(Kind.TASK, TaskAssignment), key=lambda task: task.slot)
+        tasks = {task.id: task for task in in_order}
         for id_ in (*tasks, *(self._entries.keys() - tasks.keys())):
             try:
                 self._assign_one(id_, tasks.get(id_))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 
 from hypothesis import settings
@@ -55,6 +56,14 @@ def cluster() -> Topology:
         sandboxes=(_sandbox(10, [INGRESS], has_gateway=True),),
         ingress=_ingress(set(VTEPS)),
     )
+
+
+def crowd(count: int) -> Topology:
+    """A virtual IP with *count* tasks on the ingress network, on each host in turn."""
+    endpoints = tuple(_endpoint(INGRESS, 10 + n, VTEPS[n % len(VTEPS)]) for n in range(count))
+    backends = tuple(endpoint.address for endpoint in endpoints)
+    vip = VirtualIp(network=INGRESS, address=address_on(INGRESS, 250), backends=backends)
+    return replace(cluster(), endpoints=endpoints, virtual_ips=(vip,))
 
 
 @st.composite

@@ -23,7 +23,7 @@ from overlay.topology import (
     Topology,
     VirtualIp,
 )
-from tests.overlay.clusters import FEW, INGRESS, VTEPS, address_on, cluster, topologies
+from tests.overlay.clusters import FEW, INGRESS, VTEPS, address_on, cluster, crowd, topologies
 
 A, B, C = (IPv4Address(f"10.0.0.{number}") for number in (11, 12, 13))
 backends = st.lists(
@@ -54,6 +54,7 @@ def test_a_connection_is_sent_to_the_next_number() -> None:
     assert translation([Backend(A, 80), Backend(B, 80)]) == (
         "dnat ip to numgen inc mod 2 map { 0 : 10.0.0.11 . 80, 1 : 10.0.0.12 . 80 }"
     )
+    assert " mod 2 " in translation([Backend(A, weight=2), Backend(B, weight=2)])
     assert translation([Backend(A, weight=2)]) == "dnat ip to 10.0.0.11"
     assert translation([Backend(A, 80, weight=2)]) == "dnat ip to 10.0.0.11:80"
 
@@ -160,7 +161,16 @@ def test_a_backend_that_is_no_endpoint_is_left_out() -> None:
         backends=(address_on(INGRESS, 11), address_on(INGRESS, 77)),
     )
     chain = virtual_chains(replace(cluster(), virtual_ips=(vip,)))[INGRESS][vip.address]
-    assert chain == Chain("vip-10.0.0.100", ("dnat ip to 10.0.0.11",))
+    assert chain == (Chain("vip-10.0.0.100", ("dnat ip to 10.0.0.11",)),)
+
+
+def test_one_backend_more_among_many_changes_its_own_group_alone() -> None:
+    (old,), (new,) = (virtual_chains(crowd(n))[INGRESS].values() for n in (200, 201))
+    assert [chain.name for chain in new if chain not in old] == [
+        "vip-10.0.0.250-a0000c0",
+        "vip-10.0.0.250",
+    ]
+    assert len(difference("ip swl", old, new) or "") < len(whole("ip swl", new)) / 5
 
 
 def test_a_port_of_a_virtual_ip_may_be_another_one_of_the_backends() -> None:
@@ -170,8 +180,7 @@ def test_a_port_of_a_virtual_ip_may_be_another_one_of_the_backends() -> None:
         backends=(address_on(INGRESS, 11),),
         translated=((Protocol.TCP, 80, 8080),),
     )
-    chain = virtual_chains(replace(cluster(), virtual_ips=(vip,)))[INGRESS][vip.address]
-    assert chain is not None
+    (chain,) = virtual_chains(replace(cluster(), virtual_ips=(vip,)))[INGRESS][vip.address]
     assert chain.rules == ("tcp dport 80 dnat ip to 10.0.0.11:8080", "dnat ip to 10.0.0.11")
 
 

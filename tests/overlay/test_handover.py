@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import select
 import socket
 import threading
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -14,18 +16,19 @@ from pathlib import Path
 import pytest
 
 from overlay import netns, nftables, tables
+from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT, UNGROUPED_MAX
 from overlay.naming import Naming
 from overlay.rulesets import common_chains, host_ruleset, virtual_chains
 from overlay.tables import Chain
-from overlay.topology import IPAddress, Protocol, PublishedPort, VirtualIp
-from tests.overlay.clusters import INGRESS, address_on, cluster
+from overlay.topology import IPAddress, Protocol, PublishedPort
+from tests.overlay.clusters import INGRESS, SUBNETS, address_on, cluster, crowd
 from tests.overlay.lab import run_in, socket_in
 
 pytestmark = pytest.mark.level4
 
 TABLE = "ip swl"
 PORT = 8080
-VIP = address_on(INGRESS, 100)
+VIP = crowd(0).virtual_ips[0].address
 #: There and back. A client that sends as fast as it can meets about one change in a hundred.
 CHANGES = 200
 
@@ -43,8 +46,7 @@ def host_with(backends: int, *ports: int) -> tuple[Chain, ...]:
 
 
 def sandbox_with(backends: int) -> tuple[Chain, ...]:
-    vip = VirtualIp(network=INGRESS, address=VIP, backends=behind(backends))
-    return common_chains(virtual_chains(replace(cluster(), virtual_ips=(vip,))), [INGRESS])
+    return common_chains(virtual_chains(crowd(backends)), [INGRESS])
 
 
 @pytest.fixture
@@ -66,6 +68,8 @@ def space(tmp_path: Path) -> Iterator[Path]:
         pytest.param(host_with(2, PORT, PORT + 1), host_with(3, PORT, PORT + 1), id="a range"),
         pytest.param(host_with(2, PORT, 70), host_with(2, PORT, 90), id="the port of a neighbour"),
         pytest.param(sandbox_with(2), sandbox_with(3), id="tasks behind a virtual IP"),
+        pytest.param(sandbox_with(UNGROUPED_MAX), sandbox_with(70), id="into groups"),
+        pytest.param(sandbox_with(86), sandbox_with(87), id="a group more"),
     ],
 )
 def test_no_packet_passes_untranslated_while_rules_change(
@@ -100,3 +104,26 @@ def test_no_packet_passes_untranslated_while_rules_change(
         sending.result()
         with pytest.raises(BlockingIOError):
             trap.recv(1)
+
+
+def test_each_of_many_backends_gets_its_share(space: Path) -> None:
+    topology = crowd(100)
+    shares = {
+        str(backend): LOCAL_WEIGHT if topology.is_local(INGRESS, backend) else REMOTE_WEIGHT
+        for backend in behind(100)
+    }
+    run_in(space, "ip", "route", "add", "local", str(SUBNETS[INGRESS]), "dev", "lo")
+    netns.run_in_netns(space, partial(nftables.open_nft(), tables.whole(TABLE, sandbox_with(100))))
+    got: Counter[str] = Counter()
+    with ExitStack() as opened:
+        servers = [opened.enter_context(socket_in(space, socket.SOCK_DGRAM)) for _ in shares]
+        for server, address in zip(servers, shares, strict=True):
+            server.bind((address, PORT))
+        for _ in range(sum(shares.values())):
+            # It stays open, so that the next has another port.
+            client = opened.enter_context(socket_in(space, socket.SOCK_DGRAM))
+            client.sendto(b"?", (str(VIP), PORT))
+            (asked,), _, _ = select.select(servers, [], [], 5)
+            asked.recv(1)
+            got[asked.getsockname()[0]] += 1
+    assert got == shares
