@@ -374,13 +374,3 @@ def _ipv6_addresses() -> Iterator[tuple[str, str]]:
             digits, _, _, scope, _, name = line.split()
             if scope == "00":
                 yield name, str(ipaddress.IPv6Address(int(digits, 16)))
-
-
-def memory_bytes() -> int:
-    """The host's memory (proc(5), meminfo)."""
-    with open("/proc/meminfo") as file:
-        for line in file:
-            name, _, rest = line.partition(":")
-            if name == "MemTotal":
-                return int(rest.split()[0]) * 1024
-    return 0

@@ -7,7 +7,7 @@ import platform
 from functools import cache
 
 from swarmlet import VERSION
-from swarmlet.daemon.config import memory_bytes
+from swarmlet.agent.memory import memory_bytes
 from swarmlet.model import ARCHITECTURES, NodeFacts
 from swarmlet.state import SCHEMA
 

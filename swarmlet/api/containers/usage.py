@@ -10,6 +10,7 @@ from typing import Any
 
 import trio
 
+from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.standalone.errors import NoSuch, not_running
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed, json_response
@@ -85,7 +86,7 @@ async def _read_all(call: Call, containers: Sequence[Found]) -> dict[str, Readin
             at=time.time(),
             stats=stats.get(found.id),
             cpus=len(os.sched_getaffinity(0)),
-            memory_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
+            memory_bytes=memory_bytes(),
             network_limits=found.network_limits,
         )
         for found in containers

@@ -13,6 +13,7 @@ from typing import Any
 import trio
 
 from swarmlet.agent.disk import advice_for, disk_fault
+from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.standalone.networks import POOLS
 from swarmlet.agent.vendordevices import FOLDERS as CDI_FOLDERS
 from swarmlet.agent.vendordevices import read_registry
@@ -161,7 +162,7 @@ async def info(call: Call) -> Answer:
         "OSType": "linux",
         "Architecture": uname.machine,
         "NCPU": len(os.sched_getaffinity(0)),
-        "MemTotal": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
+        "MemTotal": memory_bytes(),
         "IndexServerAddress": "https://index.docker.io/v1/",
         "RegistryConfig": write_registries(call.node.images.registries),
         "DockerRootDir": here.state_dir,
