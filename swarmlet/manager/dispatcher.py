@@ -138,7 +138,8 @@ class Dispatcher:
         self._unwritten: set[SetNodeState] = set()  # what could not be written
         self._probes: dict[int, tuple[NodeId, trio.MemorySendChannel[Reach]]] = {}
         self._probe_number = 0
-        self._actions_send, self._actions = trio.open_memory_channel[Action](1024)
+        # One step may have an action for each node, and a lost Confirm is not asked for again.
+        self._actions_send, self._actions = trio.open_memory_channel[Action](math.inf)
         self._liveness = Liveness(own, _liveness_config(self._settings))
 
     @property
@@ -427,10 +428,7 @@ class Dispatcher:
             self._leadership.boundary.explain(f"liveness/{getattr(event, 'node', '')}", exc)
             return
         for action in actions:
-            try:
-                self._actions_send.send_nowait(action)
-            except trio.WouldBlock:
-                logger.warning("action dropped action=%s", action)
+            self._actions_send.send_nowait(action)
         if not isinstance(event, Heard):  # of which there are many, and none changes a connection
             self._leadership.observations.set_connections(self._liveness.connections)
 

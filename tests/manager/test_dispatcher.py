@@ -186,6 +186,16 @@ async def test_a_node_that_leaves_is_down_though_nobody_misses_it_yet(
                 await leadership.store.wait_beyond(leadership.store.state.index)
 
 
+async def test_more_than_a_thousand_silent_nodes_are_all_given_up(
+    autojump_clock: MockClock,
+) -> None:
+    async with leading(World(1100)) as (leadership, _):
+        store = leadership.store
+        with trio.fail_after(600):
+            while sum(node.state is not NodeState.DOWN for node in store.state.nodes.values()) > 1:
+                await store.wait_beyond(store.state.index)
+
+
 async def test_two_agents_with_one_identity_are_reported_and_a_restart_is_not(
     autojump_clock: MockClock,
 ) -> None:
