@@ -15,13 +15,14 @@ from __future__ import annotations
 import errno
 import logging
 import os
+import resource
 import socket
 import struct
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import field
-from functools import cache
+from functools import cache, partial
 from ipaddress import ip_network
 from operator import itemgetter
 from typing import Any, TypeAlias
@@ -32,6 +33,7 @@ from overlay.conntrack import asked_port
 from overlay.publishing import RELAY
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.topology import HostPort, Protocol, PublishedPort, Redirect, Topology
+from swarmlet.agent.memory import memory_bytes
 from swarmlet.quickclass import dataclass
 from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.splicing import splice_equals
@@ -43,8 +45,10 @@ logger = logging.getLogger(__name__)
 PORTS_MAX, SHARED = 500, 0
 #: So many ports in a row are neighbours.
 CROWD = 100
-#: Connections, and clients of UDP, of one socket at a time.
+#: Connections, and clients of UDP, that one socket can always have at a time.
 CLIENTS_MAX = 500
+#: For each so many bytes of the host's memory, the sockets share one more connection.
+SPARE_BYTES = 512 << 10
 BACKLOG = 128
 #: Seconds until the next client, where one could not be taken.
 PAUSE = 0.1
@@ -122,6 +126,20 @@ class _Open:
     doors: Mapping[int, Door] = field(default_factory=dict)
 
 
+@dataclass(slots=True)
+class _Spare:
+    """Connections for the sockets that have used up their own. The bell rings when any ends."""
+
+    left: int
+    bell: Bell = field(default_factory=Bell)
+
+
+def spare_connections() -> int:
+    """Clients from outside must not take the daemon's memory or descriptors; each takes two."""
+    descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return min(memory_bytes() // SPARE_BYTES, descriptors // 8)
+
+
 class SixPorts:
     """Owned by run(); update() may be called from any task, also while nothing runs."""
 
@@ -169,6 +187,7 @@ class SixPorts:
 
     async def run(self) -> None:
         """Serve what is open, until cancelled."""
+        spare = _Spare(spare_connections())
         try:
             async with trio.open_nursery() as nursery:
                 while True:
@@ -176,7 +195,7 @@ class SixPorts:
                     for door, one in self._open.items():
                         if not one.is_served:
                             one.is_served = True
-                            nursery.start_soon(_serve, door, one)
+                            nursery.start_soon(_serve, door, one, spare)
                     await self._bell.wait_beyond(rung)
         finally:
             self.update(None)
@@ -199,9 +218,9 @@ def _listen(door: Door) -> trio.socket.SocketType:
         raise
 
 
-async def _serve(door: Door, one: _Open) -> None:
+async def _serve(door: Door, one: _Open, spare: _Spare) -> None:
     is_stream = door.protocol == Protocol.TCP.value
-    serve = _serve_streams if is_stream else _serve_datagrams
+    serve = partial(_serve_streams, spare) if is_stream else _serve_datagrams
     number = socket.IPPROTO_TCP if is_stream else socket.IPPROTO_UDP
     with one.scope, ExitStack() as stack:
         # Opened for the first client: most hosts have none of IPv6.
@@ -225,10 +244,11 @@ def _packed(address: Any) -> bytes:
     return socket.inet_pton(socket.AF_INET6, address[0].partition("%")[0])
 
 
-async def _serve_streams(listener: trio.socket.SocketType, door_of: _DoorOf) -> None:
-    free = trio.Semaphore(CLIENTS_MAX)
+async def _serve_streams(spare: _Spare, listener: trio.socket.SocketType, door_of: _DoorOf) -> None:
+    clients = 0
 
     async def serve(client: trio.SocketStream, address: Any) -> None:
+        nonlocal clients
         try:
             async with client:
                 keep_alive(client, may_pause=True)
@@ -238,18 +258,22 @@ async def _serve_streams(listener: trio.socket.SocketType, door_of: _DoorOf) -> 
         except* (OSError, trio.BrokenResourceError):
             pass  # one of them went away
         finally:
-            free.release()
+            clients -= 1
+            spare.left += clients >= CLIENTS_MAX
+            spare.bell.ring()
 
     async with trio.open_nursery() as nursery:
         while True:
-            await free.acquire()
+            while clients >= CLIENTS_MAX and spare.left <= 0:
+                await spare.bell.wait()
             try:
                 accepted, address = await listener.accept()
             except OSError as exc:  # the client went away, or descriptors are short
-                free.release()
                 logger.debug("client by ipv6 not taken reason=%s", exc)
                 await trio.sleep(PAUSE)
                 continue
+            spare.left -= clients >= CLIENTS_MAX
+            clients += 1
             nursery.start_soon(serve, trio.SocketStream(accepted), address)
 
 

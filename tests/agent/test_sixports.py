@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address, ip_network
@@ -85,6 +85,39 @@ async def test_a_server_that_says_no_more_still_hears_all() -> None:
             await done.wait()
             nursery.cancel_scope.cancel()
     assert heard == [b"a file"]
+
+
+async def test_ports_share_spare_connections_and_each_keeps_its_own(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sixports, "CLIENTS_MAX", 2)
+    monkeypatch.setattr(sixports, "spare_connections", lambda: 3)
+
+    async def greet(stream: trio.SocketStream) -> None:
+        await stream.send_all(b"hello")
+        await stream.receive_some()
+
+    (tcp,) = await nursery.start(partial(trio.serve_tcp, greet, 0, host="127.0.0.1"))
+    ports, port = SixPorts(), replace(PORT, target_port=tcp.socket.getsockname()[1])
+    nursery.start_soon(ports.run)
+    busy, other = ports.update(topology(port, replace(port, port=81)))
+    with trio.fail_after(60):
+        async with AsyncExitStack() as stack:
+            clients = [
+                await stack.enter_async_context(await trio.open_tcp_stream("::1", door.to))
+                for door in [busy] * 5
+            ]
+            assert [await client.receive_some() for client in clients] == [b"hello"] * 5
+            *served, waiting = [
+                await stack.enter_async_context(await trio.open_tcp_stream("::1", other.to))
+                for _ in range(3)
+            ]
+            assert [await client.receive_some() for client in served] == [b"hello"] * 2
+            with trio.move_on_after(0.2) as patience:
+                await waiting.receive_some()
+            assert patience.cancelled_caught
+            await clients[0].aclose()
+            assert await waiting.receive_some() == b"hello"
 
 
 async def test_clients_reach_a_server_that_knows_only_ipv4() -> None:
