@@ -22,6 +22,12 @@ class Rights(Protocol):
     def sysctls(self) -> Mapping[str, str]: ...
 
 
+def turns_ipv6_off(container: Rights) -> bool:
+    """Whether its interfaces, also those that come later, can have no address of IPv6."""
+    sysctls = {name.replace("/", "."): value for name, value in container.sysctls.items()}
+    return sysctls.get("net.ipv6.conf.all.disable_ipv6", "0").strip() != "0"
+
+
 def manages_network(container: Rights) -> bool:
     added = {name.upper().removeprefix("CAP_") for name in container.capabilities_add}
     return (

@@ -83,6 +83,16 @@ async def test_a_container_is_refused_and_the_others_go_on() -> None:
             said = await b.out("run", "--rm", "--network", on, "busybox", "sh", "-c", script)
             assert (said[0], "inet6" in said) == (value[-1], has_ipv6)
 
+        # One that turns IPv6 off gets no such address, on a later network either.
+        await b.docker("network", "create", "--ipv6", "barn")
+        off = ("--sysctl", "net.ipv6.conf.all.disable_ipv6=1", "--network", "barn")
+        await b.docker("run", "-d", "--name", "old", *off, "busybox", "top")
+        await b.docker("network", "connect", "yard", "old")
+        await b.docker("exec", "db", "ping", "-c1", "old")
+        networks = (await b.inspect("old"))["NetworkSettings"]["Networks"]
+        assert [one["GlobalIPv6Address"] for one in networks.values()] == ["", ""]
+        await b.docker("rm", "-f", "old")
+
         on = f"name=yard,driver-opt={SYSCTLS_OPTION}=net.ipv6.conf.IFNAME.hop_limit=999"
         said = await b.refused("run", "--rm", "--network", on, "busybox", "true", code=125)
         assert "does not take 999 for net/ipv6/conf/eth0/hop_limit" in said

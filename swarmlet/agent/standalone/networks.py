@@ -32,7 +32,7 @@ from overlay.topology import (
 from overlay.topology import Attachment as Interface
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
-from swarmlet.agent.netadmin import manages_network
+from swarmlet.agent.netadmin import manages_network, turns_ipv6_off
 from swarmlet.agent.standalone import routing
 from swarmlet.agent.standalone.errors import Conflict, Invalid, Taken
 from swarmlet.agent.standalone.ports import host_ports, openings_of
@@ -201,7 +201,9 @@ def _sandbox(
                 address=ipaddress.ip_address(a.address),
                 mac=a.mac,
                 interface=a.interface,
-                address_ipv6=ipaddress.IPv6Address(a.address_ipv6) if a.address_ipv6 else None,
+                address_ipv6=ipaddress.IPv6Address(a.address_ipv6)
+                if a.address_ipv6 and not turns_ipv6_off(record.config)
+                else None,
                 link_local=tuple(map(ipaddress.IPv4Address, a.link_local)),
                 settings=endpoint_settings(a.options),
             )
@@ -312,7 +314,8 @@ def attach(
         asked = a.asked_address if network.has_ipv4 else a.asked_ipv6
         address = a.address or _first_address(network, used, asked)
         address_ipv6 = a.address_ipv6
-        if network.ipv6 and not (address_ipv6 or disables_ipv6(endpoint_settings(a.options))):
+        is_off = turns_ipv6_off(record.config) or disables_ipv6(endpoint_settings(a.options))
+        if network.ipv6 and not (address_ipv6 or is_off):
             address_ipv6 = free_address(network, network.ipv6, used, a.asked_ipv6)
         has = replace(a, network=network.id, address=address, address_ipv6=address_ipv6)
         mac = a.mac or a.asked_mac or mac_of(ipaddress.ip_address(address))
