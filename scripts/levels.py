@@ -55,7 +55,7 @@ ABOUT = {
 }
 #: level -> processes that share its tests. Hosts of a lab mostly wait: for timeouts, for a grace
 #: period, for a boot. Level 4 shares one kernel's names, and is about its costs.
-PROCESSES = {"1-2": 2, "3": 2, "5": 3}
+PROCESSES = {"1-2": 2, "3": 2, "5": 4}
 #: level -> how they share them. Those of level 5 are long, and come one at a time, the longest
 #: first (tests/conftest.py).
 SHARING = {
