@@ -41,7 +41,7 @@ STALL_SECONDS = 15.0
 #: behind (PID namespace of the host) may write for ever.
 FINISH_READS_MAX = 80
 #: Readers of one stream at a time.
-READERS_MAX = 16
+READERS_MAX = 128
 
 
 #: Faults in a row after which a descriptor is no longer polled: it would wake us for ever.

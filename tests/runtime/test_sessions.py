@@ -247,7 +247,7 @@ async def test_whoever_leaves_makes_room_also_at_a_silent_container(lab: Lab) ->
         async with contextlib.AsyncExitStack() as there:
             for _ in range(READERS_MAX):
                 await there.enter_async_context(await supervisor.attach("c"))
-            with pytest.raises(RuntimeFailure, match="more than 16 readers"):
+            with pytest.raises(RuntimeFailure, match=f"more than {READERS_MAX} readers"):
                 await supervisor.attach("c")
         await supervisor.remove("c", force=True)
 
