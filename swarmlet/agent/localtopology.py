@@ -42,6 +42,7 @@ class LocalSandbox:
     aliases: tuple[Alias, ...] = ()  # what it alone calls others
     name_servers: tuple[IPAddress, ...] = ()
     manages_itself: bool = False
+    takes_ipv6: bool = True
 
     def __post_init__(self) -> None:
         names = ["lo", self.interface, *(attachment.interface for attachment in self.attachments)]

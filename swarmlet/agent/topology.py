@@ -46,7 +46,7 @@ from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.gateways import ipv6_beyond, mac_of, way_out_6
 from swarmlet.agent.hostnames import host_names
 from swarmlet.agent.localtopology import NOTHING_LOCAL, LocalTopology, connected, local_sandbox
-from swarmlet.agent.netadmin import manages_network
+from swarmlet.agent.netadmin import manages_network, turns_ipv6_off
 from swarmlet.agent.tunnelkeys import tunnels
 from swarmlet.model import (
     ORDINAL,
@@ -289,6 +289,8 @@ def _sandboxes(
         # A network of the swarm may be gone, with a container on it: the others stay.
         attachments = tuple(
             replace(a, address_ipv6=a.address_ipv6 or _ipv6_of(networks.get(a.network), a.address))
+            if sandbox.takes_ipv6
+            else replace(a, address_ipv6=None)
             for a in sandbox.attachments
             if a.network in known
         )
@@ -307,6 +309,7 @@ def _sandbox(
         (e for e in task.endpoints if e.network in networks),
         key=lambda endpoint: networks[endpoint.network].ingress,
     )
+    takes_ipv6 = not any(map(turns_ipv6_off, task.template.containers))
     options = {network.target: network.options for network in task.template.networks}
     attachments = tuple(
         Attachment(
@@ -314,7 +317,9 @@ def _sandbox(
             address=ip(endpoint.address),
             mac=endpoint.mac,
             interface=f"eth{position}",
-            address_ipv6=_ipv6_of(networks[endpoint.network], ip(endpoint.address)),
+            address_ipv6=_ipv6_of(networks[endpoint.network], ip(endpoint.address))
+            if takes_ipv6
+            else None,
             settings=endpoint_settings(options.get(endpoint.network, {})),
         )
         for position, endpoint in enumerate(attached)

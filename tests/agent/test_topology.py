@@ -356,6 +356,25 @@ def test_a_faulty_record_keeps_only_its_own_tasks_from_their_network() -> None:
     assert set(concerned(given, faults)) == {"t8"}
 
 
+@pytest.mark.parametrize("takes_ipv6", [True, False])
+def test_a_container_that_turns_ipv6_off_gets_none_from_the_swarm(takes_ipv6: bool) -> None:
+    own = endpoint("d" * 64, "a", 9, ready=True)
+    on = Attachment(network=OverlayId(SHOP), address=ipaddress.ip_address(own.address), mac=own.mac)
+    mine = LocalSandbox(id="d" * 64, attachments=(on,), interface="gw0", takes_ipv6=takes_ipv6)
+    sysctls = {"net.ipv6.conf.all.disable_ipv6": "0" if takes_ipv6 else "1"}
+    template = TaskTemplate(container=ContainerTemplate(image="i", sysctls=sysctls))
+    topology = built(
+        usual(
+            (Kind.NETWORK, SHOP, replace(network(SHOP), subnet_ipv6="fd00:20::/64")),
+            (Kind.TASK, "t5", replace(task("t5"), template=template)),
+        ),
+        local=LocalTopology(sandboxes=(mine,)),
+        gateways={"t5": 2, mine.id: 3},
+    )
+    on_shop = [a for s in topology.sandboxes for a in s.attachments if a.network == OverlayId(SHOP)]
+    assert [a.has_ipv6 for a in on_shop] == [takes_ipv6] * 2
+
+
 def test_a_container_run_by_hand_is_on_the_swarms_network_as_tasks_are() -> None:
     db = replace(
         endpoint("d" * 64, "a", 9, ready=True), service=ServiceId(""), names=("db", "store")

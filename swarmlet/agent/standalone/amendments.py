@@ -199,7 +199,8 @@ class Amendments:
         return task
 
     def _amendment(self, task: str, container: ContainerRecord) -> Amendment:
-        config = ContainerConfig(image="", hostname=container.config.hostname)
+        own = container.config
+        config = ContainerConfig(image="", hostname=own.hostname, sysctls=own.sysctls)
         record = ContainerRecord(
             id=task, name=container.name, created_at=0.0, config=config, image="", image_id=""
         )

@@ -201,9 +201,7 @@ def _sandbox(
                 address=ipaddress.ip_address(a.address),
                 mac=a.mac,
                 interface=a.interface,
-                address_ipv6=ipaddress.IPv6Address(a.address_ipv6)
-                if a.address_ipv6 and not turns_ipv6_off(record.config)
-                else None,
+                address_ipv6=ipaddress.IPv6Address(a.address_ipv6) if a.address_ipv6 else None,
                 link_local=tuple(map(ipaddress.IPv4Address, a.link_local)),
                 settings=endpoint_settings(a.options),
             )
@@ -218,6 +216,7 @@ def _sandbox(
         aliases=tuple(_aliases(attached)),
         name_servers=tuple(map(ipaddress.ip_address, record.config.dns)),
         manages_itself=is_managed or manages_network(record.config),
+        takes_ipv6=not turns_ipv6_off(record.config),
     )
 
 
