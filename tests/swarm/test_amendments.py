@@ -74,6 +74,12 @@ async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
         await host.run("docker", "service", "rm", "web")
         await eventually(lambda: out("network", "rm", "shed"), until=bool)
 
+        await s.create("old", "--sysctl", "net.ipv6.conf.all.disable_ipv6=1")
+        await s.running("old")
+        await host.run("docker", "network", "connect", "yard", "old.1")
+        await host.run("docker", "exec", "old.1", "ping", "-c1", "db")
+        assert "inet6" not in await out("exec", "old.1", "ip", "address")
+
 
 async def test_a_damaged_file_of_changes_costs_only_these_changes() -> None:
     async with swarm(1, 0) as s:
@@ -104,9 +110,3 @@ async def test_a_reboot_leaves_no_change_that_holds_a_network() -> None:
         await eventually(lambda: s.ask(host), until=bool, within=60)
         await host.run("docker", "service", "rm", "web")
         await eventually(lambda: host.run("docker", "network", "rm", "yard"), until=bool)
-
-        await s.create("old", "--sysctl", "net.ipv6.conf.all.disable_ipv6=1")
-        await s.running("old")
-        await host.run("docker", "network", "connect", "yard", "old.1")
-        await host.run("docker", "exec", "old.1", "ping", "-c1", "db")
-        assert "inet6" not in await out("exec", "old.1", "ip", "address")
