@@ -81,12 +81,13 @@ async def _read(call: Call, found: Found) -> Reading:
 async def _read_all(call: Call, containers: Sequence[Found]) -> dict[str, Reading]:
     running = [found.id for found in containers if found.runs]
     stats = {s.id: s for s in await call.node.supervisor.stats(running)} if running else {}
+    cpus, memory = len(os.sched_getaffinity(0)), memory_bytes()
     return {
         found.id: Reading(
             at=time.time(),
             stats=stats.get(found.id),
-            cpus=len(os.sched_getaffinity(0)),
-            memory_bytes=memory_bytes(),
+            cpus=cpus,
+            memory_bytes=memory,
             network_limits=found.network_limits,
         )
         for found in containers
