@@ -27,7 +27,8 @@ class Gathering:
 
     def step(self, old: Topology | None, new: Topology, now: float, *, crowded: bool) -> Topology:
         """Return what is to follow *old*: *new*, or that without backends that can wait."""
-        since, self._since = now if self._since is None else self._since, None
+        since = now if self._since is None else self._since
+        self._since = None
         patience = min(SECONDS_EACH * len(new.sandboxes), SECONDS_MAX)
         if old is None or not crowded or now - since >= patience:
             return new
@@ -44,5 +45,6 @@ class Gathering:
 
 def _grew(old: VirtualIp, new: VirtualIp, topology: Topology) -> bool:
     """Whether *old* still serves well. A first backend, and one in place of another, never wait."""
-    live = set(topology.live(new.network, new.backends))
-    return bool(old.backends) and old.translated == new.translated and set(old.backends) < live
+    if old == new or not old.backends or old.translated != new.translated:
+        return False
+    return set(old.backends) < set(topology.live(new.network, new.backends))
