@@ -24,8 +24,8 @@ class Rights(Protocol):
 
 def turns_ipv6_off(container: Rights) -> bool:
     """Whether its interfaces, also those that come later, can have no address of IPv6."""
-    sysctls = {name.replace("/", "."): value for name, value in container.sysctls.items()}
-    return sysctls.get("net.ipv6.conf.all.disable_ipv6", "0").strip() != "0"
+    value = _sysctls(container).get("net.ipv6.conf.all.disable_ipv6", "0")
+    return bool(value.strip().lstrip("0"))  # the kernel reads a number: 00 is 0
 
 
 def manages_network(container: Rights) -> bool:
@@ -33,5 +33,9 @@ def manages_network(container: Rights) -> bool:
     return (
         container.privileged
         or not added.isdisjoint(("NET_ADMIN", "ALL"))
-        or any(name.replace("/", ".").startswith(OF_INTERFACES) for name in container.sysctls)
+        or any(name.startswith(OF_INTERFACES) for name in _sysctls(container))
     )
+
+
+def _sysctls(container: Rights) -> dict[str, str]:
+    return {name.replace("/", "."): value for name, value in container.sysctls.items()}

@@ -356,12 +356,16 @@ def test_a_faulty_record_keeps_only_its_own_tasks_from_their_network() -> None:
     assert set(concerned(given, faults)) == {"t8"}
 
 
-@pytest.mark.parametrize("takes_ipv6", [True, False])
-def test_a_container_that_turns_ipv6_off_gets_none_from_the_swarm(takes_ipv6: bool) -> None:
+@pytest.mark.parametrize(
+    ("value", "takes_ipv6"), [("0", True), ("00", True), ("1", False), ("10", False)]
+)
+def test_a_container_that_turns_ipv6_off_gets_none_from_the_swarm(
+    value: str, takes_ipv6: bool
+) -> None:
     own = endpoint("d" * 64, "a", 9, ready=True)
     on = Attachment(network=OverlayId(SHOP), address=ipaddress.ip_address(own.address), mac=own.mac)
     mine = LocalSandbox(id="d" * 64, attachments=(on,), interface="gw0", takes_ipv6=takes_ipv6)
-    sysctls = {"net.ipv6.conf.all.disable_ipv6": "0" if takes_ipv6 else "1"}
+    sysctls = {"net.ipv6.conf.all.disable_ipv6": value}
     template = TaskTemplate(container=ContainerTemplate(image="i", sysctls=sysctls))
     topology = built(
         usual(
