@@ -8,6 +8,7 @@ import tarfile
 import tempfile
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -95,7 +96,8 @@ class Client:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.kit.sessions.keep, "s", there)
                 nursery.start_soon(Connection(here, is_client=False).serve, self.serve)
-                nursery.start_soon(Connection(theirs, is_client=False).serve, self.kit.handle)
+                handle = partial(self.kit.handle, lambda _id, _names: None)
+                nursery.start_soon(Connection(theirs, is_client=False).serve, handle)
                 async with connection.opened():
                     yield connection
                 nursery.cancel_scope.cancel()

@@ -186,13 +186,12 @@ async def open_session(call: Call) -> Answer:
 
 async def open_grpc(call: Call) -> Answer:
     """Where buildx and Compose ask for their builds."""
-    kit = _kit(call)
-    kit.on_built = partial(_tell, call)
+    handle = partial(_kit(call).handle, partial(_tell, call))
 
     async def run(raw: RawStream) -> None:
         from swarmlet.grpc.connection import Connection
 
-        await Connection(raw, is_client=False).serve(kit.handle)
+        await Connection(raw, is_client=False).serve(handle)
 
     return Upgraded(run, "", protocol="h2c")
 

@@ -10,7 +10,7 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from tarfile import BLOCKSIZE
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import trio
 
@@ -94,18 +94,19 @@ class Solving:
         self.bell.ring()
 
 
+#: Is told the id and the names of each image that stays in the store.
+Built: TypeAlias = Callable[[str, Iterable[Reference]], None]
+
+
 class Control:
     """One a daemon."""
 
     def __init__(self, builder: Builder, images: ImageStore) -> None:
         self.sessions = Sessions()
-        #: Is told the id and the names of each image that stays in the store.
-        self.on_built: Callable[[str, Iterable[Reference]], None] = lambda _id, _names: None
         self._builder = builder
         self._images = images
         self._solvings: dict[str, Solving] = {}
         self._calls: dict[str, Callable[[Call], Awaitable[None]]] = {
-            f"{CONTROL}Solve": self._solve,
             f"{CONTROL}Status": self._status,
             f"{CONTROL}ListWorkers": self._list_workers,
             f"{CONTROL}Info": self._info,
@@ -118,9 +119,10 @@ class Control:
             f"{BRIDGE}Return": self._return,
         }
 
-    async def handle(self, call: Call) -> None:
+    async def handle(self, built: Built, call: Call) -> None:
         """Answer one call of a client's. Raises Status."""
-        answer = self._calls.get(call.path)
+        is_solve = call.path == f"{CONTROL}Solve"
+        answer = partial(self._solve, built) if is_solve else self._calls.get(call.path)
         if answer is None:
             raise Status(Code.UNIMPLEMENTED, f"{call.path} is not supported")
         await answer(call)
@@ -179,11 +181,11 @@ class Control:
             self._solvings[ref] = Solving(ref)
         return self._solvings[ref]
 
-    async def _solve(self, call: Call) -> None:
+    async def _solve(self, built: Built, call: Call) -> None:
         with self._images.builds.sparing():
-            await self._see_through(call)
+            await self._see_through(built, call)
 
-    async def _see_through(self, call: Call) -> None:
+    async def _see_through(self, built: Built, call: Call) -> None:
         request = control["SolveRequest"].FromString(await _message(call))
         solving = self._solving(request.Ref)
         solving.session, solving.entitlements = request.Session, tuple(request.Entitlements)
@@ -207,7 +209,7 @@ class Control:
             if solving.failure is not None:
                 raise solving.failure
             stays = any(exporter.kind in TO_STORE for exporter in solving.exporters)
-            answer = await self._finish(solving, stays=stays)
+            answer = await self._finish(solving, built, stays=stays)
             try:
                 for exporter in solving.exporters if solving.result in solving.images else ():
                     answer.ExporterResponse.update(await self._export(solving, exporter))
@@ -270,7 +272,7 @@ class Control:
                 if not self._images.find(digest).references:
                     await self._images.remove(digest)
 
-    async def _finish(self, solving: Solving, *, stays: bool) -> Any:
+    async def _finish(self, solving: Solving, built: Built, *, stays: bool) -> Any:
         """Give the image its names, if it *stays* here; return what the client is told."""
         digest = solving.images.get(solving.result)
         if digest is None:
@@ -282,7 +284,7 @@ class Control:
         names = dict.fromkeys(name for exporter in solving.exporters for name in exporter.names)
         id_ = self._images.find(digest).id
         if stays:
-            self.on_built(id_, tags)
+            built(id_, tags)
         response: dict[str, str] = {
             # Of an image in the store Docker says the id here. Compose notes it on its containers,
             # and makes them again at the next `up` if that is not the image's id.
