@@ -24,6 +24,7 @@ import trio
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import address_of, command_of
 from swarmlet.agent.urlchecks import ask_url
+from swarmlet.docker.times import duration
 from swarmlet.model import Healthcheck
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import RuntimeFailure
@@ -124,7 +125,7 @@ async def ask(
         asked = address_of(check.test)
     except UnusableTemplate as refused:  # the image's, or accepted by an older release
         return 1, str(refused)
-    late = f"Health check exceeded timeout ({check.timeout:g}s)"
+    late = f"Health check exceeded timeout ({duration(check.timeout)})"
     if asked is not None:
         state = supervisor.state_of(container)
         if state is None or not state.status.running:

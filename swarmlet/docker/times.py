@@ -1,4 +1,4 @@
-"""Points in time as Docker's API carries them: RFC 3339 and seconds since 1970. Pure."""
+"""Time as Docker writes it: durations, RFC 3339 and seconds since 1970. Pure."""
 
 from __future__ import annotations
 
@@ -15,6 +15,16 @@ SECONDS_KEPT = 1000
 
 def nanoseconds(seconds: float) -> int:
     return min(round(seconds * NANOSECONDS), INTEGER_MAX)
+
+
+def duration(seconds: float) -> str:
+    """Return it as Go writes it, to the microsecond: 300ms, 1.5s, 1m30s, 2h0m0s."""
+    if 0 < seconds < 1:
+        return f"{seconds * 1000:g}ms"
+    minutes, rest = divmod(round(seconds, 6), 60)
+    hours, minutes = divmod(int(minutes), 60)
+    whole = f"{hours}h{minutes}m" if hours else f"{minutes}m" if minutes else ""
+    return f"{whole}{rest:g}s"
 
 
 def timestamp(at: float) -> str:

@@ -124,7 +124,7 @@ async def test_a_check_that_hangs_leaves_nothing_in_the_container(
                 async with aclosing(watching) as verdicts:
                     assert (
                         await anext(verdicts)
-                    ).output == f"Health check exceeded timeout ({timeout:g}s)"
+                    ).output == f"Health check exceeded timeout ({round(timeout * 1000)}ms)"
             await eventually(
                 lambda: trio.to_thread.run_sync(supervisor.driver.processes, "c"),
                 until=lambda found: len(found) == 1,

@@ -27,7 +27,7 @@ from swarmlet.api.convert.swarm import (
     read_join,
     write_cluster_spec,
 )
-from swarmlet.docker.times import parse_timestamp, timestamp
+from swarmlet.docker.times import duration, parse_timestamp, timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.identity import CertificateAuthority
@@ -530,6 +530,11 @@ def test_timestamp_is_read_back_to_the_microsecond(at: float) -> None:
 
 def test_zero_is_gos_zero_time() -> None:
     assert timestamp(0.0) == "0001-01-01T00:00:00Z"
+
+
+def test_durations_are_written_as_go_does() -> None:
+    written = [duration(seconds) for seconds in (0, 0.0015, 0.3, 1.5, 60, 90.1, 7200)]
+    assert written == ["0s", "1.5ms", "300ms", "1.5s", "1m0s", "1m30.1s", "2h0m0s"]
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0")))
