@@ -94,9 +94,14 @@ class NetCheck:
         hosts = [partial(self._check_host, vtep, node) for vtep, node in self._nodes.items()]
         await self._at_once(hosts)
         for network in self._networks:
-            source = self._source_on(network)
-            if source is not None:
-                await self._check_network(network, source)
+            before = self._ways, len(self._faults)
+            await self._check_network(network)
+            now = self._host.topology
+            if len(self._faults) > before[1] and now is not None and now is not self._topology:
+                # The container that asked, or one that was asked, may have ended meanwhile.
+                self._topology, self._ways = now, before[0]
+                del self._faults[before[1] :]
+                await self._check_network(network)
         if not self._only:
             await self._at_once(self._port_checks())
         return Checked(self._ways, tuple(self._faults))
@@ -197,7 +202,10 @@ class NetCheck:
                 return Path(self._host.path_of(sandbox.id))
         return None
 
-    async def _check_network(self, network: Network, source: Path) -> None:
+    async def _check_network(self, network: Network) -> None:
+        source = self._source_on(network)
+        if source is None:
+            return
         answered: dict[str, list[bool]] = {}
         silent: list[tuple[str, IPAddress]] = []
 
