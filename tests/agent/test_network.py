@@ -19,6 +19,8 @@ from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
 from swarmlet.agent.network import ATTACH_PATIENCE, HostNetwork, NetworkFailed
 from swarmlet.agent.sixports import SixPorts
 from swarmlet.model import NodeId
+from swarmlet.session import Kind
+from tests.agent.test_topology import endpoint, usual
 
 SLOW = 3 * ATTACH_PATIENCE
 
@@ -55,7 +57,9 @@ class Names:
 
 
 @asynccontextmanager
-async def slow_host(folder: Path, patch: pytest.MonkeyPatch) -> AsyncIterator[HostNetwork]:
+async def slow_host(
+    folder: Path, patch: pytest.MonkeyPatch, own: str = "n1"
+) -> AsyncIterator[HostNetwork]:
     patch.setattr(network, "Reconciler", SlowKernel)
     patch.setattr(network, "Resolver", Names)
     host = HostNetwork(
@@ -64,7 +68,7 @@ async def slow_host(folder: Path, patch: pytest.MonkeyPatch) -> AsyncIterator[Ho
     patch.setattr(host.surroundings, "run", trio.sleep_forever)
     async with trio.open_nursery() as nursery:
         await nursery.start(host.run)
-        host.join(NodeId("n1"), lambda: "10.0.0.1", lambda: None)
+        host.join(NodeId(own), lambda: "10.0.0.1", lambda: None)
         host.open()
         yield host
         nursery.cancel_scope.cancel()
@@ -77,6 +81,30 @@ async def test_waiting_in_line_costs_no_patience(
         await trio.sleep(SLOW / 2)  # a pass has begun that knows nothing of the sandbox
         assert await host.attach("late") == host.path_of("late")
         assert trio.current_time() > SLOW
+
+
+async def test_a_backend_waits_for_a_crowd_of_tasks_but_not_for_ever(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    backends: list[int] = []
+
+    async def converge(self: SlowKernel, topology: Topology) -> None:
+        await trio.lowlevel.checkpoint()
+        backends.extend(len(vip.backends) for vip in topology.virtual_ips)
+
+    monkeypatch.setattr(SlowKernel, "converge", converge)
+    third = Kind.ENDPOINT, "t7.shop1", endpoint("t7", "b", 7, ready=True)
+    async with slow_host(tmp_path, monkeypatch, "a") as host, trio.open_nursery() as nursery:
+        host.assign(usual())
+        await host.attach("t5")
+        for _ in range(network.ATTACH_AT_ONCE + 1):
+            nursery.start_soon(host.turn.acquire)
+        await trio.testing.wait_all_tasks_blocked()
+        backends.clear()
+        host.assign(usual(third))
+        await trio.sleep(2 * network.RETRY)  # nothing else happens meanwhile
+        assert backends == [2, 3]
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_sandbox_that_cannot_be_made_is_given_up_and_keeps_nobody(
