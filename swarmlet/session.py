@@ -426,6 +426,7 @@ class EndpointView:
     names: tuple[str, ...] = ()
     hostname: str = ""  # as the task's spec has it, which may be a template
     address_ipv6: str = ""  # of a container that has asked for one
+    takes_ipv6: bool = True  # not a task that has turned it off
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

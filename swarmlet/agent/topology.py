@@ -46,7 +46,7 @@ from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.gateways import ipv6_beyond, mac_of, way_out_6
 from swarmlet.agent.hostnames import host_names
 from swarmlet.agent.localtopology import NOTHING_LOCAL, LocalTopology, connected, local_sandbox
-from swarmlet.agent.netadmin import manages_network, turns_ipv6_off
+from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.tunnelkeys import tunnels
 from swarmlet.model import (
     ORDINAL,
@@ -124,7 +124,7 @@ def build(
         endpoints = [
             replace(e, ready=e.task in (serving if e.node == own else up)) for e in endpoints
         ]
-    ready = _ready(endpoints)
+    ready = _ready(endpoints, networks)
     made = tuple(_sandboxes(tasks, networks, local, gateway, gateways, drafts))
     mtus_bytes = [n.underlay_mtu for n in nodes.values() if n.underlay_mtu]
     if any(map(needs_detour, nodes.values())):
@@ -213,6 +213,8 @@ def _both(network: NetworkView, address: str) -> tuple[IPAddress, ...]:
 
 
 def _addresses_of(endpoint: EndpointView, networks: _Networks) -> tuple[IPAddress, ...]:
+    if not endpoint.takes_ipv6:
+        return (ip(endpoint.address),)
     if endpoint.address_ipv6:
         return ip(endpoint.address), ip(endpoint.address_ipv6)
     return _both(networks[endpoint.network], endpoint.address)
@@ -255,19 +257,26 @@ def _swarm_ports(
 
 
 _Networks: TypeAlias = Mapping[Any, NetworkView]
-#: Addresses of the ready tasks by service and network.
+#: Addresses of the ready tasks by service and network, of IPv4 and IPv6.
 _Ready: TypeAlias = Mapping[tuple[ServiceId, str], list[IPAddress]]
 
 
-def _ready(endpoints: Iterable[EndpointView]) -> _Ready:
+def _ready(endpoints: Iterable[EndpointView], networks: _Networks) -> _Ready:
     ready: dict[tuple[ServiceId, str], list[IPAddress]] = {}
-    for endpoint in endpoints:
-        if endpoint.ready:
-            key = (endpoint.service, str(endpoint.network))
-            ready.setdefault(key, []).append(ip(endpoint.address))
-    for addresses in ready.values():
-        addresses.sort(key=int)  # the same order on every host and at every look
+    # The same order on every host and at every look.
+    for endpoint in sorted((e for e in endpoints if e.ready), key=lambda e: int(ip(e.address))):
+        key = (endpoint.service, str(endpoint.network))
+        ready.setdefault(key, []).extend(_addresses_of(endpoint, networks))
     return ready
+
+
+def _served(
+    network: NetworkView, address: str, tasks: Collection[IPAddress]
+) -> Iterator[IPAddress]:
+    """A service's virtual *address*, and that of IPv6 unless its ready *tasks* have none."""
+    for one in _both(network, address):
+        if not tasks or any(task.version == one.version for task in tasks):
+            yield one
 
 
 def _sandboxes(
@@ -309,7 +318,6 @@ def _sandbox(
         (e for e in task.endpoints if e.network in networks),
         key=lambda endpoint: networks[endpoint.network].ingress,
     )
-    takes_ipv6 = not any(map(turns_ipv6_off, task.template.containers))
     options = {network.target: network.options for network in task.template.networks}
     attachments = tuple(
         Attachment(
@@ -318,7 +326,7 @@ def _sandbox(
             mac=endpoint.mac,
             interface=f"eth{position}",
             address_ipv6=_ipv6_of(networks[endpoint.network], ip(endpoint.address))
-            if takes_ipv6
+            if task.template.takes_ipv6(endpoint.network)
             else None,
             settings=endpoint_settings(options.get(endpoint.network, {})),
         )
@@ -356,12 +364,12 @@ def _virtual_ips(
             if not entry.address or entry.network not in networks:
                 continue
             network = networks[entry.network]
-            tasks = [_both(network, str(a)) for a in ready.get((service.id, network.id), ())]
-            for place, address in enumerate(_both(network, entry.address)):
+            tasks = ready.get((service.id, network.id), ())
+            for address in _both(network, entry.address):
                 yield VirtualIp(
                     network=NetworkId(network.id),
                     address=address,
-                    backends=tuple(addresses[place] for addresses in tasks),
+                    backends=tuple(task for task in tasks if task.version == address.version),
                     translated=tuple(
                         (Protocol(one.protocol.value), one.port, one.target)
                         for one in service.inner
@@ -463,9 +471,9 @@ def _names(
             if entry.network not in networks:
                 continue
             network = NetworkId(entry.network)
-            backends = ready.get((service.id, str(entry.network)), ())
-            tasks = tuple(a for b in backends for a in _both(networks[entry.network], str(b)))
-            meaning = _both(networks[entry.network], entry.address) if entry.address else tasks
+            meaning = tasks = tuple(ready.get((service.id, str(entry.network)), ()))
+            if entry.address:
+                meaning = tuple(_served(networks[entry.network], entry.address, tasks))
             for name in (service.name, *entry.aliases):
                 if ORDINAL in name:
                     of_tasks.setdefault((service.id, network), []).append(name)

@@ -360,6 +360,7 @@ class Assignments:
 
     def _endpoint(self, task: Task, network: NetworkId) -> EndpointView:
         (endpoint,) = (e for e in task.endpoints if e.network == network)
+        template = self._state.template_of(task)
         return EndpointView(
             task=task.id,
             service=task.service,
@@ -371,6 +372,7 @@ class Assignments:
             ready=self._view.is_ready(task),
             ports=self._older_ports(task, network),
             hostname=self._hostname(task, network),
+            takes_ipv6=template is None or template.takes_ipv6(network),
         )
 
     def _hostname(self, task: Task, network: NetworkId) -> str:

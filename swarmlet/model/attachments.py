@@ -1,9 +1,10 @@
-"""Docker's options for the interface of a container on one network (`--driver-opt`). Pure."""
+"""What a container asks of its interface on one network, by `--driver-opt` and `--sysctl`. Pure."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 
 from swarmlet.numerals import is_number
 
@@ -23,3 +24,21 @@ def endpoint_settings(options: Mapping[str, str]) -> tuple[tuple[str, str, str],
             raise ValueError(f"{text[:60]!r} is not such as net.ipv4.conf.IFNAME.log_martians=1")
         found.append((f"{match[1]}/{match[2]}", match[3], str(int(value))))  # as read back
     return tuple(found)
+
+
+def takes_ipv6(sysctls: Iterable[Mapping[str, str]], options: Mapping[str, str]) -> bool:
+    """Whether an interface with these *options* can have an address of IPv6.
+
+    *sysctls* are those of each container that shares it.
+    """
+    of_all = (
+        value
+        for one in sysctls
+        for name, value in one.items()
+        if name.replace("/", ".") == "net.ipv6.conf.all.disable_ipv6"
+    )
+    own: dict[tuple[str, str], str] = {}
+    with suppress(ValueError):  # it is refused where the interface is made
+        own = {(folder, name): value for folder, name, value in endpoint_settings(options)}
+    said = (*of_all, own.get(("ipv6/conf", "disable_ipv6"), ""))
+    return not any(value.strip().lstrip("0") for value in said)  # the kernel reads 00 as 0

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import field, replace
 from typing import TypeAlias
 
+from swarmlet.model.attachments import takes_ipv6
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.quickclass import dataclass
 
@@ -328,6 +329,11 @@ class TaskTemplate:
     def overlays(self) -> tuple[NetworkAttachment, ...]:
         """Its networks of the swarm."""
         return () if self.network_mode else self.networks
+
+    def takes_ipv6(self, network: str) -> bool:
+        """Whether a task can have an address of IPv6 on *network*."""
+        options = next((one.options for one in self.networks if one.target == network), {})
+        return takes_ipv6((container.sysctls for container in self.containers), options)
 
 
 @dataclass(frozen=True, slots=True)

@@ -379,6 +379,24 @@ def test_a_container_that_turns_ipv6_off_gets_none_from_the_swarm(
     assert [a.has_ipv6 for a in on_shop] == [takes_ipv6] * 2
 
 
+@pytest.mark.parametrize("off", [(), (6,), (5, 6)])
+def test_ipv6_leads_only_to_the_tasks_that_have_it(off: tuple[int, ...]) -> None:
+    ends = [replace(endpoint(f"t{n}", "b", n, ready=True), takes_ipv6=n not in off) for n in (5, 6)]
+    topology = built(
+        usual(
+            (Kind.NETWORK, SHOP, replace(network(SHOP), subnet_ipv6="fd00:20::/64")),
+            *((Kind.ENDPOINT, f"{end.task}.shop1", end) for end in ends),
+        )
+    )
+    left = [f"fd00:20::{n}" for n in (5, 6) if n not in off]
+    four, six = topology.virtual_ips
+    assert (len(four.backends), list(map(str, six.backends))) == (2, left)
+    named = {n.name: [str(a) for a in n.addresses if a.version == 6] for n in topology.names}
+    assert named["tasks.web"] == left
+    assert named["web"] == (["fd00:20::2"] if left else [])
+    assert named["web.6.t6"] == ([] if off else ["fd00:20::6"])
+
+
 def test_a_container_run_by_hand_is_on_the_swarms_network_as_tasks_are() -> None:
     db = replace(
         endpoint("d" * 64, "a", 9, ready=True), service=ServiceId(""), names=("db", "store")

@@ -91,6 +91,8 @@ async def test_a_container_is_refused_and_the_others_go_on() -> None:
         await b.docker("exec", "db", "ping", "-c1", "old")
         networks = (await b.inspect("old"))["NetworkSettings"]["Networks"]
         assert [one["GlobalIPv6Address"] for one in networks.values()] == ["", ""]
+        await b.swarmlet("network", "create", "--ipv6", "--ipv4=false", "six")
+        assert "has only IPv6" in await b.refused("network", "connect", "six", "old")
         await b.docker("rm", "-f", "old")
 
         on = f"name=yard,driver-opt={SYSCTLS_OPTION}=net.ipv6.conf.IFNAME.hop_limit=999"

@@ -7,6 +7,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
+from swarmlet.model.attachments import SYSCTLS_OPTION
 from tests.lab import Host, eventually
 from tests.swarm.cluster import SERVE_NAME, swarm
 
@@ -91,6 +92,11 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         assert [":" in address for address in virtual] == [True, False]
         for address in virtual:
             await h2.run("docker", "exec", "db", "ping", "-c", "1", address)
+        # A service without IPv6 is not looked for there: wget would try nothing else.
+        off = f"name=shop,driver-opt={SYSCTLS_OPTION}=net.ipv6.conf.IFNAME.disable_ipv6=1"
+        await s.create("old", "--network", off, "--update-monitor", "1s", "--hostname", "old")
+        assert await fetch(h2, "db", "old") == await fetch(h1, "one", "tasks.old") == "old"
+        await h1.run("docker", "service", "rm", "old")
         taken = ["run", "--rm", "--network", "shop", "--ip", "10.128.0.77", "busybox", "true"]
         assert "taken" in (await h2.run("docker", *taken, check=False)).stderr
         in_use = await h1.run("docker", "network", "rm", "shop", check=False)

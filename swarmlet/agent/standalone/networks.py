@@ -26,13 +26,12 @@ from overlay.topology import (
     Network,
     NetworkId,
     check_mac,
-    disables_ipv6,
     is_name,
 )
 from overlay.topology import Attachment as Interface
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
-from swarmlet.agent.netadmin import manages_network, turns_ipv6_off
+from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.standalone import routing
 from swarmlet.agent.standalone.errors import Conflict, Invalid, Taken
 from swarmlet.agent.standalone.ports import host_ports, openings_of
@@ -48,7 +47,7 @@ from swarmlet.agent.standalone.records import (
     LocalNetwork,
     Pool,
 )
-from swarmlet.model.attachments import NAME_OPTION, endpoint_settings
+from swarmlet.model.attachments import NAME_OPTION, endpoint_settings, takes_ipv6
 from swarmlet.model.subnets import free_subnet
 
 #: A range of addresses, and the length of the subnets that new networks get of it.
@@ -216,7 +215,7 @@ def _sandbox(
         aliases=tuple(_aliases(attached)),
         name_servers=tuple(map(ipaddress.ip_address, record.config.dns)),
         manages_itself=is_managed or manages_network(record.config),
-        takes_ipv6=not turns_ipv6_off(record.config),
+        takes_ipv6=takes_ipv6([record.config.sysctls], {}),
     )
 
 
@@ -309,12 +308,17 @@ def attach(
             )
         if network.id != a.network and network.id in {b.network for b in record.config.attachments}:
             continue  # it was connected to the new network of that name meanwhile
+        is_off = not takes_ipv6([record.config.sysctls], a.options)
+        if is_off and not network.has_ipv4:
+            raise Invalid(
+                f"network {network.name} has only IPv6, which container {record.name} turns off "
+                "with the sysctl disable_ipv6"
+            )
         used = taken.get(network.id, set())
         asked = a.asked_address if network.has_ipv4 else a.asked_ipv6
         address = a.address or _first_address(network, used, asked)
         address_ipv6 = a.address_ipv6
-        is_off = turns_ipv6_off(record.config) or disables_ipv6(endpoint_settings(a.options))
-        if network.ipv6 and not (address_ipv6 or is_off):
+        if network.ipv6 and not address_ipv6 and not is_off:
             address_ipv6 = free_address(network, network.ipv6, used, a.asked_ipv6)
         has = replace(a, network=network.id, address=address, address_ipv6=address_ipv6)
         mac = a.mac or a.asked_mac or mac_of(ipaddress.ip_address(address))
