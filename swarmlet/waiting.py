@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import resource
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager
 from typing import Generic, TypeVar
 
 import trio
@@ -144,6 +146,43 @@ class _Go(Generic[K, V]):
     def __init__(self) -> None:
         self.keys: set[K] = set()
         self.found: Mapping[K, V] | None = None
+
+
+class FairTurns:
+    """Lets *count* tasks in at a time. The groups that wait take turns, however large each is."""
+
+    def __init__(self, count: int) -> None:
+        self._free = count
+        self._lines: dict[str, deque[trio.Event]] = {}  # the next group first
+
+    @property
+    def is_crowded(self) -> bool:
+        return bool(self._lines)
+
+    @asynccontextmanager
+    async def take(self, group: str) -> AsyncIterator[None]:
+        mine = trio.Event()
+        if self._free:
+            self._free -= 1
+            mine.set()
+        else:
+            self._lines.setdefault(group, deque()).append(mine)
+        try:
+            await mine.wait()
+            yield
+        finally:
+            if not mine.is_set():  # cancelled in the line
+                self._lines[group].remove(mine)
+                if not self._lines[group]:
+                    del self._lines[group]
+            elif self._lines:
+                first = next(iter(self._lines))
+                line = self._lines.pop(first)
+                line.popleft().set()
+                if line:
+                    self._lines[first] = line
+            else:
+                self._free += 1
 
 
 class Bell:

@@ -24,6 +24,7 @@ from swarmlet.runtime.failures import NoSuchContainer
 from swarmlet.runtime.logs import Entries
 from swarmlet.runtime.spec import ContainerSpec, Process, Resources
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
+from swarmlet.waiting import FairTurns
 
 
 class Stream(trio.abc.ReceiveStream):
@@ -151,7 +152,7 @@ class Network:
 
     def __init__(self) -> None:
         self.attached: set[str] = set()
-        self.turn = trio.Semaphore(1)
+        self.turns = FairTurns(1)
 
     async def attach(self, sandbox: str, namespace: int | None = None) -> str:
         await trio.lowlevel.checkpoint()

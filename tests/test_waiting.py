@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.waiting import Together, for_each
+from swarmlet.waiting import FairTurns, Together, for_each
 
 
 async def test_who_comes_while_work_is_done_shares_the_next_go() -> None:
@@ -63,3 +63,27 @@ async def test_some_are_done_at_a_time_until_one_fails() -> None:
             assert begun == list(range(count))
             may_end.release()
     assert begun == [0, 1, 2, 3]
+
+
+async def test_a_crowd_does_not_keep_another_group_waiting(autojump_clock) -> None:
+    turns, entered = FairTurns(2), []
+
+    async def work(group):
+        async with turns.take(group):
+            entered.append((group, int(trio.current_time())))
+            await trio.sleep(1)
+
+    async def give_up():
+        with trio.move_on_after(0.1):
+            await work("impatient")
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(9):
+            nursery.start_soon(work, "crowd")
+        await trio.sleep(0.5)
+        await give_up()
+        nursery.start_soon(work, "one")
+        assert turns.is_crowded
+    assert ("one", 1) in entered
+    assert [at for _, at in entered] == [0, 0, 1, 1, 2, 2, 3, 3, 4, 4]
+    assert not turns.is_crowded

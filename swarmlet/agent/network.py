@@ -46,7 +46,7 @@ from swarmlet.agent.topology import build, ip
 from swarmlet.agent.tunnelkeys import peers
 from swarmlet.model import NodeId
 from swarmlet.session import ClusterView, EndpointView, Kind, NetworkView, NodeView
-from swarmlet.waiting import Bell
+from swarmlet.waiting import Bell, FairTurns
 
 logger = logging.getLogger(__name__)
 
@@ -97,8 +97,9 @@ class HostNetwork:
         self.detour = Detour(state_dir, self._wish_again)
         self._paths = PathMtus(lambda: self._tell_leader())
         self.surroundings = Surroundings(self._gateway, state_dir, self._six_ports.inodes)
-        #: To be held while a new sandbox is asked for, and descriptors are opened for it.
-        self.turn = trio.Semaphore(ATTACH_AT_ONCE)
+        #: To be held while a new sandbox is asked for, and descriptors are opened for it. Each
+        #: service is a group, and so are the containers that are run by hand.
+        self.turns = FairTurns(ATTACH_AT_ONCE)
         self._disputed: frozenset[Listener] = frozenset()  # as the last pass had them
         self._own = NO_NODE
         self._in_cluster = False
@@ -427,7 +428,7 @@ class HostNetwork:
         try:
             topology = await self._topology()
             topology = replace(topology, redirects=self._six_ports.update(topology))
-            crowded, now = self.turn.statistics().tasks_waiting > 0, trio.current_time()
+            crowded, now = self.turns.is_crowded, trio.current_time()
             topology = self._gathering.step(self.topology, topology, now, crowded=crowded)
             self.topology = topology
             try:

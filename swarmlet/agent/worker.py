@@ -147,7 +147,7 @@ class Worker:
         self._assignment = assignment
         if self._nursery is None or self._is_leaving:
             return
-        # By slot: each service gets its first tasks soon, and neighbouring addresses come together.
+        # By slot: neighbouring addresses come together, and change few groups of backends.
         in_order = sorted(assignment.all(Kind.TASK, TaskAssignment), key=lambda task: task.slot)
         tasks = {task.id: task for task in in_order}
         for id_ in (*tasks, *(self._entries.keys() - tasks.keys())):
@@ -395,7 +395,7 @@ class Worker:
         """Make the task's network: its own root's, where the task has users of its own."""
         if mode := task.template.network_mode:
             return "host" if mode == HOST_NETWORK else "private"
-        async with self._network.turn:
+        async with self._network.turns.take(task.service):
             if containers.users_of(task.template, host.users_refused) == "host":
                 return await self._network.attach(task.id)
             async with self._supervisor.new_network() as namespace:

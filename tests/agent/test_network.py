@@ -83,6 +83,11 @@ async def test_waiting_in_line_costs_no_patience(
         assert trio.current_time() > SLOW
 
 
+async def stand_in_line(host: HostNetwork) -> None:
+    async with host.turns.take("s1"):
+        await trio.sleep_forever()
+
+
 async def test_a_backend_waits_for_a_crowd_of_tasks_but_not_for_ever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
@@ -98,7 +103,7 @@ async def test_a_backend_waits_for_a_crowd_of_tasks_but_not_for_ever(
         host.assign(usual())
         await host.attach("t5")
         for _ in range(network.ATTACH_AT_ONCE + 1):
-            nursery.start_soon(host.turn.acquire)
+            nursery.start_soon(stand_in_line, host)
         await trio.testing.wait_all_tasks_blocked()
         backends.clear()
         host.assign(usual(third))

@@ -75,7 +75,7 @@ class Sandboxes:
                 await self._host.wait_attached(owner.id)
             return
         async with AsyncExitStack() as stack:
-            await stack.enter_async_context(self._host.turn)
+            await stack.enter_async_context(self._host.turns.take(""))
             self._give_place(container)
             record = container.record
             if record.config.userns == "private":
