@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import struct
@@ -18,12 +19,14 @@ from hypothesis import strategies as st
 from trio.testing import wait_all_tasks_blocked
 
 from swarmlet.agent.standalone import archives
-from swarmlet.agent.standalone.errors import Conflict, LocalError
+from swarmlet.agent.standalone.changes import LayerOut
+from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError
 from swarmlet.agent.standalone.owners import HOST_OWNERS, NOBODY, Owners
 from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, READ_DIRECTORY, Live, Stored, Subject
 from swarmlet.agent.standalone.tarin import extract
-from swarmlet.agent.standalone.tarout import TarOut, capability_inside
+from swarmlet.agent.standalone.tarout import DEPTH_MAX, TarOut, capability_inside
 from tests.runtime.lab import own_descriptors
+from tests.test_trees import make_chain
 
 pytestmark = pytest.mark.level4  # owners are set, which takes the host's root
 
@@ -166,6 +169,33 @@ def test_whatever_bytes_come_the_answer_is_a_refusal(
         pass
     finally:
         os.close(fd)
+
+
+def put_layer(place: Path) -> bytes:
+    parts: list[bytes] = []
+    LayerOut(parts.append).add_layer(Stored(layers=(), place="", upper=str(place)))
+    return b"".join(parts)
+
+
+@pytest.mark.parametrize("write", [put, put_layer])
+def test_an_archive_is_whole_or_fails(tmp_path, monkeypatch, write) -> None:
+    make_chain(tmp_path, DEPTH_MAX)
+    assert b"d/file" in write(tmp_path)
+    (tmp_path / ("d/" * DEPTH_MAX) / "deeper").mkdir()
+    (tmp_path / ("d/" * DEPTH_MAX) / "deeper" / "file").touch()
+    with pytest.raises(Invalid, match="nested deeper"):
+        write(tmp_path)
+    opens = os.open
+
+    def fail(name, *more, **named):
+        if name == "d":
+            raise OSError(errno.EIO, "Input/output error")
+        return opens(name, *more, **named)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "open", fail)
+        with pytest.raises(OSError, match="Input/output"):
+            write(tmp_path)
 
 
 async def test_who_gives_up_before_a_thread_is_free_leaves_nothing_open(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY, Stored, has_runtimes_mtab
-from swarmlet.agent.standalone.tarout import DEPTH_MAX, TarOut, header_of
+from swarmlet.agent.standalone.tarout import DEPTH_MAX, TarOut, check_depth, header_of, open_entry
 from swarmlet.images.placing import OPAQUE, OPAQUE_XATTRS, WHITEOUT, find_below, is_whiteout
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.rootfs import MTAB
@@ -84,10 +84,8 @@ def _changes(
         elif below not in RUNTIME_PLACES:
             yield Changed(below, Change.ADDED)
         if stat.S_ISDIR(entry.st_mode) and depth < DEPTH_MAX:
-            try:
-                inner = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
-            except OSError:
-                continue  # it has become something else
+            if (inner := open_entry(folder, name, READ_DIRECTORY)) is None:
+                continue
             try:
                 if before is not None and _is_opaque(inner, mark):
                     yield from _hidden(lower, inner, below)
@@ -143,7 +141,7 @@ def _is_opaque(folder: int, mark: str) -> bool:
 class LayerOut(TarOut):
     """Writes the writable layer as a layer of an image: whiteouts in OCI's words.
 
-    Raises Invalid for a file whose name would be one.
+    Raises Invalid for a file whose name would be one, or that lies too deep.
     """
 
     mark: str = ""
@@ -168,6 +166,7 @@ class LayerOut(TarOut):
             below, where = f"{shown}{name}", f"{path}/{name}"
             if where in self.left_out:
                 continue
+            check_depth(where, depth)
             if name.startswith(WHITEOUT.decode()):
                 raise Invalid(
                     f"{where}: in an image a name that begins with .wh. says that a file is "
@@ -182,10 +181,8 @@ class LayerOut(TarOut):
                 self.add(folder, name, below)
 
     def _add_own_folder(self, folder: int, name: str, shown: str, path: str, depth: int) -> None:
-        try:
-            inner = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
-        except OSError:
-            return  # it has become something else
+        if (inner := open_entry(folder, name, READ_DIRECTORY)) is None:
+            return
         try:
             found = os.fstat(inner)
             entry = header_of(f"{shown}/", found)
@@ -193,8 +190,7 @@ class LayerOut(TarOut):
             self._head(entry, inner)
             if _is_opaque(inner, self.mark):
                 self._mark(f"{shown}/{OPAQUE.decode()}", found)
-            if depth < DEPTH_MAX:
-                self._add_content(inner, f"{shown}/", path, depth + 1)
+            self._add_content(inner, f"{shown}/", path, depth + 1)
         finally:
             os.close(inner)
 

@@ -8,6 +8,7 @@ kernel makes up (/proc, /sys) and of /dev there are empty folders, as in Docker'
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import struct
@@ -16,13 +17,16 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY
 from swarmlet.images.placing import keeps_xattr
 
 COPY_BYTES = 256 * 1024
-#: As the kernel: names are no longer.
+#: Folders in one another; each is open while those in it are written.
 DEPTH_MAX = 256
+#: Failures of the disk or the host. An archive without the file would look whole, and not be.
+BROKEN = (errno.EIO, errno.EUCLEAN, errno.EBADMSG, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 #: File systems without files: their sizes are wrong, some refuse to be read, some never end.
 MADE_UP = {"proc", "sysfs", "cgroup", "cgroup2", "devtmpfs", "debugfs", "tracefs"}
 
@@ -83,16 +87,14 @@ class TarOut:
         self, folder: int, name: str, shown: str, entry: tarfile.TarInfo, depth: int
     ) -> None:
         entry.type, entry.name = tarfile.DIRTYPE, f"{shown.rstrip('/')}/"
-        try:
-            inner = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
-        except OSError:
-            return  # it has become something else
+        if (inner := open_entry(folder, name, READ_DIRECTORY)) is None:
+            return
         try:
             self._head(entry, inner)
-            is_unread = os.fstat(inner).st_dev in self.unread
-            if is_unread or depth >= DEPTH_MAX:
+            if os.fstat(inner).st_dev in self.unread:
                 return
             for child in sorted(os.listdir(inner)):
+                check_depth(shown, depth + 1)
                 with suppress(FileNotFoundError):
                     found = os.stat(child, dir_fd=inner, follow_symlinks=False)
                     below = f"{shown.rstrip('/')}/{child}"
@@ -110,10 +112,7 @@ class TarOut:
             return
         if found.st_dev in self.unread:
             return
-        try:
-            flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-            file = os.open(name, flags, dir_fd=folder)
-        except OSError:
+        if (file := open_entry(folder, name, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)) is None:
             return
         try:
             if not stat.S_ISREG(os.fstat(file).st_mode):
@@ -142,6 +141,22 @@ class TarOut:
         if self.latest is not None:
             entry.mtime = min(entry.mtime, self.latest)
         self.write(entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape"))
+
+
+def open_entry(folder: int, name: str, flags: int) -> int | None:
+    """Open *name* in *folder*; None if it has become something else, or is not ours to read."""
+    try:
+        return os.open(name, flags | os.O_NOFOLLOW, dir_fd=folder)
+    except OSError as exc:
+        if exc.errno in BROKEN:
+            raise
+        return None
+
+
+def check_depth(path: str, depth: int) -> None:
+    """Raises Invalid: what lies deeper is not left out in silence."""
+    if depth > DEPTH_MAX:
+        raise Invalid(f"{path[:60]}…: folders are nested deeper than {DEPTH_MAX}")
 
 
 def header_of(shown: str, found: os.stat_result, owners: Owners = HOST_OWNERS) -> tarfile.TarInfo:
