@@ -8,6 +8,7 @@ import threading
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Generic, TypeVar
 
 import trio
@@ -16,9 +17,21 @@ T = TypeVar("T")
 K = TypeVar("K")
 V = TypeVar("V")
 
+#: Threads for long work: as many as begin at once, the seconds after which one more does if none
+#: has ended, and the most.
+LONG_AT_ONCE, LONG_PATIENCE, LONG_MAX = 8, 0.05, 256
+
 
 class Stopped(Exception):
     """The caller does not wait for this work any more."""
+
+
+async def run_long(work: Callable[[], T]) -> T:
+    """Run *work* in a thread. It may take minutes, as to copy or remove what a container wrote.
+
+    Forty such jobs would fill trio's own pool, which every start of a container needs.
+    """
+    return await _long.run(work)
 
 
 async def run_stoppable(
@@ -47,11 +60,10 @@ async def run_stoppable(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch)
         try:
-            results.append(
-                await trio.to_thread.run_sync(
-                    work, go_on, limiter=limiter, abandon_on_cancel=limiter is not None
-                )
-            )
+            run: Callable[[Callable[[], T]], Awaitable[T]] = run_long
+            if limiter is not None:
+                run = partial(trio.to_thread.run_sync, limiter=limiter, abandon_on_cancel=True)
+            results.append(await run(partial(work, go_on)))
         except Exception as exc:
             failures.append(exc)
         nursery.cancel_scope.cancel()
@@ -207,3 +219,28 @@ class Bell:
     async def wait(self) -> None:
         """Return at the next ring: for a task that has just looked, with no checkpoint since."""
         await self._event.wait()
+
+
+class _GrowingPool:
+    """Few threads while jobs are short; when they are long, a short one still gets its own soon."""
+
+    def __init__(self) -> None:
+        self._threads = trio.CapacityLimiter(LONG_MAX)
+        self._line = trio.Lock()
+        self._ended = Bell()
+        self._running = 0
+
+    async def run(self, work: Callable[[], T]) -> T:
+        async with self._line:
+            if self._running >= LONG_AT_ONCE:
+                with trio.move_on_after(LONG_PATIENCE):
+                    await self._ended.wait()
+        self._running += 1
+        try:
+            return await trio.to_thread.run_sync(work, limiter=self._threads)
+        finally:
+            self._running -= 1
+            self._ended.ring()
+
+
+_long = _GrowingPool()

@@ -26,6 +26,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "swarmlet.files": set(),
     "swarmlet.setup": {"overlay", "swarmlet.api.client", "swarmlet.runtime", "swarmlet.files"},
     "swarmlet.waiting": set(),
+    "swarmlet.treesizes": {"swarmlet.files", "swarmlet.waiting"},
     "swarmlet.streams": {"swarmlet.waiting"},
     "swarmlet.swim": set(),
     "swarmlet.runtime": {"swarmlet", "swarmlet.fields", "swarmlet.files", "swarmlet.plainjson"}
@@ -67,6 +68,7 @@ VOCABULARY = {
     "swarmlet.streams",
     "swarmlet.wire",
     "swarmlet.transport",
+    "swarmlet.treesizes",
     "swarmlet.waiting",
 }
 MAY_IMPORT |= {
@@ -84,7 +86,7 @@ MAY_IMPORT |= {
         "swarmlet.files",
     }
     | {"swarmlet.docker"}
-    | {"swarmlet.waiting"},
+    | {"swarmlet.treesizes", "swarmlet.waiting"},
     "swarmlet.grpc": {"swarmlet.streams", "swarmlet.waiting"},
     "swarmlet.inventory": {"swarmlet", "swarmlet.files", "swarmlet.images"},
     "swarmlet.api": VOCABULARY

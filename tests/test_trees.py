@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarmlet.files import trees
-from swarmlet.files.trees import remove_tree
+from swarmlet.files.trees import remove_tree, size_of
 
 
 def make_chain(top: Path, depth: int) -> None:
@@ -105,3 +105,16 @@ def test_removed_folders_are_closed_beside_the_caller(tmp_path: Path) -> None:
         assert len(trees.late) < 2 * trees.LATE_MAX
     trees.close_late()
     assert trees.late == []
+
+
+def test_sizes_of_a_deep_tree_and_of_links(tmp_path: Path) -> None:
+    top = tmp_path / "top"
+    top.mkdir()
+    make_chain(top, 1500)
+    (top / "file").write_bytes(bytes(100))
+    (top / "d" / "same").hardlink_to(top / "file")
+    (top / "root").symlink_to("/")
+    try:
+        assert size_of(top) == 101
+    finally:
+        remove_tree(top)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import threading
+
 import pytest
 import trio
 import trio.testing
 
-from swarmlet.waiting import FairTurns, Together, for_each
+from swarmlet.waiting import FairTurns, Together, for_each, run_long, run_stoppable
 
 
 async def test_who_comes_while_work_is_done_shares_the_next_go() -> None:
@@ -87,3 +89,16 @@ async def test_a_crowd_does_not_keep_another_group_waiting(autojump_clock) -> No
     assert ("one", 1) in entered
     assert [at for _, at in entered] == [0, 0, 1, 1, 2, 2, 3, 3, 4, 4]
     assert not turns.is_crowded
+
+
+async def test_long_work_keeps_no_short_work_waiting() -> None:
+    may_end = threading.Event()
+    async with trio.open_nursery() as nursery:
+        for _ in range(45):  # more than trio's own pool has threads
+            nursery.start_soon(run_stoppable, lambda _: may_end.wait())
+        await trio.testing.wait_all_tasks_blocked()
+        try:
+            with trio.fail_after(30):
+                assert await trio.to_thread.run_sync(int, "1") == await run_long(lambda: 1)
+        finally:
+            may_end.set()

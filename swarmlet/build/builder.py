@@ -45,7 +45,7 @@ from swarmlet.images.builds import AGE_MAX
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import NoSpace
 from swarmlet.images.store import ImageStore
-from swarmlet.waiting import leaf_of
+from swarmlet.waiting import leaf_of, run_long
 
 if TYPE_CHECKING:
     from swarmlet.build.kit.control import Control
@@ -165,7 +165,7 @@ class Builder:
                 remove_tree(left)
 
         try:
-            await trio.to_thread.run_sync(clean)
+            await run_long(clean)
         except OSError as exc:  # the next build tries again
             logger.warning("files of builds not removed reason=%s", exc)
 

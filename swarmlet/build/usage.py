@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from swarmlet.build.pruning import CACHES, CONTEXTS, IDS, STEPS
-from swarmlet.files.trees import size_of
 from swarmlet.quickclass import dataclass
+from swarmlet.treesizes import measure_trees
 
 if TYPE_CHECKING:
     from swarmlet.images.store import ImageStore
@@ -43,15 +43,13 @@ def folder_of(state_dir: Path, kind: str) -> Path:
 
 async def measure(state_dir: Path, images: ImageStore) -> list[Usage]:
     """Return the kinds of which there is something."""
-    found = [
-        Usage(STEPS, len(images.builds), images.steps_size),
-        await trio.to_thread.run_sync(_measure, state_dir, CACHES),
-        await trio.to_thread.run_sync(_measure, state_dir, CONTEXTS),
-    ]
+    found = [Usage(STEPS, len(images.builds), images.steps_size)]
+    for kind in (CACHES, CONTEXTS):
+        folder = folder_of(state_dir, kind)
+        if count := await trio.to_thread.run_sync(_count, folder):
+            found.append(Usage(kind, count, *await measure_trees([folder])))
     return [usage for usage in found if usage.count]
 
 
-def _measure(state_dir: Path, kind: str) -> Usage:
-    folder = folder_of(state_dir, kind)
-    count = len(list(folder.iterdir())) if folder.is_dir() else 0
-    return Usage(kind, count, size_of(folder))
+def _count(folder: Path) -> int:
+    return len(list(folder.iterdir())) if folder.is_dir() else 0

@@ -122,10 +122,22 @@ def close_late() -> None:
 
 
 def size_of(place: str | os.PathLike[str]) -> int:
-    """Bytes of all files below *place*, as far as they can be seen."""
-    total = 0
-    for folder, _, names in os.walk(place):
-        for name in names:
-            with contextlib.suppress(OSError):
-                total += os.lstat(f"{folder}/{name}").st_size
+    """Bytes of all files below *place*, as far as they can be seen; hard links count once."""
+    total, linked = 0, set()
+    folders = [os.fspath(place)]  # os.walk recurses before Python 3.12, and a tree can be deeper
+    while folders:
+        with contextlib.suppress(OSError), os.scandir(folders.pop()) as entries:
+            for entry in entries:
+                try:
+                    if entry.is_dir(follow_symlinks=False):
+                        folders.append(entry.path)
+                        continue
+                    facts = entry.stat(follow_symlinks=False)
+                except OSError:  # removed meanwhile
+                    continue
+                if facts.st_nlink > 1:
+                    if facts.st_ino in linked:
+                        continue
+                    linked.add(facts.st_ino)
+                total += facts.st_size
     return total

@@ -59,7 +59,7 @@ from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Worke
 from swarmlet.images.unpacking import Unpacking
 from swarmlet.images.uploads import Uploads
 from swarmlet.images.variants import choose_loaded, narrowed, plan_partial_removal
-from swarmlet.waiting import Bell
+from swarmlet.waiting import Bell, run_long
 
 logger = logging.getLogger(__name__)
 
@@ -449,14 +449,15 @@ class ImageStore:
             if parts:
                 rest = await self._intake.without(image, parts)
                 await self._commit(self._catalog.without(others).with_image(rest))
-                freed = await self._discard({blob.digest for blob in image.content})
-                return Removal.of([v for v in image.variants if v.digest in parts], {}, freed)
-            gone, is_deleted = plan_removal(image, text, pins, running, force=force)
-            catalog = self._catalog.without_names(gone)
-            deleted = (image,) if is_deleted else ()
-            catalog = catalog.without([item.digest for item in deleted])
-            await self._commit(catalog)
-            freed = await self._discard({blob.digest for item in deleted for blob in item.content})
+            else:
+                gone, is_deleted = plan_removal(image, text, pins, running, force=force)
+                deleted = (image,) if is_deleted else ()
+                catalog = self._catalog.without_names(gone)
+                await self._commit(catalog.without([item.digest for item in deleted]))
+        if parts:
+            freed = await self._discard({blob.digest for blob in image.content})
+            return Removal.of([v for v in image.variants if v.digest in parts], {}, freed)
+        freed = await self._discard({blob.digest for item in deleted for blob in item.content})
         owners = {item.familiar: image.id for item in gone}
         return Removal.of(deleted, owners, freed)
 
@@ -481,8 +482,8 @@ class ImageStore:
             gone = {blob.digest for image in images for blob in image.content}
             orphans = set(self._blobs.digests()) - self._needed() - gone
             aged = await self.workers.run(partial(self._blobs.older, orphans, ORPHAN_AGE))
-            freed = await self._discard(gone | set(aged))
-            await self.workers.run(self._blobs.discard_partials)
+        freed = await self._discard(gone | set(aged))
+        await self.workers.run(self._blobs.discard_partials)
         owners = {text: image.id for image in images for text in image.references}
         if images or freed:
             logger.info("images collected images=%d bytes=%d", len(images), freed)
@@ -496,7 +497,7 @@ class ImageStore:
         return self._sizes.total(blobs, chains)
 
     async def _discard(self, candidates: Collection[Digest]) -> int:
-        """Drop those blobs, and all layers, that no image of the catalog needs."""
+        """Drop those blobs, and all layers, that no image needs. Slow, so not under the lock."""
         needed = self._needed()
         files, blob_bytes = self._blobs.discard([d for d in candidates if d not in needed])
         chains = self._catalog.chains() | self.builds.chains() | self._unpacking.held_chains
@@ -508,7 +509,8 @@ class ImageStore:
             for folder in folders:
                 remove_tree(folder)
 
-        await self.workers.run(remove)
+        if files or folders:
+            await run_long(remove)
         return blob_bytes + layer_bytes
 
     def _needed(self) -> set[Digest]:
@@ -530,7 +532,7 @@ class ImageStore:
         async with self._changing:
             gone = self.builds.forget(older_than=older_than, besides=self._catalog.blobs())
             await self.workers.run(self.builds.save)
-            return await self._discard(gone)
+        return await self._discard(gone)
 
     @contextmanager
     def holding(self) -> Iterator[Hold]:

@@ -53,8 +53,12 @@ Tar: TypeAlias = Path | AsyncIterable[bytes]
 STALL = 30.0
 #: Seconds between two looks at whether a transfer in a thread is still wanted.
 LOOK_EVERY = 0.5
-#: Worker threads of all image work together; the daemon has other work for its threads.
+#: Worker threads for short work on images; the daemon has other work for its threads.
 WORKERS_MAX = 4
+#: Threads that each unpack a layer, with the memory that its compression takes.
+UNPACKING_MAX = 4
+#: Threads that each read an archive, at the pace of the client that sends it.
+READING_MAX = 16
 #: Threads that each wait for one blob of a peer's, or of ours that a peer takes.
 POURING_MAX = 8
 #: Threads that each unpack an image while it comes, which may take long.
@@ -126,11 +130,16 @@ class Workers:
 
     def __init__(self) -> None:
         self._limiter = trio.CapacityLimiter(WORKERS_MAX)
+        self._unpacking = trio.CapacityLimiter(UNPACKING_MAX)
+        self._reading = trio.CapacityLimiter(READING_MAX)
         self._pouring = trio.CapacityLimiter(POURING_MAX)
         self._following = trio.CapacityLimiter(FOLLOWING_MAX)
 
     async def run(self, function: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(function, limiter=self._limiter)
+
+    async def unpack(self, function: Callable[[], None]) -> None:
+        await trio.to_thread.run_sync(function, limiter=self._unpacking)
 
     @property
     def can_pour(self) -> bool:
@@ -156,9 +165,10 @@ class Workers:
         A stream that can be closed is closed, also when not all of it was read.
         """
         pulse = trio.from_thread.check_cancelled
+        run = partial(trio.to_thread.run_sync, limiter=self._reading)
         if not isinstance(tar, Path):
             try:
-                return await self.run(partial(function, Feed(tar), pulse))
+                return await run(partial(function, Feed(tar), pulse))
             finally:
                 if isinstance(tar, AsyncGenerator):
                     await tar.aclose()
@@ -167,7 +177,7 @@ class Workers:
             with open(path, "rb", buffering=0) as file:
                 return function(file, pulse)
 
-        return await self.run(partial(read_file, tar))
+        return await run(partial(read_file, tar))
 
 
 class Feed:

@@ -118,7 +118,7 @@ class Unpacking:
         With *ended* its blobs may be on their way until that is true. With *sources* those that
         are not here are read from there, and not stored.
         """
-        run = self._workers.run if ended is None else self._workers.follow
+        run = self._workers.unpack if ended is None else self._workers.follow
         blobs = image.manifest.layers
         with self._holding(image.chain), holding(self._blobs, [blob.digest for blob in blobs]):
             parents: list[Path] = []
@@ -139,7 +139,7 @@ class Unpacking:
             if self._unsettled is not None:
                 self._unsettled.set()
             else:
-                await self._workers.run(self._layers.settle)
+                await self._workers.unpack(self._layers.settle)
             return tuple(parents)
 
     @contextmanager

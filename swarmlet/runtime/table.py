@@ -49,8 +49,8 @@ from swarmlet.runtime.state import (
     read_state,
     write_state,
 )
-from swarmlet.runtime.steps import ChildStep, HostStep
-from swarmlet.waiting import Bell
+from swarmlet.runtime.steps import ChildStep, HostStep, RemoveTree
+from swarmlet.waiting import Bell, run_long
 
 logger = logging.getLogger(__name__)
 
@@ -567,15 +567,17 @@ class ContainerTable:
 
         Return the descriptors of the trees that were held, which the caller closes.
         """
+        steps = list(steps)
+        removes = first is None and any(isinstance(step, RemoveTree) for step in steps)
 
         def work() -> list[int]:
             if first is not None:
                 hostside.make_directory(self.place_of(container_id).state)
                 write_state(self.place_of(container_id).state, first)
-            return hostside.execute(list(steps))
+            return hostside.execute(steps)
 
         try:
-            return await trio.to_thread.run_sync(work)
+            return await (run_long if removes else trio.to_thread.run_sync)(work)
         except hostside.StepFailure as failed:
             failure = failed.failure
             path = failure.filename if isinstance(failure.filename, str) else ""

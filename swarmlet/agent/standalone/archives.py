@@ -40,8 +40,8 @@ from swarmlet.quickclass import dataclass
 
 T = TypeVar("T")
 
-#: Archives in the making at once; each has a thread.
-ARCHIVES_MAX = 8
+#: Archives in the making at once; each has a thread, also while its client does not read.
+ARCHIVES_MAX = 64
 PIPE_BYTES = 64 * 1024
 #: Links that lead to one another; the kernel follows no more either (path_resolution(7)).
 LINKS_MAX = 40

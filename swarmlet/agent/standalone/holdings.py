@@ -12,8 +12,6 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-import trio
-
 from overlay.topology import IPNetwork
 from swarmlet.agent.building import MARK
 from swarmlet.agent.network import HostNetwork
@@ -34,14 +32,14 @@ from swarmlet.agent.standalone.starting import Starter
 from swarmlet.agent.standalone.table import Table, volumes_in_use
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.boundary import Boundary
-from swarmlet.files.trees import size_of
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.runtime.rootfs import MOUNTS
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.waiting import Bell
+from swarmlet.treesizes import measure_trees
+from swarmlet.waiting import Bell, run_long
 
 logger = logging.getLogger(__name__)
 
@@ -147,14 +145,20 @@ class Holdings:
 
     async def size_of(self, container: Container) -> tuple[int, int]:
         """Bytes of the container's own layer, and of its image."""
-        return await self._sizes(self.starter.upper(container.record), container.record.image)
+        return (await self.sizes_of([(container.record, None)]))[0]
 
-    async def size_of_task(self, state: ContainerState, image: str) -> tuple[int, int]:
-        """The same of a task's container, which was made of *image*."""
-        return await self._sizes(self.starter.upper_of_task(state), image)
+    async def sizes_of(
+        self, containers: Sequence[tuple[ContainerRecord, ContainerState | None]]
+    ) -> list[tuple[int, int]]:
+        """The same of several. That of a task comes with its state."""
+        uppers = [
+            self.starter.upper_of_task(state) if state else self.starter.upper(record)
+            for record, state in containers
+        ]
+        measured = zip(uppers, await measure_trees(uppers), containers, strict=True)
+        return [self._sizes(upper, own, record.image) for upper, own, (record, _) in measured]
 
-    async def _sizes(self, upper: str, digest: str) -> tuple[int, int]:
-        own = await trio.to_thread.run_sync(size_of, upper)
+    def _sizes(self, upper: str, own: int, digest: str) -> tuple[int, int]:
         if has_runtimes_mtab(upper):
             own = max(0, own - len(MOUNTS))
         try:
@@ -172,7 +176,7 @@ class Holdings:
         if volumes:
             others = partial(self.volumes_in_use, besides=record.id)
             await remove_anonymous(self.volumes, record, others)
-        await trio.to_thread.run_sync(self.starter.remove, record)
+        await run_long(partial(self.starter.remove, record))
 
     async def remove_from_runtime(self, id_: str) -> None:
         try:

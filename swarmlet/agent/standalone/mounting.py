@@ -32,7 +32,7 @@ from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.idranges import file_system_of, is_shared
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.waiting import Bell
+from swarmlet.waiting import Bell, run_long
 
 logger = logging.getLogger(__name__)
 
@@ -107,7 +107,7 @@ async def remove_volume(
         with trio.CancelScope(shield=True):
             volumes.condemn(name)
             try:
-                size = await trio.to_thread.run_sync(volumes.remove, name)
+                size = await run_long(partial(volumes.remove, name))
             except FileNotFoundError:
                 raise NoSuch("volume", name) from None
     return size

@@ -122,15 +122,11 @@ def _link_names(node: LocalNode) -> dict[str, list[str]]:
 
 async def sizes_of(node: LocalNode, containers: list[Found]) -> dict[str, dict[str, int]]:
     """SizeRw and SizeRootFs by the containers' ids."""
-    found = {}
-    for container in containers:
-        if container.standalone is not None:
-            own, image = await node.standalone.size_of(container.standalone)
-        else:
-            assert container.state is not None
-            own, image = await node.standalone.size_of_task(container.state, container.record.image)
-        found[container.id] = {"SizeRw": own, "SizeRootFs": own + image}
-    return found
+    asked = [(one.record, None if one.standalone else one.state) for one in containers]
+    return {
+        one.id: {"SizeRw": own, "SizeRootFs": own + image}
+        for one, (own, image) in zip(containers, await node.standalone.sizes_of(asked), strict=True)
+    }
 
 
 async def inspect_container(call: Call) -> Answer:

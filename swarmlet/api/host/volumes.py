@@ -28,7 +28,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.host.prunefilters import may_prune, tell_prune
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
-from swarmlet.files.trees import size_of
+from swarmlet.treesizes import measure_trees
 
 FILTERS = ("dangling", "driver", "label", "name")
 
@@ -71,12 +71,12 @@ async def measured_volumes(node: LocalNode) -> list[dict[str, Any]]:
     """Every volume with its size and how many containers have it."""
     found = await trio.to_thread.run_sync(node.standalone.volumes.all)
     used = node.standalone.volumes_in_use()
-    rows = []
+    # As in Docker: the size of a mounted file system is not counted.
+    plain = [name for name, record in found.items() if not record.options]
+    measured = await measure_trees(map(node.standalone.volumes.data, plain))
+    sizes, rows = dict(zip(plain, measured, strict=True)), []
     for name, record in found.items():
-        # As in Docker: the size of a mounted file system is not counted.
-        data = node.standalone.volumes.data(name)
-        size = -1 if record.options else await trio.to_thread.run_sync(size_of, data)
-        usage = {"RefCount": len(used.get(name, ())), "Size": size}
+        usage = {"RefCount": len(used.get(name, ())), "Size": sizes.get(name, -1)}
         rows.append({**write_volume(node, record), "UsageData": usage})
     return rows
 

@@ -1,0 +1,28 @@
+"""How much room trees of files take. A look may last minutes, and monitors ask again and again.
+
+Trio. One thread does it for all who ask at the same time.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+
+import trio
+
+from swarmlet.files.trees import size_of
+from swarmlet.waiting import Together
+
+
+async def _measure(paths: set[str]) -> dict[str, int]:
+    return await trio.to_thread.run_sync(lambda: {path: size_of(path) for path in paths})
+
+
+_measuring = Together(_measure)
+
+
+async def measure_trees(paths: Iterable[str | os.PathLike[str]]) -> list[int]:
+    """Return the bytes below each path."""
+    asked = [os.fspath(path) for path in paths]
+    found = await _measuring.ask(asked) if asked else {}
+    return [found[path] for path in asked]
