@@ -21,6 +21,7 @@ from swarmlet.daemon.garbage import look_at_all_seldom, look_at_what_is_new
 from swarmlet.daemon.gateway import settle_gateway
 from swarmlet.daemon.ground import check_file_systems, leave_private_namespaces
 from swarmlet.daemon.latemodules import keep_late_modules
+from swarmlet.daemon.lookups import Lookups
 
 logger = logging.getLogger(__name__)
 
@@ -106,6 +107,7 @@ async def _serve(settings: Settings, boundary: Boundary) -> None:
     systemd = sdnotify.Supervisor.from_environment(os.environ)
     daemon = Daemon(settle_gateway(settings), boundary)
     async with trio.open_nursery() as nursery:
+        trio.socket.set_custom_hostname_resolver(Lookups(nursery))
         await nursery.start(_wait_for_signal, daemon, systemd, nursery.cancel_scope)
         nursery.start_soon(systemd.feed_watchdog, HANGS_AFTER)
         nursery.start_soon(look_at_all_seldom)
