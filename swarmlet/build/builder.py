@@ -29,7 +29,7 @@ from swarmlet.build import work
 from swarmlet.build.bases import Bases
 from swarmlet.build.contexts import Contexts
 from swarmlet.build.errors import DockerfileError, excerpt
-from swarmlet.build.events import Event, Tell
+from swarmlet.build.events import Event, Noted, Tell
 from swarmlet.build.hands import Hands, Lender, StartSoon
 from swarmlet.build.hints import check
 from swarmlet.build.mounting import Caches
@@ -100,6 +100,8 @@ class Builder:
             async with telling:
                 await tell(event)
 
+        if not self._turns.value:
+            await tell(Noted(f"waiting for another build to end: {BUILDS_MAX} run at once"))
         async with self._turns:
             folder = await trio.to_thread.run_sync(self._make_folder)
             begun: list[Path] = []

@@ -59,6 +59,7 @@ _GO_KINDS = (
 _GO_BITS = ((stat.S_ISUID, 1 << 23), (stat.S_ISGID, 1 << 22), (stat.S_ISVTX, 1 << 20))
 
 _limiter = trio.CapacityLimiter(ARCHIVES_MAX)
+_comparing = trio.CapacityLimiter(4)  # `diff` waits for no client: more threads are only slower
 
 Send = Callable[[bytes], Awaitable[None]]
 
@@ -311,4 +312,4 @@ async def receive_path(
 
 async def read_changes(subject: Subject) -> list[Changed]:
     """What differs from the image, each folder before its content."""
-    return await trio.to_thread.run_sync(changes_of, subject.disk, limiter=_limiter)
+    return await trio.to_thread.run_sync(changes_of, subject.disk, limiter=_comparing)

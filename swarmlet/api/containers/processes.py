@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import pwd
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import cache
 from pathlib import Path
 
 FULL = "-ef"
@@ -22,16 +23,16 @@ def read_processes(pids: Iterable[int]) -> tuple[list[str], list[list[str]]]:
     ticks = os.sysconf("SC_CLK_TCK")
     now = time.time()
     up = float(Path("/proc/uptime").read_text().split()[0])
-    rows = []
+    rows, owner = [], cache(_owner)  # each look-up reads /etc/passwd
     for pid in sorted(pids):
         try:
-            rows.append(_row(pid, ticks, now, up))
+            rows.append(_row(pid, ticks, now, up, owner))
         except (OSError, ValueError, IndexError):
             continue
     return list(TITLES), rows
 
 
-def _row(pid: int, ticks: int, now: float, up: float) -> list[str]:
+def _row(pid: int, ticks: int, now: float, up: float, owner: Callable[[int], str]) -> list[str]:
     stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     name = stat[stat.index("(") + 1 : stat.rindex(")")]
     fields = stat[stat.rindex(")") + 2 :].split()  # from the third on
@@ -40,7 +41,7 @@ def _row(pid: int, ticks: int, now: float, up: float) -> list[str]:
     used = (int(fields[11]) + int(fields[12])) / ticks
     lived = max(up - int(fields[19]) / ticks, 1e-9)
     return [
-        _owner(os.stat(f"/proc/{pid}").st_uid),
+        owner(os.stat(f"/proc/{pid}").st_uid),
         str(pid),
         fields[1],
         str(min(99, int(100 * used / lived))),

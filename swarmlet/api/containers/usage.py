@@ -94,6 +94,11 @@ async def _read_all(call: Call, containers: Sequence[Found]) -> dict[str, Readin
     }
 
 
+#: Lists of processes that are read at once. More threads only fight for the interpreter, and would
+#: take those that the start of a container needs.
+_listing = trio.CapacityLimiter(2)
+
+
 async def container_top(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     if not found.runs:
@@ -101,7 +106,7 @@ async def container_top(call: Call) -> Answer:
     asked = call.request.query.text("ps_args") or FULL
     pids = await trio.to_thread.run_sync(call.node.supervisor.driver.processes, found.id)
     if asked == FULL:
-        titles, rows = await trio.to_thread.run_sync(read_processes, pids)
+        titles, rows = await trio.to_thread.run_sync(read_processes, pids, limiter=_listing)
     else:
         titles, rows = await _ask_ps(asked, set(pids))
     tell(call.node, found, "top")

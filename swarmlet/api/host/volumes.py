@@ -32,10 +32,17 @@ from swarmlet.treesizes import measure_trees
 
 FILTERS = ("dangling", "driver", "label", "name")
 
+#: A crowd of clients that list thousands of volumes must leave threads for all other work.
+_listing = trio.CapacityLimiter(1)
+
+
+async def _all_volumes(node: LocalNode) -> dict[str, VolumeRecord]:
+    return await trio.to_thread.run_sync(node.standalone.volumes.all, limiter=_listing)
+
 
 async def list_volumes(call: Call) -> Answer:
     filters = parse_filters(call.request.query, FILTERS)
-    found = await trio.to_thread.run_sync(call.node.standalone.volumes.all)
+    found = await _all_volumes(call.node)
     used = call.node.standalone.volumes_in_use()
     rows = [
         write_volume(call.node, record)
@@ -69,7 +76,7 @@ def write_volume(node: LocalNode, record: VolumeRecord) -> dict[str, Any]:
 
 async def measured_volumes(node: LocalNode) -> list[dict[str, Any]]:
     """Every volume with its size and how many containers have it."""
-    found = await trio.to_thread.run_sync(node.standalone.volumes.all)
+    found = await _all_volumes(node)
     used = node.standalone.volumes_in_use()
     # As in Docker: the size of a mounted file system is not counted.
     plain = [name for name, record in found.items() if not record.options]
@@ -166,7 +173,7 @@ async def prune_volumes(call: Call) -> Answer:
     # Before API 1.42 there was no such filter, and named volumes were pruned, too.
     every = call.request.is_before(1, 42)
     every = every or ("all" in filters and wants_true(filters, "all"))
-    found = await trio.to_thread.run_sync(call.node.standalone.volumes.all)
+    found = await _all_volumes(call.node)
     removed, freed = [], 0
     for name, record in found.items():
         if record.options or not (record.anonymous or every):
