@@ -16,6 +16,7 @@ from swarmlet.setup.install import Places
 from swarmlet.setup.uninstall import unescaped
 from tests.lab import Host, Lab, eventually, kernel, residue, systemd
 from tests.lab.rootfs import write_rootfs
+from tests.test_trees import make_chain
 
 ROOT = Path(__file__).parent.parent
 
@@ -226,6 +227,8 @@ async def test_uninstall_leaves_a_living_host_as_it_was(host: Host, program: Pat
     assert other.code == 1
     assert f"--state-dir {host.state_dir}" in other.stderr, "not a word of where it is"
     theirs = await host.popen("tail", "-f", str(host.state_dir / "wal"))
+    (host.state_dir / "deep").mkdir()
+    make_chain(host.state_dir / "deep", 1100)  # as a container can leave it
     done = await host.run(*command("uninstall", "--purge", "--yes", *words(host)))
     assert "swarmlet was removed" in done.stdout
     assert theirs.code is None, "a stranger's process was killed"

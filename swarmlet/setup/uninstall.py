@@ -30,6 +30,7 @@ from overlay import passage
 from overlay.naming import MARK_BASE, MARK_MASK
 from overlay.nftables import Nft, open_nft
 from overlay.savedsettings import SavedSettings
+from swarmlet.files.trees import remove_tree
 from swarmlet.runtime import syscalls
 from swarmlet.setup.install import (
     BOOTED,
@@ -98,7 +99,13 @@ def remove_folder(folder: Path, mounts: list[str], report: Report) -> list[str]:
     if not folder.exists():
         return []
     if not any(mount.startswith(f"{folder}/") for mount in mounts):
-        shutil.rmtree(folder, ignore_errors=True)
+        try:
+            shutil.rmtree(folder, ignore_errors=True)
+        except RecursionError:  # a container has made a tree of a thousand levels
+            for part in folder.iterdir():
+                with contextlib.suppress(OSError):
+                    remove_tree(part)
+            shutil.rmtree(folder, ignore_errors=True)
     # A folder on which a disk is mounted is emptied, and stays.
     if folder.exists() and any(folder.iterdir()):
         return [f"folder {folder}"]
