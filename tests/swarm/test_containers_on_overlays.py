@@ -63,6 +63,7 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         named = "--hostname", "{{.Service.Name}}-{{.Task.Slot}}"
         await s.create("web", "--network", "shop", "--update-monitor", "1s", *named)
         run = ["run", "-d", "--hostname", "db", "--network", "shop", "--network-alias", "store"]
+        run += [f"--network-alias=db{n}.line.hall.plant.test" for n in range(40)]
         await h2.run("docker", *run, "--name", "db", "busybox", *SERVE_NAME)
         await h1.run("swarmlet", "run", "-d", "--name", "one", "busybox", "sleep", "1000")
         refused = await h1.run("docker", "network", "connect", "closed", "one", check=False)
@@ -76,6 +77,7 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         assert "10.128.0.77/24" in [c["IPv4Address"] for c in shown["Containers"].values()]
         # Both ways, by name and alias, and to a service's virtual address.
         assert await fetch(h1, "one", "db") == await fetch(h1, "one", "store") == "db"
+        assert await fetch(h1, "one", "db39.line.hall.plant.test") == "db"
         assert await fetch(h2, "db", "web") == await fetch(h2, "db", "web-1") == "web-1"
         await h2.run("docker", "exec", "db", "ping", "-c", "1", "one")
         said = await h2.run("docker", "exec", "db", "ping", "-6", "-c", "1", "one")

@@ -18,9 +18,9 @@ from swarmlet.fields.reader import Fields
 from swarmlet.model import ContainerEndpoint, Endpoint, NetworkId, NodeId, endpoint_id
 
 #: Names of one container on one network; each is in the state and in every node's memory.
-NAMES_MAX = 32
+NAMES_MAX = 256
 _CONTAINER = re.compile(r"[0-9a-f]{64}")
-_NAME = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63}){0,3}")
+_NAME = re.compile(r"(?=.{,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 _MAC = re.compile(r"[0-9a-f][02468ace](:[0-9a-f]{2}){5}")
 
 
