@@ -15,7 +15,7 @@ from swarmlet.docker.multiplexing import STDOUT, STREAMS, encode_frames
 from swarmlet.quickclass import dataclass
 
 #: More lines than that are "all".
-TAIL_MAX = 1_000_000
+TAIL_MAX = 1 << 40
 
 #: Just before the year 10000, where datetime ends. Milliseconds taken for seconds are later.
 LAST_MOMENT = 253_402_000_000
