@@ -77,6 +77,8 @@ class ImagePinner:
         else:
             return Pinned(f"{image}@{found.digest}")
         known = self._newest_here(self._own(image), name)  # it may have come in the meantime
+        if not known and reference.registry == NO_REGISTRY:
+            raise NoSuchImage(f"image {reason}")  # it says all of the below
         if not known:
             raise NoSuchImage(
                 f"image {reference.familiar}: no node of this cluster has it, and its registry "
