@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeAlias
 
+from swarmlet.fields.reader import ENTRIES_MAX
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.images.errors import BadChange
 from swarmlet.images.words import Words
@@ -23,10 +24,10 @@ from swarmlet.images.words import Words
 SHELL = ("/bin/sh", "-c")
 #: Characters of an instruction that an error repeats.
 SHOWN = 200
-#: Characters of one instruction and ports of one EXPOSE: far above use, far below harm.
+#: Characters of one instruction and ports of one EXPOSE, as many as a configuration may have.
 CHANGE_LENGTH_MAX = 64 * 1024
-PORTS_MAX = 1024
 PORT_MAX = 65535
+PORTS_MAX = ENTRIES_MAX
 
 _PORT = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?", re.IGNORECASE)
 _SIGNALS = "|".join(one.name.removeprefix("SIG") for one in signal.Signals)
@@ -102,7 +103,7 @@ def _env(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
 
 
 def _expose(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
-    ports = set(config.exposed_ports)
+    ports, count = set(config.exposed_ports), 0
     # A variable may hold several ports.
     for word in " ".join(words.split(rest)).split():
         match = _PORT.fullmatch(word)
@@ -110,8 +111,10 @@ def _expose(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
             raise BadChange(f"{word!r} is not a port; write 80, 53/udp or 8000-8010")
         first = int(match[1])
         last = int(match[2] or first)
-        if not 0 < first <= last <= PORT_MAX or last - first >= PORTS_MAX:
-            raise BadChange(f"{word!r} is not a range of at most {PORTS_MAX} ports to {PORT_MAX}")
+        if not 0 < first <= last <= PORT_MAX:
+            raise BadChange(f"{word!r} is not a range of ports from 1 to {PORT_MAX}")
+        if (count := count + last - first + 1) > PORTS_MAX:
+            raise BadChange(f"more than {PORTS_MAX} ports are named")
         protocol = (match[3] or "tcp").lower()
         ports |= {f"{port}/{protocol}" for port in range(first, last + 1)}
     return replace(config, exposed_ports=tuple(sorted(ports)))

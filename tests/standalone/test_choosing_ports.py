@@ -1,0 +1,22 @@
+"""The ports of the host that `-P` takes."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from swarmlet.agent.standalone import ports
+from swarmlet.agent.standalone.ports import EPHEMERAL_FIRST, Use, Uses
+from swarmlet.agent.standalone.records import PortRequest
+
+
+def test_thousands_are_found_with_one_look_at_each(monkeypatch):
+    looks, who_has = [], Uses.who_has
+    monkeypatch.setattr(Uses, "who_has", lambda *asked: looks.append(1) or who_has(*asked))
+    fixed = PortRequest(
+        target=80, protocol="udp", first=EPHEMERAL_FIRST + 2, last=EPHEMERAL_FIRST + 2
+    )
+    config = SimpleNamespace(ports=(fixed,), publish_all=True, exposed=("1000-2999/udp", "22"))
+    record = SimpleNamespace(name="pbx", config=config)
+    found = ports.publish(record, [Use("udp", "", EPHEMERAL_FIRST + 1, "ntpd")], print)
+    assert [one.port - EPHEMERAL_FIRST for one in found] == [2, 0, *range(3, 2002), 0]
+    assert len(looks) < 3 * len(found)
