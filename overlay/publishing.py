@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from ipaddress import ip_network
 from itertools import groupby
 
@@ -23,6 +24,7 @@ from overlay.topology import (
     Protocol,
     PublishedPort,
     Redirect,
+    SandboxId,
     Topology,
 )
 
@@ -106,15 +108,33 @@ def port_ranges(topology: Topology) -> list[PortRange]:
 
     The tables are IPv4's: a host's own port at an IPv6 address is left out, the mesh's is at RELAY.
     """
+    live = tuple((pool, tuple(_mesh_backends(topology, pool))) for pool in topology.ports_by_pool)
+    publishing = {port.sandbox for port in topology.host_ports}
+    places = tuple(
+        (sandbox.id, address)
+        for sandbox in topology.sandboxes
+        if sandbox.id in publishing and (address := topology.outer_address(sandbox))
+    )
+    return list(_ranges(topology.published_ports, live, topology.host_ports, places))
+
+
+@lru_cache(1)  # most changes leave the ports alone, and ten thousand take 0.1 s
+def _ranges(
+    published_ports: tuple[PublishedPort, ...],
+    live: tuple[tuple[tuple[IPAddress, ...], tuple[Backend, ...]], ...],
+    host_ports: tuple[HostPort, ...],
+    places: tuple[tuple[SandboxId, IPAddress], ...],
+) -> list[PortRange]:
     ports: dict[tuple[Protocol, int, IPNetwork | None, str | None], list[Backend]] = {}
-    for published in topology.published_ports:
+    live_of, place_of = dict(live), dict(places)
+    for published in published_ports:
         here = published if _is_ipv4(published) else replace(published, within=ip_network(RELAY))
-        ports.setdefault(_where(here), []).extend(_mesh_backends(topology, published))
-    sandboxes = {sandbox.id: sandbox for sandbox in topology.sandboxes}
-    for host_port in filter(_is_ipv4, topology.host_ports):
+        ports.setdefault(_where(here), []).extend(
+            replace(backend, port=published.target_port) for backend in live_of[published.backends]
+        )
+    for host_port in filter(_is_ipv4, host_ports):
         backends = ports.setdefault(_where(host_port), [])
-        sandbox = sandboxes.get(host_port.sandbox)
-        if sandbox and (address := topology.outer_address(sandbox)):
+        if address := place_of.get(host_port.sandbox):
             backends.append(Backend(address, host_port.target_port))
     single = [
         PortRange(protocol.value, port, port, tuple(backends), within, interface)
@@ -165,23 +185,21 @@ def _where(
     return published.protocol, published.port, published.within, published.interface
 
 
-def _mesh_backends(topology: Topology, published: PublishedPort) -> list[Backend]:
-    """Return where the mesh sends *published*; nowhere while this host is not part of it."""
+def _mesh_backends(topology: Topology, pool: Iterable[IPAddress]) -> list[Backend]:
+    """Return to which of *pool* the mesh sends; to none while this host is not part of it."""
     if topology.ingress is None or topology.own_ingress is None:
         return []
-    return live_backends(
-        topology, topology.ingress.network, published.backends, port=published.target_port
-    )
+    return live_backends(topology, topology.ingress.network, pool)
 
 
 def live_backends(
-    topology: Topology, network: NetworkId, addresses: Iterable[IPAddress], *, port: int | None
+    topology: Topology, network: NetworkId, addresses: Iterable[IPAddress]
 ) -> list[Backend]:
     """Return those of *addresses* that can be sent to, those of this host with the larger share."""
     return [
         Backend(
             address,
-            port,
+            None,
             LOCAL_WEIGHT if topology.is_local(network, address) else REMOTE_WEIGHT,
         )
         for address in sorted(set(topology.live(network, addresses)), key=int)

@@ -121,7 +121,7 @@ def _live(topology: Topology) -> frozenset[IPAddress]:
     pools = [(vip.network, vip.backends) for vip in topology.virtual_ips]
     if topology.ingress:
         network = topology.ingress.network
-        pools += [(network, port.backends) for port in topology.published_ports]
+        pools += [(network, pool) for pool in topology.ports_by_pool]
     live = {address for network, backends in pools for address in topology.live(network, backends)}
     published = {port.sandbox for port in topology.host_ports}
     for sandbox in topology.sandboxes:
@@ -155,8 +155,9 @@ def _open_ports(topology: Topology) -> frozenset[tuple[Protocol, int, IPNetwork 
     network = topology.ingress.network
     return frozenset(
         (port.protocol, port.port, port.within)
-        for port in topology.published_ports
-        if topology.live(network, port.backends)
+        for pool, ports in topology.ports_by_pool.items()
+        if topology.live(network, pool)
+        for port in ports
     )
 
 

@@ -280,7 +280,7 @@ def virtual_chains(topology: Topology) -> Virtual:
     # By address: an address can stand for one thing only, whatever the store says.
     chains: Virtual = {n.id: {} for n in topology.networks}
     for vip in sorted(topology.virtual_ips, key=lambda vip: int(vip.address)):
-        backends = live_backends(topology, vip.network, vip.backends, port=None)
+        backends = live_backends(topology, vip.network, vip.backends)
         chains[vip.network][vip.address] = _balancing(vip, backends) if backends else ()
     return chains
 

@@ -13,6 +13,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from itertools import groupby
+from operator import attrgetter
 from typing import NewType, TypeAlias
 
 IPAddress: TypeAlias = IPv4Address | IPv6Address
@@ -455,6 +457,14 @@ class Topology:
         """What is published here in either mode: (protocol, port)."""
         published: list[PublishedPort | HostPort] = [*self.published_ports, *self.host_ports]
         return frozenset((port.protocol.value, port.port) for port in published)
+
+    @cached_property
+    def ports_by_pool(self) -> Mapping[tuple[IPAddress, ...], list[PublishedPort]]:
+        """The mesh's ports by their backends: the ten thousand of a range have the same."""
+        found: dict[tuple[IPAddress, ...], list[PublishedPort]] = {}
+        for pool, ports in groupby(self.published_ports, attrgetter("backends")):
+            found.setdefault(pool, []).extend(ports)
+        return found
 
     @cached_property
     def own_ingress(self) -> IngressGateway | None:

@@ -30,6 +30,7 @@ from typing import Any, TypeAlias
 import trio
 
 from overlay.conntrack import asked_port
+from overlay.drafts import Drafts
 from overlay.publishing import RELAY
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.topology import HostPort, Protocol, PublishedPort, Redirect, Topology
@@ -79,7 +80,7 @@ _Flow: TypeAlias = tuple[Any, bytes, Door]
 
 def doors(topology: Topology) -> list[Door]:
     """Return what this host answers by IPv6: all ports that are not of an IPv4 address."""
-    places = {s.id: str(topology.outer_address(s)) for s in topology.sandboxes if s.gateway}
+    places = _places(topology)
     programs = {(one.protocol, one.port) for one in topology.listeners}
     found = {
         (port.protocol, port.port, address): (places[port.sandbox], port.target_port)
@@ -100,6 +101,13 @@ def doors(topology: Topology) -> list[Door]:
     # Those that stand alone come first, so that a range leaves the others their sockets.
     crowds = Counter((door.protocol, door.port // CROWD) for door in all_of_them)
     return sorted(all_of_them, key=lambda door: (crowds[door.protocol, door.port // CROWD], door))
+
+
+def _places(topology: Topology) -> dict[str, str]:
+    """Return the addresses of the sandboxes that publish ports of the host."""
+    publishing = {port.sandbox for port in topology.host_ports}
+    found = (s for s in topology.sandboxes if s.gateway and s.id in publishing)
+    return {sandbox.id: str(topology.outer_address(sandbox)) for sandbox in found}
 
 
 def _by_sockets(ranked: list[Door]) -> dict[Door, dict[int, Door]]:
@@ -145,6 +153,7 @@ class SixPorts:
 
     def __init__(self) -> None:
         self._open: dict[Door, _Open] = {}
+        self._drafts = Drafts()
         self._bell = Bell()
 
     def inodes(self) -> frozenset[int]:
@@ -153,7 +162,12 @@ class SixPorts:
 
     def update(self, topology: Topology | None) -> tuple[Redirect, ...]:
         """Open what the ports of *topology* need, and return where each is answered."""
-        wanted = _by_sockets(doors(topology)) if topology is not None else {}
+        self._drafts.turn()
+        wanted: dict[Door, dict[int, Door]] = {}
+        if topology is not None:
+            ports = topology.host_ports, topology.published_ports
+            basis = ports, _places(topology), topology.listeners
+            wanted = self._drafts.make("doors", basis, lambda: _by_sockets(doors(topology)))
         for door in self._open.keys() - wanted.keys():
             one = self._open.pop(door)
             one.scope.cancel()
@@ -162,6 +176,10 @@ class SixPorts:
         for door, one in self._open.items():
             one.doors = wanted[door]
         self._bell.ring()
+        sockets = {door: one.port for door, one in self._open.items()}
+        return self._drafts.make("redirects", (wanted, sockets), self._redirects)
+
+    def _redirects(self) -> tuple[Redirect, ...]:
         return tuple(
             Redirect(
                 protocol=Protocol(door.protocol),

@@ -169,7 +169,7 @@ def build(
         virtual_ips=tuple(_virtual_ips(services, networks, ready)),
         published_ports=tuple(
             port
-            for port in _published_ports(services, networks, endpoints)
+            for port in _published_ports(services, networks, endpoints, drafts)
             if not _is_taken(port, local.host_ports_by_number)
         ),
         host_ports=(
@@ -378,7 +378,10 @@ def _virtual_ips(
 
 
 def _published_ports(
-    services: Iterable[ServiceView], networks: _Networks, endpoints: Iterable[EndpointView]
+    services: Iterable[ServiceView],
+    networks: _Networks,
+    endpoints: Iterable[EndpointView],
+    drafts: Drafts,
 ) -> Iterable[PublishedPort]:
     """The mesh's ports. During an update tasks of both versions answer, each at its own port."""
     ingress = next((n.id for n in networks.values() if n.ingress), None)
@@ -390,26 +393,31 @@ def _published_ports(
             ready.setdefault(endpoint.service, []).append(endpoint)
     for service in services:
         backends = sorted(ready.get(service.id, ()), key=lambda e: int(ip(e.address)))
-        current = tuple(ip(e.address) for e in backends if not e.ports)
-        older = [
-            (ip(e.address), {(p.published, p.protocol): p.target for p in e.ports})
-            for e in backends
-            if e.ports
-        ]
-        for port in service.ports:
-            by_target = {port.target: current}
-            for address, targets in older:
-                target = targets.get((port.published, port.protocol), port.target)
-                by_target[target] = (*by_target.get(target, ()), address)
-            for target, addresses in by_target.items():
-                yield PublishedPort(
-                    protocol=Protocol(port.protocol.value),
-                    port=port.published,
-                    target_port=target,
-                    backends=addresses,
-                    within=_within(port),
-                    interface=port.iface or None,
-                )
+        make = partial(tuple, _ports_of(service, backends))
+        yield from drafts.make((service.id, "ports"), (service.ports, backends), make)
+
+
+def _ports_of(service: ServiceView, backends: Collection[EndpointView]) -> Iterator[PublishedPort]:
+    current = tuple(ip(e.address) for e in backends if not e.ports)
+    older = [
+        (ip(e.address), {(p.published, p.protocol): p.target for p in e.ports})
+        for e in backends
+        if e.ports
+    ]
+    for port in service.ports:
+        by_target = {port.target: current}
+        for address, targets in older:
+            target = targets.get((port.published, port.protocol), port.target)
+            by_target[target] = (*by_target.get(target, ()), address)
+        for target, addresses in by_target.items():
+            yield PublishedPort(
+                protocol=Protocol(port.protocol.value),
+                port=port.published,
+                target_port=target,
+                backends=addresses,
+                within=_within(port),
+                interface=port.iface or None,
+            )
 
 
 def _is_taken(
@@ -419,7 +427,7 @@ def _is_taken(
 
     One that is published on some address only leaves the others.
     """
-    return any(
+    return bool(local) and any(
         other.within is None or other.within == port.within
         for other in local.get((port.protocol, port.port), ())
     )

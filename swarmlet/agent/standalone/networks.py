@@ -146,7 +146,12 @@ def _topology_of(
             for r in records
             for shared in [r.id in managed]
         ),
-        host_ports=tuple(host_ports(records)),
+        host_ports=tuple(
+            port
+            for r in records
+            if r.ports
+            for port in drafts.make((r.id, "ports"), r.ports, partial(host_ports, r))
+        ),
         openings=tuple(one for record in attached for one in openings_of(record, networks)),
         names=tuple(_names(attached, networks)),
     )

@@ -102,8 +102,11 @@ def publish(
     for address in {request.address for request in requests} - {"", ANY_IPV4, ANY_IPV6}:
         check_address(address)
     found = []
+    # Where the last search in each range ended: `-P` may ask for ten thousand ports of one.
+    reached: dict[tuple[str, str, int, int], int] = {}
     for request in requests:
-        port = _choose(record, request, taken)
+        among = request.protocol, request.address, request.first, request.last
+        port = reached[among] = _choose(record, request, taken, reached.get(among, 0))
         taken.add(Use(request.protocol, request.address, port, f"container {record.name}"))
         found.append(
             PublishedPort(
@@ -145,14 +148,10 @@ def shown_ports(
     return [*record.ports, *dict.fromkeys(direct)]
 
 
-def _choose(
-    record: ContainerRecord,
-    request: PortRequest,
-    taken: Uses,
-) -> int:
+def _choose(record: ContainerRecord, request: PortRequest, taken: Uses, lowest: int) -> int:
     first, last = request.first or EPHEMERAL_FIRST, request.last or EPHEMERAL_LAST
     reason = ""
-    for port in range(first, last + 1):
+    for port in range(max(first, lowest), last + 1):
         user = taken.who_has(request.protocol, request.address, port)
         if not user:
             return port
@@ -188,16 +187,17 @@ def openings_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -
     return routing.openings(record, _requests(record), networks)
 
 
-def host_ports(records: Iterable[ContainerRecord]) -> Iterator[HostPort]:
-    for record in records:
-        for port in record.ports:
-            yield HostPort(
-                protocol=Protocol(port.protocol),
-                port=port.port,
-                sandbox=SandboxId(record.id),
-                target_port=port.target,
-                within=_within(port.address),
-            )
+def host_ports(record: ContainerRecord) -> tuple[HostPort, ...]:
+    return tuple(
+        HostPort(
+            protocol=Protocol(port.protocol),
+            port=port.port,
+            sandbox=SandboxId(record.id),
+            target_port=port.target,
+            within=_within(port.address),
+        )
+        for port in record.ports
+    )
 
 
 def _within(address: str) -> IPNetwork | None:
