@@ -15,7 +15,7 @@ from tests.cli.world import Shell, open_shell
 
 
 @pytest.fixture
-def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):  # type: ignore[no-untyped-def]
+def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     with open_shell(tmp_path, monkeypatch) as opened:
         yield opened
 

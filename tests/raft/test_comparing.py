@@ -104,7 +104,7 @@ async def test_nothing_is_written_and_little_sent_while_nothing_changes(
         for member in c.members:
             take = member.replica._applier.take_digest
 
-            def count(index: int, take=take) -> None:  # type: ignore[no-untyped-def]
+            def count(index: int, take=take) -> None:
                 asked.append(index)
                 take(index)
 
