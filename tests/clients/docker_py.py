@@ -100,7 +100,9 @@ def exec_() -> None:
     assert api.exec_start(made, detach=True) == ""
     assert api.exec_inspect(made)["Running"] is True
     assert made in box.client.api.inspect_container(box.id)["ExecIDs"]
-    assert status_of(lambda: api.exec_start(made)) == 409
+    assert status_of(lambda: api.exec_start(made, detach=True)) == 409
+    # Tilt and other programs in Go attach and then start, and expect a good status of both.
+    assert b"has already run" in api.exec_start(made)
     assert status_of(lambda: api.exec_start("0" * 64)) == 404
     box.remove(force=True)
     assert status_of(lambda: api.exec_create(box.id, "true")) == 404

@@ -14,6 +14,7 @@ import dataclasses
 import math
 import posixpath
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import trio
@@ -102,8 +103,19 @@ async def start_exec(call: Call) -> Answer:
     rows, columns = read_console(fields, (process.console_rows, process.console_columns))
     # As with Docker, what is said here decides whether the outputs come in frames.
     framed = not fields.flag("Tty")
+    kind = content_type(call.request.version, terminal=not framed)
+
+    async def refuse(reason: str, raw: RawStream) -> None:
+        text = f"{reason}\r\n".encode()
+        await raw.send_all(encode_frame(STDOUT, text) if framed else text)
+
     if exec_.was_started:
-        raise ApiError(409, f"Exec command {exec_.id} has already run; create another one")
+        reason = f"Exec command {exec_.id} has already run; create another one"
+        if detach:
+            raise ApiError(409, reason)
+        # Docker says it in the stream. Many programs in Go rely on that: they attach, which
+        # starts the command, then call start as well, and look only at its status.
+        return Upgraded(partial(refuse, reason), kind)
     if find_container(call.node, exec_.container).status != "running":
         raise ApiError(409, f"container {exec_.container} is not running")
     exec_.was_started = exec_.is_starting = True
@@ -117,8 +129,7 @@ async def start_exec(call: Call) -> Answer:
         try:
             session = await _begin(call, exec_)
         except RuntimeFailure as failure:
-            text = f"{exec_refusal(failure, exec_.process.args[0])}\r\n".encode()
-            await raw.send_all(encode_frame(STDOUT, text) if framed else text)
+            await refuse(exec_refusal(failure, exec_.process.args[0]), raw)
             return
         if not (exec_.with_stdin or any(exec_.outputs)):
             call.start_soon(_drain, call, exec_, session)
@@ -148,7 +159,7 @@ async def start_exec(call: Call) -> Answer:
     async def close() -> None:
         exec_.is_starting = False  # its client may have left before the head of the answer
 
-    return Upgraded(run, content_type(call.request.version, terminal=not framed), close)
+    return Upgraded(run, kind, close)
 
 
 async def _begin(call: Call, exec_: Exec) -> Session:
