@@ -163,9 +163,8 @@ class BuildRequest:
 
     async def find_login(self, registry: str) -> str:
         """Return the login for *registry* as in X-Registry-Auth, "" if there is none."""
-        if self.ask_login is not None:
-            return await self.ask_login(registry)
-        return self.logins.get(registry, "")
+        asked = await self.ask_login(registry) if self.ask_login is not None else ""
+        return asked or self.logins.get(registry, "")
 
     def open_store(self, folder: str, *, is_image: bool = False) -> Store:
         """Return the OCI layout *folder*, of an image or of a cache that need not be there yet."""

@@ -32,6 +32,7 @@ COMMANDS = {
     "docker": ("sh", HERE / "docker_cli.sh", "docker"),
     "older_docker": ("sh", HERE / "docker_cli.sh", PROGRAMS / "docker"),
     "newer_docker": ("sh", HERE / "docker_cli.sh", CLIENTS / "forge/bin/docker"),
+    "older_buildkit": ("sh", HERE / "buildkit.sh", PROGRAMS / "docker"),
     "newer_buildx": ("sh", HERE / "buildx.sh", CLIENTS / "forge/bin"),
     "terraform": ("sh", HERE / "terraform.sh", CLIENTS / "forge"),
     "ansible": (PROGRAMS / "ansible-playbook", HERE / "playbook.yml"),
@@ -41,6 +42,10 @@ COMMANDS = {
 @pytest.mark.parametrize("client", COMMANDS)
 async def test_client(client: str) -> None:
     async with box() as b:
+        if client == "older_buildkit":
+            version = await b.host.run(str(PROGRAMS / "docker"), "--version")
+            if "version 20." not in version.stdout:
+                pytest.skip("the distribution's client leaves BuildKit to buildx")
         variables = {
             "DOCKER_HOST": f"unix://{b.host.run_dir}/swarmlet.sock",
             "HOME": b.lab.folder,

@@ -39,8 +39,11 @@ NUMBERS = {
 REFUSED = {
     "squash": "layers are not squashed; use a last stage with FROM scratch",
     "securityopt": "not supported; steps are confined as the containers of `run`",
-    "outputs": "the classic builder makes images alone; use `swarmlet build --output`",
 }
+NOT_CLASSIC = {"outputs": "the classic builder makes images alone; use `swarmlet build --output`"}
+#: The remotes by which BuildKit's clients say that the context comes over their session, or in a
+#: request of its own.
+IN_SESSION, IN_UPLOAD = "client-session", "upload-request"
 #: What docker's client puts a Dockerfile into the context as that is not from there.
 STRAY = re.compile(r"\.dockerfile\.[0-9a-f]{20}")
 #: Secrets of one build.
@@ -113,19 +116,15 @@ def _read_name(text: str, path: str) -> Reference:
 
 def from_query(query: Query, logins: Mapping[str, str]) -> dict[str, Any]:
     """Return the document of what Docker's *query* asks for. Raises ApiError."""
-    if query.text("version") == "2":
-        raise ApiError(
-            501, "this client is too old to build with BuildKit here; set DOCKER_BUILDKIT=0"
-        )
-    for name, reason in REFUSED.items():
+    for name, reason in (REFUSED | ({} if is_for_buildkit(query) else NOT_CLASSIC)).items():
         if query.flag(name) and query.text(name) not in ("null", "[]"):
             raise ApiError(400, f"{name}: {reason}")
-    name = query.text("dockerfile")
+    name, remote = query.text("dockerfile"), query.text("remote")
     document: dict[str, Any] = {
         "Dockerfile": name,
         "ShownAs": DOCKERFILE if STRAY.fullmatch(name) else "",
         "Names": [name for name in query.all("t") if name],
-        "Remote": query.text("remote"),
+        "Remote": "" if is_for_buildkit(query) and remote in (IN_SESSION, IN_UPLOAD) else remote,
         "Target": query.text("target"),
         "BuildArgs": {k: v for k, v in _json(query, "buildargs", {}).items() if v is not None},
         "Labels": _json(query, "labels", {}),
@@ -142,6 +141,21 @@ def from_query(query: Query, logins: Mapping[str, str]) -> dict[str, Any]:
         "Logins": dict(logins),
     }
     return document | {name: query.number(key, 0) for key, name in NUMBERS.items()}
+
+
+def is_for_buildkit(query: Query) -> bool:
+    return query.text("version") == "2"
+
+
+def read_outputs(query: Query) -> list[tuple[str, dict[str, str]]]:
+    """Return the type and the attributes of each of BuildKit's outputs. Raises SpecError."""
+    asked = Fields({"outputs": _json(query, "outputs", [])}).children("outputs")
+    outputs = [(one.text("Type"), dict(one.text_map("Attrs"))) for one in asked]
+    tags = {"name": ",".join(names)} if (names := list(filter(None, query.all("t")))) else {}
+    return [
+        ("" if kind == "cacheonly" else kind, attributes | tags)
+        for kind, attributes in outputs or [("moby", {})]
+    ]
 
 
 def _json(query: Query, name: str, empty: Any) -> Any:

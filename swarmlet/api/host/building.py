@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import AsyncGenerator, Iterable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -27,15 +26,14 @@ from swarmlet.api.calls.exchange import (
     json_response,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import as_api_error
-from swarmlet.api.host.images import TAR_STREAM, registry_host, tell_of_image
+from swarmlet.api.host.buildcalls import context_of, known_failure, read_docker_build, tell_built
+from swarmlet.api.host.images import TAR_STREAM
 from swarmlet.api.host.progress import JSON_STREAM, drain
 from swarmlet.api.host.prunefilters import parse_until, read_prune_filters, tell_prune
 
 if TYPE_CHECKING:
     from swarmlet.build.events import Event
     from swarmlet.build.kit.control import Control
-    from swarmlet.images.reference import Reference
 
 #: Beside those of every prune.
 PRUNE_FILTERS = ("description", "id", "inuse", "parent", "private", "shared", "type", "unused-for")
@@ -46,16 +44,23 @@ LINE_BYTES_MAX = 8 << 20
 LISTING_BYTES_MAX = 16 << 20
 
 
-async def build_classic(call: Call) -> Answer:
+async def build_for_docker(call: Call) -> Answer:
+    from swarmlet.api.convert.build import is_for_buildkit
+
+    if not is_for_buildkit(call.request.query):
+        return _build_classic(call)
+    kit = _load_kit(call)
+    from swarmlet.api.host.kitbuilds import build_by_kit
+
+    return await build_by_kit(call, kit)
+
+
+def _build_classic(call: Call) -> Answer:
     """`DOCKER_BUILDKIT=0 docker build`, docker-py, Ansible."""
-    from swarmlet.api.convert.build import from_query, read_build, read_logins
     from swarmlet.build.classic import Classic
 
-    query = call.request.query
-    logins = read_logins(call.request.headers.get("x-registry-config", ""))
-    known = {registry_host(address): login for address, login in logins.items()}
-    request = read_build(from_query(query, known), call.node.images.platform)
-    classic = Classic(quiet=query.flag("q"))
+    request = read_docker_build(call)
+    classic = Classic(quiet=call.request.query.flag("q"))
 
     async def produce(send: Send) -> None:
         async def say(lines: list[dict[str, Any]]) -> None:
@@ -66,14 +71,14 @@ async def build_classic(call: Call) -> Answer:
             await say(classic.take(event))
 
         try:
-            async with aclosing(_context(call, b"")) as context:
+            async with aclosing(context_of(call, b"")) as context:
                 image = await call.node.builder.build(request, context, tell)
         except Exception as exc:
-            last = classic.fail(_known(exc, call))
+            last = classic.fail(known_failure(exc, call))
             await drain(call)
             await say(last)
         else:
-            _tell(call, image.id, request.names)
+            tell_built(call, image.id, request.names)
             await say(classic.succeed(image.id, tuple(name.familiar for name in request.names)))
 
     return Streamed(200, produce, JSON_STREAM, reads_body=True)
@@ -96,17 +101,17 @@ async def build(call: Call) -> Answer:
             await say(write_event(event))
 
         try:
-            async with aclosing(_context(call, rest)) as context:
+            async with aclosing(context_of(call, rest)) as context:
                 image = await call.node.builder.build(request, context, tell)
         except Answered as exc:
             found = exc.answer
             await say({"answered": found.document, "text": found.text, "status": found.status})
         except Exception as exc:
-            last = write_failure(_known(exc, call))
+            last = write_failure(known_failure(exc, call))
             await drain(call)
             await say(last)
         else:
-            _tell(call, image.id, request.names)
+            tell_built(call, image.id, request.names)
             names = [name.familiar for name in request.names]
             await say({"built": {"id": image.id, "digest": image.digest, "names": names}})
 
@@ -137,19 +142,6 @@ async def stage_context(call: Call) -> Answer:
     return json_response({"Token": token, "Needed": needed})
 
 
-def _known(exc: Exception, call: Call) -> Exception:
-    """What the user is told: what is wrong with the build as it is, and a bug as one."""
-    from swarmlet.build.errors import BuildError
-
-    return exc if isinstance(exc, BuildError) else as_api_error(exc, call.request)
-
-
-def _tell(call: Call, id_: str, names: Iterable[Reference]) -> None:
-    tell_of_image(call, "create", id_)
-    for name in names:
-        tell_of_image(call, "tag", id_, name.familiar)
-
-
 async def _read_line(call: Call) -> tuple[Any, bytes]:
     """Return the document that the body begins with, and what came behind it already."""
     data = b""
@@ -163,13 +155,6 @@ async def _read_line(call: Call) -> tuple[Any, bytes]:
         return json.loads(line), rest
     except (ValueError, RecursionError):
         raise ApiError(400, "the first line of the body is not JSON") from None
-
-
-async def _context(call: Call, first: bytes) -> AsyncGenerator[bytes, None]:
-    if first:
-        yield first
-    while chunk := await call.request.body.receive():
-        yield chunk
 
 
 async def open_session(call: Call) -> Answer:
@@ -186,7 +171,7 @@ async def open_session(call: Call) -> Answer:
 
 async def open_grpc(call: Call) -> Answer:
     """Where buildx and Compose ask for their builds."""
-    handle = partial(_kit(call).handle, partial(_tell, call))
+    handle = partial(_kit(call).handle, partial(tell_built, call))
 
     async def run(raw: RawStream) -> None:
         from swarmlet.grpc.connection import Connection
@@ -199,12 +184,16 @@ async def open_grpc(call: Call) -> Answer:
 def _kit(call: Call) -> Control:
     if not call.request.wants_upgrade:
         raise ApiError(400, "this is for BuildKit's clients, which upgrade the connection to h2c")
+    return _load_kit(call)
+
+
+def _load_kit(call: Call) -> Control:
     try:
         return call.node.builder.kit
     except ImportError:
         raise ApiError(
             501,
-            "buildx needs the packages h2 and protobuf beside swarmlet: `pip install "
+            "BuildKit's clients need the packages h2 and protobuf beside swarmlet: `pip install "
             "'swarmlet[build]'` and restart the daemon, or build with DOCKER_BUILDKIT=0",
         ) from None
 
@@ -229,12 +218,14 @@ async def prune_builds(call: Call) -> Answer:
 
 
 async def cancel_build(call: Call) -> Answer:
-    """A build ends when its client goes, so there is none to cancel by its id."""
+    """For clients that stay connected. Other builds end when their client goes."""
+    with suppress(ImportError):  # then there is none with an id
+        call.node.builder.kit.jobs.cancel(call.request.query.text("id"))
     return Response(200)
 
 
 ROUTES = (
-    Route("POST", "/build", build_classic, Right.NODE),
+    Route("POST", "/build", build_for_docker, Right.NODE),
     Route("POST", "/swarmlet/build", build, Right.NODE),
     Route("POST", "/swarmlet/build/context", stage_context, Right.NODE),
     Route("GET", "/swarmlet/build/files", send_output, Right.NODE),

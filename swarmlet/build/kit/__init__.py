@@ -13,6 +13,9 @@ The life of a build
        inputs.py lets the result of one build be a context of the next.
     4. status.py tells the steps as BuildKit does, to the client that called Control.Status.
 
+Tilt, Docker's client 20.10 and several libraries have the session, but ask by `POST /build` with
+`version=2`, and get the same messages in its answer. jobs.py joins the requests of such a build.
+
 What always holds
     - Only dockerfile.v0 is solved, by our own builder. Graphs of other frontends are refused.
     - A build ends with the call that asked for it, and so with its client.

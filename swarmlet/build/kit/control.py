@@ -22,6 +22,7 @@ from swarmlet.build.kit.exporters import ARCHIVES, TO_STORE, Exporter, annotatio
 from swarmlet.build.kit.files import read_files, send_folder
 from swarmlet.build.kit.frontend import DOCKERFILE_V0, read_options
 from swarmlet.build.kit.inputs import define, with_inputs
+from swarmlet.build.kit.jobs import Jobs
 from swarmlet.build.kit.linting import warn_of
 from swarmlet.build.kit.protocol import control, gateway
 from swarmlet.build.kit.sessions import UPLOADS, Client, Sessions
@@ -84,6 +85,11 @@ class Solving:
     bell: Bell = field(default_factory=Bell)
     is_over: bool = False
 
+    @property
+    def stays(self) -> bool:
+        """Whether the image is to stay in the store."""
+        return any(exporter.kind in TO_STORE for exporter in self.exporters)
+
     def tell(self, message: Any) -> None:
         self.steps.append(message.SerializeToString())
         self.bell.ring()
@@ -93,9 +99,20 @@ class Solving:
         self.known.set()  # nothing waits for it any longer
         self.bell.ring()
 
+    async def follow(self, send: Callable[[bytes], Awaitable[None]]) -> None:
+        """Give *send* each StatusResponse, until the build is over."""
+        while True:
+            rung = self.bell.rung
+            while self.steps:
+                await send(self.steps.popleft())
+            if self.is_over:
+                return
+            await self.bell.wait_beyond(rung)
+
 
 #: Is told the id and the names of each image that stays in the store.
 Built: TypeAlias = Callable[[str, Iterable[Reference]], None]
+Tar: TypeAlias = AsyncGenerator[bytes, None]
 
 
 class Control:
@@ -103,6 +120,7 @@ class Control:
 
     def __init__(self, builder: Builder, images: ImageStore) -> None:
         self.sessions = Sessions()
+        self.jobs = Jobs()
         self._builder = builder
         self._images = images
         self._solvings: dict[str, Solving] = {}
@@ -208,21 +226,42 @@ class Control:
                 await solving.returned.wait()
             if solving.failure is not None:
                 raise solving.failure
-            stays = any(exporter.kind in TO_STORE for exporter in solving.exporters)
-            answer = await self._finish(solving, built, stays=stays)
-            try:
-                for exporter in solving.exporters if solving.result in solving.images else ():
-                    answer.ExporterResponse.update(await self._export(solving, exporter))
-            finally:
-                if not stays:
-                    await self._forget(solving)
-            await _reply(call, answer)
+            await _reply(call, await self._deliver(solving, built))
         except Answered as found:
             said = {key: text.decode() for key, text in write_answer(found.answer).items()}
             await _reply(call, control["SolveResponse"](ExporterResponse=said))
         finally:
             solving.end()
             self._solvings.pop(solving.ref, None)
+
+    async def solve(
+        self, solving: Solving, request: BuildRequest, tar: Tar | None, built: Built
+    ) -> str:
+        """The same for `POST /build`. Return the image's id; "" if it has only gone to the client.
+
+        Without a *tar* or a remote the files are the session's.
+
+        Raises:
+            BuildError, ImageError.
+        """
+        try:
+            with self._images.builds.sparing():
+                solving.result = await self._build_from(solving, request, tar)
+                answer = await self._deliver(solving, built)
+        except Status as status:
+            raise BuildError(str(status)) from status
+        return answer.ExporterResponse["containerimage.config.digest"] if solving.stays else ""
+
+    async def _deliver(self, solving: Solving, built: Built) -> Any:
+        """Bring the result to all outputs; return the SolveResponse."""
+        answer = await self._finish(solving, built)
+        try:
+            for exporter in solving.exporters if solving.result in solving.images else ():
+                answer.ExporterResponse.update(await self._export(solving, exporter))
+        finally:
+            if not solving.stays:
+                await self._forget(solving)
+        return answer
 
     async def _export(self, solving: Solving, exporter: Exporter) -> dict[str, str]:
         """Send the result where *exporter* wants it; return what the client is told of that."""
@@ -272,8 +311,8 @@ class Control:
                 if not self._images.find(digest).references:
                     await self._images.remove(digest)
 
-    async def _finish(self, solving: Solving, built: Built, *, stays: bool) -> Any:
-        """Give the image its names, if it *stays* here; return what the client is told."""
+    async def _finish(self, solving: Solving, built: Built) -> Any:
+        """Give the image its names, if it stays here; return what the client is told."""
         digest = solving.images.get(solving.result)
         if digest is None:
             return control["SolveResponse"]()
@@ -283,12 +322,12 @@ class Control:
             await self._images.tag(digest, str(name))
         names = dict.fromkeys(name for exporter in solving.exporters for name in exporter.names)
         id_ = self._images.find(digest).id
-        if stays:
+        if solving.stays:
             built(id_, tags)
         response: dict[str, str] = {
             # Of an image in the store Docker says the id here. Compose notes it on its containers,
             # and makes them again at the next `up` if that is not the image's id.
-            "containerimage.digest": id_ if stays else digest,
+            "containerimage.digest": id_ if solving.stays else digest,
             "containerimage.config.digest": id_,
         }
         if names:
@@ -333,6 +372,22 @@ class Control:
     async def _build_image(self, solving: Solving, frontend: str, options: dict[str, str]) -> str:
         if frontend != DOCKERFILE_V0:
             raise Status(Code.UNIMPLEMENTED, "only Dockerfiles are built, with dockerfile.v0")
+        client = await self.sessions.find(solving.session)
+        try:
+            request, remote = read_options(options, self._images.platform), options.get("context")
+            if remote and remote.startswith(UPLOADS):
+                return await self._build_from(solving, request, client.upload(remote))
+            return await self._build_from(solving, replace(request, remote=remote or ""), None)
+        except Answered:
+            raise
+        except (BuildError, ImageError, ValueError) as error:
+            text = str(error)
+            if isinstance(error, DockerfileError) and error.excerpt:
+                text = "\n".join((text, f"{error.file}:", *error.excerpt))
+            raise Status(Code.UNKNOWN, text) from error
+
+    async def _build_from(self, solving: Solving, request: BuildRequest, tar: Tar | None) -> str:
+        """Return the id of the result. Without a *tar* or a remote the files are the session's."""
         steps = Steps(solving.ref)
 
         async def tell(event: Event) -> None:
@@ -342,62 +397,55 @@ class Control:
             ):
                 solving.tell(message)
 
-        client = await self.sessions.find(solving.session)
-        try:
+        request = replace(
+            request,
+            allowed=solving.entitlements,
+            cache_to=solving.caches,
+            annotations=annotations_of(solving.exporters, "manifest"),
+            index_annotations=annotations_of(solving.exporters, "index"),
+        )
+        if tar is None and request.remote:
+            tar = _no_files()
+        if solving.session or tar is None:
+            client = await self.sessions.find(solving.session)
             request = replace(
-                read_options(options, self._images.platform),
-                allowed=solving.entitlements,
-                cache_to=solving.caches,
-                annotations=annotations_of(solving.exporters, "manifest"),
-                index_annotations=annotations_of(solving.exporters, "index"),
+                request,
                 ask_store=client.open_store,
                 ask_folder=client.send_folder,
                 ask_secret=client.find_secret,
                 ask_login=client.find_login,
                 ask_agent=client.lend_agent,
             )
-            context: AsyncGenerator[bytes, None]
-            remote = options.get("context", "")
-            names = [request.dockerfile, *ignore_files(request.dockerfile)]
-            if remote.startswith(UPLOADS):
-                context = client.upload(remote)
-            elif remote:
-                request, context = replace(request, remote=remote), _no_files()
-            else:
-                files = await read_files(client.connection, "dockerfile", names)
-                left_out = files.get(names[1])
-                if left_out is None and not request.question:
-                    found = await read_files(client.connection, "context", names[2:])
-                    left_out = found.get(names[2], b"")
-                request = replace(request, text=files.get(request.dockerfile))
-                if request.text is None:
-                    raise BuildError(f"the Dockerfile {request.dockerfile} is not there")
-                with suppress(BuildError):  # the build tells of it
-                    if not request.question and (
-                        hints := find_hints(read_dockerfile(request.text, request.file))
-                    ):
-                        solving.tell(warn_of(hints))
-                besides = read_patterns(left_out or b"")
-                if request.question:
-                    context = _no_files()
-                else:
-                    request, context = await self._open_context(client, request, besides)
-            async with aclosing(context):
-                image = await self._builder.build(request, context, tell)
-        except Answered:
-            raise
-        except (BuildError, ImageError, ValueError) as error:
-            text = str(error)
-            if isinstance(error, DockerfileError) and error.excerpt:
-                text = "\n".join((text, f"{error.file}:", *error.excerpt))
-            raise Status(Code.UNKNOWN, text) from error
+            if tar is None:
+                request, tar = await self._open_folders(solving, client, request)
+        async with aclosing(tar):
+            image = await self._builder.build(request, tar, tell)
         id_ = f"{solving.ref}-{len(solving.images)}"
         solving.images[id_] = image.digest
         return id_
 
+    async def _open_folders(
+        self, solving: Solving, client: Client, request: BuildRequest
+    ) -> tuple[BuildRequest, Tar]:
+        """Read the client's Dockerfile; return the request with it, and the context."""
+        names = [request.dockerfile, *ignore_files(request.dockerfile)]
+        files = await read_files(client.connection, "dockerfile", names)
+        if (text := files.get(request.dockerfile)) is None:
+            raise BuildError(f"the Dockerfile {request.dockerfile} is not there")
+        request = replace(request, text=text)
+        if request.question:
+            return request, _no_files()
+        if (left_out := files.get(names[1])) is None:
+            found = await read_files(client.connection, "context", names[2:])
+            left_out = found.get(names[2], b"")
+        with suppress(BuildError):  # the build tells of it
+            if hints := find_hints(read_dockerfile(text, request.file)):
+                solving.tell(warn_of(hints))
+        return await self._open_context(client, request, read_patterns(left_out))
+
     async def _open_context(
         self, client: Client, request: BuildRequest, besides: Sequence[str]
-    ) -> tuple[BuildRequest, AsyncGenerator[bytes, None]]:
+    ) -> tuple[BuildRequest, Tar]:
         """Have the client send what has changed in its folder since the last build."""
         if not client.folder:
             return request, send_folder(client.connection, "context", besides=besides)
@@ -415,17 +463,10 @@ class Control:
 
     async def _status(self, call: Call) -> None:
         request = control["StatusRequest"].FromString(await _message(call))
-        solving = self._solving(request.Ref)
-        while True:
-            rung = solving.bell.rung
-            while solving.steps:
-                await call.send(solving.steps.popleft())
-            if solving.is_over:
-                return
-            await solving.bell.wait_beyond(rung)
+        await self._solving(request.Ref).follow(call.send)
 
 
-async def _no_files() -> AsyncGenerator[bytes, None]:
+async def _no_files() -> Tar:
     yield bytes(2 * BLOCKSIZE)  # the end of a tar
 
 

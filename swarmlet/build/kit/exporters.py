@@ -32,7 +32,7 @@ class Exporter:
 def read_exporter(number: int, kind: str, attributes: Mapping[str, str]) -> Exporter:
     """Raises Status."""
     if kind not in (*TO_STORE, *TO_CLIENT):
-        text = f"output type {kind} is not supported for buildx; use `swarmlet build --output`"
+        text = f"output type {kind} is not supported; there are image, local, tar, oci and docker"
         raise Status(Code.UNIMPLEMENTED, text)
     try:
         names = tuple(map(parse_reference, filter(None, attributes.get("name", "").split(","))))
