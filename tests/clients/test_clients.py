@@ -34,6 +34,7 @@ COMMANDS = {
     "newer_docker": ("sh", HERE / "docker_cli.sh", CLIENTS / "forge/bin/docker"),
     "older_buildkit": ("sh", HERE / "buildkit.sh", PROGRAMS / "docker"),
     "newer_buildx": ("sh", HERE / "buildx.sh", CLIENTS / "forge/bin"),
+    "skopeo": ("sh", HERE / "skopeo.sh"),
     "terraform": ("sh", HERE / "terraform.sh", CLIENTS / "forge"),
     "ansible": (PROGRAMS / "ansible-playbook", HERE / "playbook.yml"),
 }

@@ -96,6 +96,11 @@ OF_SWARM = frozenset({"configs", "nodes", "secrets", "services", "tasks"})
 UNSUPPORTED = re.compile(r"/(plugins)(?:/.*)?|/containers/.+/(checkpoints)(?:/[^/]*)?")
 
 
+#: Debian 12's skopeo, podman and buildah ask for this version alone, for `docker-daemon:`. The two
+#: calls that they make have not changed since.
+ARCHIVES_VERSION, ARCHIVES = (1, 22), re.compile("/images/(get|load)")
+
+
 class Router:
     """Answers requests: respond() is what serve_stream and serve_unix want."""
 
@@ -121,7 +126,8 @@ class Router:
         return self._finished(answer, request)
 
     async def _respond(self, request: Request) -> Answer:
-        check_version(request.version)
+        if request.version != ARCHIVES_VERSION or not ARCHIVES.fullmatch(request.path):
+            check_version(request.version)
         route, params = self.find(request.method, request.path)
         call = Call(request, self._node, params, self._execs)
         return await answer_as(call, route.right, route.handler)

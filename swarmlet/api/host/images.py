@@ -158,7 +158,8 @@ async def list_attestations(call: Call) -> Answer:
 async def load_images(call: Call) -> Answer:
     """An archive of `docker save`, or an OCI layout."""
     platforms = _read_platforms(call)
-    return progress(call, lambda: _load(call, platforms))
+    is_old = call.request.is_before(1, 23)  # such a client reads only the status
+    return progress(call, lambda: _load(call, platforms), may_refuse=is_old)
 
 
 async def _load(call: Call, platforms: Sequence[Platform]) -> list[dict[str, Any]]:

@@ -74,7 +74,8 @@ def progress(
         else:
             raise result
 
-    return Streamed(200, produce, JSON_STREAM, reads_body=True, may_refuse=may_refuse)
+    # The head waits for the first line, as Docker's: some clients stop sending when it comes.
+    return Streamed(200, produce, JSON_STREAM, reads_body=True, may_refuse=True)
 
 
 async def drain(call: Call) -> None:
