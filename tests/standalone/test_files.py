@@ -202,12 +202,13 @@ async def test_diff_export_and_commit_say_what_a_container_changed(tmp_path: Pat
         assert "needed by a container" in said
 
 
-async def test_a_tree_too_deep_for_recursion_is_copied_in_part_and_removed() -> None:
+async def test_a_tree_too_deep_for_recursion_is_measured_and_removed_but_not_copied() -> None:
     deep = "i=0; while [ $i -lt 1500 ]; do mkdir d && cd d; i=$((i+1)); done; echo made"
     async with box() as b:
         assert await b.out("run", "--name", "deep", "busybox", "sh", "-c", deep) == "made"
         assert len((await b.out("diff", "deep")).splitlines()) > 100
-        await b.docker("commit", "deep", "deep:1")
+        await b.docker("system", "df")
+        assert "nested deeper than 256" in await b.refused("commit", "deep", "deep:1")
         await b.docker("rm", "deep")
         assert await b.names("-a") == []
         assert not list((b.host.state_dir / "local" / "containers").iterdir())
