@@ -45,7 +45,12 @@ def send_archive(app: App, path: str, target: str, query: dict[str, Any]) -> lis
             query=query,
             headers={"Content-Type": "application/x-tar"},
         )
-        lines = [loads(line) for line in _lines(pieces)]
+        return read_answer(pieces)
+
+
+def read_answer(pieces: Iterable[bytes]) -> list[dict[str, Any]]:
+    """Return the lines of the daemon's answer. Raises Failure if one is an error."""
+    lines = [loads(line) for line in _lines(pieces)]
     for line in lines:
         if "error" in line:
             raise Failure(str(line["error"]))

@@ -64,7 +64,7 @@ DIGEST_COLUMNS = (*COLUMNS[:2], ("DIGEST", "Digest"), *COLUMNS[2:])
 )
 @option("-m", "--message", default="", help="Comment for the image's history.")
 @option("--platform", default="", help="Platform that the files are for, such as linux/arm64.")
-@argument("file", metavar="FILE|-")
+@argument("file", metavar="FILE|URL|-")
 @argument("reference", metavar="[NAME[:TAG]]", default="")
 @pass_app
 def import_(
@@ -72,20 +72,25 @@ def import_(
 ) -> None:
     """Create an image from the tar archive of a root file system.
 
-    For an archive of `docker save` use `swarmlet image load`.
+    The daemon fetches a URL. For an archive of `docker save` use `swarmlet image load`.
 
     swarmlet image import rootfs.tar mybox:1
     """
     from swarmlet.cli import archives
 
+    is_url = file.startswith(("http://", "https://"))
     query = {
-        "fromSrc": "-",
+        "fromSrc": file if is_url else "-",
         "repo": reference or None,
         "message": message or None,
         "changes": "\n".join(changes) or None,
         "platform": platform or None,
     }
-    for line in archives.send_archive(app, file, "/images/create", query):
+    if is_url:
+        lines = archives.read_answer(app.client.stream("POST", "/images/create", query=query))
+    else:
+        lines = archives.send_archive(app, file, "/images/create", query)
+    for line in lines:
         emit(line["status"])
 
 

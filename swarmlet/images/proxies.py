@@ -10,7 +10,7 @@ import base64
 from collections.abc import Mapping
 from dataclasses import field
 from ipaddress import ip_address, ip_network
-from urllib.parse import unquote, urlsplit
+from urllib.parse import SplitResult, unquote, urlsplit
 
 from swarmlet.images.errors import RegistryError
 from swarmlet.numerals import is_number
@@ -41,11 +41,16 @@ def find_proxy(scheme: str, host: str, port: int, environment: Mapping[str, str]
         parts, found, number = urlsplit(""), None, 0
     if parts.scheme != "http" or not found:
         raise RegistryError(f"{name} of the daemon is not http://[USER:PASSWORD@]HOST:PORT")
-    if parts.username is None:
-        return Proxy(found, number)
-    pair = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
-    secret = base64.b64encode(pair.encode()).decode()
-    return Proxy(found, number, {"proxy-authorization": f"Basic {secret}"})
+    login = login_in(parts)
+    return Proxy(found, number, {"proxy-authorization": login} if login else {})
+
+
+def login_in(url: SplitResult) -> str:
+    """Return the header's value for the user and password in *url*; "" if it has none."""
+    if url.username is None:
+        return ""
+    pair = f"{unquote(url.username)}:{unquote(url.password or '')}"
+    return f"Basic {base64.b64encode(pair.encode()).decode()}"
 
 
 def _goes_without(host: str, port: int, without: str) -> bool:

@@ -346,7 +346,7 @@ async def test_bad_archives_and_names_are_refused(api: Api) -> None:
         ("/images/create?fromImage=x&platform=linux/vax", b"", "this processor is not known"),
         ("/images/create?fromImage=x&platform={", b"", "platform: "),
         ("/images/create", b"", "name of the image is missing"),
-        ("/images/create?fromSrc=http://x", b"", "only '-' is understood"),
+        ("/images/create?fromSrc=file:///etc/passwd", b"", "not an address of a web server"),
     ):
         reply = await api.call("POST", target, body=body)
         assert words in reply.text.decode()

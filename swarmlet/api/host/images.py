@@ -6,7 +6,7 @@ import json
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import AbstractAsyncContextManager, aclosing, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -174,19 +174,17 @@ async def _load(call: Call, platforms: Sequence[Platform]) -> list[dict[str, Any
 
 
 async def create_image(call: Call) -> Answer:
-    """`docker pull` (fromImage) and `docker import` (fromSrc=-)."""
+    """`docker pull` (fromImage) and `docker import` (fromSrc)."""
     query = call.request.query
     if not query.text("fromSrc"):
         return _pull(call)
-    if query.text("fromSrc") != "-":
-        raise ApiError(400, "fromSrc: only '-' is understood; fetch the file and send it")
     reference = read_asked_name(call)
     name = parse_reference(reference).familiar if reference else ""
     changes = [part for change in query.all("changes") for part in change.split("\n") if part]
     platform = read_asked_platform(call)
 
     async def take() -> list[dict[str, Any]]:
-        async with aclosing(_body(call)) as body:
+        async with _open_source(call, query.text("fromSrc")) as body:
             image = await call.node.images.import_rootfs(
                 body,
                 reference=reference or None,
@@ -200,6 +198,14 @@ async def create_image(call: Call) -> Answer:
         return [{"status": image.id}]
 
     return progress(call, take, may_refuse=True)
+
+
+def _open_source(call: Call, url: str) -> AbstractAsyncContextManager[AsyncGenerator[bytes, None]]:
+    if url == "-":
+        return aclosing(_body(call))
+    from swarmlet.images.downloading import open_url
+
+    return open_url(url if "://" in url else f"http://{url}")  # as Docker reads it
 
 
 def read_asked_name(call: Call) -> str:
