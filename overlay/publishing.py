@@ -109,12 +109,7 @@ def port_ranges(topology: Topology) -> list[PortRange]:
     The tables are IPv4's: a host's own port at an IPv6 address is left out, the mesh's is at RELAY.
     """
     live = tuple((pool, tuple(_mesh_backends(topology, pool))) for pool in topology.ports_by_pool)
-    publishing = {port.sandbox for port in topology.host_ports}
-    places = tuple(
-        (sandbox.id, address)
-        for sandbox in topology.sandboxes
-        if sandbox.id in publishing and (address := topology.outer_address(sandbox))
-    )
+    places = tuple(topology.port_addresses.items())
     return list(_ranges(topology.published_ports, live, topology.host_ports, places))
 
 

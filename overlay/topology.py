@@ -467,6 +467,16 @@ class Topology:
         return found
 
     @cached_property
+    def port_addresses(self) -> Mapping[SandboxId, IPAddress]:
+        """Where the host's own ports lead, for each sandbox that has some and can be reached."""
+        publishing = {port.sandbox for port in self.host_ports}
+        return {
+            sandbox.id: address
+            for sandbox in self.sandboxes
+            if sandbox.id in publishing and (address := self.outer_address(sandbox))
+        }
+
+    @cached_property
     def own_ingress(self) -> IngressGateway | None:
         """This host's own address on the ingress network, if it has one."""
         gateways = self.ingress.gateways if self.ingress else ()

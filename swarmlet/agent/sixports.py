@@ -80,7 +80,7 @@ _Flow: TypeAlias = tuple[Any, bytes, Door]
 
 def doors(topology: Topology) -> list[Door]:
     """Return what this host answers by IPv6: all ports that are not of an IPv4 address."""
-    places = _places(topology)
+    places = {id_: str(address) for id_, address in topology.port_addresses.items()}
     programs = {(one.protocol, one.port) for one in topology.listeners}
     found = {
         (port.protocol, port.port, address): (places[port.sandbox], port.target_port)
@@ -101,13 +101,6 @@ def doors(topology: Topology) -> list[Door]:
     # Those that stand alone come first, so that a range leaves the others their sockets.
     crowds = Counter((door.protocol, door.port // CROWD) for door in all_of_them)
     return sorted(all_of_them, key=lambda door: (crowds[door.protocol, door.port // CROWD], door))
-
-
-def _places(topology: Topology) -> dict[str, str]:
-    """Return the addresses of the sandboxes that publish ports of the host."""
-    publishing = {port.sandbox for port in topology.host_ports}
-    found = (s for s in topology.sandboxes if s.gateway and s.id in publishing)
-    return {sandbox.id: str(topology.outer_address(sandbox)) for sandbox in found}
 
 
 def _by_sockets(ranked: list[Door]) -> dict[Door, dict[int, Door]]:
@@ -166,7 +159,7 @@ class SixPorts:
         wanted: dict[Door, dict[int, Door]] = {}
         if topology is not None:
             ports = topology.host_ports, topology.published_ports
-            basis = ports, _places(topology), topology.listeners
+            basis = ports, topology.port_addresses, topology.listeners
             wanted = self._drafts.make("doors", basis, lambda: _by_sockets(doors(topology)))
         for door in self._open.keys() - wanted.keys():
             one = self._open.pop(door)
