@@ -14,9 +14,6 @@ from swarmlet.api.calls.exchange import ApiError, Query
 from swarmlet.docker.multiplexing import STDOUT, STREAMS, encode_frames
 from swarmlet.quickclass import dataclass
 
-#: More lines than that are "all".
-TAIL_MAX = 1 << 40
-
 #: Just before the year 10000, where datetime ends. Milliseconds taken for seconds are later.
 LAST_MOMENT = 253_402_000_000
 
@@ -65,8 +62,7 @@ def parse_log_options(query: Query) -> LogOptions:
 def _parse_tail(text: str) -> int | None:
     if not (text.isascii() and text.isdigit() and len(text) <= 9):
         return None  # as Docker takes what is not a number
-    number = int(text)
-    return number if number <= TAIL_MAX else None
+    return int(text)
 
 
 def write_query(options: LogOptions) -> str:
