@@ -96,8 +96,8 @@ OF_SWARM = frozenset({"configs", "nodes", "secrets", "services", "tasks"})
 UNSUPPORTED = re.compile(r"/(plugins)(?:/.*)?|/containers/.+/(checkpoints)(?:/[^/]*)?")
 
 
-#: Debian 12's skopeo, podman and buildah ask for this version alone, for `docker-daemon:`. The two
-#: calls that they make have not changed since.
+#: Debian 12's skopeo asks for this version alone, for `docker-daemon:`. The two calls that it makes
+#: have not changed since.
 ARCHIVES_VERSION, ARCHIVES = (1, 22), re.compile("/images/(get|load)")
 
 
