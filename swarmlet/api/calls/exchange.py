@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 import math
 import select
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from functools import cached_property
 from typing import Any, TypeAlias
 from urllib.parse import parse_qsl
@@ -145,6 +145,13 @@ class Body:
             return piece
 
         return Body(receive)
+
+    async def pieces(self, first: bytes = b"") -> AsyncGenerator[bytes, None]:
+        """Yield what is left of it, after *first*, which was read ahead."""
+        if first:
+            yield first
+        while piece := await self.receive():
+            yield piece
 
     async def read(self, bytes_max: int = JSON_BYTES_MAX) -> bytes:
         chunks, size = [], 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote, unquote
@@ -257,7 +257,7 @@ class Registry:
     async def continue_upload(self, request: Request, name: str, upload: str) -> Answer:
         found = self.store.uploads.find(upload)
         start = re.match(r"(?:bytes[ =])?([0-9]{1,18})-", request.headers.get("content-range", ""))
-        async with aclosing(_pieces(request)) as pieces:
+        async with aclosing(request.body.pieces()) as pieces:
             await self.store.uploads.append(found, pieces, int(start[1]) if start else None)
         return _progress(202, name, found)
 
@@ -266,7 +266,7 @@ class Registry:
         return await self._finish(request, found, name, digest)
 
     async def _finish(self, request: Request, upload: Upload, name: str, digest: Digest) -> Answer:
-        async with aclosing(_pieces(request)) as pieces:
+        async with aclosing(request.body.pieces()) as pieces:
             await self.store.uploads.append(upload, pieces)
         await self.store.uploads.finish(upload, digest)
         return _stored(name, digest)
@@ -308,11 +308,6 @@ ROUTES: Final[Sequence[tuple[re.Pattern[str], Mapping[str, Handler]]]] = (
     ),
     (re.compile(f"{_NAME}/blobs/(?P<digest>[^/]+)"), {"GET": Registry.get_blob}),
 )
-
-
-async def _pieces(request: Request) -> AsyncGenerator[bytes, None]:
-    while chunk := await request.body.receive():
-        yield chunk
 
 
 def _digest(text: str) -> Digest:

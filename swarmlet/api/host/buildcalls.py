@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from swarmlet.api.calls.call import Call
@@ -34,10 +34,3 @@ def tell_built(call: Call, id_: str, names: Iterable[Reference]) -> None:
     tell_of_image(call, "create", id_)
     for name in names:
         tell_of_image(call, "tag", id_, name.familiar)
-
-
-async def context_of(call: Call, first: bytes) -> AsyncGenerator[bytes, None]:
-    if first:
-        yield first
-    while chunk := await call.request.body.receive():
-        yield chunk

@@ -26,9 +26,9 @@ from swarmlet.api.calls.exchange import (
     json_response,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.host.buildcalls import context_of, known_failure, read_docker_build, tell_built
+from swarmlet.api.host.buildcalls import known_failure, read_docker_build, tell_built
 from swarmlet.api.host.images import TAR_STREAM
-from swarmlet.api.host.progress import JSON_STREAM, drain
+from swarmlet.api.host.progress import JSON_STREAM, drain, json_line
 from swarmlet.api.host.prunefilters import parse_until, read_prune_filters, tell_prune
 
 if TYPE_CHECKING:
@@ -65,13 +65,13 @@ def _build_classic(call: Call) -> Answer:
     async def produce(send: Send) -> None:
         async def say(lines: list[dict[str, Any]]) -> None:
             for line in lines:
-                await send(json.dumps(line).encode() + b"\r\n")
+                await send(json_line(line))
 
         async def tell(event: Event) -> None:
             await say(classic.take(event))
 
         try:
-            async with aclosing(context_of(call, b"")) as context:
+            async with aclosing(call.request.body.pieces()) as context:
                 image = await call.node.builder.build(request, context, tell)
         except Exception as exc:
             last = classic.fail(known_failure(exc, call))
@@ -101,7 +101,7 @@ async def build(call: Call) -> Answer:
             await say(write_event(event))
 
         try:
-            async with aclosing(context_of(call, rest)) as context:
+            async with aclosing(call.request.body.pieces(rest)) as context:
                 image = await call.node.builder.build(request, context, tell)
         except Answered as exc:
             found = exc.answer

@@ -163,7 +163,7 @@ async def load_images(call: Call) -> Answer:
 
 
 async def _load(call: Call, platforms: Sequence[Platform]) -> list[dict[str, Any]]:
-    async with aclosing(_body(call)) as body:
+    async with aclosing(call.request.body.pieces()) as body:
         names = await call.node.images.load(body, platforms)
     for name in names:
         with suppress(ImageNotFound):  # somebody removed it meanwhile
@@ -202,7 +202,7 @@ async def create_image(call: Call) -> Answer:
 
 def _open_source(call: Call, url: str) -> AbstractAsyncContextManager[AsyncGenerator[bytes, None]]:
     if url == "-":
-        return aclosing(_body(call))
+        return aclosing(call.request.body.pieces())
     from swarmlet.images.downloading import open_url
 
     return open_url(url if "://" in url else f"http://{url}")  # as Docker reads it
@@ -321,11 +321,6 @@ def _write_arrival(blob: Descriptor, count: int) -> dict[str, Any]:
 
 def _short(digest: str) -> str:
     return digest.removeprefix("sha256:")[:SHORT_ID]
-
-
-async def _body(call: Call) -> AsyncGenerator[bytes, None]:
-    while chunk := await call.request.body.receive():
-        yield chunk
 
 
 async def tag_image(call: Call) -> Answer:

@@ -6,7 +6,6 @@ answer has BuildKit's messages in lines of JSON. Imported when the first such bu
 
 from __future__ import annotations
 
-import json
 import os
 from base64 import b64encode
 from dataclasses import replace
@@ -18,8 +17,8 @@ import trio
 from swarmlet.api.calls.call import Call
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed
 from swarmlet.api.convert.build import IN_SESSION, IN_UPLOAD, read_outputs
-from swarmlet.api.host.buildcalls import context_of, known_failure, read_docker_build, tell_built
-from swarmlet.api.host.progress import JSON_STREAM, drain
+from swarmlet.api.host.buildcalls import known_failure, read_docker_build, tell_built
+from swarmlet.api.host.progress import JSON_STREAM, drain, json_line
 from swarmlet.build.classic import Classic
 from swarmlet.build.errors import BuildError
 from swarmlet.build.kit.control import Control, Solving
@@ -49,7 +48,7 @@ async def build_by_kit(call: Call, kit: Control) -> Answer:
 
     async def produce(send: Send) -> None:
         async def say(line: dict[str, Any]) -> None:
-            await send(json.dumps(line).encode() + b"\r\n")
+            await send(json_line(line))
 
         async def trace(message: bytes) -> None:
             await say({"id": "moby.buildkit.trace", "aux": b64encode(message).decode()})
@@ -75,7 +74,7 @@ async def _solve(
 
     async def build() -> None:
         nonlocal last
-        tar = {"": context_of(call, b""), IN_UPLOAD: job.context()}.get(query.text("remote"))
+        tar = {"": call.request.body.pieces(), IN_UPLOAD: job.context()}.get(query.text("remote"))
         try:
             id_ = await kit.solve(solving, request, tar, partial(tell_built, call))
         except Exception as exc:
@@ -92,7 +91,7 @@ async def _solve(
 async def _upload(call: Call, kit: Control, id_: str) -> Answer:
     try:
         with kit.jobs.join(id_) as job:
-            await job.upload(context_of(call, b""))
+            await job.upload(call.request.body.pieces())
     except BuildError as refusal:
         raise ApiError(400, str(refusal)) from None
     await drain(call)

@@ -20,6 +20,11 @@ PROGRESS_SECONDS = 0.25
 DRAIN_SECONDS = 30.0
 
 
+def json_line(line: dict[str, Any]) -> bytes:
+    """One message of Docker's streams."""
+    return json.dumps(line).encode() + b"\r\n"
+
+
 def progress(
     call: Call,
     take: Callable[[], Awaitable[list[dict[str, Any]]]],
@@ -44,7 +49,7 @@ def progress(
             nonlocal waiting, has_begun
             lines, waiting, has_begun = [*waiting, *lines], [], True
             for line in lines:
-                await send(json.dumps(line).encode() + b"\r\n")
+                await send(json_line(line))
 
         async def work(done: trio.Event) -> None:
             nonlocal result
