@@ -37,6 +37,7 @@ from swarmlet.build.patterns import WILD, Ignored, translate
 from swarmlet.images.compression import CHUNK_BYTES, Pushback, decompress
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import keeps_xattr
+from swarmlet.images.tarstream import DEPTH_MAX
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 
@@ -48,7 +49,6 @@ COPY_BYTES = 1 << 20
 #: context (work.load_digests).
 digests: dict[tuple[int, int, int, int], str] = {}
 earlier: dict[tuple[int, int, int, int], str] = {}
-DEPTH_MAX = 256
 #: As the kernel: a chain of more links is a loop.
 LINKS_MAX = 40
 #: Where a tar says that it is one (POSIX.1-1988, ustar).

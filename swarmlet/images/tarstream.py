@@ -22,10 +22,11 @@ from swarmlet.quickclass import dataclass
 BLOCK = 512
 #: Bytes of one extended header. Go's archive/tar has the same bound; an xattr has up to 64 KiB.
 EXTENDED_BYTES_MAX = 1024 * 1024
-#: What Linux takes (PATH_MAX, NAME_MAX), and a depth that cleaning up can follow.
+#: What Linux takes (PATH_MAX, NAME_MAX).
 PATH_BYTES_MAX = 4096
 NAME_BYTES_MAX = 255
-DEPTH_MAX = 128
+#: Folders in one another, also for all that writes a layer; each is open while those in it are.
+DEPTH_MAX = 256
 ID_MAX = 2**32 - 2
 #: Seconds; beyond are no times but garbage, which utimensat would refuse.
 MTIME_MAX = 2**40
@@ -249,7 +250,7 @@ def split_path(raw: bytes) -> Parts:
     parts = tuple(part for part in raw.split(b"/") if part not in (b"", b"."))
     if b".." in parts:
         raise BadLayer(f"{show(parts)} leads out of the layer")
-    if len(parts) > DEPTH_MAX:
+    if len(parts[:-1]) > DEPTH_MAX:
         raise BadLayer(f"{show(parts[:3])}/… is deeper than {DEPTH_MAX} directories")
     if parts and max(map(len, parts)) > NAME_BYTES_MAX:
         raise BadLayer(f"{show(parts)[:60]}… has a name longer than {NAME_BYTES_MAX} bytes")

@@ -29,8 +29,8 @@ if TYPE_CHECKING:  # typing costs the zygote half a megabyte
 
 #: Bytes of /etc/passwd or /etc/group that are read: the image wrote them.
 ACCOUNTS_BYTES_MAX = 1 << 20
-#: Groups that a user may be in (NGROUPS_MAX is 65536; no user has that many).
-GROUPS_MAX = 1024
+#: Groups that a user may be in (NGROUPS_MAX).
+GROUPS_MAX = 65_536
 #: The exit code of a child that failed before execve; shells use it for "not found".
 EXIT_FAILED = 127
 
@@ -193,7 +193,9 @@ class Launcher:
         self.groups += [self._resolve_group(name, groups) for name in additional_groups]
         if self.adds_own_group:
             self.groups.insert(0, self.gid)
-        self.groups = list(dict.fromkeys(self.groups))[:GROUPS_MAX]
+        self.groups = list(dict.fromkeys(self.groups))
+        if len(self.groups) > GROUPS_MAX:
+            raise OSError(errno.EINVAL, f"a user can be in {GROUPS_MAX} groups at most")
 
     def take_stdio(self) -> None:
         for fd in dict.fromkeys(self.streams[1:] if self.terminal < 0 else self.streams):

@@ -213,10 +213,10 @@ HOSTILE: dict[str, list[Part]] = {
     "hard link in the place of its folder": [("a/b", b""), hard_link("a", "a/b")],
     "hard link to nothing": [hard_link("a", "b")],
     "entry inside of a whiteout": [("a/.wh.x/y", b"")],
-    "deep": [("/".join(["d"] * 200), b"")],
+    "deep": [("/".join(["d"] * 300), b"")],
     "deep by links": [
-        directory("/".join(["d"] * 100) + "/"),
-        symlink("l", "/".join(["d"] * 100)),
+        directory("/".join(["d"] * 200) + "/"),
+        symlink("l", "/".join(["d"] * 200)),
         directory("l/" + "/".join(["e"] * 60) + "/"),
     ],
     "long name": [("x" * 300, b"")],

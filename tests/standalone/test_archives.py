@@ -24,7 +24,8 @@ from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError
 from swarmlet.agent.standalone.owners import HOST_OWNERS, NOBODY, Owners
 from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, READ_DIRECTORY, Live, Stored, Subject
 from swarmlet.agent.standalone.tarin import extract
-from swarmlet.agent.standalone.tarout import DEPTH_MAX, TarOut, capability_inside
+from swarmlet.agent.standalone.tarout import TarOut, capability_inside
+from swarmlet.images.tarstream import DEPTH_MAX
 from tests.runtime.lab import own_descriptors
 from tests.test_trees import make_chain
 

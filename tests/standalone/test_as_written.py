@@ -167,6 +167,14 @@ async def test_added_groups_are_for_every_user_and_a_tmpfs_is_not_lent() -> None
         assert {"t", "v"} & set(seen.split()) == {"v"}
 
 
+async def test_thousands_of_added_groups_are_all_there() -> None:
+    groups = [str(number) for number in range(1, 2001)]
+    async with box() as b:
+        options = (f"--group-add={group}" for group in groups)
+        seen = await b.out("run", "--rm", *options, "busybox", "grep", "Groups", "/proc/1/status")
+        assert seen.split()[2:] == groups
+
+
 async def test_what_a_container_has_outlives_a_rename_and_a_restart() -> None:
     async with box() as b:
         check = ["--health-cmd", "echo checked", "--health-interval", "1h"]

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.images.tarstream import DEPTH_MAX
 from tests.lab import eventually
 from tests.standalone.box import both_clients, box
 
@@ -200,6 +201,16 @@ async def test_diff_export_and_commit_say_what_a_container_changed(tmp_path: Pat
         assert "made" in await b.out("image", "ls")
         said = await b.refused("rmi", "made:1")
         assert "needed by a container" in said
+
+
+async def test_the_deepest_tree_that_is_committed_runs() -> None:
+    path = "d/" * DEPTH_MAX
+    async with box() as b:
+        make = f"mkdir -p {path} && echo found > {path}file"
+        await b.docker("run", "--name", "deep", "busybox", "sh", "-c", make)
+        await b.docker("commit", "deep", "deep:1")
+        assert await b.out("run", "--rm", "deep:1", "cat", f"{path}file") == "found"
+        await b.docker("rmi", "deep:1")
 
 
 async def test_a_tree_too_deep_for_recursion_is_measured_and_removed_but_not_copied() -> None:

@@ -16,8 +16,9 @@ from pathlib import Path
 
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY, Stored, has_runtimes_mtab
-from swarmlet.agent.standalone.tarout import DEPTH_MAX, TarOut, check_depth, header_of, open_entry
+from swarmlet.agent.standalone.tarout import TarOut, check_depth, header_of, open_entry
 from swarmlet.images.placing import OPAQUE, OPAQUE_XATTRS, WHITEOUT, find_below, is_whiteout
+from swarmlet.images.tarstream import DEPTH_MAX
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.rootfs import MTAB
 

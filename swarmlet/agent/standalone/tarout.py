@@ -21,10 +21,9 @@ from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY
 from swarmlet.images.placing import keeps_xattr
+from swarmlet.images.tarstream import DEPTH_MAX
 
 COPY_BYTES = 256 * 1024
-#: Folders in one another; each is open while those in it are written.
-DEPTH_MAX = 256
 #: Failures of the disk or the host. An archive without the file would look whole, and not be.
 BROKEN = (errno.EIO, errno.EUCLEAN, errno.EBADMSG, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 #: File systems without files: their sizes are wrong, some refuse to be read, some never end.
