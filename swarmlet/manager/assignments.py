@@ -327,8 +327,9 @@ class Assignments:
             services.add(task.service)
             key = ItemKey(Kind.ENDPOINT, endpoint_id(task.id, network.id))
             ready = self._view.is_ready(task)
+            service = self._state.services.get(task.service)  # whose ports may have changed
             is_whole &= self._add(
-                items, task, key, partial(self._endpoint, task, network.id), ready
+                items, task, key, partial(self._endpoint, task, network.id), ready, service
             )
         for row in self._containers.get(network.id, ()):
             key = ItemKey(Kind.ENDPOINT, row.id)

@@ -229,9 +229,13 @@ def test_the_mesh_sends_to_each_task_where_its_version_listens() -> None:
 
     service = world.add_service(web(80))
     world.tick(8)
+    before = Assignments(world.view, {})
     assert not any(e.ports for e in of_kind(told(world, "n1"), Kind.ENDPOINT))  # type: ignore[attr-defined]
+    before.of(NodeId("n1"))
     world.update(service, web(8000))
     world.tick(8)
+    kept = Assignments(world.view, {}, before=before).of(NodeId("n1"))
+    assert kept.items() == Assignments(world.view, {}).of(NodeId("n1")).items()
     listening = {
         tuple(port.target for port in endpoint.ports)
         for endpoint in of_kind(told(world, "n1"), Kind.ENDPOINT)

@@ -89,7 +89,11 @@ def act(world: World, number: int) -> None:
         case "image" if services:
             row = world.state.services[rng.choice(services)]
             container = dataclasses.replace(row.spec.task.container, image=f"busybox:{number}")
-            world.update(row.id, with_task(row.spec, container=container))
+            spec = with_task(row.spec, container=container)
+            if spec.endpoint.ports:  # this one listens elsewhere
+                ports = (PortConfig(target=1000 + number),)
+                spec = dataclasses.replace(spec, endpoint=EndpointSpec(ports=ports))
+            world.update(row.id, spec)
         case "remove" if services:
             world.remove_service(rng.choice(services))
         case "lose" if len(world.silent) < len(names) - 1:
