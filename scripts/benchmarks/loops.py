@@ -11,14 +11,15 @@ import dataclasses
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from scripts.benchmarks.report import OURS, Report
 from swarmlet.daemon.garbage import look_at_what_is_new
 from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments, Plan
 from swarmlet.manager.changes import changes_of
-from swarmlet.manager.decisions import Decision, straight
+from swarmlet.manager.decisions import Attempt, Decision, Decisions, Steps, straight
+from swarmlet.manager.sessions import TOLD_A_STEP
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Cluster,
@@ -43,10 +44,14 @@ from swarmlet.model import (
     TaskId,
     TaskState,
     TaskTemplate,
+    UpdateConfig,
+    UpdatePhase,
+    UpdateStatus,
 )
 from swarmlet.state import SCHEMA, ClusterState, apply
 
 T = TypeVar("T")
+Loop: TypeAlias = Callable[[View, Attempt], Steps[Decisions]]
 
 NODES, SERVICES, REPLICAS = 1000, 100, 100
 NETWORKS = 20
@@ -58,12 +63,15 @@ HOLDERS: dict[str, frozenset[NodeId]] = {}
 class Scene:
     """A leader's view that goes on as its loops decide."""
 
-    def __init__(self, report: Report, side: str) -> None:
+    def __init__(self, report: Report, side: str, *, one_service: bool) -> None:
         self._report, self._side = report, side
+        self._title = "one service, " if one_service else ""
         self._rng = random.Random(1)
         tenth = 1 if side == OURS else 10
         nodes = [_node(number) for number in range(NODES // tenth)]
-        services = [_service(number) for number in range(SERVICES // tenth)]
+        services = [_service(number, REPLICAS) for number in range(SERVICES // tenth)]
+        if one_service:
+            services = [_service(0, REPLICAS * len(services))]
         networks = [_network(number) for number in range(NETWORKS)]
         cluster = Cluster(id=ClusterId("c"), level=SCHEMA)
         tables: dict[Table, Mapping[str, Any]] = {
@@ -79,12 +87,6 @@ class Scene:
             now=NOW,
         )
 
-    def timed(self, what: str, work: Callable[[], T]) -> T:
-        began = time.process_time()
-        result = work()
-        self._add(what, time.process_time() - began)
-        return result
-
     def longest(self, what: str, steps: Iterable[T]) -> list[T]:
         """Go through *steps*, between which others have their turn."""
         results, worst, total, began = [], 0.0, 0.0, time.process_time()
@@ -98,7 +100,7 @@ class Scene:
         return results
 
     def _add(self, what: str, seconds: float) -> None:
-        self._report.add(self._side, what, "ms", 1000 * seconds)
+        self._report.add(self._side, self._title + what, "ms", 1000 * seconds)
 
     def write(self, what: str, decisions: list[Decision]) -> None:
         def changes() -> Iterator[ClusterState]:
@@ -110,12 +112,12 @@ class Scene:
         state = self.longest(what, changes())[-1]
         self.view = dataclasses.replace(self.view, state=state)
 
-    def decide(self, what: str) -> list[Decision]:
-        """Find out which tasks are missing, or too many."""
+    def decide(self, what: str, role: Loop = orchestrator.reconcile_in_steps) -> list[Decision]:
+        """Find out which tasks are missing, or too many; or what another *role* finds."""
         found: list[Decision] = []
 
         def steps() -> Iterator[None]:
-            found.extend((yield from orchestrator.reconcile_in_steps(self.view, straight)))
+            found.extend((yield from role(self.view, straight)))
             yield
 
         self.longest(what, steps())
@@ -144,11 +146,16 @@ class Scene:
             now=NOW + 60,
         )
 
-    def fail(self, task: TaskId) -> None:
+    def change_services(self, change: Callable[[Service], Service]) -> None:
+        state = self.view.state
+        services = {row.id: change(row) for row in state.services.values()}
+        tables: dict[Table, Any] = {**state.tables, Table.SERVICE: services}
+        self.view = dataclasses.replace(self.view, state=dataclasses.replace(state, tables=tables))
+
+    def fail(self, *tasks: TaskId) -> None:
         seen = Observation(state=TaskState.FAILED, exit_code=1, at=NOW)
-        self.view = dataclasses.replace(
-            self.view, observations={**self.view.observations, task: seen}
-        )
+        observations = {**self.view.observations, **dict.fromkeys(tasks, seen)}
+        self.view = dataclasses.replace(self.view, observations=observations)
 
     def tell(
         self, what: str, told: Mapping[NodeId, Plan], before: Assignments | None = None
@@ -159,11 +166,13 @@ class Scene:
 
         def steps() -> Iterator[None]:
             yield from assignments.prepare()
-            for node in self.view.state.nodes:
+            for number, node in enumerate(self.view.state.nodes, 1):
                 plans[node] = assignments.of(node)
                 if node in told:
                     assignments.news(told[node], plans[node])
-                yield
+                if number % TOLD_A_STEP == 0:
+                    yield
+            yield
 
         self.longest(what, steps())
         return plans, assignments
@@ -171,23 +180,26 @@ class Scene:
 
 async def measure(report: Report, side: str, *, quick: bool) -> None:
     look_at_what_is_new()  # as the daemon does, for which a whole look would be the longest step
-    for _ in range(1 if quick else 3):
-        scene = Scene(report, side)
+    for one_service in (False, True) * (1 if quick else 3):
+        scene = Scene(report, side, one_service=one_service)
         scene.write("all tasks: written", scene.decide("all tasks: wanted"))
         scene.write("all places: written", scene.place("all tasks: placed"))
         scene.run_all()
         one_failed(scene, *scene.tell("all tasks: told", {}))
-        services = scene.view.state.services.values()
-        none = {row.id: dataclasses.replace(row, spec=_scaled(row.spec, 0)) for row in services}
-        tables: dict[Table, Any] = {**scene.view.state.tables, Table.SERVICE: none}
-        state = dataclasses.replace(scene.view.state, tables=tables)
-        scene.view = dataclasses.replace(scene.view, state=state)
+        running = scene.view
+        scene.change_services(_emptied)
         scene.decide("all tasks: given up")
+        scene.view = running
+        scene.change_services(_updated)
+        scene.write("all replaced: written", scene.decide("all replaced: wanted"))
+        scene.decide("all replaced: waiting for the old")
+        scene.fail(*running.state.tasks)
+        scene.decide("all replaced: the old seen to end", reaper.reap_in_steps)
 
 
 def one_failed(scene: Scene, told: Mapping[NodeId, Plan], before: Assignments) -> None:
     scene.fail(next(iter(scene.view.state.tasks)))
-    ended = scene.timed("one failed: seen", lambda: reaper.reap(scene.view))
+    ended = scene.decide("one failed: seen", reaper.reap_in_steps)
     scene.write("one failed: written", ended)
     scene.write("one more: written", scene.decide("one failed: made again"))
     scene.place("one more: placed")
@@ -212,12 +224,22 @@ def _network(number: int) -> Network:
     )
 
 
-def _service(number: int) -> Service:
+def _service(number: int, replicas: int) -> Service:
     network = NetworkAttachment(target=NetworkId(f"net{number % NETWORKS}"))
     template = TaskTemplate(container=ContainerTemplate(image="busybox:1"), networks=(network,))
-    spec = ServiceSpec(name=f"s{number}", task=template, mode=Replicated(REPLICAS))
+    spec = ServiceSpec(name=f"s{number}", task=template, mode=Replicated(replicas))
     return Service(id=ServiceId(spec.name), spec=spec, version=1)
 
 
-def _scaled(spec: ServiceSpec, replicas: int) -> ServiceSpec:
-    return dataclasses.replace(spec, mode=Replicated(replicas))
+def _emptied(row: Service) -> Service:
+    return dataclasses.replace(row, spec=dataclasses.replace(row.spec, mode=Replicated(0)))
+
+
+def _updated(row: Service) -> Service:
+    """*row* as an update begins that replaces all tasks at once."""
+    return dataclasses.replace(
+        row,
+        spec=dataclasses.replace(row.spec, update=UpdateConfig(parallelism=0)),
+        spec_version=row.spec_version + 1,
+        update=UpdateStatus(phase=UpdatePhase.UPDATING, started_at=NOW),
+    )

@@ -18,7 +18,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from swarmlet.codec import pack
 from swarmlet.manager.copies import find_keepers
-from swarmlet.manager.decisions import Attempt, straight
+from swarmlet.manager.decisions import TASKS_A_STEP, Attempt, straight
 from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.gossippreset import preset_of
 from swarmlet.manager.rootrotation import trust_view
@@ -46,6 +46,7 @@ from swarmlet.model import (
     Task,
     TaskId,
     TaskState,
+    TaskTemplate,
     endpoint_id,
 )
 from swarmlet.quickclass import dataclass
@@ -66,6 +67,8 @@ T = TypeVar("T")
 Items = Mapping[ItemKey, bytes]
 #: What to put and what to remove.
 News: TypeAlias = tuple[dict[ItemKey, bytes], list[ItemKey]]
+#: The endpoints of some tasks on one network, and the services of those.
+_Group: TypeAlias = tuple[Items, set[ServiceId]]
 
 
 def managers_of(view: View) -> tuple[ManagerView, ...]:
@@ -145,7 +148,9 @@ class Assignments:
         #: By the ids of the old and the new part; the old one is kept, so that its id stays taken.
         self._part_news: dict[tuple[int, int], tuple[Items, News]] = {}
         self._tasks: dict[NodeId, list[Task]] = {}
-        self._on_network: dict[NetworkId, list[Task]] = {}
+        #: In groups by the first letter of their ids, so that a change costs its group alone.
+        self._on_network: dict[NetworkId, dict[str, list[Task]]] = {}
+        self._groups: dict[tuple[NetworkId, str], _Group] = {}
         self._containers: dict[NetworkId, list[ContainerEndpoint]] = {}  # run by hand
         self._networks_of_containers: dict[NodeId, set[NetworkId]] = {}
         for row in self._state.rows(Table.CONTAINER_ENDPOINT).values():
@@ -159,13 +164,19 @@ class Assignments:
                 continue
             self._tasks.setdefault(task.node, []).append(task)
             for endpoint in task.endpoints:
-                self._on_network.setdefault(endpoint.network, []).append(task)
+                groups = self._on_network.setdefault(endpoint.network, {})
+                groups.setdefault(task.id[:1], []).append(task)
 
     def prepare(self) -> Iterator[None]:
-        """Work out what nodes share, one part at a step: else the first node waits for all."""
+        """Work out what nodes share, in steps: else the first node waits for all."""
         self._part("", self._common)
         for network in dict.fromkeys((*self._on_network, *self._containers)):
-            yield
+            count = TASKS_A_STEP
+            for letter, tasks in self._on_network.get(network, {}).items():
+                if (count := count + len(tasks)) > TASKS_A_STEP:
+                    count = len(tasks)
+                    yield
+                self._group(network, letter)
             self._part(network, partial(self._of_network, network))
 
     def of(self, node: NodeId) -> Plan:
@@ -312,25 +323,39 @@ class Assignments:
         network = self._state.networks.get(id_)
         if network is None:
             return _EMPTY
-        tasks = self._on_network.get(id_, [])
-        ready = map(self._view.is_ready, tasks)
+        groups = [self._group(id_, letter) for letter in self._on_network.get(id_, ())]
         containers = self._containers.get(id_, ())
-        source = network, self._state.tables.get(Table.SERVICE), *tasks, *ready, *containers
-        return self._made.find(id_, source, partial(self._network_items, network, tasks))
+        source = network, self._state.tables.get(Table.SERVICE), *groups, *containers
+        return self._made.find(id_, source, partial(self._network_items, network, groups))
 
-    def _network_items(self, network: Network, tasks: list[Task]) -> tuple[Items, bool]:
+    def _group(self, network: NetworkId, letter: str) -> _Group:
+        """The very object of before, if nothing in it has changed and nothing failed."""
+        key = network, letter
+        if key not in self._groups:
+            tasks = self._on_network[network][letter]
+            services = self._state.services  # whose ports may have changed
+            of_tasks = [services.get(id_) for id_ in dict.fromkeys(t.service for t in tasks)]
+            source = *of_tasks, *tasks, *map(self._view.is_ready, tasks)
+            make = partial(self._endpoints, network, tasks)
+            self._groups[key] = self._made.find(("group", *key), source, make)
+        return self._groups[key]
+
+    def _endpoints(self, network: NetworkId, tasks: list[Task]) -> tuple[_Group, bool]:
+        items: dict[ItemKey, bytes] = {}
+        for task in tasks:
+            key = ItemKey(Kind.ENDPOINT, endpoint_id(task.id, network))
+            also = self._view.is_ready(task), self._state.services.get(task.service)
+            self._add(items, task, key, partial(self._endpoint, task, network), *also)
+        return (items, {task.service for task in tasks}), len(items) == len(tasks)
+
+    def _network_items(self, network: Network, groups: list[_Group]) -> tuple[Items, bool]:
         items: dict[ItemKey, bytes] = {}
         view = partial(network_view, network)
         is_whole = self._add(items, network, ItemKey(Kind.NETWORK, network.id), view)
         services: set[ServiceId] = set()
-        for task in tasks:
-            services.add(task.service)
-            key = ItemKey(Kind.ENDPOINT, endpoint_id(task.id, network.id))
-            ready = self._view.is_ready(task)
-            service = self._state.services.get(task.service)  # whose ports may have changed
-            is_whole &= self._add(
-                items, task, key, partial(self._endpoint, task, network.id), ready, service
-            )
+        for endpoints, their_services in groups:
+            items.update(endpoints)
+            services |= their_services
         for row in self._containers.get(network.id, ()):
             key = ItemKey(Kind.ENDPOINT, row.id)
             is_whole &= self._add(items, row, key, partial(container_endpoint_view, row))
@@ -372,13 +397,13 @@ class Assignments:
             mac=endpoint.mac,
             ready=self._view.is_ready(task),
             ports=self._older_ports(task, network),
-            hostname=self._hostname(task, network),
+            hostname=self._hostname(template, network),
             takes_ipv6=template is None or template.takes_ipv6(network),
         )
 
-    def _hostname(self, task: Task, network: NetworkId) -> str:
+    def _hostname(self, template: TaskTemplate | None, network: NetworkId) -> str:
         """Not on the ingress network, where nothing has a name."""
-        template, ingress = self._state.template_of(task), self._state.ingress
+        ingress = self._state.ingress
         if template is None or (ingress is not None and ingress.id == network):
             return ""
         hostname = template.container.hostname

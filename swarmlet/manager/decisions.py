@@ -13,6 +13,11 @@ from swarmlet.quickclass import dataclass
 
 T = TypeVar("T")
 
+#: Work that takes long: it pauses after every few milliseconds, so that others may have their turn.
+Steps: TypeAlias = Generator[None, None, T]
+#: Tasks that are looked at, or made, in one step.
+TASKS_A_STEP = 1000
+
 
 class Attempt(Protocol):
     """How a role handles one object after the other, so that none stops the others.
@@ -29,7 +34,7 @@ def straight(row: Object, work: Callable[[], T]) -> T:
     return work()
 
 
-def at_once(steps: Generator[None, None, T]) -> T:
+def at_once(steps: Steps[T]) -> T:
     """Return what *steps* return, without the pauses in which others may have their turn."""
     while True:
         try:
@@ -37,6 +42,21 @@ def at_once(steps: Generator[None, None, T]) -> T:
         except StopIteration as end:
             result: T = end.value
             return result
+
+
+def attempt_steps(attempt: Attempt, row: Object, steps: Steps[T]) -> Steps[T | None]:
+    """Attempt each of the *steps*, which concern *row* alone; None if one fails."""
+
+    def step() -> list[T]:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return [end.value]
+        return []
+
+    while (results := attempt(row, step)) == []:
+        yield
+    return results[0] if results else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

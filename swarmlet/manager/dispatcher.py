@@ -41,7 +41,7 @@ from swarmlet.manager.liveness import (
     Suspected,
     Tick,
 )
-from swarmlet.manager.sessions import Session
+from swarmlet.manager.sessions import TOLD_A_STEP, Session
 from swarmlet.model import (
     ENDS_KEPT,
     LOG_TAIL_LINE_CHARACTERS,
@@ -397,8 +397,10 @@ class Dispatcher:
                 self._index = index
             self._liveness.config = _liveness_config(self._settings)
             self._step(Listed(tuple((n.id, n.state) for n in view.state.nodes.values())))
-            for session in self._sessions.values():
+            for number, session in enumerate(list(self._sessions.values()), 1):
                 session.poke()
+                if number % TOLD_A_STEP == 0:
+                    await trio.lowlevel.checkpoint()
             news = [
                 partial(leadership.store.wait_beyond, index),
                 partial(leadership.observations.wait_beyond, seen),

@@ -12,7 +12,7 @@ import logging
 import random
 import secrets
 import time
-from collections.abc import Callable, Collection, Generator
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import TypeAlias
 
@@ -24,7 +24,7 @@ from swarmlet.manager import gossipkeys, levels, orchestrator, reaper, rootrotat
 from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.clock import ClusterTime, newest_stamp, restamped
-from swarmlet.manager.decisions import Attempt, Decisions
+from swarmlet.manager.decisions import Attempt, Decisions, Steps
 from swarmlet.manager.gossippreset import PresetChoice
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.recordsteps import Step
@@ -47,12 +47,10 @@ RETRY = 0.2
 FAILED_RETRY = 5.0
 
 
-#: The work of a role that takes long: it pauses where others may have their turn.
-Steps: TypeAlias = Generator[None, None, Decisions]
-Role: TypeAlias = Callable[[View, Attempt], Decisions | Steps]
+Role: TypeAlias = Callable[[View, Attempt], Decisions | Steps[Decisions]]
 
 
-async def _in_turns(work: Decisions | Steps) -> Decisions:
+async def _in_turns(work: Decisions | Steps[Decisions]) -> Decisions:
     if isinstance(work, Decisions):
         return work
     while True:
@@ -112,7 +110,7 @@ class Leadership:
     async def run_roles(self) -> None:
         """Keep the state as the services want it, until cancelled."""
         roles: tuple[Role, ...] = (
-            reaper.reap,
+            reaper.reap_in_steps,
             orchestrator.reconcile_in_steps,
             self._schedule,
             scheduler.connect_nodes,
@@ -201,7 +199,7 @@ class Leadership:
             logger.warning("allocation refused reason=%s", text)
         self._refused[who] = refused
 
-    def _schedule(self, view: View, attempt: Attempt) -> Steps:
+    def _schedule(self, view: View, attempt: Attempt) -> Steps[Decisions]:
         decisions, explanations = yield from scheduler.schedule_in_steps(view, attempt)
         self.observations.explain(explanations)
         return decisions

@@ -15,17 +15,19 @@ a node that comes back before that keeps them, and the replacement goes.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Generator, Iterable, Mapping
-from functools import partial
+from collections.abc import Iterable, Mapping
 from heapq import heapify, heappop, heapreplace
 
 from swarmlet.manager.decisions import (
+    TASKS_A_STEP,
     Attempt,
     Decisions,
     NewTask,
     Run,
     SetDesired,
+    Steps,
     at_once,
+    attempt_steps,
     straight,
 )
 from swarmlet.manager.placement import may_keep, may_start
@@ -58,8 +60,6 @@ from swarmlet.state import by_service
 HELD_AFTER = 300.0
 #: Times that a task is tried again at once when a node rejected it: another one may take it.
 TRIES_ELSEWHERE = 2
-#: Tasks that are looked at, or made, until others have their turn.
-TASKS_A_STEP = 1000
 #: How long a replacement waits for the old task of its slot to stop, beyond its grace.
 OLD_TASK_TIMEOUT = 60.0
 
@@ -69,7 +69,7 @@ def reconcile(view: View, attempt: Attempt = straight) -> Decisions:
     return at_once(reconcile_in_steps(view, attempt))
 
 
-def reconcile_in_steps(view: View, attempt: Attempt) -> Generator[None, None, Decisions]:
+def reconcile_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     groups = by_service(view.state.tasks.values())
@@ -77,7 +77,7 @@ def reconcile_in_steps(view: View, attempt: Attempt) -> Generator[None, None, De
     for service in view.state.services.values():
         tasks = groups.pop(service.id, [])
         before = len(decisions)
-        decisions.add(attempt(service, partial(_service, view, service, tasks)))
+        decisions.add((yield from attempt_steps(attempt, service, _service(view, service, tasks))))
         looked_at += len(tasks) + len(decisions) - before
         if looked_at >= TASKS_A_STEP:
             looked_at = 0
@@ -87,24 +87,26 @@ def reconcile_in_steps(view: View, attempt: Attempt) -> Generator[None, None, De
     return decisions
 
 
-def _service(view: View, service: Service, tasks: list[Task]) -> Decisions:
+def _service(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions]:
     decisions = Decisions()
     match service.spec.mode:
         case Replicated(replicas):
-            decisions.add(_replicated(view, service, tasks, replicas))
+            decisions.add((yield from _replicated(view, service, tasks, replicas)))
         case Global():
             decisions.add(_global(view, service, tasks))
         case ReplicatedJob(completions=completions, concurrent=concurrent):
             slots = [(slot, NodeId("")) for slot in range(1, completions + 1)]
-            decisions.add(_job(view, service, tasks, slots, concurrent or completions))
+            decisions.add((yield from _job(view, service, tasks, slots, concurrent or completions)))
         case GlobalJob():
             nodes = [(0, node) for node in sorted(view.state.nodes)]
-            decisions.add(_job(view, service, tasks, nodes, len(nodes)))
+            decisions.add((yield from _job(view, service, tasks, nodes, len(nodes))))
     if service.spec.schedule is not None:
         decisions.add(_due(view, service, service.spec.schedule, tasks))
+    if len(tasks) >= TASKS_A_STEP:
+        yield
     decisions.add(_promote(view, service, tasks))
     coming = sum(isinstance(decision, NewTask) for decision in decisions)
-    decisions.add(advance(view, service, tasks, coming=coming))
+    decisions.add((yield from advance(view, service, tasks, coming=coming)))
     return decisions
 
 
@@ -137,20 +139,24 @@ def _retire(tasks: Iterable[Task], desired: Desired) -> list[SetDesired]:
     return [SetDesired(task, desired) for task in tasks if task.desired < desired]
 
 
-def _replicated(view: View, service: Service, tasks: list[Task], replicas: int) -> Decisions:
+def _replicated(view: View, service: Service, tasks: list[Task], replicas: int) -> Steps[Decisions]:
     decisions = Decisions()
     slots: dict[int, list[Task]] = {}
     for task in tasks:
         if task.desired < Desired.REMOVE:
             slots.setdefault(task.slot, []).append(task)
-    for slot in _surplus(view, slots, replicas):
+    for count, slot in enumerate(_surplus(view, slots, replicas), 1):
+        if count % TASKS_A_STEP == 0:
+            yield
         decisions.extend(_retire(slots.pop(slot), Desired.REMOVE))
     number = 0
     while len(slots) < replicas:
         number += 1
         slots.setdefault(number, [])
     nodes = view.state.nodes
-    for slot in sorted(slots):
+    for count, slot in enumerate(sorted(slots), 1):
+        if count % TASKS_A_STEP == 0:
+            yield
         if not _rests(nodes, service, slots[slot]):
             decisions.add(_fill(view, service, slots[slot], NewTask(service=service, slot=slot)))
     return decisions
@@ -223,7 +229,7 @@ def _global(view: View, service: Service, tasks: list[Task]) -> Decisions:
 
 def _job(
     view: View, service: Service, tasks: list[Task], places: list[tuple[int, NodeId]], most: int
-) -> Decisions:
+) -> Steps[Decisions]:
     """See that a task ends well in each of *places*, in *most* of them at a time."""
     decisions = Decisions()
     schedule = service.spec.schedule
@@ -244,7 +250,9 @@ def _job(
             decisions.extend(_retire([task], Desired.SHUTDOWN))
             earlier.add(task.place)
     free = most - sum(any(map(is_wanted, mine)) for mine in by_place.values())
-    for place, mine in by_place.items():
+    for count, (place, mine) in enumerate(by_place.items(), 1):
+        if count % TASKS_A_STEP == 0:
+            yield
         slot, node = place
         wanted = list(filter(is_wanted, mine))
         if any(task.completed for task in mine) or not _may_run(view, service, node, wanted):
@@ -411,21 +419,18 @@ def _promote(view: View, service: Service, tasks: list[Task]) -> Decisions:
     decisions = Decisions()
     template = service.spec.task
     patience = OLD_TASK_TIMEOUT + template.drain + template.container.stop_grace
-    for task in tasks:
-        if task.outcome is not None or task.desired is not Desired.READY:
+    others = [t for t in tasks if t.desired is not Desired.RUNNING and t.outcome is None]
+    awaited: dict[tuple[int, NodeId], float] = {}  # until when, for the old tasks of a place
+    for old in others:
+        if old.desired > Desired.RUNNING and view.is_up(old.node):
+            awaited[old.place] = max(awaited.get(old.place, view.now), old.updated_at + patience)
+    for task in others:
+        if task.desired is not Desired.READY:
             continue
         if task.not_before > view.now:
             decisions.wake(task.not_before)
             continue
-        stopping = [
-            old
-            for old in tasks
-            if old.place == task.place
-            and old.outcome is None
-            and old.desired > Desired.RUNNING
-            and view.is_up(old.node)
-        ]
-        until = max((old.updated_at + patience for old in stopping), default=view.now)
+        until = awaited.get(task.place, view.now)
         if until <= view.now:
             decisions.append(SetDesired(task, Desired.RUNNING))
         else:

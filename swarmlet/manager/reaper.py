@@ -7,7 +7,16 @@ from __future__ import annotations
 
 from functools import partial
 
-from swarmlet.manager.decisions import Attempt, Decisions, End, Forget, straight
+from swarmlet.manager.decisions import (
+    TASKS_A_STEP,
+    Attempt,
+    Decisions,
+    End,
+    Forget,
+    Steps,
+    at_once,
+    straight,
+)
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Desired,
@@ -30,11 +39,18 @@ NEWCOMER_PATIENCE = 86400.0
 
 
 def reap(view: View, attempt: Attempt = straight) -> Decisions:
+    return at_once(reap_in_steps(view, attempt))
+
+
+def reap_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
+    """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     state = view.state
     history: dict[tuple[ServiceId, tuple[int, NodeId]], list[Task]] = {}
     nodes = state.nodes
-    for task in state.tasks.values():
+    for number, task in enumerate(state.tasks.values(), 1):
+        if number % TASKS_A_STEP == 0:
+            yield
         if task.outcome is None:
             seen = view.observations.get(task.id)
             goes_on = task.desired <= Desired.RUNNING and (not task.node or task.node in nodes)

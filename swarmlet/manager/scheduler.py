@@ -12,14 +12,23 @@ to the top.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import field
 from functools import cached_property, partial
 from heapq import heapify, heappop, heapreplace
 from typing import Any, TypeAlias
 
 from swarmlet.manager import levels
-from swarmlet.manager.decisions import Attempt, Connect, Decisions, Place, at_once, straight
+from swarmlet.manager.decisions import (
+    TASKS_A_STEP,
+    Attempt,
+    Connect,
+    Decisions,
+    Place,
+    Steps,
+    at_once,
+    straight,
+)
 from swarmlet.manager.encrypting import lacks_encryption
 from swarmlet.manager.hosts import devices_of, lacks_protocol, ports_in_use, swarm_ports
 from swarmlet.manager.placement import attribute, unmet_constraint
@@ -50,10 +59,8 @@ FAILURES_WINDOW = 300.0
 
 #: Where a task finds ports that its service does not name; published ones are below (allocator.py).
 HOST_PORT_CHOICE = range(32_768, 61_000)
-#: Tasks that are counted on their nodes in one step.
-COUNTED_A_STEP = 1000
 #: Tasks that are placed in one step. The first of a service costs a look at every node.
-TASKS_A_STEP = 10
+PLACED_A_STEP = 10
 
 #: Decisions, and why the other tasks have no place.
 Placements: TypeAlias = tuple[Decisions, dict[TaskId, str]]
@@ -125,7 +132,7 @@ def schedule(view: View, attempt: Attempt = straight) -> Placements:
     return at_once(schedule_in_steps(view, attempt))
 
 
-def schedule_in_steps(view: View, attempt: Attempt) -> Generator[None, None, Placements]:
+def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     explanations: dict[TaskId, str] = {}
@@ -134,13 +141,13 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Generator[None, None, Pla
         return decisions, explanations
     places = _Places(view)
     for number, task in enumerate(view.state.tasks.values(), 1):
-        if number % COUNTED_A_STEP == 0:
+        if number % TASKS_A_STEP == 0:
             yield
         places.count(task)
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
     waiting.sort(key=lambda task: (task.created_at, task.service, task.id))
     for number, task in enumerate(waiting, 1):
-        if number % TASKS_A_STEP == 0:
+        if number % PLACED_A_STEP == 0:
             yield
         match attempt(task, partial(_place, places, task)):
             case Place() as place:

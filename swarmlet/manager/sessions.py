@@ -13,6 +13,9 @@ from swarmlet.model import Cluster, NodeId
 from swarmlet.session import Assign, Item, in_pieces
 from swarmlet.transport import FrameStream
 
+#: Sessions that work out their news at one time. Trio runs all that are woken before anything else.
+TOLD_A_STEP = 25
+
 
 class Session:
     """One agent's stream, and what it was told over it. Owned by the task that serves it."""

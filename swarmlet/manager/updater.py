@@ -9,7 +9,16 @@ from __future__ import annotations
 
 import dataclasses
 
-from swarmlet.manager.decisions import Adopt, Decisions, NewTask, RollBack, SetDesired, SetUpdate
+from swarmlet.manager.decisions import (
+    TASKS_A_STEP,
+    Adopt,
+    Decisions,
+    NewTask,
+    RollBack,
+    SetDesired,
+    SetUpdate,
+    Steps,
+)
 from swarmlet.manager.placement import may_keep
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -43,7 +52,9 @@ class _PlaceUnderUpdate:
     failed: str = ""  # why a new task in this place failed
 
 
-def advance(view: View, service: Service, tasks: list[Task], *, coming: int = 0) -> Decisions:
+def advance(
+    view: View, service: Service, tasks: list[Task], *, coming: int = 0
+) -> Steps[Decisions]:
     """Return the next steps of *service*'s update; none when there is none.
 
     *coming* tasks are being made in places that have none: those do not serve either.
@@ -54,7 +65,7 @@ def advance(view: View, service: Service, tasks: list[Task], *, coming: int = 0)
     rolling_back = status.phase is UpdatePhase.ROLLBACK_STARTED
     config = service.spec.rollback if rolling_back else service.spec.update
     order = order_of(service, config)
-    places = _places(view, service, tasks, config)
+    places = yield from _places(view, service, tasks, config)
     decisions = Decisions()
     failures = [place.failed for place in places if place.failed]
     too_many = len(failures) > config.max_failure_ratio * len(places)
@@ -65,7 +76,9 @@ def advance(view: View, service: Service, tasks: list[Task], *, coming: int = 0)
         return Decisions([Adopt(task, service) for task in staying])
     busy = coming
     dirty: list[_PlaceUnderUpdate] = []
-    for place in places:
+    for count, place in enumerate(places, 1):
+        if count % TASKS_A_STEP == 0:
+            yield
         if not place.new:
             if place.old:
                 dirty.append(place)
@@ -96,7 +109,9 @@ def advance(view: View, service: Service, tasks: list[Task], *, coming: int = 0)
     # First places that serve no client, as the tasks of an update that this one takes the place of:
     # else both together would take more out of service than either may.
     dirty.sort(key=lambda place: any(view.is_ready(task) for task in place.old))
-    for place in dirty[: max(0, parallelism - busy)]:
+    for count, place in enumerate(dirty[: max(0, parallelism - busy)], 1):
+        if count % TASKS_A_STEP == 0:
+            yield
         decisions.add(_replace(service, place, order))
     return decisions
 
@@ -136,14 +151,16 @@ def _may_stay(view: View, service: Service, old: list[Task]) -> bool:
 
 def _places(
     view: View, service: Service, tasks: list[Task], config: UpdateConfig
-) -> list[_PlaceUnderUpdate]:
+) -> Steps[list[_PlaceUnderUpdate]]:
     if isinstance(service.spec.mode, Global):
         # An update waits for no node that is away, perhaps for months, and takes no task from a
         # paused one, which would get no other. Those are replaced later (orchestrator.py).
         tasks = [task for task in tasks if not task.node or _takes_tasks(view, task.node)]
     failed = _failures(view, service, tasks, config)
     by_place = {key: _PlaceUnderUpdate([], [], reason) for key, reason in failed.items()}
-    for task in tasks:
+    for count, task in enumerate(tasks, 1):
+        if count % TASKS_A_STEP == 0:
+            yield
         if task.outcome is not None or task.desired > Desired.RUNNING:
             continue
         place = by_place.setdefault(task.place, _PlaceUnderUpdate([], []))

@@ -13,10 +13,13 @@ from trio.testing import MockClock, memory_stream_pair
 
 from swarmlet import wire
 from swarmlet.agent.assignment import Assignment, Receiver
+from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.dispatcher import Dispatcher, ReportCopy
 from swarmlet.manager.leadership import Leadership
+from swarmlet.manager.sessions import TOLD_A_STEP
 from swarmlet.model import (
     ContainerTemplate,
+    Desired,
     NodeFacts,
     NodeId,
     NodeSpec,
@@ -37,6 +40,7 @@ from swarmlet.session import (
     Status,
     Welcome,
 )
+from swarmlet.state import Draft
 from swarmlet.transport import FrameStream, Peer, Protocol
 from tests.manager.leading import LogOfOne, lead
 from tests.manager.world import World, service_spec, with_task
@@ -71,11 +75,11 @@ async def leading(
 
 @asynccontextmanager
 async def session(
-    dispatcher: Dispatcher, hello: Hello, host: str = "192.0.2.1"
+    dispatcher: Dispatcher, hello: Hello, host: str = "192.0.2.1", node: NodeId = WORKER
 ) -> AsyncIterator[FrameStream]:
-    """Open a session as WORKER; its stream, behind the Welcome."""
+    """Open a session as *node*; its stream, behind the Welcome."""
     ours, theirs = memory_stream_pair()
-    peer = Peer(protocol=Protocol.SESSION, address=(host, 1), node=WORKER)
+    peer = Peer(protocol=Protocol.SESSION, address=(host, 1), node=node)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(dispatcher.serve, FrameStream(theirs, peer, wire))
         stream = FrameStream(ours, peer, wire)
@@ -194,6 +198,37 @@ async def test_more_than_a_thousand_silent_nodes_are_all_given_up(
         with trio.fail_after(600):
             while sum(node.state is not NodeState.DOWN for node in store.state.nodes.values()) > 1:
                 await store.wait_beyond(store.state.index)
+
+
+async def test_nodes_are_told_in_turns_and_one_change_is_worked_out_for_its_node_alone(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = World(4 * TOLD_A_STEP)
+    world.add_service(service_spec(replicas=len(world.state.nodes)))
+    world.tick(5)
+    happened: list[str] = []
+
+    def note(name, letter):
+        method = getattr(Assignments, name)
+        monkeypatch.setattr(Assignments, name, lambda *a: happened.append(letter) or method(*a))
+
+    async with leading(world) as (leadership, dispatcher), AsyncExitStack() as sessions:
+        for node in world.state.nodes:
+            await sessions.enter_async_context(session(dispatcher, hello(), node=node))
+        await trio.sleep(1)
+        note("of", "t")
+        note("_own", "w")
+        draft = Draft(leadership.store.state)
+        draft.put(dataclasses.replace(world.running()[0], desired=Desired.SHUTDOWN))
+        await leadership.commit(draft)
+        for _ in range(100):
+            happened.append(" ")  # our turn
+            await trio.lowlevel.checkpoint()
+        monkeypatch.undo()
+    assert happened.count("t") == len(world.state.nodes)
+    assert happened.count("w") == 1
+    # We may be the first of one round and the last of the next.
+    assert max(run.count("t") for run in "".join(happened).split()) <= 2 * TOLD_A_STEP
 
 
 async def test_two_agents_with_one_identity_are_reported_and_a_restart_is_not(

@@ -8,8 +8,8 @@ import itertools
 from swarmlet.codec import pack
 from swarmlet.manager import reaper
 from swarmlet.manager.changes import changes_of
-from swarmlet.manager.decisions import straight
-from swarmlet.manager.orchestrator import TASKS_A_STEP, reconcile_in_steps
+from swarmlet.manager.decisions import TASKS_A_STEP, straight
+from swarmlet.manager.orchestrator import reconcile_in_steps
 from swarmlet.manager.placement import is_met, parse
 from swarmlet.model import (
     Availability,

@@ -1,0 +1,155 @@
+"""The leader's loops with one large service: work is in proportion to its tasks, and done in steps.
+
+Work is counted in calls of functions, which are the same on any machine.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import sys
+from functools import cache
+
+import pytest
+import trio
+
+from swarmlet.manager import leadership, orchestrator, reaper, scheduler
+from swarmlet.manager.assignments import Assignments
+from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, straight
+from swarmlet.model import ReplicatedJob, TaskState, UpdateConfig
+from tests.manager.world import World, on_network, service_spec
+
+MANY = 3 * TASKS_A_STEP
+
+
+def calls_in(steps) -> list[int]:
+    counts = [0]
+
+    def count(_frame, event, _argument):
+        counts[-1] += event == "call"
+
+    sys.setprofile(count)
+    try:
+        for _ in steps:
+            counts += [0]
+    finally:
+        sys.setprofile(None)
+    return counts
+
+
+@cache
+def _running(replicas: int) -> World:
+    world = World(10, start_ticks=0)
+    network = world.add_network("shop", subnet="10.1.0.0/16")
+    world.add_service(on_network(service_spec(replicas=replicas), network))
+    world.tick()
+    return world
+
+
+def running(replicas: int) -> World:
+    world = copy.copy(_running(replicas))
+    world.change_leader()  # what it is told from now on is this one's alone
+    assert len(world.running()) == replicas
+    return world
+
+
+def updated(replicas: int, **changes) -> World:
+    world = running(replicas)
+    (service,) = world.state.services.values()
+    world.update(service.id, dataclasses.replace(service.spec, **changes))
+    return world
+
+
+def replaced(replicas: int) -> World:
+    return updated(
+        replicas, task=service_spec(image="busybox:2").task, update=UpdateConfig(parallelism=0)
+    )
+
+
+def reconciled(world: World):
+    return orchestrator.reconcile_in_steps(world.view, straight)
+
+
+def giving_up(replicas: int):
+    return reconciled(updated(replicas, mode=service_spec(replicas=0).mode))
+
+
+def replacing(replicas: int):
+    return reconciled(replaced(replicas))
+
+
+def waiting_for_the_old(replicas: int):
+    world = replaced(replicas)
+    world._enact(orchestrator.reconcile(world.view))
+    assert len(world.state.tasks) == 2 * replicas
+    return reconciled(world)
+
+
+def beginning_a_job(replicas: int):
+    world = World(1)
+    world.add_service(
+        dataclasses.replace(
+            service_spec(), mode=ReplicatedJob(completions=replicas, concurrent=replicas)
+        )
+    )
+    return reconciled(world)
+
+
+def placing(replicas: int):
+    world = World(replicas // 10)
+    world.add_service(service_spec(replicas=replicas))
+    world._enact(orchestrator.reconcile(world.view))
+    return scheduler.schedule_in_steps(world.view, straight)
+
+
+def reaping(replicas: int):
+    world = running(replicas)
+    for task in world.state.tasks:
+        world.fail(task)
+    return reaper.reap_in_steps(world.view, straight)
+
+
+def telling(replicas: int):
+    return Assignments(running(replicas).view, {}).prepare()
+
+
+@pytest.mark.parametrize(
+    "loop",
+    [giving_up, replacing, waiting_for_the_old, beginning_a_job, placing, reaping, telling],
+)
+def test_ten_times_the_tasks_are_ten_times_the_work_in_several_steps(loop) -> None:
+    few, many = calls_in(loop(MANY // 10)), calls_in(loop(MANY))
+    assert 5 * sum(few) < sum(many) < 12 * sum(few)
+    assert max(many) < 0.7 * sum(many)
+
+
+def test_one_change_on_a_large_network_is_not_worked_out_for_all_tasks(monkeypatch) -> None:
+    world = running(MANY)
+    before = None
+    for _ in range(2):  # also after a view in which nothing had changed
+        before = Assignments(world.view, {}, before=before)
+        list(before.prepare())
+    world.observe(next(iter(world.state.tasks)), TaskState.RUNNING, ready=False)
+    made = []
+    endpoint = Assignments._endpoint
+    monkeypatch.setattr(Assignments, "_endpoint", lambda *a: made.append(a) or endpoint(*a))
+    list(Assignments(world.view, {}, before=before).prepare())
+    assert 0 < len(made) < MANY / 10
+
+
+async def test_others_have_their_turn_between_the_steps_of_a_role() -> None:
+    happened = []
+
+    def steps():
+        for _ in range(5):
+            happened.append("step")
+            yield
+        return Decisions()
+
+    async def other():
+        happened.append("other")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(other)
+        await leadership._in_turns(steps())
+    assert happened[-1] == "step"
