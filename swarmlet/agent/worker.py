@@ -40,6 +40,7 @@ from swarmlet.agent.lifecycle import (
     next_operation,
     restarted,
 )
+from swarmlet.agent.limits import adjust_limits
 from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork, NetworkFailed
 from swarmlet.agent.readiness import await_readiness, follow_readiness, wait_unused
@@ -287,32 +288,13 @@ class Worker:
         failure = leaf_of(failures)
         return str(failure) if isinstance(failure, WORLD) else self._boundary.explain(key, failures)
 
-    async def _adjust(self, entry: Entry, task: TaskAssignment) -> None:
-        """Give the running container the limits that the task has now."""
-        wanted = containers.resources_of(task.template)
-        if self._amendments is not None:
-            wanted = await self._amendments.resources_of(task) or wanted
-        state = self._supervisor.state_of(entry.container)
-        if (
-            state is None
-            or not state.status.alive
-            or wanted in (state.spec.resources, entry.refused)
-        ):
-            return
-        try:
-            await self._supervisor.update(entry.container, wanted)
-        except RuntimeFailure as failure:
-            entry.refused = wanted
-            entry.message = f"started, with its limits as before: {failure}"
-            logger.warning("limits not changed id=%s reason=%s", entry.id, failure)
-            self._tell(entry)
-
     async def _wait(self, entry: Entry, task: TaskAssignment, rung: int) -> None:
         """Return when the assignment changed, or the container did something."""
         if entry.progress.phase is not Phase.RUNNING:
             await entry.bell.wait_beyond(rung)
             return
-        await self._adjust(entry, task)
+        if not await adjust_limits(self._supervisor, self._amendments, entry, task):
+            self._tell(entry)
         unhealthy: list[str] = []
 
         async def follow() -> None:
