@@ -91,7 +91,7 @@ ETHERNET_MTU_BYTES = 1500
 Part: TypeAlias = tuple[str, str]
 Parts: TypeAlias = Mapping[Part, frozenset[Resource]]
 #: What a sandbox has two parts of: its interfaces with all that belongs to them, and its rules.
-_LINKS, _RULES = "sandbox", "rules"
+LINKS, RULES = "sandbox", "rules"
 
 
 def desired(topology: Topology, names: Naming, underlay_mtu_bytes: int) -> frozenset[Resource]:
@@ -112,14 +112,14 @@ def within(parts: Parts, scope: frozenset[str] | None) -> frozenset[Resource]:
         return together(parts)
     some = list(parts.values())
     if not any(namespace == HOST or naming.holds_bridge(namespace) for namespace in scope):
-        own = [(kind, namespace) for namespace in scope for kind in (_LINKS, _RULES)]
+        own = [(kind, namespace) for namespace in scope for kind in (LINKS, RULES)]
         some = [parts[part] for part in own if part in parts]
     return frozenset(r for resources in some for r in resources if r.namespace in scope)
 
 
 def links_of(parts: Parts, sandbox: str) -> frozenset[Resource]:
     """Return the interfaces of *sandbox* with all that belongs to them, on both of their ends."""
-    return parts[_LINKS, sandbox]
+    return parts[LINKS, sandbox]
 
 
 def changes(old: Parts, new: Parts) -> tuple[frozenset[Resource], frozenset[Resource]]:
@@ -243,12 +243,12 @@ class _Builder:
         for sandbox in topology.sandboxes:
             networks = tuple(attachment.network for attachment in sandbox.attachments)
             basis = surroundings, sandbox, tuple(self._networks[network] for network in networks)
-            yield (_LINKS, sandbox.id), basis, partial(self._sandbox, sandbox)
+            yield (LINKS, sandbox.id), basis, partial(self._sandbox, sandbox)
             chains, chains_6 = self._chains_on(networks), None
             if any(attachment.has_ipv6 for attachment in sandbox.attachments):
                 chains_6 = self._chains_on(networks, version=6)
             rules = partial(self._rules, sandbox, chains, chains_6)
-            yield (_RULES, sandbox.id), (basis, chains, chains_6), rules
+            yield (RULES, sandbox.id), (basis, chains, chains_6), rules
 
     def _host(self) -> Iterator[Resource]:
         topology, names = self._topology, self._names

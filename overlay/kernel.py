@@ -477,14 +477,15 @@ class Pass:
 
     # Forgetting.
 
-    def forget(self, topology: Topology, survivors: Survivors) -> None:
-        """End the flows that are over, and drop what ARP knows of addresses that moved.
+    def forget(self, topology: Topology, survivors: Survivors, where: Collection[str]) -> None:
+        """In the namespaces *where*, end the flows that are over and what ARP knows of what moved.
 
         Raises:
             OSError: some of it could not be done.
         """
         for namespace, subnets in reached(topology).items():
-            if versions := {subnet.version for subnet in survivors.concerned & subnets}:
+            versions = {subnet.version for subnet in survivors.concerned & subnets}
+            if versions and namespace in where:
                 self._end_flows(namespace, survivors, versions)
         links = [
             (str(sandbox.id), attachment.interface, attachment.network)
@@ -494,7 +495,7 @@ class Pass:
         if topology.ingress and topology.own_ingress:
             links.append((HOST, self._naming.ingress_link, topology.ingress.network))
         for namespace, link, network in links:
-            if addresses := survivors.moved.get(network):
+            if namespace in where and (addresses := survivors.moved.get(network)):
                 # Few sandboxes know any, and there may be hundreds of addresses and of sandboxes.
                 sock = self._socket(namespace)
                 known = [(index, a) for index, a, _, _ in netlink.read_neighbours(sock)]

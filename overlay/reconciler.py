@@ -26,6 +26,7 @@ import trio
 
 from overlay.announcing import Announcer
 from overlay.apart import run_apart
+from overlay.backlog import RULES_A_STEP, Backlog
 from overlay.desired import Designer, Parts, changes, links_of, within
 from overlay.kernel import Failure, Memory, Pass
 from overlay.leeway import Leeway
@@ -36,7 +37,6 @@ from overlay.nftables import has_legacy_tables, has_others
 from overlay.notices import Notices
 from overlay.plan import Create, Operation, doubtful, plan, touched
 from overlay.resources import HOST, Namespace, Resource, Ruleset, Sysctl
-from overlay.retirement import survivors
 from overlay.shortcuts import can_cut_short
 from overlay.topology import (
     IPV6_EXTRA_BYTES,
@@ -133,6 +133,7 @@ class _Wish:
     """
 
     topology: Topology | None = None
+    gives_way: Callable[[], bool] = lambda: False
     everything: bool = False
     again: bool = False  # a second look at the host, for what was changed during the first
     done: trio.Event = field(default_factory=trio.Event)
@@ -175,6 +176,7 @@ class Reconciler:
         self._remembered: Topology | None = None  # the one that the kernel's flows are of
         self._announcer = Announcer(self._directory)
         self._designer = Designer(self._naming)
+        self._backlog = Backlog()
         self._desired: Parts | None = None
         # Namespaces that may not be as is desired; None: all.
         self._unsure: frozenset[str] | None = None
@@ -270,19 +272,26 @@ class Reconciler:
         if self._wish is None:
             self._next_wish().again = True
 
-    async def converge(self, topology: Topology) -> None:
+    async def converge(
+        self, topology: Topology, gives_way: Callable[[], bool] = lambda: False
+    ) -> None:
         """Make *topology* the wanted one, and return when the kernel is so.
 
         run() must be running. A call that is overtaken by another returns when the later
-        topology is reached.
+        topology is reached. If *gives_way* says so it returns sooner, with sandboxes `behind`.
 
         Raises:
             NotConverged: the kernel could not be brought there; it is tried again with every
                 heal, since the topology stays the wanted one.
         """
         wish = self._next_wish()
-        wish.topology = topology
+        wish.topology, wish.gives_way = topology, gives_way
         await _wait_granted(wish)
+
+    @property
+    def behind(self) -> frozenset[str]:
+        """Sandboxes that lag behind the topology (backlog.py); converge() goes on with them."""
+        return self._backlog.behind
 
     @contextmanager
     def given(self, namespace: str, descriptor: int) -> Iterator[None]:
@@ -357,6 +366,10 @@ class Reconciler:
         try:
             wish.error = await self._try(self._topology, wish)
             await self._forget(self._topology)
+            while self.behind and wish.topology and not wish.gives_way():
+                if self._backlog.has_old_rules:
+                    wish.error = await self._try(self._topology, wish)
+                await self._forget(self._topology)
             await self._announcer.follow(self._topology)
         except Exception as exc:
             # Waiting callers are told, and the next look is at everything: this loop is shared.
@@ -367,7 +380,7 @@ class Reconciler:
 
     async def _try(self, topology: Topology, wish: _Wish) -> NotConverged | None:
         try:
-            operations = await self._converge(topology)
+            operations = await self._converge(topology, RULES_A_STEP if wish.topology else 0)
         except NotConverged as exc:
             if str(exc) != str(self._differs):
                 logger.warning("network not converged %s", exc)
@@ -376,7 +389,7 @@ class Reconciler:
             return exc
         self._differs = None
         await self._hand_over(topology, frozenset())
-        wish.operations = len(operations)
+        wish.operations += len(operations)
         if operations and wish.topology is None:
             self._counts["healed"] += len(operations)
             logger.warning(
@@ -396,16 +409,18 @@ class Reconciler:
     async def _forget(self, topology: Topology) -> None:
         """Make the kernel forget what it remembers of the topology before (retirement.py)."""
         old, self._remembered = self._remembered, topology
-        keep = await self._in_thread(partial(survivors, old, topology))
-        if keep is None:
+        was_behind = bool(self.behind)
+        due = await self._in_thread(partial(self._backlog.next_to_forget, old, topology))
+        if due is None:
             return
         try:
-            await self._in_kernel(lambda kernel: kernel.forget(topology, keep))
+            await self._in_kernel(lambda kernel: kernel.forget(topology, *due))
         except OSError as exc:
-            self._remembered = old  # again with the next look
+            self._remembered = None if was_behind else old  # again with the next look
+            self._backlog.give_up_forgetting()
             logger.warning("old connections not ended error=%s", exc)
 
-    async def _converge(self, topology: Topology) -> list[Operation]:
+    async def _converge(self, topology: Topology, following: int) -> list[Operation]:
         if self._desired is None:
             self._designer.keeps_apart = await self._in_kernel(Pass.keeps_apart)
             self._designer.undoes_early_demux = is_since(UNDOES_EARLY_DEMUX, os.uname().release)
@@ -417,7 +432,7 @@ class Reconciler:
         known, unsure = self._desired, self._unsure
         # Runs in a worker thread while the loop waits for it: with many tasks it takes a while, in
         # which the daemon must not miss its heartbeats.
-        wanted = self._desired = await self._in_thread(partial(self._design, topology))
+        wanted = self._desired = await self._in_thread(partial(self._design, topology, following))
         done: list[Operation] = []
         if known is None or unsure is None:
             self._unsure = None  # until it is known better
@@ -431,8 +446,9 @@ class Reconciler:
         self._unsure = frozenset()
         return done
 
-    def _design(self, topology: Topology) -> Parts:
-        return self._designer.design(self._leeway.as_ever(topology), self._underlay_mtu_bytes)
+    def _design(self, topology: Topology, following: int) -> Parts:
+        wanted = self._designer.design(self._leeway.as_ever(topology), self._underlay_mtu_bytes)
+        return self._backlog.next_rules(self._desired or {}, wanted, following)
 
     def _has_firewall(self) -> bool:
         try:

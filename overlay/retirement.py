@@ -65,10 +65,13 @@ class Survivors:
         return not flow.is_answered and backend in self.silent
 
 
-def survivors(old: Topology | None, new: Topology) -> Survivors | None:
+def survivors(
+    old: Topology | None, new: Topology, owed: Survivors | None = None
+) -> Survivors | None:
     """Return what to keep on the way from *old* to *new*; None if there is nothing to forget.
 
-    Without *old* (a daemon that starts) whatever is not wanted now has to go.
+    Without *old* (a daemon that starts) whatever is not wanted now has to go. *owed* is of earlier
+    changes, and has not been forgotten everywhere yet.
     """
     moved: dict[NetworkId, set[IPAddress]] = {}
     # A new address may have been another endpoint's while no daemon ran.
@@ -82,6 +85,10 @@ def survivors(old: Topology | None, new: Topology) -> Survivors | None:
         concerned = frozenset(s for s in subnets if any(address in s for address in changed))
         if _open_ports(new) - _open_ports(old):
             concerned |= {new.gateway}  # the host's own clients were refused until now
+    if owed:
+        subnets, concerned = subnets | owed.subnets, concerned | owed.concerned
+        for network, addresses in owed.moved.items():
+            moved.setdefault(network, set()).update(addresses)
     if not moved and not concerned:
         return None
     return Survivors(
@@ -159,6 +166,13 @@ def _open_ports(topology: Topology) -> frozenset[tuple[Protocol, int, IPNetwork 
         if topology.live(network, pool)
         for port in ports
     )
+
+
+def concerned_sandboxes(topology: Topology, keep: Survivors) -> list[str]:
+    """Return the sandboxes that may remember something that has to go."""
+    networks = {n.id for n in topology.networks if keep.concerned.intersection(n.subnets)}
+    networks.update(keep.moved)
+    return [s.id for s in topology.sandboxes if any(a.network in networks for a in s.attachments)]
 
 
 def reached(topology: Topology) -> dict[str, set[IPNetwork]]:

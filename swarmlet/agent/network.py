@@ -23,16 +23,18 @@ import trio
 from overlay import NotConverged, Reconciler, Resolver, views
 from overlay.drafts import Drafts
 from overlay.faults import Faults
+from overlay.names import NameView
 from overlay.resolver import SocketKeeper
 from overlay.resources import Resource
 from overlay.sublinks import knows
-from overlay.topology import IPAddress, IPNetwork, Listener, Topology
+from overlay.topology import IPAddress, IPNetwork, Listener, SandboxId, Topology
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.cards import card_toward
 from swarmlet.agent.detour import Detour
 from swarmlet.agent.detours import place_of
 from swarmlet.agent.encryption import Encryption, Wanted
 from swarmlet.agent.faulty import concerned, leave_out
+from swarmlet.agent.following import Following
 from swarmlet.agent.gateways import give_gateways
 from swarmlet.agent.gathering import Gathering
 from swarmlet.agent.lans import Wires, needed_kinds, put_on_lans
@@ -90,11 +92,11 @@ class HostNetwork:
         self._gateway: IPNetwork = ipaddress.ip_network(gateway)
         self._run_dir = run_dir
         self._places_file = state_dir / PLACES_FILE
-        self._reconciler = Reconciler(run_dir=run_dir, on_other_mtu=self._wish_again)
+        self._reconciler = Reconciler(run_dir=run_dir, on_other_mtu=self.poke)
         self._resolver = Resolver(run_dir=run_dir, keeper=keeper)
         self._six_ports = SixPorts()
-        self._encryption = Encryption(run_dir, state_dir, self._wish_again)
-        self.detour = Detour(state_dir, self._wish_again)
+        self._encryption = Encryption(run_dir, state_dir, self.poke)
+        self.detour = Detour(state_dir, self.poke)
         self._paths = PathMtus(lambda: self._tell_leader())
         self.surroundings = Surroundings(self._gateway, state_dir, self._six_ports.inodes)
         #: To be held while a new sandbox is asked for, and descriptors are opened for it. Each
@@ -119,7 +121,9 @@ class HostNetwork:
         self._wish = Bell()
         self._done = Bell()
         self._granted = 0  # the last wish that a pass has looked at
-        self.applied = 0  # the index of the assignment that the kernel follows
+        self._following = Following()
+        self._waiting = 0  # callers, for a pass
+        self._views: Mapping[SandboxId, NameView] = {}
         self._tell_leader: Callable[[], None] = lambda: None
         self._failures: dict[str, str] = {}
         self._misconfigured: dict[str, str] = {}  # of them, those that will not mend
@@ -137,6 +141,11 @@ class HostNetwork:
         return str(self._run_dir / NETNS_FOLDER / sandbox)
 
     @property
+    def applied(self) -> int:
+        """The index of the assignment that the kernel follows."""
+        return self._following.applied
+
+    @property
     def underlay_mtu(self) -> int:
         """The least MTU of this host's interface and its paths to the others; 0: not known yet."""
         own = self._assignment.find(Kind.NODE, self._own, NodeView)
@@ -147,9 +156,6 @@ class HostNetwork:
     def tunnel_keys(self) -> tuple[str, ...]:
         """The public keys of this host, for encrypted networks (NodeFacts)."""
         return self._encryption.public_keys
-
-    def _wish_again(self) -> None:
-        self._wish.ring()
 
     @property
     def common_mtu_bytes(self) -> int:
@@ -240,7 +246,7 @@ class HostNetwork:
     def renumber(self, assignment: Assignment) -> None:
         """*assignment* says the same as the last one, at a later index."""
         if self.applied == self._assignment.index:
-            self.applied = assignment.index
+            self._following.applied = assignment.index
             self._tell_leader()
         self._assignment = assignment
 
@@ -261,7 +267,7 @@ class HostNetwork:
                 self._wish.ring()
 
     def poke(self) -> None:
-        """Look again: the host's own address may have changed."""
+        """Look again: the host's own address may have changed, or its way to others."""
         self._wish.ring()
 
     async def attach(self, sandbox: str, namespace: int | None = None) -> str:
@@ -394,6 +400,8 @@ class HostNetwork:
             await self.wait_open()
             wish = self._wish.rung
             await self._pass(wish)
+            if self._reconciler.behind and not self._failures:
+                continue
             is_undone = self._failures or self._gathering.holds_back
             patience = LINGER if self._is_idle else RETRY if is_undone else float("inf")
             with trio.move_on_after(patience) as waiting:
@@ -432,7 +440,9 @@ class HostNetwork:
             topology = self._gathering.step(self.topology, topology, now, crowded=crowded)
             self.topology = topology
             try:
-                await self._reconciler.converge(topology)
+                await self._reconciler.converge(
+                    topology, gives_way=lambda: self._waiting > 0 or self._wish.rung > wish
+                )
                 differing: dict[str, str] = {}
                 self._misconfigured = {}
             except NotConverged as exc:
@@ -441,9 +451,11 @@ class HostNetwork:
                 publishing = [port.sandbox for port in topology.host_ports if exc.lacks_ports]
                 differing = dict.fromkeys([*exc.namespaces, *publishing], str(exc))
             self._measure_paths(topology.underlay.address)
-            if differing.keys() <= self._unused and index != self.applied:
-                self.applied = index
-                self._tell_leader()
+            if differing.keys() <= self._unused:
+                applied = self.applied
+                self._following.note(index, self._reconciler.behind)
+                if self.applied != applied:
+                    self._tell_leader()
             await self._serve_names(topology)
             self._fail(self._left_out | differing | self._encrypt(topology))
         except Exception as exc:
@@ -493,12 +505,19 @@ class HostNetwork:
         self._done.ring()
 
     async def _wait_granted(self, wish: int) -> None:
-        while self._granted < wish:
-            await self._done.wait()
+        self._waiting += 1
+        try:
+            while self._granted < wish:
+                await self._done.wait()
+        finally:
+            self._waiting -= 1
 
     async def _serve_names(self, topology: Topology) -> None:
         """A task must not start before its resolver answers, nor wait for another's that cannot."""
-        self._resolver.update(views(topology))
+        # A name is not told before the rules that lead to its virtual IP are there.
+        behind = self._reconciler.behind
+        self._views = views(topology) | {id_: v for id_, v in self._views.items() if id_ in behind}
+        self._resolver.update(self._views)
         with trio.move_on_after(RESOLVER_PATIENCE):
             await self._resolver.wait_looked()
 

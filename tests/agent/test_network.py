@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -29,6 +30,7 @@ class SlowKernel:
     """A reconciler for which each pass takes long, and that can never make "broken"."""
 
     refused: Resource = Namespace("broken")
+    behind: frozenset[str] = frozenset()
 
     def __init__(self, run_dir: Path, **_: object) -> None: ...
 
@@ -39,7 +41,7 @@ class SlowKernel:
         task_status.started()
         await trio.sleep_forever()
 
-    async def converge(self, topology: Topology) -> None:
+    async def converge(self, topology: Topology, gives_way) -> None:
         await trio.sleep(SLOW)
         raise NotConverged([Create(self.refused)], [])
 
@@ -93,7 +95,7 @@ async def test_a_backend_waits_for_a_crowd_of_tasks_but_not_for_ever(
 ) -> None:
     backends: list[int] = []
 
-    async def converge(self: SlowKernel, topology: Topology) -> None:
+    async def converge(self: SlowKernel, topology: Topology, gives_way) -> None:
         await trio.lowlevel.checkpoint()
         backends.extend(len(vip.backends) for vip in topology.virtual_ips)
 
@@ -110,6 +112,38 @@ async def test_a_backend_waits_for_a_crowd_of_tasks_but_not_for_ever(
         await trio.sleep(2 * network.RETRY)  # nothing else happens meanwhile
         assert backends == [2, 3]
         nursery.cancel_scope.cancel()
+
+
+async def test_while_sandboxes_lag_a_new_one_is_made_and_the_leader_is_not_told(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    steps, names = 0, {}
+
+    async def converge(self: SlowKernel, topology: Topology, gives_way) -> None:
+        nonlocal steps
+        while True:
+            await trio.sleep(1)
+            steps = max(0, steps - 1)
+            self.behind = frozenset({"t5"} if steps else ())
+            if not steps or gives_way():
+                return
+
+    monkeypatch.setattr(SlowKernel, "converge", converge)
+    monkeypatch.setattr(Names, "update", lambda _, views: names.update(views))
+    third = Kind.ENDPOINT, "t7.shop1", endpoint("t7", "b", 7, ready=True)
+    async with slow_host(tmp_path, monkeypatch, "a") as host:
+        host.assign(replace(usual(), index=1))
+        await host.attach("t5")
+        steps, known = 100, names["t5"]
+        host.assign(replace(usual(third), index=2))
+        await trio.sleep(5)
+        await host.attach("late")
+        assert (steps > 90, host.applied, names["t5"]) == (True, 1, known)
+        with trio.fail_after(1000):
+            while host.applied != 2:  # noqa: ASYNC110 (the clock jumps)
+                await trio.sleep(1)
+        await trio.sleep(1)
+        assert names["t5"] != known
 
 
 async def test_a_sandbox_that_cannot_be_made_is_given_up_and_keeps_nobody(

@@ -9,6 +9,7 @@ import copy
 import dataclasses
 import sys
 from functools import cache
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -130,11 +131,10 @@ def test_one_change_on_a_large_network_is_not_worked_out_for_all_tasks(monkeypat
         before = Assignments(world.view, {}, before=before)
         list(before.prepare())
     world.observe(next(iter(world.state.tasks)), TaskState.RUNNING, ready=False)
-    made = []
-    endpoint = Assignments._endpoint
-    monkeypatch.setattr(Assignments, "_endpoint", lambda *a: made.append(a) or endpoint(*a))
+    made = Mock(wraps=Assignments._endpoint)
+    monkeypatch.setattr(Assignments, "_endpoint", lambda own, *more: made(own, *more))
     list(Assignments(world.view, {}, before=before).prepare())
-    assert 0 < len(made) < MANY / 10
+    assert 0 < made.call_count < MANY / 10
 
 
 async def test_others_have_their_turn_between_the_steps_of_a_role() -> None:

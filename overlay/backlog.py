@@ -1,0 +1,73 @@
+"""Sandboxes that lag behind the topology, in the order in which they will follow it. Pure.
+
+A backend more or less changes the rules of every sandbox on its network, and each of them has to
+forget an address that is gone. With hundreds that takes seconds, so it is done for a few at a time,
+and a new sandbox does not wait for all of them.
+"""
+
+from __future__ import annotations
+
+from overlay.desired import LINKS, RULES, Parts
+from overlay.resources import HOST
+from overlay.retirement import Survivors, concerned_sandboxes, survivors
+from overlay.topology import Topology
+
+#: Sandboxes that get new rules in one step. Each takes 1 to 20 ms, by the size of its maps.
+RULES_A_STEP = 32
+#: Sandboxes that forget in one step. One with connections takes 10 ms, others much less.
+FORGETTING_A_STEP = 64
+
+
+class Backlog:
+    def __init__(self) -> None:
+        self._old_rules: dict[str, None] = {}
+        self._remembering: dict[str, None] = {}
+        self._owed: Survivors | None = None  # all that one of those has to forget
+
+    @property
+    def behind(self) -> frozenset[str]:
+        return frozenset(self._old_rules | self._remembering)
+
+    @property
+    def has_old_rules(self) -> bool:
+        return bool(self._old_rules)
+
+    def next_rules(self, known: Parts, wanted: Parts, count: int) -> Parts:
+        """Return *wanted*, with the *known* rules for those that wait; *count* of them follow now.
+
+        A sandbox whose links change never waits: its rules belong to them.
+        """
+        due = dict.fromkeys(
+            id_
+            for (kind, id_), rules in wanted.items()
+            if kind == RULES
+            and known.get((LINKS, id_)) is wanted[LINKS, id_]
+            and known[RULES, id_] is not rules
+        )
+        first = dict.fromkeys(id_ for id_ in self._old_rules if id_ in due)
+        self._old_rules = dict.fromkeys(list(first | due)[count:])
+        return {**wanted, **{(RULES, id_): known[RULES, id_] for id_ in self._old_rules}}
+
+    def next_to_forget(
+        self, old: Topology | None, new: Topology
+    ) -> tuple[Survivors, set[str]] | None:
+        """Return what the kernel has to forget, and the namespaces that are to do so now.
+
+        A sandbox forgets when it has its new rules: else a flow would find its old backend again.
+        """
+        keep = survivors(old, new) if old is not new else None
+        if keep is not None:
+            self._remembering |= dict.fromkeys(concerned_sandboxes(new, keep))
+        if self._owed is not None:
+            keep = survivors(old, new, self._owed)
+        if keep is None:
+            return None
+        there = {sandbox.id for sandbox in new.sandboxes}
+        waiting = [id_ for id_ in self._remembering if id_ in there]
+        now = set([id_ for id_ in waiting if id_ not in self._old_rules][:FORGETTING_A_STEP])
+        self._remembering = dict.fromkeys(id_ for id_ in waiting if id_ not in now)
+        self._owed = keep if self._remembering else None
+        return keep, {HOST, *now}
+
+    def give_up_forgetting(self) -> None:
+        self._remembering, self._owed = {}, None

@@ -1,0 +1,82 @@
+"""Many sandboxes follow a change a few at a time, and a new one does not wait for that. Level 4."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from overlay import backlog, reconciler
+from overlay.topology import Topology, VirtualIp
+from tests.overlay.lab import Lab, Task, ask_tcp, rest, run_in, topology_of
+from tests.overlay.shop import SHOP, VIP, WEB, place
+from tests.overlay.test_kernel import conversation
+
+pytestmark = pytest.mark.level4
+
+#: On the third host, which has none of WEB.
+CLIENTS = [Task(f"client{n}", 2, (SHOP,), 20 + n) for n in range(4)]
+NEW = Task("new", 2, (SHOP,), 30)
+
+
+@pytest.fixture(autouse=True)
+def one_at_a_step(monkeypatch):
+    monkeypatch.setattr(reconciler, "RULES_A_STEP", 1)
+    monkeypatch.setattr(backlog, "FORGETTING_A_STEP", 1)
+
+
+def served_by(lab: Lab, backend: Task, *more: Task) -> Topology:
+    vip = VirtualIp(network=SHOP.id, address=VIP, backends=(backend.address(SHOP),))
+    return topology_of(lab, lab.hosts[2], [*WEB, *CLIENTS, *more], virtual_ips=(vip,))
+
+
+async def begin(lab: Lab):
+    for host in lab.hosts[:2]:
+        await host.reconciler.converge(topology_of(lab, host, [*WEB, *CLIENTS, NEW]))
+    await lab.hosts[2].reconciler.converge(served_by(lab, WEB[0]))
+    await rest(lab.hosts[2])
+    return lab.hosts[2].reconciler
+
+
+async def backends_of(lab: Lab, tasks: list[Task]) -> list[str]:
+    return [(await ask_tcp(place(lab, task), VIP, 80)).split()[0] for task in tasks]
+
+
+async def test_a_new_sandbox_is_first_and_the_others_follow_in_turn(cluster: Lab) -> None:
+    keeper = await begin(cluster)
+    await keeper.converge(served_by(cluster, WEB[1], NEW), gives_way=lambda: True)
+    assert await backends_of(cluster, [NEW, *CLIENTS]) == ["web2", "web2", "web1", "web1", "web1"]
+    assert keeper.behind >= {task.name for task in CLIENTS[1:]}
+    assert await keeper.heal() == 0, "to lag is not a fault"
+    # Who has waited longest is next, and is spared the change in between.
+    await keeper.converge(served_by(cluster, WEB[2], NEW), gives_way=lambda: True)
+    assert await backends_of(cluster, CLIENTS) == ["web2", "web3", "web1", "web1"]
+    await keeper.converge(served_by(cluster, WEB[2], NEW))
+    assert await backends_of(cluster, [NEW, *CLIENTS]) == ["web3"] * 5
+    assert not keeper.behind
+
+
+async def test_datagrams_of_a_sandbox_that_lagged_move_on_too(cluster: Lab) -> None:
+    keeper = await begin(cluster)
+    async with conversation(place(cluster, CLIENTS[-1]), VIP, 80) as ask:
+        for _ in range(2):
+            await keeper.converge(served_by(cluster, WEB[1]), gives_way=lambda: True)
+            assert await ask() == "web1"
+        await keeper.converge(served_by(cluster, WEB[1]))
+        assert await ask() == "web2"
+
+
+async def test_each_sandbox_forgets_an_address_that_is_gone(cluster: Lab) -> None:
+    keeper, gone = await begin(cluster), WEB[1].address(SHOP)
+
+    def knowing() -> int:
+        return sum(f"{gone} " in run_in(place(cluster, c), "ip", "neighbour") for c in CLIENTS)
+
+    for client in CLIENTS:
+        await ask_tcp(place(cluster, client), gone, 80)
+    whole = served_by(cluster, WEB[0])
+    without = replace(whole, endpoints=tuple(e for e in whole.endpoints if e.address != gone))
+    await keeper.converge(without, gives_way=lambda: True)
+    assert knowing() == len(CLIENTS) - 1
+    await keeper.converge(without)
+    assert knowing() == 0
