@@ -196,6 +196,19 @@ class FairTurns:
             else:
                 self._free += 1
 
+    async def begin(self, group: str, work: Callable[[], Awaitable[object]], held: float) -> None:
+        """Do *work* in a turn. If it takes more than *held* seconds, it goes on without one."""
+
+        async def hold(task_status: trio.TaskStatus[None]) -> None:
+            async with self.take(group):
+                task_status.started()
+                await trio.sleep(held)
+
+        async with trio.open_nursery() as nursery:
+            await nursery.start(hold)
+            await work()
+            nursery.cancel_scope.cancel()
+
 
 class Bell:
     """Wakes all waiting tasks. *rung* counts, so that a ring between look and wait is not lost."""

@@ -62,7 +62,7 @@ from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
 from swarmlet.session import Kind, TaskAssignment
-from swarmlet.waiting import Bell, leaf_of, wait_any
+from swarmlet.waiting import Bell, FairTurns, leaf_of, wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -72,6 +72,11 @@ RETRY_ALONE = 10.0
 
 #: Seconds until what failed on a container that runs on is tried again, and until its health is.
 LOOK_AGAIN, CHECK_AGAIN = 10.0, 300.0
+
+#: Tasks that are being ended at one time: hundreds would keep all other work of the daemon waiting.
+ENDING_AT_ONCE = 8
+#: Seconds after which one of them that is slow to stop, or to be cleared away, lets the next begin.
+STOPPING_TURN, TIDYING_TURN = 0.05, 1.0
 
 #: What a container may fail with; everything else is a bug, which the boundary explains.
 WORLD = (RuntimeFailure, SpecError, UnusableTemplate, NetworkFailed, ImageError, OSError)
@@ -109,6 +114,7 @@ class Worker:
         )
         self._entries: dict[TaskId, Entry] = {}
         self._cleared = Bell()
+        self._ending = FairTurns(ENDING_AT_ONCE)
         self._assignment = Assignment()
         self._nursery: trio.Nursery | None = None
         self._is_leaving = False
@@ -253,7 +259,8 @@ class Worker:
             except* Exception as failures:  # _fail has failed as well
                 entry.error = self._why(entry.key, failures)
                 await trio.sleep(LOOK_AGAIN)
-        self.assign(self._assignment)  # it may have come back meanwhile
+        if self._assignment.find(Kind.TASK, entry.id, TaskAssignment):
+            self.assign(self._assignment)  # it has come back meanwhile
 
     async def _look(self, entry: Entry) -> None:
         """Do what is next for the task."""
@@ -353,7 +360,8 @@ class Worker:
             case Restart(at, attempt):
                 await self._restart(entry, at, attempt)
             case Finish(state, error):
-                await self._finish(entry, state, error)
+                finish = partial(self._finish, entry, state, error)
+                await self._ending.begin(task.service, finish, TIDYING_TURN)
 
     async def _interruptible(self, entry: Entry, work: Callable[[], Awaitable[None]]) -> bool:
         """Do *work*; False if the task was to stop before it was done."""
@@ -449,16 +457,19 @@ class Worker:
             with trio.move_on_after(task.template.drain):
                 await wait_unused(container)
         await self._stop_container(entry, task)
-        await self._note_exit(entry, entry.container)
+        note = partial(self._note_exit, entry, entry.container)
+        await self._ending.begin(task.service, note, TIDYING_TURN)
 
     async def _stop_container(self, entry: Entry, task: TaskAssignment) -> None:
-        grace = task.template.container.stop_grace
-        try:
-            await stop_politely(
-                self._supervisor, entry.container, task.template.container.pre_stop, grace
-            )
-        except NoSuchContainer:
-            logger.warning("container vanished id=%s", entry.container)
+        own = task.template.container
+
+        async def stop() -> None:
+            try:
+                await stop_politely(self._supervisor, entry.container, own.pre_stop, own.stop_grace)
+            except NoSuchContainer:
+                logger.warning("container vanished id=%s", entry.container)
+
+        await self._ending.begin(task.service, stop, STOPPING_TURN)
 
     async def _restart(self, entry: Entry, at: float, attempt: int) -> None:
         if entry.container:
@@ -543,14 +554,16 @@ class Worker:
         if entry.progress.phase is Phase.RUNNING:
             await trio.sleep(DRAIN_SECONDS)
             try:
-                await self._supervisor.stop(entry.container)
+                stop = partial(self._supervisor.stop, entry.container)
+                await self._ending.begin("", stop, STOPPING_TURN)
             except* Exception as failures:
                 reason = self._why(entry.key, failures)
                 logger.warning("container not stopped id=%s reason=%s", entry.container, reason)
             await self._companions.end(entry)
         await self._companions.clear(entry)
         if entry.container:
-            await self._supervisor.remove(entry.container, force=True)
+            remove = partial(self._supervisor.remove, entry.container, force=True)
+            await self._ending.begin("", remove, TIDYING_TURN)
             entry.container = ""
         for end in entry.ends:
             await self._remains.remove(end.container)

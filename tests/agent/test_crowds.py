@@ -1,0 +1,69 @@
+"""A worker with many tasks begins and ends a few at a time."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.following import Following
+from swarmlet.agent.worker import ENDING_AT_ONCE, STOPPING_TURN, Worker
+from swarmlet.model import Desired, TaskId
+from swarmlet.waiting import FairTurns
+from tests.agent.test_worker_faults import Host, assigned, until
+
+IDS = [TaskId(f"t{number}") for number in range(3 * ENDING_AT_ONCE)]
+
+
+async def test_networks_are_made_a_few_at_a_time(tmp_path, autojump_clock, monkeypatch) -> None:
+    host, inside = Host(tmp_path), []
+    host.network.turns = FairTurns(2)
+
+    async def attach(sandbox, namespace=None):
+        inside.append(sandbox)
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(host.network, "attach", attach)
+    async with host.daemon(assigned(*IDS)):
+        await until(lambda: len(inside) >= 2)
+        await trio.sleep(60)
+    assert len(inside) == 2
+
+
+@pytest.mark.parametrize("after", [assigned(*IDS, desired=Desired.SHUTDOWN), Assignment()])
+async def test_tasks_that_are_slow_to_stop_delay_the_others_only_a_little(
+    tmp_path, autojump_clock, monkeypatch, after
+) -> None:
+    host, signalled = Host(tmp_path), []
+
+    async def stop(id_, *, grace=None):
+        signalled.append(trio.current_time())
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(host.runtime, "stop", stop)
+    async with host.daemon(assigned(*IDS)) as worker:
+        await until(lambda: len(host.runtime.starts) == len(IDS))
+        worker.assign(after)
+        await until(lambda: len(signalled) == len(IDS))
+    turns = [round((at - signalled[0]) / STOPPING_TURN) for at in signalled]
+    assert turns == sorted([0, 1, 2] * ENDING_AT_ONCE)
+
+
+async def test_a_task_that_is_gone_costs_no_look_at_all_others(
+    tmp_path, autojump_clock, monkeypatch
+) -> None:
+    host, looks = Host(tmp_path), []
+    async with host.daemon(assigned(*IDS)) as worker:
+        await until(lambda: len(host.runtime.starts) == len(IDS))
+        worker.assign(assigned(IDS[0]))
+        monkeypatch.setattr(Worker, "assign", lambda *_: looks.append(1))
+        await until(lambda: len(worker.tasks) == 1)
+    assert not looks
+
+
+def test_an_index_is_applied_when_the_last_sandbox_has_it_though_changes_keep_coming() -> None:
+    following, applied = Following(), []
+    for index, behind in enumerate(["", "bc", "ca", "ab", "bc", "ca", ""], 1):
+        following.note(index, frozenset(behind))
+        applied.append(following.applied)
+    assert applied == [1, 1, 1, 2, 2, 4, 7]
