@@ -5,7 +5,9 @@ from __future__ import annotations
 import base64
 import dataclasses
 from typing import Any
+from unittest.mock import Mock
 
+from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.host.system import file_system_of
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.model import NodeState, Outcome, Table, TaskState
@@ -194,6 +196,14 @@ async def test_tasks_are_filtered_by_service_node_state_and_version(api: Api) ->
     for path, name in ("nodes", "role"), ("nodes", "membership"), ("networks", "type"):
         reply = await api.call("GET", f'/{path}?filters={{"{name}":["x"]}}')
         assert (reply.status, reply.message) == (400, f"invalid filter '{name}=x'")
+
+
+async def test_what_tasks_share_is_written_once_for_a_list(api: Api, monkeypatch) -> None:
+    write = Mock(wraps=write_task_template)
+    monkeypatch.setattr("swarmlet.api.cluster.tasks.write_task_template", write)
+    await create(api, Mode={"Replicated": {"Replicas": 5}})
+    assert len((await api.call("GET", "/tasks")).json) == 5
+    assert write.call_count == 1
 
 
 async def test_a_task_is_found_by_its_full_name(api: Api) -> None:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from overlay import netlink, netns
+from overlay import netlink, netlinkwrites, netns
 from overlay.naming import Naming, sandbox_port
 from overlay.netlink import Table
 from overlay.rtnetlink import NetlinkSocket
@@ -62,6 +63,17 @@ async def test_only_what_is_new_is_looked_at(lab: Lab, host: Host, looked_at: li
         assert looked_at == []
         assert not host.sandbox(SECOND.name).exists()
         assert await host.reconciler.heal() == 0
+
+
+async def test_the_links_of_a_bridge_go_in_one_request(lab: Lab, host: Host, monkeypatch) -> None:
+    """The kernel waits for its readers after each."""
+    singly, together = Mock(wraps=netlinkwrites.delete_link), Mock(wraps=netlinkwrites.delete_group)
+    async with reconciling(host):
+        await host.reconciler.converge(topology_of(lab, host, [FIRST, SECOND, THIRD, FOURTH]))
+        monkeypatch.setattr(netlinkwrites, "delete_link", singly)
+        monkeypatch.setattr(netlinkwrites, "delete_group", together)
+        await host.reconciler.converge(topology_of(lab, host, [FIRST]))
+    assert (singly.call_count, together.call_count) == (0, 2)  # the network's, the gateway's
 
 
 async def test_what_somebody_broke_meanwhile_is_no_obstacle(lab: Lab, host: Host) -> None:

@@ -288,16 +288,22 @@ def bytes_read() -> int:
 
 
 @pytest.mark.parametrize(("tail", "since"), [(1000, ""), (None, "1970-01-01T00:01:00")])
-def test_a_search_ends_with_its_reader(tmp_path: Path, tail: int | None, since: str) -> None:
+async def test_a_search_ends_with_its_reader(tmp_path: Path, monkeypatch, tail, since) -> None:
     write_log(tmp_path / "log", 100)
+    start, ended = _Reader.start, list[bool]()
 
-    def go_on() -> None:
-        raise Stopped
+    def start_late(reader, _tail, _since, go_on) -> None:
+        trio.from_thread.run_sync(scope.cancel)
+        trio.from_thread.run_sync(int)  # a round of the loop later the cancellation has arrived
+        trio.from_thread.run_sync(int)
+        with pytest.raises(Stopped):
+            start(reader, tail, since, go_on)
+        ended.append(True)
 
-    reader = _Reader(str(tmp_path / "log"), follow=False)
-    with pytest.raises(Stopped):
-        reader.start(tail, since, go_on)
-    reader.close()
+    monkeypatch.setattr(_Reader, "start", start_late)
+    with trio.CancelScope() as scope:
+        await lines_of(read_logs(str(tmp_path / "log")))
+    assert ended
 
 
 async def test_no_log_is_no_lines(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from swarmlet.agent.network import ATTACH_AT_ONCE, HostNetwork
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
@@ -20,6 +21,7 @@ from swarmlet.agent.standalone.records import Attachment, ContainerConfig, Conta
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import run_stoppable
+from tests.lab import eventually
 from tests.standalone.engines import open_engine
 
 pytestmark = pytest.mark.level4
@@ -66,6 +68,29 @@ async def test_who_attaches_gets_the_streams_though_another_gave_up(
         await wait_all_tasks_blocked()
         await engine.start(container)
     assert b"".join(output) == b"hello\n"
+
+
+async def test_containers_wait_for_their_networks_a_few_at_a_time(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    inside: list[HostNetwork] = []
+
+    async def wait_attached(network: HostNetwork, sandbox: str) -> None:
+        inside.append(network)
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(HostNetwork, "wait_attached", wait_attached)
+    config = ContainerConfig(image="busybox", command=("true",))
+    async with trio.open_nursery() as nursery:
+        for number in range(ATTACH_AT_ONCE + 1):
+            nursery.start_soon(engine.start, await engine.create(config, name=f"c{number}"))
+
+        async def is_full() -> bool:
+            return len(inside) >= ATTACH_AT_ONCE and inside[0].turns.is_crowded
+
+        await eventually(is_full, within=30)
+        assert len(inside) == ATTACH_AT_ONCE
+        nursery.cancel_scope.cancel()
 
 
 async def test_nothing_brings_back_a_container_that_is_being_removed(
