@@ -206,10 +206,10 @@ def moment(text: str) -> str | None:
         return f"{time.time() - parse_duration(text) / NANOSECONDS:.6f}"
     except ValueError:
         pass
-    from datetime import datetime
+    from swarmlet.docker.times import parse_moment
 
     try:
-        at = datetime.fromisoformat(text)
+        at = parse_moment(text)
     except ValueError:
         return text
     return f"{at.timestamp():.6f}" if at.tzinfo is None else text

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from datetime import UTC, datetime
+import re
+from datetime import UTC, datetime, tzinfo
 from functools import lru_cache
 
 from swarmlet.fields.errors import SpecError
@@ -40,18 +41,25 @@ def _second(whole: int) -> str:
     return f"{datetime.fromtimestamp(whole, UTC):%Y-%m-%dT%H:%M:%S}"
 
 
-def parse_timestamp(text: str, path: str) -> float:
-    """Read a since/until: seconds since 1970, with a fraction, or RFC 3339."""
+def parse_moment(text: str) -> datetime:
+    """Read RFC 3339, of which the time and the zone may be missing. Raises ValueError."""
+    # Python would take the zone of `2026-01-02+02:00` for the time of day.
+    return datetime.fromisoformat(re.sub(r"^(\d{4}-\d\d-\d\d)(?=[Z+-])", r"\1T00:00", text))
+
+
+def parse_timestamp(text: str, path: str, zone: tzinfo | None = UTC) -> float:
+    """Read a since/until: seconds since 1970, with a fraction, or RFC 3339.
+
+    A time that names no zone is of *zone*; None is that of this process.
+    """
     try:
         value = float(text)
     except ValueError:
         try:
-            moment = datetime.fromisoformat(text)
-        except ValueError:
+            moment = parse_moment(text)
+            return moment.replace(tzinfo=moment.tzinfo or zone).timestamp()
+        except (ValueError, OverflowError):
             raise _no_time(text, path) from None
-        if moment.tzinfo is None:
-            moment = moment.replace(tzinfo=UTC)
-        return moment.timestamp()
     if not math.isfinite(value):
         raise _no_time(text, path)
     return value

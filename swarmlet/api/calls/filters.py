@@ -15,6 +15,7 @@ from swarmlet.api.calls.exchange import ApiError, Query
 Filters: TypeAlias = Mapping[str, tuple[str, ...]]
 
 VALUES_MAX = 1000
+YES_NO = frozenset({"1", "true", "0", "false"})
 
 
 def parse_filters(query: Query, known: Iterable[str]) -> Filters:
@@ -34,14 +35,16 @@ def parse_filters(query: Query, known: Iterable[str]) -> Filters:
         if name not in allowed:
             shown = ", ".join(word for word in allowed if not word.startswith("_"))
             raise ApiError(400, f"invalid filter '{name[:60]}'; known here are {shown}")
-        if values is not None:
-            filters[name] = _values(name, values)
+        # As with Docker, a filter without values is none.
+        if values is not None and (chosen := _values(name, values)):
+            filters[name] = chosen
     return filters
 
 
 def _values(name: str, values: object) -> tuple[str, ...]:
     if isinstance(values, dict):
-        chosen = [key for key, wanted in values.items() if wanted is not False]
+        # Docker goes by the keys: a prune with {"label": {"a": false}} must not take everything.
+        chosen = [key for key, wanted in values.items() if wanted is not False or key not in YES_NO]
     elif isinstance(values, list):
         chosen = values
     else:
@@ -64,10 +67,6 @@ def matches_prefix(filters: Filters, name: str, *texts: str) -> bool:
     if name not in filters:
         return True
     return any(text.startswith(value) for value in filters[name] for text in texts)
-
-
-def matches_part(filters: Filters, name: str, text: str) -> bool:
-    return name not in filters or any(value in text for value in filters[name])
 
 
 def matches_pattern(filters: Filters, name: str, *texts: str) -> bool:
@@ -104,7 +103,7 @@ def wants_true(filters: Filters, name: str) -> bool:
     if name not in filters:
         return False
     values = set(filters[name])
-    if not values or not values <= {"1", "true", "0", "false"}:
+    if not values <= YES_NO:
         text = ", ".join(sorted(values))[:60]
         raise ApiError(400, f"invalid filter '{name}={text}': write {name}=true or {name}=false")
     return not values.isdisjoint({"1", "true"})

@@ -16,7 +16,6 @@ from swarmlet.api.calls.filters import (
     Filters,
     matches_exactly,
     matches_labels,
-    matches_part,
     parse_filters,
     wants_true,
 )
@@ -170,8 +169,7 @@ def _matches(network: Network, filters: Filters, used: frozenset[NetworkId]) -> 
         if is_dangling is not wants_true(filters, "dangling"):
             return False
     return (
-        matches_part(filters, "id", network.id)
-        and matches_exactly(filters, "driver", spec.driver)
+        matches_exactly(filters, "driver", spec.driver)
         and matches_exactly(filters, "scope", "swarm")
         and matches_exactly(filters, "type", "custom")
         and matches_labels(filters, "label", spec.labels)

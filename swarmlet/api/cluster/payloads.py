@@ -11,7 +11,7 @@ from typing import Any, Generic
 from swarmlet.agent.templates import check_content
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
-from swarmlet.api.calls.filters import matches_labels, matches_part, matches_prefix, parse_filters
+from swarmlet.api.calls.filters import matches_labels, matches_prefix, parse_filters
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster.lookup import error_of, find_payload
@@ -40,7 +40,7 @@ class Payloads(Generic[P]):
             row
             for row in view.state.rows(self._cls.table).values()
             if matches_prefix(filters, "id", row.id)
-            and matches_part(filters, "name", row.name)
+            and matches_prefix(filters, "name", row.name)
             and ("names" not in filters or row.name in filters["names"])
             and matches_labels(filters, "label", row.labels)
         ]

@@ -88,7 +88,7 @@ async def list_containers(call: Call) -> Answer:
     filters = parse_filters(query, FILTERS)
     check_values(filters, VALUES)
     limit = query.number("limit", 0)
-    wants_all = query.flag("all") or limit > 0 or bool({"status", "exited"} & set(filters))
+    wants_all = query.flag("all") or limit > 0 or "status" in filters
     node = call.node
     edges, ancestors = _Edges(node, filters), _Ancestors(node, filters)
     containers = [
@@ -344,7 +344,8 @@ class _Ancestors:
 def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
     if "exited" in filters and (
         found.status != "exited"
-        or str(found.record.ended and found.record.ended.code) not in filters["exited"]
+        or found.record.ended is None
+        or found.record.ended.code not in map(int, filters["exited"])
     ):
         return False
     if "network" in filters and not _is_on(node, found, filters["network"]):

@@ -34,7 +34,6 @@ from swarmlet.api.calls.filters import (
     check_values,
     matches_exactly,
     matches_labels,
-    matches_part,
     matches_pattern,
     parse_filters,
     wants_true,
@@ -84,7 +83,8 @@ async def list_networks(call: Call) -> Answer:
     if call.node.status.state is LocalState.ACTIVE:
         rows += await _rows_of_cluster(call)
     # Matched here for both halves: no worker's pattern may keep the leader busy.
-    rows = [row for row in rows if matches_pattern(filters, "name", row["Name"])]
+    for name, key in (("name", "Name"), ("id", "Id")):
+        rows = [row for row in rows if matches_pattern(filters, name, row[key])]
     rows.sort(key=lambda row: str(row["Name"]))
     return json_response(rows)
 
@@ -136,8 +136,7 @@ def _row_matches(row: Mapping[str, Any], filters: Filters, node: LocalNode) -> b
         if unused is not wants_true(filters, "dangling"):
             return False
     return (
-        matches_part(filters, "id", row["Id"])
-        and matches_exactly(filters, "driver", row["Driver"])
+        matches_exactly(filters, "driver", row["Driver"])
         and matches_exactly(filters, "scope", "local")
         and matches_exactly(filters, "type", "builtin" if row["Name"] in BUILT_IN else "custom")
         and matches_labels(filters, "label", row["Labels"])

@@ -13,8 +13,8 @@ from swarmlet.docker.times import parse_timestamp
 from swarmlet.fields.errors import SpecError
 
 PRUNE_FILTERS = ("label", "label!", "until")
-_DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h)")
-_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
+_DURATION = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|ms|s|m|h)")
+_SECONDS = {"ns": 1e-9, "us": 1e-6, "ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
 def read_prune_filters(query: Query, *more: str) -> Filters:
@@ -37,12 +37,15 @@ def may_prune(filters: Filters, labels: Mapping[str, str], created_at: float) ->
 
 
 def parse_until(text: str, now: float) -> float:
-    """A time, or how long ago: `24h`, `2026-01-02T03:04:05`, seconds since 1970."""
+    """A time, or how long ago: `24h`, `2026-01-02T03:04:05`, seconds since 1970.
+
+    As with Docker, a time without a zone is of the daemon's.
+    """
     parts = list(_DURATION.finditer(text))
     if parts and "".join(part.group() for part in parts) == text:
         return now - sum(float(part[1]) * _SECONDS[part[2]] for part in parts)
     try:
-        return parse_timestamp(text, "until")
+        return parse_timestamp(text, "until", zone=None)
     except SpecError as exc:
         raise ApiError(400, str(exc)) from None
 

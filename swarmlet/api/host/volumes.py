@@ -183,7 +183,7 @@ async def prune_volumes(call: Call) -> Answer:
                 freed += await call.node.standalone.remove_volume(name)
                 removed.append(name)
     tell_prune(call, "volume", freed)
-    return json_response({"VolumesDeleted": removed or None, "SpaceReclaimed": freed})
+    return json_response({"VolumesDeleted": removed, "SpaceReclaimed": freed})
 
 
 ROUTES = (
