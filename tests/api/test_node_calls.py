@@ -327,6 +327,12 @@ async def test_image_is_imported_listed_tagged_saved_and_removed(api: Api) -> No
     assert {attributes.get("a") for _, _, attributes in told} == {"b"}
 
 
+async def test_older_clients_count_images_by_their_virtual_size(api: Api) -> None:
+    await api.call("POST", "/images/create?fromSrc=-&repo=box", body=rootfs())
+    (row,) = (await api.call("GET", "/v1.41/system/df?type=image")).json["Images"]
+    assert row["VirtualSize"] == row["Size"] > 0
+
+
 async def test_image_that_a_spec_needs_stays(api: Api) -> None:
     await api.call("POST", "/images/create?fromSrc=-&repo=box", body=rootfs())
     (row,) = (await api.call("GET", "/images/json")).json
@@ -419,6 +425,16 @@ async def test_signals_reach_the_supervisor(running: Api) -> None:
     assert (await running.call("POST", f"/containers/{id_}/kill?signal=SIGHUP")).status == 204
     assert (await running.call("POST", f"/containers/{id_}/stop?t=3")).status == 204
     assert supervisor.killed == [(id_, "SIGHUP"), (id_, "stop None 3.0")]
+
+
+async def test_a_task_that_is_as_asked_already_is_not_modified(running: Api) -> None:
+    supervisor = running.fake.nodes[H1].supervisor
+    (id_,) = supervisor.containers
+    assert (await running.call("POST", f"/containers/{id_}/start")).status == 304
+    supervisor.end(id_, 0)
+    assert (await running.call("POST", f"/containers/{id_}/stop")).status == 304
+    assert supervisor.killed == []
+    assert (await running.call("POST", f"/containers/{id_}/start")).status == 409
 
 
 async def test_ports_of_tasks_in_host_mode_are_shown(running: Api) -> None:

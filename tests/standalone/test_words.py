@@ -88,3 +88,5 @@ async def test_fields_that_scripts_read_without_looking() -> None:
         assert "ContainerConfig" in (await b.host.run(*as_compose)).stdout
         assert len(await get("/v1.38/images/json?filter=busybox")) == 1
         assert await get("/v1.38/images/json?filter=other") == []
+        calls = [f"/containers/db/{call}" for call in ("start", "stop?t=0", "stop", "start")]
+        assert [(await b.host.api("POST", call)).status for call in calls] == [304, 204, 304, 204]

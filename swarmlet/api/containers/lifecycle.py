@@ -84,6 +84,9 @@ async def start_container(call: Call) -> Answer:
     if call.request.query.text("checkpoint"):
         raise ApiError(501, "checkpoint: checkpoints are not supported")
     await call.request.body.read()
+    found = find_container(call.node, call.params["id"])
+    if found.standalone is None and found.status == "running":
+        return Response(304)
     container = _by_hand(call, "start", "scale its service")
     return Response(204 if await call.node.standalone.start(container) else 304)
 
