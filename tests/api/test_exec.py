@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import pty
@@ -170,6 +171,12 @@ async def test_calls_refuse_what_cannot_be(api: Api) -> None:
     shown = (await api.call("GET", f"/exec/{id_}/json")).json
     assert (shown["Running"], shown["ExitCode"], shown["OpenStdin"]) == (False, None, True)
     assert shown["ProcessConfig"]["entrypoint"] == "true"
+    assert shown["DetachKeys"] == ""
+    other = (await api.call("POST", target, {"Cmd": ["true"], "DetachKeys": "ctrl-x,a"})).json["Id"]
+    assert (
+        base64.b64decode((await api.call("GET", f"/exec/{other}/json")).json["DetachKeys"])
+        == b"\x18a"
+    )
     assert (await api.call("POST", f"/exec/{id_}/resize?w=1")).status == 400
     assert (await api.call("POST", f"/exec/{id_}/resize?h=24&w=80")).status == 200
     assert (await api.call("GET", "/exec/nope/json")).message == "No such exec instance: nope"

@@ -210,6 +210,12 @@ async def test_a_terminal_is_attached_detached_and_left_as_it_was(client: str) -
             assert await t.end() == 0
             assert t.modes() == before
         assert await b.state("sh") == "running"
+        words = ("exec", "-it", "--detach-keys", "ctrl-x", "sh", "sh", "-s", "second")
+        async with terminal(b.host, client, *words) as t:
+            await t.see("# ")
+            t.type("\x18")
+            await t.end()
+        assert "sh -s second" in await b.out("top", "sh")
         async with terminal(b.host, client, "attach", "--detach-keys", "ctrl-x", "sh") as t:
             t.type("\n")
             await t.see("# ")

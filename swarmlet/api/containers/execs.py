@@ -10,6 +10,7 @@ A container of another node is asked for there: what was made there is known by 
 
 from __future__ import annotations
 
+import base64
 import dataclasses
 import math
 import posixpath
@@ -54,7 +55,7 @@ async def create_exec(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     fields = Fields(await call.request.body.json())
     args = fields.texts("Cmd")
-    keys = read_keys(fields.text("DetachKeys"))
+    keys = read_keys(text) if (text := fields.text("DetachKeys")) else b""
     env, cwd, user = fields.texts("Env"), fields.text("WorkingDir"), fields.text("User")
     terminal, stdin = fields.flag("Tty"), fields.flag("AttachStdin")
     privileged = fields.flag("Privileged")
@@ -88,7 +89,7 @@ async def create_exec(call: Call) -> Answer:
         process,
         with_stdin=stdin,
         outputs=outputs,
-        keys=keys if terminal else b"",
+        keys=keys,
         privileged=privileged,
     )
     tell(call.node, found, f"exec_create: {' '.join(args)}", execID=exec_.id)
@@ -135,8 +136,9 @@ async def start_exec(call: Call) -> Answer:
             call.start_soon(_drain, call, exec_, session)
             return
         stdout, stderr = exec_.outputs
+        keys = (exec_.keys or read_keys("")) if process.terminal else b""
         wanted = Wanted(
-            stdin=exec_.with_stdin, stdout=stdout, stderr=stderr, keys=exec_.keys, framed=framed
+            stdin=exec_.with_stdin, stdout=stdout, stderr=stderr, keys=keys, framed=framed
         )
         try:
             end = await carry(raw, session, wanted)
@@ -257,7 +259,7 @@ async def inspect_exec(call: Call) -> Answer:
         "OpenStderr": exec_.outputs[1],
         "CanRemove": False,
         "ContainerID": exec_.container,
-        "DetachKeys": "",
+        "DetachKeys": base64.b64encode(exec_.keys).decode(),
         "Pid": exec_.session.pid if exec_.session is not None else 0,
     }
     return json_response(document)

@@ -34,7 +34,7 @@ class Exec:
     with_stdin: bool
     #: Whether stdout and stderr go to the client that starts it.
     outputs: tuple[bool, bool] = (True, True)
-    keys: bytes = b""
+    keys: bytes = b""  # that detach, if its client has named any
     privileged: bool = False
     session: Session | None = None
     is_starting: bool = False  # its process is being made
