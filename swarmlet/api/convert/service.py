@@ -56,6 +56,7 @@ from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.model import (
+    ARCHITECTURES,
     EndpointMode,
     EndpointSpec,
     FailureAction,
@@ -191,7 +192,7 @@ def _read_placement(fields: Fields | None) -> Placement:
 def _read_platform(fields: Fields) -> str:
     """`linux/arm64`; missing parts stay empty, uname's names become Go's."""
     architecture = fields.text("Architecture").lower()
-    architecture = {"x86_64": "amd64", "aarch64": "arm64"}.get(architecture, architecture)
+    architecture = ARCHITECTURES.get(architecture, architecture)
     return f"{fields.text('OS').lower()}/{architecture}"
 
 
