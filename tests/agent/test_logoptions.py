@@ -53,3 +53,36 @@ def test_options_of_syslog_and_fluentd_reach_the_server() -> None:
 def test_an_option_of_a_server_that_is_wrong_is_named(option: str, text: str) -> None:
     with pytest.raises(UnusableTemplate, match=f"log option {option}: '{text}'"):
         made(option.partition("-")[0], {option: text})
+
+
+def test_labels_and_variables_are_chosen_by_name_or_by_pattern() -> None:
+    options = {"labels": "zone", "labels-regex": r"^shop\.", "env-regex": "_ID$"}
+    labels = {"zone": "a", "shop.tier": "b", "my.shop.tier": "c", "LINE_ID": "d"}
+    log = log_config("json-file", options, WORDS, labels=labels, env=("SITE_ID=7=8", "A=B_ID"))
+    assert log.attributes == {"zone": "a", "shop.tier": "b", "SITE_ID": "7=8"}
+    with pytest.raises(UnusableTemplate, match=r"env-regex: .* is not a regular expression"):
+        made("json-file", {"env-regex": "("})
+
+
+def test_the_driver_local_keeps_five_packed_files_of_twenty_megabytes() -> None:
+    log = made("local", {})
+    assert (log.file_bytes_max, log.files_max, log.compress) == (20 << 20, 5, True)
+
+
+@pytest.mark.parametrize("driver", ["json-file", "local"])
+def test_rotated_files_need_not_be_packed(driver: str) -> None:
+    for text, packed in (("false", False), ("true", True)):
+        assert (
+            made(driver, {"max-size": "1m", "max-file": "2", "compress": text}).compress is packed
+        )
+
+
+def test_a_buffer_goes_with_the_mode_that_does_not_block() -> None:
+    assert made("json-file", {"mode": "non-blocking", "max-buffer-size": "4m"}) == LogConfig()
+    for options, words in (
+        ({"max-buffer-size": "4m"}, "goes with mode=non-blocking only"),
+        ({"mode": "non-blocking", "max-buffer-size": "much"}, "log option max-buffer-size"),
+        ({"mode": "quick"}, "is not blocking or non-blocking"),
+    ):
+        with pytest.raises(UnusableTemplate, match=words):
+            made("json-file", options)

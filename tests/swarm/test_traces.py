@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
+from pathlib import Path
 from typing import Any
 
+import msgpack
 import pytest
 
-from tests.lab import eventually
-from tests.swarm.cluster import STOPS_SOON, swarm
+from tests.lab import eventually, hearing
+from tests.swarm.cluster import STOPS_SOON, Swarm, swarm
 
 pytestmark = pytest.mark.level5
+
+UP = ("sh", "-c", "echo up; sleep 999")
 
 
 async def test_each_end_is_listed_and_its_log_is_read_also_after_a_power_cut() -> None:
@@ -60,12 +66,48 @@ async def listing(folder: str) -> list[str]:
     return os.listdir(folder)
 
 
-async def test_details_of_a_service_s_log_have_what_its_options_name_on_every_node() -> None:
+async def check_log_servers(s: Swarm, folder: Path) -> None:
+    """Two containers and a task, each with a server of its own."""
+    host, options = s.first, {}
+    for driver, protocol, port in (
+        ("gelf", "udp", 12201),
+        ("fluentd", "tcp", 24224),
+        ("syslog", "tcp", 514),
+    ):
+        await host.popen(
+            "python", "-P", hearing.__file__, protocol, str(port), str(folder / driver)
+        )
+        await eventually((folder / driver).exists)
+        address = f"{driver}-address={protocol}://127.0.0.1:{port}"
+        options[driver] = ("--log-driver", driver, "--log-opt", address, "--log-opt", "tag=shop")
+    for driver in ("gelf", "syslog"):
+        await host.run("docker", "run", "--name", driver, *options[driver], "busybox", "echo", "up")
+    await s.create(
+        "far", "-d", "--constraint", "node.hostname==h1", *options["fluentd"], command=UP
+    )
+
+    async def heard(driver: str, end: bytes) -> bytes:
+        return await eventually((folder / driver).read_bytes, until=lambda data: data.endswith(end))
+
+    entry = json.loads(await heard("gelf", b"}"))
+    assert (entry["short_message"], entry["_container_name"], entry["_tag"]) == (
+        "up",
+        "gelf",
+        "shop",
+    )
+    assert re.fullmatch(rb"<30>.* shop\[\d+\]: up\n", await heard("syslog", b"\n"))
+    tag, _, record = msgpack.unpackb(await heard("fluentd", b"up"))
+    assert (tag, record["log"], record["source"]) == ("shop", "up", "stdout")
+    assert record["container_name"].startswith("/far.1.")
+
+
+async def test_logs_have_the_details_and_reach_the_servers_that_their_options_name(
+    tmp_path: Path,
+) -> None:
     async with swarm(1, 1) as s:
         options = ("--log-driver", "json-file", "--log-opt", "env=SITE", "--env", "SITE=hall 2")
-        await s.create(
-            "web", "--mode", "global", *options, command=("sh", "-c", "echo up; sleep 999")
-        )
+        await s.create("web", "--mode", "global", *options, command=UP)
         for client in ("docker", "swarmlet"):
             shown = (await s.first.run(client, "service", "logs", "--details", "web")).stdout
             assert ["SITE=hall 2" in line for line in shown.splitlines()] == [True, True], shown
+        await check_log_servers(s, tmp_path)
