@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import grp
 import logging
+import os
 import socket
 import stat
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -324,6 +327,23 @@ async def test_socket_is_for_root_and_one_group(tmp_path: Path, nursery: trio.Nu
     with pytest.raises(OSError, match="another daemon serves this socket"):
         await serve_unix(path, echo)
     nursery.cancel_scope.cancel()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root: files are given to other groups")
+@pytest.mark.parametrize(
+    ("groups", "expected"),
+    [({"docker": 901, "swarmlet": 902}, 902), ({"docker": 901}, 901), ({}, os.getegid())],
+)
+async def test_socket_is_of_our_group_or_else_of_dockers(
+    tmp_path: Path,
+    nursery: trio.Nursery,
+    monkeypatch: pytest.MonkeyPatch,
+    groups: dict[str, int],
+    expected: int,
+) -> None:
+    monkeypatch.setattr(grp, "getgrnam", lambda name: SimpleNamespace(gr_gid=groups[name]))
+    await nursery.start(serve_unix, tmp_path / "s.sock", echo)
+    assert (tmp_path / "s.sock").stat().st_gid == expected
 
 
 async def test_socket_that_nobody_serves_is_replaced(tmp_path: Path) -> None:

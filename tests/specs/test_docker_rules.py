@@ -168,3 +168,9 @@ def test_protocol_of_a_port_is_taken_in_any_case() -> None:
         return read_create({**documents.CONTAINER, "HostConfig": host, "ExposedPorts": {key: {}}})
 
     assert ports("53/UDP") == ports("53/udp")
+
+
+def test_a_runtime_may_be_named_at_the_top_and_that_of_the_host_config_wins() -> None:
+    body = {"Image": "busybox", "Runtime": "crun"}
+    assert read_create(body).runtime == "crun"
+    assert read_create({**body, "HostConfig": {"Runtime": "runc"}}).runtime == "runc"

@@ -30,3 +30,7 @@ async def test_clients_come_by_ssh_without_docker_there(tmp_path: Path) -> None:
             path = ["env", "sh", "-c", f'PATH={tmp_path}:$PATH exec docker "$@"', "sh"]
             done = await b.host.run(*path, *words, stdin="\x10\x11" * 5)  # no key lets go of it
             assert done.stdout.strip() == "10"
+        own = ["--config", str(tmp_path / "docker")]
+        await b.host.run(*path, *own, "context", "create", "far", "--docker", "host=ssh://me@far")
+        await b.host.run(*path, *own, "--context", "far", "volume", "create", "by-ssh")
+        assert await b.out("volume", "ls", "-q") == "by-ssh"

@@ -159,7 +159,7 @@ async def test_a_manager_reaches_the_container_of_any_task_by_its_short_name() -
         assert (await h1.run("swarmlet", "logs", "every")).stdout.count("| I am") == 2
 
 
-async def test_a_task_that_fits_nowhere_says_why() -> None:
+async def test_a_task_that_fits_nowhere_says_why_and_free_ports_let_two_fit() -> None:
     async with swarm(1, 1) as s:
         constraint = ["--constraint", "node.hostname==nowhere"]
         words = ["swarmlet", "service", "create", "-d", "--name", "lost", *constraint]
@@ -169,6 +169,20 @@ async def test_a_task_that_fits_nowhere_says_why() -> None:
             until=lambda done: "no suitable node" in done.stdout,
         )
         assert "constraint node.hostname==nowhere on 2 nodes" in shown.stdout
+
+        # Tasks with a port of their host fit side by side, if none is named.
+        ports = ("--publish", "mode=host,target=80", "--constraint", "node.hostname==h1")
+        await s.create("web", "--replicas", "2", *ports)
+        of_tasks = (await s.first.run("docker", "service", "ps", "web")).stdout
+        of_containers = (await s.first.run("docker", "ps")).stdout
+        given = set()
+        for task in await s.running("web"):
+            (port,) = (one["PublishedPort"] for one in task["Status"]["PortStatus"]["Ports"])
+            assert f"*:{port}->80/tcp" in of_tasks
+            assert f"0.0.0.0:{port}->80/tcp" in of_containers
+            await s.ask_until(s.first, {task["ID"][:12]}, port)
+            given.add(port)
+        assert len(given) == 2
 
 
 async def test_that_a_task_failed_is_seen_from_every_node_and_what_it_said_by_managers() -> None:

@@ -259,12 +259,12 @@ async def test_manifests_of_kubernetes_run_on_the_swarm() -> None:
 
 async def test_the_log_of_a_service_with_a_terminal_reads_as_any_other() -> None:
     async with swarm(workers=0) as s:
-        command = ("sh", "-c", "echo one; echo two; sleep 1000")
+        command = ("sh", "-c", "echo one; echo $TERM; sleep 1000")
         await s.create("talk", "--tty", "--detach", command=command)
         logs = partial(s.first.run, "swarmlet", "service", "logs", "--no-task-ids", "talk")
-        wanted = ["talk.1@h1 | one", "talk.1@h1 | two"]
+        wanted = ["talk.1@h1 | one", "talk.1@h1 | xterm"]
         await eventually(logs, until=lambda said: said.stdout.splitlines() == wanted)
-        assert (await logs("--raw")).stdout.split() == ["one", "two"]
+        assert (await logs("--raw")).stdout.split() == ["one", "xterm"]
 
 
 async def test_the_words_of_an_init_container_that_fails_are_shown_once(tmp_path: Path) -> None:
