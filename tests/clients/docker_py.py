@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import select
 import tarfile
 import time
@@ -11,7 +12,7 @@ from functools import partial
 from typing import Any
 
 import docker
-from docker.errors import APIError, ContainerError, DockerException, ImageNotFound
+from docker.errors import APIError, BuildError, ContainerError, DockerException, ImageNotFound
 from docker.types import (
     ConfigReference,
     ContainerSpec,
@@ -90,12 +91,26 @@ def exec_() -> None:
             while (seen := api.exec_inspect(asked))["Running"]:
                 pass
         assert seen["ExitCode"] == 3
+    # The start says whether the output comes in frames, whatever the process has.
+    for has_one, expected in ((False, b"hi"), (True, b"\1\0\0\0\0\0\0\2hi")):
+        asked = api.exec_create(box.id, "echo -n hi", tty=has_one)["Id"]
+        with api.exec_start(asked, tty=not has_one, socket=True) as raw:
+            assert raw.read() == expected
     made = api.exec_create(box.id, "cat", stdin=True, detach_keys="ctrl-p,ctrl-q")["Id"]
     assert api.exec_inspect(made)["ExitCode"] is None
     socket = api.exec_start(made, socket=True)
     getattr(socket, "_sock", socket).sendall(b"typed\n")
     assert next_output(socket) == b"typed\n"
     socket.close()
+    for named, typed in (("ctrl-x", b"\x18"), (None, b"\x10\x11")):
+        made = api.exec_create(box.id, "sh", stdin=True, tty=True, detach_keys=named)["Id"]
+        events = client.events(decode=True, since=1, filters={"event": "exec_detach"})
+        with api.exec_start(made, tty=True, socket=True) as raw:
+            getattr(raw, "_sock", raw).sendall(typed)
+            raw.read()  # to its end
+        assert made in (event["Actor"]["Attributes"]["execID"] for event in events)
+        events.close()
+        assert api.exec_inspect(made)["Running"] is True
     made = api.exec_create(box.id, "sleep 600")["Id"]
     assert api.exec_start(made, detach=True) == ""
     assert api.exec_inspect(made)["Running"] is True
@@ -331,6 +346,33 @@ def images() -> None:
     client.images.prune(filters={"dangling": True})
 
 
+def registry() -> None:
+    """Build, log in, push and pull; the registry lets in max with hunter2 alone."""
+    if not (address := os.environ.get("REGISTRY")):
+        return
+    name = f"{address}/app"
+    steps = io.BytesIO(b"FROM busybox\nARG WORD\nRUN echo $WORD > /word\n")
+    image, _ = client.images.build(fileobj=steps, tag=f"{name}:1", buildargs={"WORD": "built"})
+    failed = refusal(lambda: client.images.build(fileobj=io.BytesIO(b"FROM busybox\nRUN false")))
+    assert isinstance(failed, BuildError)
+
+    def push() -> list[dict[str, Any]]:
+        return list(client.images.push(name, "1", stream=True, decode=True))
+
+    eventually(lambda: status_of(lambda: client.login("max", "wrong", registry=address)) == 401)
+    assert "errorDetail" in push()[-1]
+    assert client.login("max", "hunter2", registry=address)["Status"] == "Login Succeeded"
+    *lines, last = push()
+    assert "Pushed" in [line.get("status") for line in lines]
+    assert client.images.get_registry_data(f"{name}:1").id == last["aux"]["Digest"]
+    client.images.remove(image.id)
+    assert client.containers.run(f"{name}:1", "cat /word", remove=True) == b"built\n"  # pulls
+    assert client.images.pull(name, "1").id == image.id
+    assert status_of(lambda: client.images.pull(name, "nosuch")) == 404
+    client.images.remove(image.id)
+    assert [api.prune_builds()["CachesDeleted"] for _ in range(2)] == [["steps"], None]
+
+
 def networks() -> None:
     subnet = IPAMPool(
         subnet="10.77.0.0/24",
@@ -351,6 +393,7 @@ def networks() -> None:
     )
     assert net.attrs["IPAM"]["Config"][0]["Subnet"] == "10.77.0.0/24"
     box = sleeper(name="n1", network="net1")
+    assert box.exec_run("cat /sys/class/net/eth0/mtu")[1] == b"1400\n"
     other = sleeper(name="n2")
     net.connect(other, aliases=["two"], ipv4_address="10.77.0.9")
     assert box.exec_run("ping -c 1 -W 5 two")[0] == 0
@@ -518,8 +561,8 @@ def services() -> None:
 
 
 GROUPS = (
-    exec_, run, create, old_arguments, lives, streams, files, images, networks, volumes, system,
-    swarm, secrets, services,
+    exec_, run, create, old_arguments, lives, streams, files, images, registry, networks, volumes,
+    system, swarm, secrets, services,
 )  # fmt: skip
 
 

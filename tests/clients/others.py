@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 from functools import partial
 from typing import Any
 
@@ -142,5 +143,29 @@ def containers() -> None:
                 assert other.exec("wget -q -O - http://web/").output == b"It works.\n"
 
 
+def reaper() -> None:
+    """As testcontainers' Ryuk: a container with the daemon's socket removes things by a label."""
+    client, labels = docker.from_env(), {"org.testcontainers.session-id": "1"}
+    client.networks.create("doomed", labels=labels)
+    client.volumes.create("doomed", labels=labels)
+    client.volumes.create("spared")
+    doomed = client.containers.run(
+        IMAGE, "sleep 600", detach=True, labels=labels, network="doomed", volumes=["doomed:/v"]
+    )
+    socket = os.environ["DOCKER_HOST"].removeprefix("unix://")
+    binds = [f"{socket}:/var/run/docker.sock", f"{shutil.which('docker')}:/bin/docker:ro"]
+    binds += [f"{folder}:{folder}:ro" for folder in ("/lib", "/lib64") if os.path.exists(folder)]
+    script = """
+        for kind in container network volume; do
+          [ $kind = container ] && force=-fv || force=
+          docker $kind rm $force $(docker $kind ls -qf label=org.testcontainers.session-id=1)
+        done
+    """
+    client.containers.run(IMAGE, ["sh", "-ec", script], volumes=binds, remove=True)
+    assert doomed.id not in [box["Id"] for box in client.api.containers(all=True)]
+    assert client.networks.list(names=["doomed"]) == []
+    assert {"doomed", "spared"} & {volume.name for volume in client.volumes.list()} == {"spared"}
+
+
 if __name__ == "__main__":
-    run_groups((aio, whales, containers), partial(remove_containers, docker.from_env()))
+    run_groups((aio, whales, containers, reaper), partial(remove_containers, docker.from_env()))

@@ -72,6 +72,11 @@
       community.docker.docker_container_copy_into: {container: box, container_path: /data/x, content: words, mode: "0600"}
     - {community.docker.docker_container: {name: box, state: absent}}
     - {community.docker.docker_network: {name: net, state: absent}}
+    - {community.docker.docker_volume: {name: kept, labels: {keep: "1"}}}
+    - name: prune
+      register: pruned
+      community.docker.docker_prune: {volumes: true, volumes_filters: {all: true, "label!": keep}}
+    - {community.docker.docker_host_info: {volumes: true, disk_usage: true}, register: host}
     - {community.docker.docker_swarm: {advertise_addr: eth0}}
     - {community.docker.docker_secret: {name: sec, data: hush}}
     - {community.docker.docker_network: {name: over, driver: overlay}}
@@ -113,4 +118,10 @@
         sysctls: {net.ipv4.ip_forward: "1"}
     - {community.docker.docker_swarm_service: {name: svc, state: absent}}
     - {community.docker.docker_swarm: {state: absent, force: true}}
-    - {assert: {quiet: true, that: [said.stdout == 'typed', updated.container.HostConfig.Memory == 100663296]}}
+    - assert:
+        quiet: true
+        that:
+          - said.stdout == 'typed'
+          - updated.container.HostConfig.Memory == 100663296
+          - pruned.volumes == ['vol']
+          - host.volumes | map(attribute='Name') | list == ['kept']

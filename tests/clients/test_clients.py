@@ -6,12 +6,14 @@ They are installed by scripts/test, in an environment of their own: build/client
 from __future__ import annotations
 
 import os
+import shutil
 from pathlib import Path
 
 import pytest
 
 from tests.clients.groups import PATIENCE
 from tests.standalone.box import box
+from tests.swarm.test_private_registry import configure_registry
 
 ROOT = Path(__file__).parents[2]
 HERE, CLIENTS = ROOT / "tests/clients", ROOT / "build/clients"
@@ -61,6 +63,10 @@ async def test_client(client: str) -> None:
             "ANSIBLE_PYTHON_INTERPRETER": PROGRAMS / "python",
             "LC_ALL": "C.UTF-8",
         }
+        if client == "docker_py" and shutil.which("docker-registry"):
+            variables["REGISTRY"] = address = "127.0.0.1:5001"
+            settings = configure_registry(address, Path(b.lab.folder) / "registry")
+            await b.host.popen("docker-registry", "serve", settings)
         words = [*(f"{name}={value}" for name, value in variables.items()), *COMMANDS[client]]
         done = await b.host.run("env", *map(str, words), check=False, within=300)
         assert done.code == 0, f"{done.stdout}\n{done.stderr}"

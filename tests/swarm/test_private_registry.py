@@ -12,7 +12,7 @@ import pytest
 
 from tests.build.test_kit import PLUGINS, needs_buildx
 from tests.images.registries import HTPASSWD
-from tests.lab import Host, Lab, eventually
+from tests.lab import Lab, eventually
 from tests.swarm.cluster import Swarm
 
 pytestmark = [
@@ -24,14 +24,14 @@ pytestmark = [
 ]
 
 
-def configure_registry(host: Host, folder: Path, *, locked: bool = True) -> str:
-    """Return the configuration of one on port 5000; *locked* it lets in max with hunter2 alone."""
+def configure_registry(address: str, folder: Path, *, locked: bool = True) -> str:
+    """Return the configuration of one at *address*; *locked* it lets in max with hunter2 alone."""
     folder.mkdir()
     (folder / "htpasswd").write_text(HTPASSWD)
     configuration = {
         "version": "0.1",
         "storage": {"filesystem": {"rootdirectory": str(folder / "data")}},
-        "http": {"addr": f"{host.address}:5000"},
+        "http": {"addr": address},
         "log": {"accesslog": {"disabled": True}},
     }
     if locked:
@@ -47,7 +47,7 @@ async def test_a_login_lets_every_node_of_a_service_pull(tmp_path: Path) -> None
         h1, h2 = lab.hosts
         registry = f"{h1.address}:5000"
         image = f"{registry}/shop/web:1"
-        configuration = configure_registry(h1, tmp_path / "registry")
+        configuration = configure_registry(registry, tmp_path / "registry")
         serving = await h1.popen("docker-registry", "serve", configuration)
         for host in lab.hosts:
             await host.start_daemon("--insecure-registry", registry)
@@ -105,7 +105,7 @@ async def test_nodes_of_a_service_read_their_registry_once(tmp_path: Path) -> No
         s = Swarm(lab)
         h1, *others = lab.hosts
         registry = f"{h1.address}:5000"
-        configuration = configure_registry(h1, tmp_path / "registry", locked=False)
+        configuration = configure_registry(registry, tmp_path / "registry", locked=False)
         with (tmp_path / "log").open("w") as log:
             await h1.popen("docker-registry", "serve", configuration, stderr=log)
         for host in lab.hosts:
@@ -137,7 +137,9 @@ async def test_builds_pull_and_push_with_the_login_of_their_client(tmp_path: Pat
         (host,) = lab.hosts
         registry = f"{host.address}:5000"
         run = partial(host.run, "env", f"DOCKER_CONFIG={tmp_path}/docker")
-        await host.popen("docker-registry", "serve", configure_registry(host, tmp_path / "store"))
+        await host.popen(
+            "docker-registry", "serve", configure_registry(registry, tmp_path / "store")
+        )
         await host.start_daemon("--insecure-registry", registry)
         await host.wait_ready()
         await Swarm(lab).load_busybox()

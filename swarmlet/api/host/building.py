@@ -200,7 +200,7 @@ def _load_kit(call: Call) -> Control:
 
 async def prune_builds(call: Call) -> Answer:
     """`docker builder prune`: what builds did, so that the next ones do it again."""
-    from swarmlet.build.pruning import Pruning, kinds_of
+    from swarmlet.build.pruning import IDS, Pruning, kinds_of
 
     query, now = call.request.query, time.time()
     filters = dict(read_prune_filters(query, *PRUNE_FILTERS))
@@ -212,9 +212,10 @@ async def prune_builds(call: Call) -> Answer:
         used_bytes_max=query.number("max-used-space", 0),
         free_bytes_min=query.number("min-free-space", 0),
     )
-    freed = sum((await call.node.builder.prune(asked)).values())
+    sizes = await call.node.builder.prune(asked)
+    removed, freed = [IDS[kind] for kind, size in sizes.items() if size], sum(sizes.values())
     tell_prune(call, "builder", freed)
-    return json_response({"CachesDeleted": None, "SpaceReclaimed": freed})
+    return json_response({"CachesDeleted": removed or None, "SpaceReclaimed": freed})
 
 
 async def cancel_build(call: Call) -> Answer:

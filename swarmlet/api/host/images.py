@@ -431,7 +431,10 @@ async def check_login(call: Call) -> Answer:
         connects=1,  # a user waits for the answer, and can try again
     )
     async with registry:
-        await registry.check_login()
+        try:
+            await registry.check_login()
+        except RegistryDenied as exc:
+            raise ApiError(401, str(exc)) from exc  # by which clients know a wrong password
     return json_response({"Status": "Login Succeeded", "IdentityToken": ""})
 
 
