@@ -74,19 +74,18 @@ class Encryption:
 
     async def forget(self) -> None:
         """This host has left its cluster: its keys mean nothing any more."""
-        self._keys, self._wanted, self._made = None, None, None
+        self._keys, self._wanted, self._made, self._epoch = None, None, None, 0
         await trio.to_thread.run_sync(partial(self._file.unlink, missing_ok=True))
 
     async def run(self) -> None:
         while True:
             rung = self._bell.rung
             before = self.public_keys, self.fault
-            if self._epoch:  # in a cluster
-                await self._see_to_keys()
+            lack = await self._see_to_keys() if self._epoch else BEGINS  # 0: in no cluster
             if self._wanted is None:
                 self._made, self.fault = None, BEGINS
             elif self._keys is None:
-                self.fault = MISSING
+                self.fault = lack
             else:
                 await self._see_to_device(self._wanted, self._keys)
             if before != (self.public_keys, self.fault):
@@ -95,19 +94,29 @@ class Encryption:
             with trio.move_on_after(float("inf") if rests else LOOK):
                 await self._bell.wait_beyond(rung)
 
-    async def _see_to_keys(self) -> None:
+    async def _see_to_keys(self) -> str:
+        """Take the step that is due; return why that cannot be done, "" if it is."""
         try:
             if self._keys is None:
                 if not await trio.to_thread.run_sync(can_encrypt):
-                    return
-                self._keys = await trio.to_thread.run_sync(read_record, self._file, TunnelKeys)
+                    return MISSING
+                self._keys = await trio.to_thread.run_sync(self._read_keys)
             keys = advance(self._keys, self._epoch, time.time(), _new_key)
             if keys is not self._keys:
                 await trio.to_thread.run_sync(write_record, self._file, keys)
                 self._keys = keys
                 logger.info("tunnel keys changed numbers=%s", [key.number for key in keys.keys])
-        except (DamagedRecord, OSError) as exc:
+        except OSError as exc:
             logger.warning("tunnel keys not stored reason=%s", exc)
+            return f"this host cannot store its keys for encrypted networks: {exc}"
+        return ""
+
+    def _read_keys(self) -> TunnelKeys | None:
+        try:
+            return read_record(self._file, TunnelKeys)
+        except DamagedRecord as exc:  # nothing is lost: other nodes learn of new ones
+            logger.warning("tunnel keys replaced reason=%s", exc)
+            return None
 
     async def _see_to_device(self, wanted: Wanted, keys: TunnelKeys) -> None:
         link = Naming().tunnel_link

@@ -58,7 +58,7 @@ def advance(
     if known is None:
         return TunnelKeys(keys=(new_key(0),), epoch=epoch, since=now)
     if len(known.keys) == 1:
-        if epoch <= known.epoch:
+        if epoch == known.epoch:  # it goes back when a swarm is restored from a backup
             return known
         keys = (*known.keys, new_key(1 - known.keys[0].number))
         return TunnelKeys(keys=keys, epoch=epoch, since=now, is_used=False)

@@ -2,8 +2,18 @@
 
 from __future__ import annotations
 
+import errno
+from contextlib import asynccontextmanager
 from ipaddress import ip_address
+from types import SimpleNamespace
 
+import pytest
+import trio
+
+from overlay.naming import Naming
+from swarmlet.agent import encryption
+from swarmlet.agent.encryption import KEYS_FILE, LOOK, Encryption, Wanted
+from swarmlet.agent.standalone.store import write_record
 from swarmlet.agent.tunnelkeys import (
     SETTLED,
     TunnelKey,
@@ -64,3 +74,111 @@ def test_a_key_that_two_nodes_name_is_the_first_ones() -> None:
     nodes = [node("a", "10.0.0.5", "0:k"), node("b", "10.0.0.6", "0:k")]
     (peer,) = peers(nodes, NodeId("c"), ip_address("10.0.0.7"))
     assert peer.endpoint == "10.0.0.5"
+
+
+WANTED = Wanted(address=ip_address("10.0.0.5"), port=7947, mtu_bytes=1500, peers=())
+
+
+class Host:
+    """A daemon's encryption, with a kernel in memory and Trio's clock for that on the wall."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.links = {}  # their private keys
+        self.sends_by = ""
+        self.told = []  # the numbers of the keys, each time that other nodes are told of them
+
+    async def make_tunnel(self, tunnel):
+        self.links |= {device.link: device.private_key for device in tunnel.devices}
+        self.links = {link: key for link, key in self.links.items() if link not in tunnel.gone}
+        self.sends_by = tunnel.devices[0].link
+        return ""
+
+    def is_made(self, tunnel):
+        return all(device.link in self.links for device in tunnel.devices)
+
+    @asynccontextmanager
+    async def daemon(self, epoch):
+        def changed():
+            self.told.append("".join(key[0] for key in made.public_keys))
+
+        made = Encryption(self.folder, self.folder, changed)
+        made.want(WANTED, epoch)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(made.run)
+            await trio.sleep(LOOK)
+            yield made
+            nursery.cancel_scope.cancel()
+
+
+@pytest.fixture
+def host(tmp_path, monkeypatch):
+    async def at_once(function, *arguments):
+        return function(*arguments)  # the clock would not wait for a thread
+
+    made = Host(tmp_path)
+    monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
+    monkeypatch.setattr(encryption, "time", SimpleNamespace(time=trio.current_time))
+    monkeypatch.setattr(encryption, "can_encrypt", lambda: True)
+    monkeypatch.setattr(encryption, "make_tunnel", made.make_tunnel)
+    monkeypatch.setattr(encryption, "is_made", made.is_made)
+    return made
+
+
+async def test_the_daemon_changes_its_key_and_its_device_with_the_key_of_gossip(
+    host, autojump_clock
+):
+    old, new = (f"{Naming().tunnel_link}{number}" for number in (0, 1))
+    async with host.daemon(epoch=1) as daemon:
+        assert (list(host.links), daemon.fault) == ([old], "")
+        daemon.want(WANTED, 2)
+        await trio.sleep(2 * LOOK)
+        for links, sends_by in (([old, new], old), ([old, new], new), ([new], new)):
+            assert (list(host.links), host.sends_by) == (links, sends_by)
+            await trio.sleep(SETTLED)
+    assert host.told == ["0", "01", "10", "1"]
+
+
+async def test_a_lost_device_is_made_again_and_keys_outlive_the_daemon(host, autojump_clock):
+    async with host.daemon(epoch=1) as daemon:
+        keys, links = daemon.public_keys, host.links
+        host.links = {}
+        await trio.sleep(2 * LOOK)
+        assert host.links == links
+    host.links = {}
+    async with host.daemon(epoch=1) as daemon:
+        assert (daemon.public_keys, host.links) == (keys, links)
+
+
+async def test_a_host_that_has_left_its_swarm_has_no_keys_until_it_is_in_another(
+    host, autojump_clock
+):
+    async with host.daemon(epoch=5) as daemon:
+        await daemon.forget()
+        await trio.sleep(2 * LOOK)
+        assert (daemon.public_keys, list(host.folder.iterdir())) == ((), [])
+
+
+def test_keys_go_on_changing_in_a_swarm_that_was_restored_from_an_old_backup():
+    keys = advance(None, 5, 0.0, new_key)
+    assert len(advance(keys, 3, 100.0, new_key).keys) == 2
+
+
+async def test_damaged_keys_are_replaced(host, autojump_clock):
+    (host.folder / KEYS_FILE).write_bytes(bytes(100))
+    async with host.daemon(epoch=1) as daemon:
+        assert (host.told, daemon.fault) == (["0"], "")
+
+
+async def test_a_full_disk_is_named_as_the_reason_until_there_is_room(
+    host, monkeypatch, autojump_clock
+):
+    def full(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(encryption, "write_record", full)
+    async with host.daemon(epoch=1) as daemon:
+        assert "No space left on device" in daemon.fault
+        monkeypatch.setattr(encryption, "write_record", write_record)
+        await trio.sleep(2 * LOOK)
+        assert daemon.fault == ""
