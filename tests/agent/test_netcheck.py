@@ -1,4 +1,4 @@
-"""`net check` while containers come and go."""
+"""`net check` names the hop where a way ends, also while containers come and go."""
 
 from __future__ import annotations
 
@@ -51,3 +51,39 @@ async def test_a_container_that_ends_meanwhile_is_not_a_fault(monkeypatch, ends)
         set() if ends else {"container", "VXLAN port", "name"}
     )
     assert len(set(faults)) == len(faults)
+
+
+async def faults_with(monkeypatch, silent, failure=""):
+    """What is found where the addresses *silent* answer no ping, and connections end so."""
+
+    async def ping(_, address, **__):
+        return str(address) not in silent
+
+    async def resolves(*_):
+        return True
+
+    async def connect(*_):
+        return failure
+
+    monkeypatch.setattr(netcheck, "_ping", ping)
+    monkeypatch.setattr(netcheck, "_resolves", resolves)
+    monkeypatch.setattr(netcheck, "_connect", connect)
+    return (await netcheck.check(Host(), SHOP)).faults
+
+
+@pytest.mark.parametrize(
+    ("failure", "cause"),
+    [(netcheck.SILENT, "the host is off"), (netcheck.REFUSED, "its daemon does not run")],
+)
+async def test_a_host_that_is_away_is_named_once_for_all_on_it(monkeypatch, failure, cause):
+    (fault,) = await faults_with(monkeypatch, {"10.128.0.6", "10.128.0.7"}, failure)
+    assert (fault.to, fault.hop) == ("b", "underlay")
+    assert fault.advice.startswith(f"10.0.0.2:7947 (TCP) {failure}: {cause}")
+
+
+async def test_a_virtual_ip_is_named_only_if_the_tasks_behind_it_answer(monkeypatch):
+    assert await faults_with(monkeypatch, set()) == ()
+    (fault,) = await faults_with(monkeypatch, {"10.128.0.2"})
+    assert (fault.network, fault.to, fault.hop) == (SHOP, "web (10.128.0.2)", "virtual IP")
+    (fault,) = await faults_with(monkeypatch, {"10.128.0.2", "10.128.0.6"})
+    assert fault.hop == "container"

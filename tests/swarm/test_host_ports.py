@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
 
-from tests.lab import eventually
+from tests.lab import Host, eventually
 from tests.swarm.cluster import SERVE_NAME, swarm
 
 pytestmark = pytest.mark.level5
+
+
+async def exposed_at(host: Host, port: str) -> list[str]:
+    """The rows of `net exposed` for *port*, of all nodes."""
+    row = "{{.Port}} {{.Node}} {{.Address}}: {{.Target}}: {{.Rule}}"
+    rows = (await host.run("swarmlet", "net", "exposed", "--format", row)).stdout.splitlines()
+    return sorted(row.removeprefix(f"{port} ") for row in rows if row.startswith(f"{port} "))
 
 
 async def test_a_program_keeps_its_port_and_the_other_nodes_serve_it(tmp_path: Path) -> None:
@@ -20,6 +28,8 @@ async def test_a_program_keeps_its_port_and_the_other_nodes_serve_it(tmp_path: P
         h1, h2 = s.hosts
         program = await h1.popen(*serve)
         await s.ask_until(h1, {"the host's"})
+        (of_program,) = await exposed_at(h1, "8080/tcp")
+        assert re.fullmatch(r"h1 \*: busybox \(pid \d+\): the program listens there", of_program)
         await s.create("web", "--publish", "8080:80", command=SERVE_NAME)
         (task,) = await s.running("web")
         name = task["ID"][:12]
@@ -32,6 +42,10 @@ async def test_a_program_keeps_its_port_and_the_other_nodes_serve_it(tmp_path: P
         assert "Running" in said.stdout
         (shown,) = json.loads((await h1.run("swarmlet", "service", "inspect", "web")).stdout)
         assert "stop that program, or publish another port" in shown["Warnings"][0]
+        assert await exposed_at(h1, "8080/tcp") == [
+            f"{of_program}, in the way of what is published",
+            "h2 *: tasks of web, port 80: service web: --publish 8080:80",
+        ]
         # Its end is noticed, and so is another one, also while the service has no task.
         await program.kill()
         await s.ask_until(h1, {name})
