@@ -1,16 +1,25 @@
-"""A network of the swarm on this host's LAN: by which interface, and why it cannot be."""
+"""A network on this host's LAN: by which interface and in which mode, and why it cannot be."""
 
 from __future__ import annotations
 
 import json
+import random
 from ipaddress import ip_address, ip_network
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from overlay import topology as overlay
+from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.lans import Wires, needed_kinds, put_on_lans
-from swarmlet.model import NetworkId
+from swarmlet.agent.standalone import nettable, networks
+from swarmlet.agent.standalone.records import Attachment
+from swarmlet.api.convert.network import read_network_spec
+from swarmlet.api.convert.standalone_network import read_local_network
+from swarmlet.manager.rowviews import network_view
+from swarmlet.model import Network, NetworkId
 from swarmlet.session import LanView, NetworkView
+from tests.standalone.test_networks import record
 
 VIEW = NetworkView(
     id=NetworkId("lan"),
@@ -77,3 +86,48 @@ def test_a_task_is_told_why_its_node_is_not_on_the_lan(
 ) -> None:
     _, faults = put_on_lans(TOPOLOGY, [VIEW], configs, wires)
     assert words in faults["task"]
+
+
+#: What `network create -d ipvlan -o parent=eth0` sends, and the mode that it means.
+MODES = pytest.mark.parametrize(
+    ("body", "mode"),
+    [
+        (
+            {
+                "Name": "lan",
+                "Driver": "ipvlan",
+                "Options": {"parent": "eth0", **options},
+                "IPAM": {"Config": [{"Subnet": VIEW.subnet}]},
+            },
+            mode,
+        )
+        for options, mode in (({}, "l2"), ({"ipvlan_mode": "l3"}, "l3"))
+    ],
+)
+
+
+@MODES
+def test_ipvlan_of_the_swarm_has_the_mode_that_was_asked_for(body, mode):
+    spec = read_network_spec({**body, "Scope": "swarm"})
+    stored = Network(id=VIEW.id, spec=spec, subnet=VIEW.subnet, gateway=VIEW.gateway, vni=VIEW.vni)
+    made, faults = put_on_lans(TOPOLOGY, [network_view(stored)], {}, Wires(["eth0"], ["ipvlan"]))
+    assert faults == {}
+    assert [(n.parent, n.wire, n.mode) for n in made.networks] == [("eth0", "ipvlan", mode)]
+
+
+@MODES
+async def test_ipvlan_of_one_host_has_the_mode_that_was_asked_for(
+    tmp_path, monkeypatch, body, mode
+):
+    monkeypatch.setattr(nettable, "knows", lambda _: True)
+    monkeypatch.setattr(nettable, "_vlan_of", lambda _: 0)
+    host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), surroundings=AsyncMock())
+    table = nettable.NetworkTable(tmp_path / "networks", host, tuple, Mock(), random.Random(0), ())
+    asked = read_local_network(body)
+    assert asked is not None
+    lan = await table.create(
+        asked.name, subnet=asked.ipam.subnet, labels={}, options=asked.options, driver=asked.driver
+    )
+    container = networks.attach(record(Attachment(network=lan.id)), table.table, ())
+    made = networks.topology_of([container], table.table)
+    assert [(n.parent, n.wire, n.mode) for n in made.networks] == [("eth0", "ipvlan", mode)]

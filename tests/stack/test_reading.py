@@ -6,6 +6,7 @@ import base64
 
 import pytest
 
+from swarmlet.api.convert.network import read_network_spec
 from tests.stack.reading import container, read
 
 WEB = "services:\n  web:\n    image: nginx\n    environment:\n      A: yes\n"
@@ -264,3 +265,21 @@ def test_what_another_service_waits_for_is_a_job() -> None:
     assert stack.services["shop_init"]["Mode"] == {"ReplicatedJob": {}}
     assert stack.waits["shop_web"] == {"shop_init": "service_completed_successfully"}
     assert "as a job" in said[0]
+
+
+VAULT = "{services: {web: {image: a, networks: [vault]}}, networks: {vault: {driver_opts: {%s}}}}"
+
+
+@pytest.mark.parametrize(
+    ("value", "is_encrypted"), [('""', True), ('"true"', True), ("1", True), ('"false"', False)]
+)
+def test_a_network_is_encrypted_by_its_driver_options(value: str, is_encrypted: bool) -> None:
+    stack, said = read(VAULT % f"encrypted: {value}")
+    assert said == []
+    assert read_network_spec(stack.networks["shop_vault"]).encrypted is is_encrypted
+
+
+@pytest.mark.parametrize("value", ["", "null", "true"])
+def test_encryption_that_docker_would_refuse_is_refused_and_not_left_out(value: str) -> None:
+    _, (said,) = read(VAULT % f"encrypted: {value}")
+    assert "driver_opts.encrypted: must be text or a number" in said
