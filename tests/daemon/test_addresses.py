@@ -5,18 +5,24 @@ from __future__ import annotations
 import socket
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+import trio
 
 from swarmlet.daemon.config import (
     GATEWAY_SUBNET,
+    Membership,
     Reach,
     Settings,
     check_apart,
     present_address,
     reach_of,
 )
+from tests.daemon.nodes import founder
+from tests.lab import eventually
 
 ANYWHERE = "0.0.0.0:7947"
 
@@ -49,6 +55,34 @@ def test_a_domain_stands_for_its_address_and_is_followed(domains: dict[str, str]
     )
     domains["plant.example"] = "192.88.99.10"
     assert present_address("plant.example") == "192.88.99.10"
+
+
+async def test_a_node_moves_with_its_domain_and_stays_while_that_is_unknown(
+    tmp_path, monkeypatch, domains
+):
+    failures = iter([socket.gaierror(socket.EAI_AGAIN, "Temporary failure")])
+    look_up = socket.getaddrinfo
+
+    def fails_once(*words, **more):
+        if failure := next(failures, None):
+            raise failure
+        return look_up(*words, **more)
+
+    def stored():
+        membership = Membership.load(tmp_path)
+        return membership and membership.advertise
+
+    monkeypatch.setattr("swarmlet.daemon.node.DOMAIN_LOOK", 0.001)
+    with closing(await founder(tmp_path, "plant.example")) as node:
+        assert node.address == "192.88.99.9"
+        monkeypatch.setattr(node.gossip, "moved", told := Mock())
+        monkeypatch.setattr(socket, "getaddrinfo", fails_once)
+        domains["plant.example"] = "192.88.99.10"
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(node._follow_address)
+            await eventually(stored, until=lambda address: address == "192.88.99.10")
+            nursery.cancel_scope.cancel()
+        assert (node.address, told.call_count) == ("192.88.99.10", 1)
 
 
 @pytest.mark.parametrize("advertise", ["127.0.0.1", "127.0.0.1:7947", "127.0.0.1:2377"])

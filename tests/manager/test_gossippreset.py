@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import dataclasses
 import random
+from contextlib import closing
 
 import pytest
+import trio
 
+from swarmlet.daemon.gossip import NodeGossip
+from swarmlet.manager import gossippreset
 from swarmlet.manager.gossippreset import FAR_FOR, NEAR_FOR, PresetChoice, preset_of
 from swarmlet.manager.view import View
 from swarmlet.model import AUTOMATIC, Cluster, ClusterId, ClusterSpec, Table
 from swarmlet.state import ClusterState
+from swarmlet.swim.messages import State
+from swarmlet.swim.views import MemberView
+from tests.daemon.nodes import founder
+from tests.lab import eventually
 from tests.seeds import run_seed
 
 LOOK = 30.0  # seconds between two looks of a leader that nothing wakes
@@ -91,3 +99,27 @@ def test_what_a_user_has_set_stays(preset: str) -> None:
     leading = Leading(0.3, cluster=cluster)
     assert leading.pass_time(3600) == preset
     assert not leading.changes
+
+
+async def test_a_leader_goes_by_the_round_trips_that_its_gossip_has_measured(tmp_path, monkeypatch):
+    def member(rtt, state=State.ALIVE):
+        return MemberView(
+            state=state, incarnation=1, address=("127.0.0.1", 1), facts=b"", since=0.0, rtt=rtt
+        )
+
+    members = {"far": member(0.3), "new": member(None), "gone": member(0.001, State.DEAD)}
+    monkeypatch.setattr(NodeGossip, "members", members)
+    monkeypatch.setattr(gossippreset, "FAR_FOR", 0.0)
+    with closing(await founder(tmp_path)) as node:
+        assert node.gossip.round_trips() == [0.3]
+        manager = node.manager
+        assert manager is not None
+
+        def preset():
+            cluster = manager.store.state.cluster
+            return cluster and preset_of(cluster)
+
+        async with trio.open_nursery() as nursery:
+            await nursery.start(manager.run)
+            await eventually(preset, until=lambda found: found == "wan")
+            nursery.cancel_scope.cancel()
