@@ -1,4 +1,4 @@
-"""Multicast between hosts, on networks that are to have it. Level 4."""
+"""Multicast and broadcast between hosts, on networks that are to have them. Level 4."""
 
 from __future__ import annotations
 
@@ -21,6 +21,8 @@ GROUP, PORT = "239.1.2.3", 9000
 LOUD = Network(
     id=NetworkId("loud"), name="loud", vni=5004, subnet=IPv4Network("10.5.0.0/24"), multicast=True
 )
+#: A group, all of the subnet, and all.
+MANY = GROUP, "10.5.0.255", "255.255.255.255"
 QUIET = replace(LOUD, id=NetworkId("quiet"), name="quiet", vni=5005, multicast=False)
 
 
@@ -37,8 +39,8 @@ def listener(namespace: Path) -> socket.socket:
     return netns.run_in_netns(namespace, open_socket)
 
 
-async def heard(network: Network, directory: Path) -> set[str]:
-    """Which tasks, on three hosts, hear what the first one says to the group."""
+async def heard(network: Network, directory: Path) -> set[tuple[str, str]]:
+    """Which tasks, on three hosts, hear what the first one says to which address of MANY."""
     tasks = [Task(f"t{number}", number, (network,), 11 + number) for number in range(3)]
     found = set()
     with laboratory(directory, hosts=3) as lab, ExitStack() as stack:
@@ -52,11 +54,14 @@ async def heard(network: Network, directory: Path) -> set[str]:
                     places[0], lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
                 )
             )
-            speaker.sendto(b"who is there?", (GROUP, PORT))
+            speaker.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+            for address in MANY:
+                speaker.sendto(address.encode(), (address, PORT))
             for task, member in zip(tasks[1:], members, strict=True):
+                ear = trio.socket.from_stdlib_socket(member)
                 with trio.move_on_after(PATIENCE if network.multicast else 0.2):
-                    await trio.socket.from_stdlib_socket(member).recv(100)
-                    found.add(task.name)
+                    for _ in MANY:
+                        found.add((task.name, (await ear.recv(100)).decode()))
             assert [await host.reconciler.heal() for host in lab.hosts] == [0, 0, 0]
             # A host that has nothing there any more gets no copies.
             left = topology_of(lab, lab.hosts[0], tasks[:2])
@@ -65,9 +70,11 @@ async def heard(network: Network, directory: Path) -> set[str]:
     return found
 
 
-async def test_a_group_reaches_all_hosts_of_a_network_that_asks_for_it(tmp_path: Path) -> None:
-    assert await heard(LOUD, tmp_path) == {"t1", "t2"}
+async def test_groups_and_broadcasts_reach_all_hosts_of_a_network_that_asks_for_it(
+    tmp_path: Path,
+) -> None:
+    assert await heard(LOUD, tmp_path) == {(task, to) for task in ("t1", "t2") for to in MANY}
 
 
-async def test_on_others_it_stays_on_its_host(tmp_path: Path) -> None:
+async def test_on_others_they_stay_on_their_host(tmp_path: Path) -> None:
     assert await heard(QUIET, tmp_path) == set()

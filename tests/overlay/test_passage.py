@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import math
 from pathlib import Path
 
 import pytest
 
+from overlay import Reconciler
 from overlay.topology import Protocol, PublishedPort
+from tests.lab import eventually
 from tests.overlay.lab import (
     INGRESS,
     OUTSIDE,
+    Task,
     answering,
     ask_tcp,
     laboratory,
     reconciling,
     rest,
     run_in,
+    topology_of,
 )
 from tests.overlay.shop import WEB, place, wanted
 
@@ -64,3 +69,22 @@ async def test_ports_and_the_way_out_work_beside_docker(tmp_path: Path) -> None:
                 assert await host.reconciler.heal() == 0
         await host.reconciler.remove_all()
         assert run_in(host.namespace, "sh", "-c", TABLES) == before
+
+
+async def test_the_way_is_opened_when_the_kernel_tells_that_it_was_shut(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        # It never looks of its own accord.
+        host.reconciler = Reconciler(
+            run_dir=host.run_dir, host=host.namespace, heal_seconds=math.inf
+        )
+        async with reconciling(host):
+            await host.reconciler.converge(topology_of(lab, host, [Task("web", 0, (INGRESS,), 11)]))
+            flushes = (f"flush chain {family} filter DOCKER-USER" for family in ("ip", "ip6"))
+            for change in (DOCKER, *flushes):
+                await rest(host)
+                run_in(host.namespace, "nft", change)
+                await eventually(
+                    lambda: run_in(host.namespace, "sh", "-c", TABLES),
+                    until=lambda rules: rules.count("swl") == 4,
+                )
