@@ -59,6 +59,8 @@ async def test_a_container_is_refused_and_the_others_go_on() -> None:
         mac = ("--mac-address", "02:00:00:00:00:05")
         await b.docker("run", "-d", "--name", "db", "--network", "yard", *mac, "busybox", "top")
         await b.docker("run", "-d", "--name", "web", *mac, "busybox", "top")
+        for name in ("db", "web"):
+            assert await b.out("exec", name, "cat", "/sys/class/net/eth0/address") == mac[1]
         for name in ("eth0", "lo", "a/b", "all"):
             option = f"--driver-opt={NAME_OPTION}={name}"
             assert repr(name) in await b.refused("network", "connect", option, "yard", "web")

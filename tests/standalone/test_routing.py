@@ -94,7 +94,7 @@ async def test_routed_containers_go_out_as_themselves_and_need_no_port_of_the_ho
             await b.docker(*ping, "30", client)
 
 
-async def test_ports_on_internal_networks_show_once_there_is_a_way_in() -> None:
+async def test_internal_networks_have_no_way_in_or_out_until_another_one_is_joined() -> None:
     async with box() as b:
         await b.docker(
             "network", "create", "--internal", "-o", f"{OPTION}gateway_mode_ipv4=isolated", "cell"
@@ -103,12 +103,19 @@ async def test_ports_on_internal_networks_show_once_there_is_a_way_in() -> None:
             "run", "-d", "--name", "web", "--network", "cell", "-p", "8080:80", "busybox", *SERVE
         )
         assert await b.out("port", "web") == ""
+        ping = "exec", "web", "ping", "-c", "1", "-W", "30", b.lab.client_address
+        assert "Network is unreachable" in await b.refused(*ping)
         await b.docker("network", "connect", "bridge", "web")
+        await b.docker(*ping)
         assert await b.out("port", "web") == "80/tcp -> 0.0.0.0:8080"
         await eventually(lambda: _answers(b, f"{b.host.address}:8080"), until=bool)
-        for network in ("cell", "bridge"):
-            await b.docker("network", "disconnect", network, "web")
+        await b.docker("network", "disconnect", "bridge", "web")
+        assert "Network is unreachable" in await b.refused(*ping)
+        await b.docker("network", "disconnect", "cell", "web")
         assert await b.out("port", "web") == await b.out("ps", "--format", "{{.Ports}}") == ""
+        await b.docker("network", "create", "--internal", "plain")
+        await b.docker("network", "connect", "plain", "web")
+        assert "Network is unreachable" in await b.refused(*ping)
 
 
 async def test_a_container_may_route_by_either_gateway() -> None:

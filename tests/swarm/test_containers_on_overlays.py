@@ -3,15 +3,25 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from ipaddress import ip_address, ip_network
+from pathlib import Path
 
 import pytest
 
+from overlay.naming import TUNNEL_NAMESPACE, Naming
 from swarmlet.model.attachments import SYSCTLS_OPTION
 from tests.lab import Host, eventually
+from tests.standalone.test_compose import PROGRAMS
 from tests.swarm.cluster import SERVE_NAME, swarm
 
 pytestmark = pytest.mark.level5
+
+MAC = "02:00:00:00:00:05"
+PROJECT = """
+services: {guest: {image: busybox, command: "wget -q -O - http://web/", networks: [shop]}}
+networks: {shop: {external: true}}
+"""
 
 
 async def fetch(host: Host, container: str, url: str) -> str:
@@ -25,6 +35,21 @@ async def address_of(host: Host, container: str, network: str) -> str:
     networks = json.loads(answer.stdout)[0]["NetworkSettings"]["Networks"]
     address: str = networks[network]["IPAddress"]
     return address
+
+
+async def count_tunnels(host: Host) -> int:
+    """How many devices of WireGuard *host* has for encrypted networks."""
+    inside = "nsenter", f"--net={host.run_dir}/netns/{TUNNEL_NAMESPACE}"
+    links = (await host.run(*inside, "ip", "-brief", "link", "show", "up")).stdout
+    return sum(line.startswith(Naming().tunnel_link) for line in links.splitlines())
+
+
+async def compose_joins(host: Host, folder: Path) -> None:
+    """A project of Compose on the network shop, which it has not made, finds the service web."""
+    (folder / "compose.yaml").write_text(PROJECT)
+    compose = PROGRAMS[0], "--project-directory", str(folder), "-p", "visit"
+    assert "web-1" in (await host.run(*compose, "up")).stdout
+    await host.run(*compose, "down")
 
 
 async def entries_are_missed(host: Host, network: str, address: str) -> None:
@@ -50,7 +75,9 @@ async def entries_are_missed(host: Host, network: str, address: str) -> None:
     await host.run(*check)
 
 
-async def test_containers_on_managers_and_workers_find_each_other_and_services() -> None:
+async def test_containers_on_managers_and_workers_find_each_other_and_services(
+    tmp_path: Path,
+) -> None:
     async with swarm(1, 1) as s:
         h1, h2 = s.hosts
         await s.load_busybox(h2)
@@ -64,6 +91,7 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         await s.create("web", "--network", "shop", "--update-monitor", "1s", *named)
         run = ["run", "-d", "--hostname", "db", "--network", "shop", "--network-alias", "store"]
         run += [f"--network-alias=db{n}.line.hall.plant.test" for n in range(40)]
+        run += ["--mac-address", MAC, "--link-local-ip", "169.254.34.68"]
         await h2.run("docker", *run, "--name", "db", "busybox", *SERVE_NAME)
         await h1.run("swarmlet", "run", "-d", "--name", "one", "busybox", "sleep", "1000")
         refused = await h1.run("docker", "network", "connect", "closed", "one", check=False)
@@ -83,7 +111,9 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         said = await h2.run("docker", "exec", "db", "ping", "-6", "-c", "1", "one")
         assert "bytes from fd00:20::77:" in said.stdout
         # What is asked of all by IPv6 is answered at the link-local address.
-        of_db = (await h2.run("docker", "exec", "db", "ip", "-6", "address", "show", "eth0")).stdout
+        of_db = (await h2.run("docker", "exec", "db", "ip", "address", "show", "eth0")).stdout
+        assert f"link/ether {MAC} " in of_db
+        assert "inet 169.254.34.68/16 " in of_db
         (near,) = (word.partition("/")[0] for word in of_db.split() if word.startswith("fe80:"))
         search = "docker", "exec", "one", "ping", "-c", "9", "-i", "0.1", "-W", "1", "ff02::1%eth1"
         await eventually(
@@ -99,6 +129,8 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         await s.create("old", "--network", off, "--update-monitor", "1s", "--hostname", "old")
         assert await fetch(h2, "db", "old") == await fetch(h1, "one", "tasks.old") == "old"
         await h1.run("docker", "service", "rm", "old")
+        if PROGRAMS:  # scripts/test unpacks them
+            await compose_joins(h2, tmp_path)
         taken = ["run", "--rm", "--network", "shop", "--ip", "10.128.0.77", "busybox", "true"]
         assert "taken" in (await h2.run("docker", *taken, check=False)).stderr
         in_use = await h1.run("docker", "network", "rm", "shop", check=False)
@@ -109,6 +141,11 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services()
         quiet = ["--mode", "global", "--network", "vault", "--update-monitor", "1s"]
         await s.create("private", *quiet)
         name = (await h1.run("docker", "ps", "-qf", "name=private")).stdout.strip()
+        # A new key of gossip brings each host a second device, and packets go on.
+        assert [await count_tunnels(host) for host in s.hosts] == [1, 1]
+        await h1.run("swarmlet", "update", "--rotate-gossip-key")
+        for host in s.hosts:
+            await eventually(partial(count_tunnels, host), until=lambda count: count == 2)
         for task in await s.running("private"):
             addresses = [n["Addresses"][0] for n in task["NetworksAttachments"]]
             await h1.run("docker", "exec", name, "ping", "-c", "1", addresses[0].split("/")[0])
