@@ -24,7 +24,9 @@ from tests.seeds import VARIABLE, run_seed
 
 ROOT = Path(__file__).parent.parent
 RESULTS = IMAGES / "results.json"
-DEFAULT = ["tests/runtime", "tests/standalone/test_one_truth.py", "-m", "level4"]
+#: They need what not every kernel has: WireGuard, SCTP, ipvlan and VLANs.
+NETWORKS = [f"tests/overlay/test_{name}.py" for name in ("tunnel", "sctp", "lan")]
+DEFAULT = ["tests/runtime", "tests/standalone/test_one_truth.py", *NETWORKS, "-m", "level4"]
 STORIES = ["tests", "-m", "level6"]
 #: Seconds for the tests of one file: the slowest takes a tenth on an idle core.
 FILE_SECONDS = 3600.0
