@@ -15,6 +15,9 @@ from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
+import trio
+
+from overlay.reconciler import NOTICE_SECONDS
 from overlay.topology import (
     Attachment,
     Endpoint,
@@ -31,7 +34,7 @@ from overlay.topology import (
     VirtualIp,
 )
 from scripts.benchmarks.report import OURS, Report
-from tests.overlay.lab import Host, ingress_gateway, laboratory, mac_of, reconciling
+from tests.overlay.lab import Host, ingress_gateway, laboratory, mac_of, reconciling, run_in
 
 SERVICES = (200, 400)
 CONTAINERS = (500,)
@@ -80,7 +83,15 @@ async def _beside(
         await take(f"one more {kind} beside {size}", converge(topology_of(host, number + 1)))
         await take(f"one {kind} less beside {size}", converge(topology_of(host, number)))
         await take(f"a look at all {size} {kind}s", host.reconciler.heal())
+        await trio.sleep(2 * NOTICE_SECONDS)  # for it to rest after our own changes
+        await take(f"back after a firewall's flush, beside {size} {kind}s", _healed(host))
         await take(f"{size} {kind}s removed", converge(topology_of(host, 0)))
+
+
+async def _healed(host: Host) -> None:
+    run_in(host.namespace, "nft", "flush", "ruleset")
+    while not run_in(host.namespace, "nft", "list", "tables"):  # noqa: ASYNC110
+        await trio.sleep(0.02)
 
 
 def with_containers(host: Host, number: int) -> Topology:

@@ -28,6 +28,9 @@ PATIENCE = 900.0
 #: Requests at once, as from several terminals.
 AT_ONCE = 8
 LOOK_EVERY = 0.25
+#: Seconds for which a cluster is left alone, before and while its rest is measured.
+REST = 10.0
+NETWORK = {"Name": "shop", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.90.0.0/20"}]}}
 RECEIVE_BYTES = 256 * 1024
 
 
@@ -39,6 +42,8 @@ async def measure_scale(report: Report, side: str, *, quick: bool) -> None:
         (tasks, TASKS, 1),
         (tasks, TASKS, 3),
         (one_more_service, SERVICES, 1),
+        (services_on_a_network, SERVICES // 2, 3),
+        (tasks_on_a_network, TASKS, 3),
         (a_log, LINES, 1),
     ]
     for measure, full, hosts in measured:
@@ -90,24 +95,52 @@ async def containers_by_hand(costs: Costs, cluster: Side, count: int) -> None:
 
 
 async def tasks(costs: Costs, cluster: Side, count: int) -> None:
-    await cluster.init()
-    for host in cluster.lab.hosts[1:]:
-        await cluster.join(host)
-    hosts = f"{len(cluster.lab.hosts)} host{'s' if cluster.lab.hosts[1:] else ''}"
+    hosts = await _form(cluster)
     async with costs.of(cluster, f"create {{}} replicas on {hosts} until all run", count):
         await cluster.create("many", count)
-        # Not by the API: it would be asked for a thousand tasks all the time.
-        await eventually(
-            cluster.containers,
-            until=lambda found: found >= count,
-            within=PATIENCE,
-            every=LOOK_EVERY,
-        )
+        await _until_running(cluster, count)
         await cluster.wait_running("many", count)
+    report, what = partial(costs.report.add, cluster.side), f"{count:,} replicas on {hosts}"
+    await trio.sleep(REST)
+    before = account(cluster.first).cpu_seconds
+    await trio.sleep(REST)
+    used = account(cluster.first).cpu_seconds - before
+    report(f"the leader's host at rest with {what}", "% of a core", 100 * used / REST)
+    watch = Stopwatch()
     failed = len(await cluster.tasks("many")) - count
-    costs.report.add(cluster.side, f"of {count:,} replicas on {hosts}, failed", "", failed)
+    report(f"list {what}", "s", watch.seconds())
+    report(f"of {what}, failed", "", failed)
     async with costs.of(cluster, f"remove {{}} replicas on {hosts} until none runs", count):
         await cluster.remove("many")
+
+
+async def tasks_on_a_network(costs: Costs, cluster: Side, count: int) -> None:
+    """Each of them is an endpoint that all others have to know."""
+    hosts = await _form(cluster)
+    await cluster.call(cluster.first, "POST", "/networks/create", NETWORK)
+    async with costs.of(cluster, f"{{}} replicas on one network of {hosts} until all run", count):
+        await cluster.create("many", count, "shop")
+        await _until_running(cluster, count)
+        await cluster.wait_running("many", count)
+    await trio.sleep(REST)
+    await cluster.call(cluster.first, "DELETE", "/services/many")
+    waits: list[float] = []
+    while not waits or cluster.containers():
+        watch, name = Stopwatch(), f"c{len(waits)}"
+        await _run(cluster, ["sleep", "100000"], name)
+        waits.append(watch.seconds())
+        await _remove(cluster, name)
+    what = f"the longest run by hand while those {count:,} are removed"
+    costs.report.add(cluster.side, what, "s", max(waits))
+
+
+async def services_on_a_network(costs: Costs, cluster: Side, count: int) -> None:
+    hosts = await _form(cluster)
+    await cluster.call(cluster.first, "POST", "/networks/create", NETWORK)
+    names = [f"s{number}" for number in range(count)]
+    async with costs.of(cluster, f"{{}} services on one network of {hosts} until all run", count):
+        await _each(names, lambda name: cluster.create(name, 1, "shop"))
+        await _until_running(cluster, count)
 
 
 async def one_more_service(costs: Costs, cluster: Side, count: int) -> None:
@@ -119,6 +152,12 @@ async def one_more_service(costs: Costs, cluster: Side, count: int) -> None:
     async with costs.of(cluster, "one more service beside {} until it runs", count):
         await cluster.create("more", 1)
         await cluster.wait_running("more", 1)
+    for name in (*names, "more"):
+        await cluster.call(cluster.first, "DELETE", f"/services/{name}")
+    await cluster.until(cluster.containers, lambda found: found == 0)
+    async with costs.of(cluster, "one more service after {} were removed", count):
+        await cluster.create("last", 1)
+        await cluster.wait_running("last", 1)
 
 
 async def a_log(costs: Costs, cluster: Side, count: int) -> None:
@@ -132,6 +171,21 @@ async def a_log(costs: Costs, cluster: Side, count: int) -> None:
             await stream.send_all(request.encode())
             while await stream.receive_some(RECEIVE_BYTES):
                 pass
+
+
+async def _form(cluster: Side) -> str:
+    """Make a swarm of all hosts, and say how many they are."""
+    await cluster.init()
+    for host in cluster.lab.hosts[1:]:
+        await cluster.join(host)
+    return f"{len(cluster.lab.hosts)} host{'s' if cluster.lab.hosts[1:] else ''}"
+
+
+async def _until_running(cluster: Side, count: int) -> None:
+    """Not by the API: it would be asked for a thousand tasks all the time."""
+    await eventually(
+        cluster.containers, until=lambda found: found >= count, within=PATIENCE, every=LOOK_EVERY
+    )
 
 
 async def _run(cluster: Side, command: list[str], name: str) -> None:

@@ -83,13 +83,14 @@ class Side:
         for number, host in enumerate(self.lab.hosts[1:], 2):
             await self.join(host, manager=number <= managers)
 
-    async def create(self, name: str, replicas: int) -> None:
+    async def create(self, name: str, replicas: int, *networks: str) -> None:
         template = {
             "ContainerSpec": {
                 "Image": IMAGE,
                 "Args": ["sleep", "100000"],
                 "StopSignal": "SIGKILL",
-            }
+            },
+            "Networks": [{"Target": network} for network in networks],
         }
         mode = {"Replicated": {"Replicas": replicas}}
         request = {"Name": name, "TaskTemplate": template, "Mode": mode}

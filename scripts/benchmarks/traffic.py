@@ -30,7 +30,7 @@ from swarmlet.agent.topology import ip
 from tests.lab import Host, Lab, eventually
 from tests.overlay.lab import laboratory, run_in
 
-PORT, PUBLISHED, HOST_MODE = 5201, 8080, 8081
+PORT, PUBLISHED, HOST_MODE = 5201, 8080, 8090
 OWN_NETWORK = Path("/proc/self/ns/net")
 SECONDS = 2.0
 CLIENTS = "16"
@@ -147,8 +147,9 @@ async def _beside_docker(report: Report, clusters: Iterable[Side]) -> None:
         for what, target in (await _targets_of(report, cluster)).items():
             rows.setdefault(what, {})[cluster.side] = target
     direct = rows[TO_A_TASK]
-    await _send(report, "TCP between two hosts", direct)
     for what, targets in rows.items():
+        if all(len(target.addresses) == 1 for target in targets.values()):
+            await _send(report, f"TCP, {what}", targets)
         await _ask(report, what, targets)
     results = await _run("look-up", "web", str(SECONDS), *map(str, direct.values()))
     for side, found in zip(direct, results, strict=True):
@@ -216,8 +217,9 @@ async def _create(
     command = ["httpd", "-f"] if is_server else ["sleep", "100000"]
     container = {"Image": IMAGE, "Args": command, "StopSignal": "SIGKILL"}
     ports = [
-        {"TargetPort": PORT, "PublishedPort": number, "Protocol": "tcp", "PublishMode": mode}
-        for number, mode in ((PUBLISHED, "ingress"), (HOST_MODE, "host"))
+        {"TargetPort": PORT + n, "PublishedPort": first + n, "Protocol": "tcp", "PublishMode": mode}
+        for first, mode in ((PUBLISHED, "ingress"), (HOST_MODE, "host"))
+        for n in (0, 1)  # for requests, and for a stream
     ]
     request = {
         "Name": name,

@@ -185,7 +185,9 @@ async def test_filters_of_containers(api: Api) -> None:
         ({"id": [ids["mid"][1:]]}, ""),
         ({"name": []}, "mid new old web"),
     )
-    await check(api, "/containers/json", ({"status": ["exited"]}, "web"), ({"exited": ["3"]}, ""))
+    await check(
+        api, "/containers/json", ({"status": ["exited"]}, "web"), ({"exited": ["3"]}, "web")
+    )
 
 
 async def test_filters_of_networks(api: Api) -> None:

@@ -88,7 +88,8 @@ async def list_containers(call: Call) -> Answer:
     filters = parse_filters(query, FILTERS)
     check_values(filters, VALUES)
     limit = query.number("limit", 0)
-    wants_all = query.flag("all") or limit > 0 or "status" in filters
+    # Docker needs --all beside "exited", too, and else lists nothing.
+    wants_all = query.flag("all") or limit > 0 or bool({"status", "exited"} & set(filters))
     node = call.node
     edges, ancestors = _Edges(node, filters), _Ancestors(node, filters)
     containers = [
