@@ -42,7 +42,7 @@ CHECKS = {
 #: level -> which tests, and after how many minutes a run of it counts as hung: several times
 #: what it takes on two idle cores.
 LEVELS = {
-    "1-2": ("not level3 and not level4 and not level5 and not level6", 10),
+    "1-2": ("not level3 and not level4 and not level5 and not level6", 20),
     "3": ("level3", 10),
     "4": ("level4", 20),
     "5": ("level5", 45),
@@ -63,6 +63,8 @@ SHARING = {
     "3": ("--dist", "worksteal"),
     "5": ("--dist", "load", "--maxschedchunk", "1"),
 }
+#: The levels that change nothing of the kernel.
+BESIDE_4 = ("1-2", "3")
 #: The levels whose tests mount something.
 MOUNTING = ("4", "5")
 #: How much of a failure's reason the last lines repeat: often they are all that is kept of a run.
@@ -150,20 +152,22 @@ def level(name: str, arguments: list[str], out: IO[str] | None = None) -> Result
 
 
 def levels(chosen: list[str], arguments: list[str]) -> list[Result]:
-    """Level 4 leaves a core idle, and level 3 has simulated time: the two run side by side."""
+    """Level 4 mostly waits for the kernel: those of BESIDE_4 run meanwhile."""
     results: dict[str, Result] = {}
-    for name in chosen:
-        if name in results:
-            continue
-        if name != "3" or "4" not in chosen or "4" in results:
+    beside = [name for name in BESIDE_4 if name in chosen and "4" in chosen]
+    for name in dict.fromkeys(name for name in chosen if name not in beside):
+        with contextlib.ExitStack() as stack:
+            outs = {
+                other: stack.enter_context(tempfile.TemporaryFile("a+"))
+                for other in (beside if name == "4" else ())
+            }
+            threads = stack.enter_context(ThreadPoolExecutor(len(BESIDE_4)))
+            running = {one: threads.submit(level, one, arguments, out) for one, out in outs.items()}
             results[name] = level(name, arguments)
-            continue
-        with tempfile.TemporaryFile("a+") as out, ThreadPoolExecutor(1) as beside:
-            simulated = beside.submit(level, "3", arguments, out)
-            results["4"] = level("4", arguments)
-            results["3"] = simulated.result()
-            out.seek(0)
-            print(out.read(), end="", flush=True)
+            for other, out in outs.items():
+                results[other] = running[other].result()
+                out.seek(0)
+                print(out.read(), end="", flush=True)
     return [results[name] for name in chosen]
 
 
