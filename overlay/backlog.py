@@ -22,15 +22,16 @@ class Backlog:
     def __init__(self) -> None:
         self._old_rules: dict[str, None] = {}
         self._remembering: dict[str, None] = {}
-        self._owed: Survivors | None = None  # all that one of those has to forget
+        self._owed: list[tuple[Survivors, set[str]]] = []  # of each change, and who remembers
+        self._failed: Survivors | None = None
 
     @property
     def behind(self) -> frozenset[str]:
         return frozenset(self._old_rules | self._remembering)
 
     @property
-    def has_old_rules(self) -> bool:
-        return bool(self._old_rules)
+    def with_old_rules(self) -> frozenset[str]:
+        return frozenset(self._old_rules)
 
     def next_rules(self, known: Parts, wanted: Parts, count: int) -> Parts:
         """Return *wanted*, with the *known* rules for those that wait; *count* of them follow now.
@@ -55,19 +56,26 @@ class Backlog:
 
         A sandbox forgets when it has its new rules: else a flow would find its old backend again.
         """
-        keep = survivors(old, new) if old is not new else None
-        if keep is not None:
-            self._remembering |= dict.fromkeys(concerned_sandboxes(new, keep))
-        if self._owed is not None:
-            keep = survivors(old, new, self._owed)
-        if keep is None:
+        fresh = survivors(old, new) if old is not new else None
+        for one in filter(None, (self._failed, fresh)):
+            concerned = concerned_sandboxes(new, one)
+            self._remembering |= dict.fromkeys(concerned)
+            self._owed.append((one, set(concerned)))
+        self._failed = None
+        if not self._owed:
             return None
+        owed = [one for one, _ in self._owed]
+        keep = fresh if owed == [fresh] else survivors(new, new, owed)
+        assert keep is not None
         there = {sandbox.id for sandbox in new.sandboxes}
         waiting = [id_ for id_ in self._remembering if id_ in there]
         now = set([id_ for id_ in waiting if id_ not in self._old_rules][:FORGETTING_A_STEP])
         self._remembering = dict.fromkeys(id_ for id_ in waiting if id_ not in now)
-        self._owed = keep if self._remembering else None
+        self._owed = [
+            (one, left) for one, ids in self._owed if (left := ids & self._remembering.keys())
+        ]
         return keep, {HOST, *now}
 
-    def give_up_forgetting(self) -> None:
-        self._remembering, self._owed = {}, None
+    def forget_later(self, keep: Survivors) -> None:
+        """The kernel failed at *keep*: nobody waits for it, and the next look begins again."""
+        self._remembering, self._owed, self._failed = {}, [], keep

@@ -293,6 +293,11 @@ class Reconciler:
         """Sandboxes that lag behind the topology (backlog.py); converge() goes on with them."""
         return self._backlog.behind
 
+    @property
+    def with_old_rules(self) -> frozenset[str]:
+        """Those of them that do not have the present virtual IPs yet."""
+        return self._backlog.with_old_rules
+
     @contextmanager
     def given(self, namespace: str, descriptor: int) -> Iterator[None]:
         """Within the block, *namespace* is not made again but is the one of *descriptor*.
@@ -366,8 +371,8 @@ class Reconciler:
         try:
             wish.error = await self._try(self._topology, wish)
             await self._forget(self._topology)
-            while self.behind and wish.topology and not wish.gives_way():
-                if self._backlog.has_old_rules:
+            while self.behind and not self._pauses(wish):
+                if self.with_old_rules:
                     wish.error = await self._try(self._topology, wish)
                 await self._forget(self._topology)
             await self._announcer.follow(self._topology)
@@ -377,6 +382,11 @@ class Reconciler:
             wish.error, self._unsure = exc, None
         finally:
             wish.done.set()
+
+    def _pauses(self, wish: _Wish) -> bool:
+        if wish.topology is None:  # a look leaves the rules to the next converge()
+            return bool(self._wish or self.with_old_rules)
+        return wish.gives_way()
 
     async def _try(self, topology: Topology, wish: _Wish) -> NotConverged | None:
         try:
@@ -409,15 +419,13 @@ class Reconciler:
     async def _forget(self, topology: Topology) -> None:
         """Make the kernel forget what it remembers of the topology before (retirement.py)."""
         old, self._remembered = self._remembered, topology
-        was_behind = bool(self.behind)
         due = await self._in_thread(partial(self._backlog.next_to_forget, old, topology))
         if due is None:
             return
         try:
             await self._in_kernel(lambda kernel: kernel.forget(topology, *due))
         except OSError as exc:
-            self._remembered = None if was_behind else old  # again with the next look
-            self._backlog.give_up_forgetting()
+            self._backlog.forget_later(due[0])
             logger.warning("old connections not ended error=%s", exc)
 
     async def _converge(self, topology: Topology, following: int) -> list[Operation]:

@@ -7,7 +7,7 @@ port), and an ARP cache keeps a MAC for half a minute after its owner is another
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 
@@ -44,6 +44,8 @@ class Survivors:
     moved: Mapping[NetworkId, frozenset[IPAddress]] = field(default_factory=dict)
     #: Where a flow may be over: the subnet of what changed. The gateway's is the host's.
     concerned: frozenset[IPNetwork] = frozenset()
+    #: Backends that have left. One that is live again may be of another service.
+    left: frozenset[IPAddress] = frozenset()
 
     def is_over(self, flow: Flow) -> bool:
         """Whether *flow* has to find another backend.
@@ -61,12 +63,12 @@ class Survivors:
         if backend not in self.known:
             return True
         if flow.is_datagram:
-            return backend not in self.live
+            return backend not in self.live or backend in self.left
         return not flow.is_answered and backend in self.silent
 
 
 def survivors(
-    old: Topology | None, new: Topology, owed: Survivors | None = None
+    old: Topology | None, new: Topology, owed: Iterable[Survivors] = ()
 ) -> Survivors | None:
     """Return what to keep on the way from *old* to *new*; None if there is nothing to forget.
 
@@ -79,15 +81,18 @@ def survivors(
         moved.setdefault(network, set()).add(address)
     subnets = _subnets(new) | (_subnets(old) if old else frozenset())
     known, live, concerned = _known(new), _live(new), subnets
+    left: frozenset[IPAddress] = frozenset()
     if old:
-        changed = (_known(old) - known) | (_live(old) - live)
+        left = _live(old) - live
+        changed = (_known(old) - known) | left
         changed |= _open_virtual_ips(new) - _open_virtual_ips(old)
         concerned = frozenset(s for s in subnets if any(address in s for address in changed))
         if _open_ports(new) - _open_ports(old):
             concerned |= {new.gateway}  # the host's own clients were refused until now
-    if owed:
-        subnets, concerned = subnets | owed.subnets, concerned | owed.concerned
-        for network, addresses in owed.moved.items():
+    for earlier in owed:
+        subnets, concerned = subnets | earlier.subnets, concerned | earlier.concerned
+        left |= earlier.left
+        for network, addresses in earlier.moved.items():
             moved.setdefault(network, set()).update(addresses)
     if not moved and not concerned:
         return None
@@ -98,6 +103,7 @@ def survivors(
         silent=_silent(new) - live,
         moved={network: frozenset(addresses) for network, addresses in moved.items()},
         concerned=concerned,
+        left=left,
     )
 
 

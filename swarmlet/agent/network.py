@@ -515,7 +515,7 @@ class HostNetwork:
     async def _serve_names(self, topology: Topology) -> None:
         """A task must not start before its resolver answers, nor wait for another's that cannot."""
         # A name is not told before the rules that lead to its virtual IP are there.
-        behind = self._reconciler.behind
+        behind = self._reconciler.with_old_rules
         self._views = views(topology) | {id_: v for id_, v in self._views.items() if id_ in behind}
         self._resolver.update(self._views)
         with trio.move_on_after(RESOLVER_PATIENCE):

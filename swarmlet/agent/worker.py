@@ -187,9 +187,11 @@ class Worker:
         known = self._supervisor.containers
         states = [known.get(entry.container) for entry in self._entries.values()]
         grace = max((state.spec.stop_grace for state in states if state is not None), default=0.0)
-        with trio.move_on_after(grace + HANGS_AFTER):
+        with trio.move_on_after(grace + HANGS_AFTER) as patience:
             while self._entries:
                 await self._cleared.wait()
+                # They take turns: as long as one after the other ends, none hangs.
+                patience.deadline = max(patience.deadline, trio.current_time() + HANGS_AFTER)
 
     async def _adopt(self, assignment: Assignment) -> None:
         """Take over containers that outlived the daemon; remove those without an assignment."""

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock
+
 import pytest
 import trio
 
+from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.following import Following
 from swarmlet.agent.worker import ENDING_AT_ONCE, STOPPING_TURN, Worker
@@ -47,6 +50,24 @@ async def test_tasks_that_are_slow_to_stop_delay_the_others_only_a_little(
         await until(lambda: len(signalled) == len(IDS))
     turns = [round((at - signalled[0]) / STOPPING_TURN) for at in signalled]
     assert turns == sorted([0, 1, 2] * ENDING_AT_ONCE)
+
+
+async def test_a_node_that_leaves_waits_while_one_task_after_the_other_ends(
+    tmp_path, autojump_clock, monkeypatch
+) -> None:
+    host, pauses = Host(tmp_path), iter(range(5, 1000, 5))
+    remove = host.runtime.remove
+
+    async def remove_slowly(id_, *, force):
+        await trio.sleep(next(pauses))
+        await remove(id_, force=force)
+
+    monkeypatch.setattr(host.runtime, "remove", remove_slowly)
+    monkeypatch.setattr(filling, "clear_volumes", AsyncMock())  # its thread lets the clock jump
+    async with host.daemon(assigned(*IDS)) as worker:
+        await until(lambda: len(host.runtime.starts) == len(IDS))
+        await worker.stop_all()
+        assert not worker.tasks
 
 
 async def test_a_task_that_is_gone_costs_no_look_at_all_others(

@@ -31,6 +31,7 @@ class SlowKernel:
 
     refused: Resource = Namespace("broken")
     behind: frozenset[str] = frozenset()
+    with_old_rules = behind
 
     def __init__(self, run_dir: Path, **_: object) -> None: ...
 
@@ -124,7 +125,7 @@ async def test_while_sandboxes_lag_a_new_one_is_made_and_the_leader_is_not_told(
         while True:
             await trio.sleep(1)
             steps = max(0, steps - 1)
-            self.behind = frozenset({"t5"} if steps else ())
+            self.behind = self.with_old_rules = frozenset({"t5"} if steps else ())
             if not steps or gives_way():
                 return
 

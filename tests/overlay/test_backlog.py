@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from overlay import backlog, reconciler
+from overlay.kernel import Pass
 from overlay.topology import Topology, VirtualIp
 from tests.overlay.lab import Lab, Task, ask_tcp, rest, run_in, topology_of
 from tests.overlay.shop import SHOP, VIP, WEB, place
@@ -66,7 +69,7 @@ async def test_datagrams_of_a_sandbox_that_lagged_move_on_too(cluster: Lab) -> N
         assert await ask() == "web2"
 
 
-async def test_each_sandbox_forgets_an_address_that_is_gone(cluster: Lab) -> None:
+async def test_each_sandbox_forgets_an_address_that_is_gone(cluster: Lab, monkeypatch) -> None:
     keeper, gone = await begin(cluster), WEB[1].address(SHOP)
 
     def knowing() -> int:
@@ -78,5 +81,9 @@ async def test_each_sandbox_forgets_an_address_that_is_gone(cluster: Lab) -> Non
     without = replace(whole, endpoints=tuple(e for e in whole.endpoints if e.address != gone))
     await keeper.converge(without, gives_way=lambda: True)
     assert knowing() == len(CLIENTS) - 1
-    await keeper.converge(without)
+    with monkeypatch.context() as patch:
+        patch.setattr(Pass, "forget", Mock(side_effect=OSError(errno.ENOBUFS, "no room")))
+        await keeper.converge(without)
+    assert (knowing(), keeper.behind) == (len(CLIENTS) - 1, frozenset())
+    await keeper.heal()
     assert knowing() == 0

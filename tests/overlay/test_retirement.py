@@ -130,3 +130,13 @@ def test_a_daemon_that_starts_ends_whatever_is_not_wanted() -> None:
     assert keep.is_over(datagrams(SECOND))
     assert not keep.is_over(connection(SECOND))
     assert keep.is_over(connection(address_on(INGRESS, 77)))
+
+
+def test_who_forgets_late_leaves_an_address_that_is_another_services_by_then() -> None:
+    before, between = with_backends(HERE, SECOND), with_backends(HERE)
+    owed = survivors(before, between)
+    assert owed is not None
+    keep = survivors(before, before, [owed])
+    assert keep is not None
+    assert keep.is_over(datagrams(SECOND))
+    assert not keep.is_over(datagrams(HERE))
