@@ -13,7 +13,8 @@ Pure: messages and the records that an assignment is made of.
 
 An assignment is a set of items, each a record under a kind and an id; a delta puts and removes
 items. A full one is authoritative for removal only if its epoch is the agent's and its index
-not below the agent's own: a manager that lost its memory makes no agent delete work.
+not below the agent's own: a manager that lost its memory makes no agent delete work. A restore
+from a backup is told by its index, which is far beyond all earlier ones.
 """
 
 from __future__ import annotations
@@ -46,6 +47,8 @@ PROTOCOL = 1
 #: Records in one message, and their bytes: a frame holds 1 MiB. What is more comes in several.
 RECORDS_MAX = 500
 RECORDS_BYTES_MAX = 512 * 1024
+#: An index that is this far ahead of a node's own is of a restore (daemon/backup.py).
+RESTORE_GAP = 10_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 from swarmlet.codec import BadMessage, unpack_untrusted
 from swarmlet.quickclass import dataclass
-from swarmlet.session import RECORDS, Assign, ItemKey, Kind
+from swarmlet.session import RECORDS, RESTORE_GAP, Assign, ItemKey, Kind
 
 R = TypeVar("R")
 
@@ -122,6 +122,8 @@ class Receiver:
 def _why_hold(current: Assignment, last: Assign) -> str:
     if not current.epoch and not current.items:
         return ""
+    if last.index >= current.index + RESTORE_GAP:
+        return ""  # an operator's word, also where the backup knows nothing of this node's epoch
     if last.epoch != current.epoch and current.epoch not in last.past_epochs:
         return (
             f"the cluster was made again (epoch {last.epoch:x}, this node knows {current.epoch:x})"

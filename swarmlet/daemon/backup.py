@@ -25,6 +25,7 @@ from swarmlet.identity.sealing import BadSeal, open_untrusted, seal
 from swarmlet.manager.errors import BadRequest
 from swarmlet.model import NodeId
 from swarmlet.quickclass import dataclass
+from swarmlet.session import RESTORE_GAP
 from swarmlet.state import (
     ClusterState,
     decode_snapshot_untrusted,
@@ -38,6 +39,15 @@ COST, BLOCK, LANES = 2**15, 8, 1
 #: Starts of the daemon, and entries of the log, that may have come between backup and restore.
 #: Other nodes have seen them, and heed no lower numbers.
 BOOTS_SINCE, ENTRIES_SINCE = 1_000_000, 1_000_000_000
+#: A restored log begins at an index that grows with the clock from 2026 on, so that of two restores
+#: the later one is ahead, whichever backup it is of. JavaScript's numbers hold it for fifty years.
+FIRST_SECOND, INDEXES_A_SECOND, INDEX_MAX = 1_767_225_600, RESTORE_GAP // 2, 2**53 - 10**14
+
+
+def index_after_restore(index: int, now: float) -> int:
+    """Return where the log begins that is made of a backup at *index*."""
+    by_clock = min(int(now - FIRST_SECOND) * INDEXES_A_SECOND, INDEX_MAX)
+    return max(index + ENTRIES_SINCE, by_clock)
 
 
 @dataclass(frozen=True, slots=True)

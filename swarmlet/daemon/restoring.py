@@ -14,7 +14,7 @@ import trio
 
 from raft.repair import begin_from_backup
 from swarmlet.codec import pack
-from swarmlet.daemon.backup import BOOTS_SINCE, ENTRIES_SINCE, Backup
+from swarmlet.daemon.backup import BOOTS_SINCE, Backup, index_after_restore
 from swarmlet.daemon.config import RAFT_FOLDER, Membership, Settings
 from swarmlet.daemon.joining import find_reach, open_journal
 from swarmlet.daemon.logkeys import keys_for_raft
@@ -53,7 +53,7 @@ async def restore_cluster(
             keys_for_raft(vault),
             cluster_bytes(cluster.id),
             encode_snapshot(backup.state),
-            index=backup.state.index + ENTRIES_SINCE,
+            index=index_after_restore(backup.state.index, time.time()),
             context=pack(view),
         )
         return credentials

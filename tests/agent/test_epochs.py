@@ -7,7 +7,7 @@ import pytest
 
 from swarmlet.agent.assignment import Assignment, Receiver
 from swarmlet.codec import encoder_of, pack, unpack_untrusted
-from swarmlet.session import Assign, ImageView, Item, ItemKey, Kind
+from swarmlet.session import RESTORE_GAP, Assign, ImageView, Item, ItemKey, Kind
 
 KEPT = ItemKey(Kind.TASK, "t1")
 
@@ -27,6 +27,7 @@ def empty(epoch: int, index: int, *past: int) -> Assign:
         (empty(8, 60, 5, 7), True),
         (empty(8, 60, 5), False),
         (empty(8, 49, 7), False),
+        (empty(9, 50 + RESTORE_GAP, 5), True),
     ],
     ids=[
         "the epoch that the node knows",
@@ -36,6 +37,7 @@ def empty(epoch: int, index: int, *past: int) -> Assign:
         "recovered twice since",
         "recovered from another one",
         "recovered, but without what the node has seen",
+        "restored from a backup that is older than the node's epoch",
     ],
 )
 def test_who_may_remove(piece: Assign, removes: bool) -> None:

@@ -6,9 +6,10 @@ import random
 
 import pytest
 
-from swarmlet.daemon.backup import read_backup_untrusted, write_backup
+from swarmlet.daemon.backup import index_after_restore, read_backup_untrusted, write_backup
 from swarmlet.identity import KeyPair
 from swarmlet.manager.errors import BadRequest
+from swarmlet.session import RESTORE_GAP
 from swarmlet.state import SCHEMA
 from tests.manager.world import World, service_spec
 from tests.seeds import fresh
@@ -57,3 +58,11 @@ def test_any_damage_is_a_refusal(file: bytes) -> None:
     for length in (0, 10, 60, len(file) // 2, len(file) - 1):
         with pytest.raises(BadRequest):
             read_backup_untrusted(file[:length], "pass wörd", schema=SCHEMA)
+
+
+def test_the_later_restore_is_ahead_and_a_wrong_clock_does_no_harm() -> None:
+    now = 1_800_000_000.0
+    first = index_after_restore(5_000, now)
+    assert index_after_restore(7, now + 5) >= first + 100_000 + RESTORE_GAP
+    for wrong in (0.0, 1e11):
+        assert first + RESTORE_GAP < index_after_restore(first, wrong) < 2**53

@@ -40,3 +40,13 @@ async def test_a_backup_restores_the_swarm_on_a_host_with_another_address() -> N
         assert names.stdout == "key\n"
         await new.run("swarmlet", "service", "update", "--env-add", "A=1", "web", within=90)
         assert [found["ID"] for found in await s.running("web", on=new)] != [task["ID"]]
+
+        # That one is lost, too, and the same backup is all there is.
+        await new.run("swarmlet", "service", "scale", "web=2", within=90)
+        await new.kill()
+        last = await s.lab.add_host()
+        await last.start_daemon()
+        await last.wait_ready()
+        await last.run(*restore, stdin="pass\n")
+        await s.wait_running("web", 1, on=last)
+        await eventually(h3.main_pids, until=lambda pids: len(pids) == 1)
