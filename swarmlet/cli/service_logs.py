@@ -134,7 +134,7 @@ class _Names:
     """`web.1.0jmk2z4ne5rd@h2` for the ids in the details of a line."""
 
     def __init__(self, app: App, options: Mapping[str, bool]) -> None:
-        self._app = app
+        self._get = cache(app.client.get)  # many tasks have one node, and all one service
         self._options = options
         self.width = 0
 
@@ -151,11 +151,11 @@ class _Names:
         slot = ""
         if not self._options.get("no_resolve"):
             try:
-                node_document = self._app.client.get(f"/nodes/{node}")
+                node_document = self._get(f"/nodes/{node}")
                 node = node_document["Description"]["Hostname"]
-                task_document = self._app.client.get(f"/tasks/{task}")
+                task_document = self._get(f"/tasks/{task}")
                 slot = place_of(task_document)
-                service = self._app.client.get(f"/services/{service}")["Spec"]["Name"]
+                service = self._get(f"/services/{service}")["Spec"]["Name"]
             except Refused:
                 pass  # it is gone by now: its id is what is left
         parts = [word for word in (service, slot, part) if word]

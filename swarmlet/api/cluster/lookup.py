@@ -44,10 +44,8 @@ def find_payload(state: ClusterState, cls: type[P], reference: str) -> P:
 def find_row(view: View, reference: str, *, masked: bool = False) -> Row:
     """A task, or one of the containers that it had before."""
     if (task := view.state.tasks.get(TaskId(reference))) is not None:
-        own = task.service, task.place
-        tasks = [
-            other for other in view.state.tasks.values() if (other.service, other.place) == own
-        ]
+        siblings = (other for other in view.state.tasks.values() if other.service == task.service)
+        tasks = [other for other in siblings if other.place == task.place]
     else:
         tasks = list(view.state.tasks.values())
     rows = {row.task.id: row for row in rows_of(view, tasks, masked=masked)}
