@@ -416,8 +416,8 @@ class Belonging:
             if node is not None:
                 await node.leave()
                 await self._end()
-                await self._network.leave()
             await end_tasks(self._supervisor)
+            await self._network.leave()
             self._error = ""
             await forget_cluster(self._settings, self._vault)
             logger.info("cluster left")

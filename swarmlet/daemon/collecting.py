@@ -46,9 +46,17 @@ async def collect_images(
                 collected_at = trio.current_time()
                 if is_full:
                     await relieve(store, root, pins)
+                if damaged := await trio.to_thread.run_sync(_damaged_tables, root):
+                    # Its images have lost their names, and may be the only copies.
+                    logger.warning("images not collected while there is file=%s", damaged[0])
+                    continue
                 await store.shelf.collect(pins, registry.swarm, await registry.current())
                 await store.collect(pins)
         except (ImageError, ApiError, OSError) as exc:
             logger.warning("images not collected reason=%s", exc)
         except Exception as exc:
             boundary.explain("images", exc)
+
+
+def _damaged_tables(root: Path) -> list[Path]:
+    return sorted(root.glob("*.json.damaged"))

@@ -138,14 +138,14 @@ class Membership:
         """Raises BadState."""
         path = cls.path(state_dir)
         try:
-            document = json.loads(path.read_bytes())
+            document = dict(json.loads(path.read_bytes()))
+            if document.pop("swarmlet-node") == FORMAT:
+                return cls(**document)
         except FileNotFoundError:
             return None
-        except (OSError, ValueError) as exc:
+        except (OSError, ValueError, TypeError, KeyError) as exc:
             raise BadState(f"{path} cannot be read: {exc}; put a copy back or leave") from exc
-        if document.pop("swarmlet-node", None) != FORMAT:
-            raise BadState(f"{path} is of another release: start that one again")
-        return cls(**document)
+        raise BadState(f"{path} is of another release: start that one again")
 
     def store(self, state_dir: Path) -> None:
         document = {"swarmlet-node": FORMAT, **asdict(self)}

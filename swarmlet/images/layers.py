@@ -191,7 +191,11 @@ class Layers:
         return doomed, freed
 
     def _path(self, chain_id: Digest) -> Path:
-        return self._folder / chain_id.removeprefix("sha256:")[:NAME_LENGTH]
+        return self._folder / folder_name(chain_id)
+
+
+def folder_name(chain_id: Digest) -> str:
+    return chain_id.removeprefix("sha256:")[:NAME_LENGTH]
 
 
 def _read_layer(folder: Path) -> tuple[Layer | None, str]:

@@ -79,6 +79,13 @@ async def test_only_images_go_that_have_no_name_and_that_nothing_needs(
             await around.has_looked()
             assert len(store.images()) == 3
         assert {type(fault) for fault in around.explained} == {KeyError}
+        if why == "it is time":
+            (damaged := tmp_path / "index.json.damaged").touch()
+            await around.has_looked()
+            around.fault = None
+            await around.has_looked()
+            assert len(store.images()) == 3, "they may have had names in that table"
+            damaged.unlink()
         around.fault = None
         await around.has_looked()
         assert {image.digest for image in store.images()} == {needed.digest, named.digest}

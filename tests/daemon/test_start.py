@@ -13,7 +13,7 @@ import pytest
 import swarmlet.daemon
 from swarmlet.cli.daemon import DEFAULTS
 from swarmlet.daemon.__main__ import settings_of
-from swarmlet.daemon.config import Settings
+from swarmlet.daemon.config import BadState, Membership, Settings
 from swarmlet.daemon.main import make_private
 
 
@@ -58,3 +58,10 @@ def test_a_state_folder_that_was_there_is_closed_to_other_users(tmp_path: Path) 
         os.chown(folder, 1000, 1000)
         make_private(folder)
         assert folder.stat().st_uid == 0
+
+
+@pytest.mark.parametrize("text", ["null", "{}", "[1]", '{"swarmlet-node": 1, "clustre": "c"}', "{"])
+def test_a_damaged_membership_is_named_with_what_to_do(tmp_path, text) -> None:
+    Membership.path(tmp_path).write_text(text)
+    with pytest.raises(BadState, match="put a copy back or leave"):
+        Membership.load(tmp_path)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.agent.standalone.volumes import RECORD
 from tests.lab import eventually
 from tests.standalone.box import Box, box
 
@@ -134,3 +135,23 @@ async def test_volumes_have_the_files_of_the_image_before_the_first_start() -> N
             await b.docker("create", "--name", name, "-v", f"{name}:/data", "app", *look)
             await b.docker("cp", str(new), f"{name}:/data/")
             assert (await b.out("start", "-a", name)).split() == ["new", "old", "5"]
+
+
+async def test_damaged_files_cost_no_data_and_the_host_can_leave_its_swarm() -> None:
+    async with box() as b:
+        await b.docker("volume", "create", "-o", "type=tmpfs", "-o", "device=tmpfs", "fast")
+        words = ("--restart", "always", "--stop-signal", "KILL", "busybox", "sleep", "1000")
+        await b.docker("run", "-d", "--name", "user", "-v", "fast:/fast", *words)
+        await b.docker("stop", "user")
+        await b.host.stop_daemon()
+        state = b.host.state_dir
+        for path in (state / "volumes" / "fast" / RECORD, state / "node.json", state / "detour"):
+            path.write_text("{}")
+        await b.host.start_daemon()
+        await b.host.wait_ready()
+        assert "put a copy back" in await b.refused("start", "user")
+        await b.docker("rm", "-f", "user")
+        await b.docker("volume", "prune", "-f", "--filter", "all=true")
+        assert await b.out("volume", "ls", "-q") == "fast"
+        await b.swarmlet("leave", "--force")
+        assert not (state / "detour").exists()

@@ -60,6 +60,8 @@ async def test_what_a_swarm_has_left_over_can_be_removed() -> None:
         await b.host.start_daemon()
         await b.host.wait_ready()
         (name,) = await b.names()
+        await b.docker("image", "prune", "-af")
+        assert "busybox" in await b.out("image", "ls")
         assert "stop it first" in await b.refused("rm", name)
         await b.docker("rm", "-f", name)
         assert await b.names("-a") == []

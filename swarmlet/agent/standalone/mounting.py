@@ -24,6 +24,7 @@ from pathlib import Path
 
 import trio
 
+from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone import volumemounts
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.records import ContainerRecord, MountKind, MountPoint
@@ -173,8 +174,9 @@ def volumes_of(record: ContainerRecord) -> list[str]:
 async def needs_mounts(volumes: Volumes, record: ContainerRecord) -> bool:
     """Whether a volume of the container's is more than a folder."""
     for name in volumes_of(record):
-        if await trio.to_thread.run_sync(volumes.file_system, name):
-            return True
+        with suppress(BadVolume):  # the start will say so
+            if await trio.to_thread.run_sync(volumes.file_system, name):
+                return True
     return False
 
 

@@ -163,7 +163,18 @@ class Volumes:
     def file_system(self, name: str) -> FileSystem | None:
         """What the volume is, if it is not a folder. Raises BadVolume."""
         record = self.find(name)
+        if record is not None and (damage := self.damage(name)):
+            # Its empty folder must not stand in for a server's files.
+            raise BadVolume(f"what volume {name} is, is not known: {damage}")
         return None if record is None else read_options(record.options)
+
+    def damage(self, name: str) -> str:
+        """Why the volume's options and labels cannot be read; "" if they can."""
+        try:
+            read_record(self.folder / name / RECORD, VolumeRecord)
+        except DamagedRecord as exc:
+            return str(exc)
+        return ""
 
     def hold(self, name: str, user: str) -> None:
         """Have the volume for *user*, from before it is mounted until `leave`."""

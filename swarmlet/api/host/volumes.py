@@ -174,10 +174,13 @@ async def prune_volumes(call: Call) -> Answer:
     every = call.request.is_before(1, 42)
     every = every or ("all" in filters and wants_true(filters, "all"))
     found = await _all_volumes(call.node)
+    volumes, used = call.node.standalone.volumes, call.node.standalone.volumes_in_use()
     removed, freed = [], 0
     for name, record in found.items():
-        if record.options or not (record.anonymous or every):
+        if record.options or not (record.anonymous or every) or name in used:
             continue
+        if await trio.to_thread.run_sync(volumes.damage, name):
+            continue  # it may have options, or a label that spares it
         if may_prune(filters, record.labels, record.created_at):
             with suppress(Conflict, NoSuch):
                 freed += await call.node.standalone.remove_volume(name)
