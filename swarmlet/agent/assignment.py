@@ -85,6 +85,7 @@ class Receiver:
     def __init__(self, current: Assignment) -> None:
         self.current = current
         self._pieces: list[Assign] = []
+        self._postponed: set[ItemKey] = set()  # removals, which the leader does not name again
 
     def receive(self, piece: Assign) -> Difference | None:
         """Take *piece*; return what changed once an assignment is complete."""
@@ -103,7 +104,11 @@ class Receiver:
             removes |= set(part.removes)
         if any(part.full for part in pieces):
             removes = set(self.current.items.keys() - puts.keys())
-        return self._adopt(puts, removes, piece)
+        else:
+            removes |= self._postponed - puts.keys()
+        difference = self._adopt(puts, removes, piece)
+        self._postponed = removes if self.current.hold else set()
+        return difference
 
     def _adopt(
         self, puts: Mapping[ItemKey, bytes], removes: set[ItemKey], last: Assign

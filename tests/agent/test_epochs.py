@@ -55,6 +55,17 @@ def test_who_may_remove(piece: Assign, removes: bool) -> None:
         assert not back.removes
 
 
+def test_postponed_removals_are_made_when_the_managers_have_caught_up() -> None:
+    back = Item(Kind.IMAGE, "back", pack(ImageView(digest="back")))
+    again = ItemKey(back.kind, back.id)
+    receiver = Receiver(Assignment(7, 50, {KEPT: b"", again: back.body}))
+    receiver.receive(empty(8, 45, 7))
+    receiver.receive(Assign(sequence=2, epoch=8, index=47, past_epochs=(7,), puts=(back,)))
+    assert KEPT in receiver.current.items
+    receiver.receive(Assign(sequence=3, epoch=8, index=51, past_epochs=(7,)))
+    assert set(receiver.current.items) == {again}
+
+
 def test_what_only_a_newer_release_can_read_keeps_nothing_else_away() -> None:
     known = Item(Kind.IMAGE, "known", pack(ImageView(digest="known")))
     whole = encoder_of(Assign)(
