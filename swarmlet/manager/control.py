@@ -563,11 +563,11 @@ def _refuse_losing_quorum(state: ClusterState, demoted: Node, view: View) -> Non
             "with `swarmlet leave --force`"
         )
     left = [manager for manager in managers if manager.id != demoted.id]
-    alive = [manager for manager in left if view.is_up(manager.id)]
+    alive = [one for one in left if view.is_up(one.id) and not one.facts.raft_fault]  # locked, say
     if len(alive) * 2 <= len(left):
         raise BadRequest(
             f"without node {name} only {len(alive)} of {len(left)} managers would be up, which is "
-            "no quorum: bring the others back or remove them first"
+            "no quorum: bring the others back, unlock them or remove them first"
         )
 
 

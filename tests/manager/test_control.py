@@ -21,7 +21,9 @@ from swarmlet.model import (
     ContainerTemplate,
     JoinToken,
     NetworkSpec,
+    NodeFacts,
     NodeId,
+    NodeSpec,
     NodeState,
     Replicated,
     Role,
@@ -213,3 +215,17 @@ def test_a_node_whose_join_was_broken_off_is_forgotten_and_one_that_is_away_is_n
     world.now += reaper.NEWCOMER_PATIENCE
     world.tick(1)
     assert list(world.state.nodes) == ["n1", "n3"]
+
+
+async def test_a_locked_manager_does_not_count_when_another_is_demoted() -> None:
+    world = World(3)
+    for name in world.state.nodes:
+        world.edit_node(name, spec=NodeSpec(role=Role.MANAGER), role=Role.MANAGER)
+    world.edit_node("n3", facts=NodeFacts(raft_fault="it is locked"))
+    leadership = lead(world)
+    leadership.observations.set_connections(world.view.connections)
+    nodes, control = world.state.nodes, control_of(leadership)
+    sound, locked = nodes[NodeId("n2")], nodes[NodeId("n3")]
+    with pytest.raises(BadRequest, match="only 1 of 2 managers"):
+        await control.update_node(sound.id, NodeSpec(role=Role.WORKER), version=sound.version)
+    await control.update_node(locked.id, NodeSpec(role=Role.WORKER), version=locked.version)
