@@ -14,6 +14,7 @@ import trio
 from swarmlet.codec import BadMessage
 from swarmlet.fields.errors import SpecError
 from swarmlet.identity import (
+    ClusterClock,
     Grant,
     Issued,
     JoinFacts,
@@ -69,7 +70,9 @@ class ManagerEnrolment:
         store: Store,
         leadership: Callable[[], Leadership | None],
         dial_leader: Callable[[], Awaitable[FrameStream]],
+        clock: ClusterClock,
     ) -> None:
+        self._clock = clock
         self._store = store
         self._leadership = leadership
         self._dial_leader = dial_leader
@@ -175,7 +178,8 @@ class ManagerEnrolment:
             public_key,
             node=node.id,
             role=CertificateRole(node.present_role.value),
-            now=now,
+            # After a clock that was ahead, nodes take all that ends before their floor for ended.
+            now=max(now, self._clock.floor),
             lifetime=cluster.spec.certificate_life,
         )
         managers = managers_of(leadership.view)

@@ -379,8 +379,8 @@ class Node:
         if self.manager is not None:
             from swarmlet.daemon.enrolment import ManagerEnrolment
 
-            enrolment = ManagerEnrolment(self.manager.store, self._leadership, self._dial_leader_ca)
-            authority = CertificateAuthorityService(enrolment)
+            needs = self.manager.store, self._leadership, self._dial_leader_ca, self.clock
+            authority = CertificateAuthorityService(ManagerEnrolment(*needs))
             handlers[Protocol.RAFT] = Framed(self.manager.link.serve)
             handlers[Protocol.SESSION] = Framed(self.manager.serve_session)
             handlers[Protocol.CA] = Framed(authority.serve)
