@@ -75,6 +75,9 @@ def restore(
     )
     node = json.loads(b"".join(pieces))
     emit(f"The swarm is restored: this host is its manager {node}. See `swarmlet node ls`.")
+    emit("Its nodes and join tokens are those of the backup, also if they were removed since.")
+    if app.client.get("/swarm")["Spec"]["EncryptionConfig"]["AutoLockManagers"]:
+        emit("So is the unlock key, which the next start asks for: see `swarmlet unlock-key` now.")
 
 
 def _passphrase(file: IO[bytes] | None, *, new: bool) -> str:

@@ -387,6 +387,7 @@ def ca(
         from swarmlet.cli.token import tell_open
 
         tell_open(app)
+        emit("Make a new backup when this is done: nodes will not trust one with the old root.")
     if not detach:
         from swarmlet.cli.watching import watch_rotation
 

@@ -39,7 +39,7 @@ from swarmlet.manager.gossipkeys import first_key
 from swarmlet.manager.leadership import Leadership, new_gossip_key
 from swarmlet.manager.membership import AddLearner, Demote, Promote, Remove, SetRole, next_change
 from swarmlet.manager.observations import Observations
-from swarmlet.manager.rebirth import is_reborn, rebirth, without_retired
+from swarmlet.manager.rebirth import forget_keys, is_reborn, rebirth, without_retired
 from swarmlet.model import (
     Cluster,
     ClusterId,
@@ -284,9 +284,10 @@ class Manager:
         state = self.store.state
         if state.cluster is None or is_reborn(state.cluster, epoch):
             return
-        now = time.time()
-        server = self.replica.server
-        draft = rebirth(state, own=self._node, server=server, epoch=epoch, at=now)
+        while (draft := forget_keys(self.store.state, self._node)) is not None:
+            await self.store.propose(draft.change(term=status.term))
+        state, server = self.store.state, self.replica.server
+        draft = rebirth(state, own=self._node, server=server, epoch=epoch, at=time.time())
         await self.store.propose(draft.change(term=status.term))
         logger.warning("cluster recovered by this manager alone epoch=%x", epoch)
 

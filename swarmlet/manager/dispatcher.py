@@ -18,6 +18,7 @@ from functools import partial
 import trio
 
 from swarmlet.codec import BadMessage, pack
+from swarmlet.identity import NodeCertificate
 from swarmlet.manager.assignments import Assignments, managers_of
 from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.draining import HELD_SECONDS_MAX, Draining
@@ -189,7 +190,7 @@ class Dispatcher:
             return
         try:
             await self._wait_current()
-            await self._record_facts(node, hello.facts)
+            await self._record_facts(node, hello.facts, stream.peer.certificate)
         except (NotLeader, OutcomeUnknown) as exc:
             await stream.send(Redirect(reason=f"no quorum here: {exc}"))
             return
@@ -340,8 +341,10 @@ class Dispatcher:
             restarts_at=seen.restarts_at and seen.restarts_at + at - seen.at,
         )
 
-    async def _record_facts(self, node: NodeId, facts: NodeFacts) -> None:
-        """Write what a node says of itself, if it is news.
+    async def _record_facts(
+        self, node: NodeId, facts: NodeFacts, shown: NodeCertificate | None = None
+    ) -> None:
+        """Write what a node says of itself, if it is news; and the key *shown*, if none is known.
 
         Raises:
             BadMessage: it says too much.
@@ -357,10 +360,17 @@ class Dispatcher:
                 if row is not None and row.present_role is not Role.MANAGER:
                     # A node with a server in Raft is a manager: no worker may name one.
                     facts = dataclasses.replace(facts, raft_server=0)
-                if row is None or row.facts == facts:
+                if row is None:
+                    return
+                keys = row.public_keys or ((shown.public_key,) if shown else ())
+                if (row.facts, row.public_keys) == (facts, keys):
                     return
                 draft = Draft(state)
-                draft.put(dataclasses.replace(row, facts=facts, updated_at=leadership.now()))
+                draft.put(
+                    dataclasses.replace(
+                        row, facts=facts, public_keys=keys, updated_at=leadership.now()
+                    )
+                )
                 try:
                     await leadership.commit(draft)
                 except ChangeConflict:

@@ -16,11 +16,26 @@ from swarmlet.state import ClusterState, Draft
 #: Retired servers that are kept: seven voters and some learners for each of several recoveries.
 RETIRED_MAX = 64
 PAST_EPOCHS_MAX = 16
+#: Nodes whose rows fit into one change.
+NODES_A_CHANGE = 50
 
 
 def is_reborn(cluster: Cluster, epoch: int) -> bool:
     """Whether the state has taken note of the recovery that began *epoch*; 0 is none."""
     return not epoch or epoch == cluster.epoch or epoch in cluster.past_epochs
+
+
+def forget_keys(state: ClusterState, own: NodeId) -> Draft | None:
+    """Return the next change that drops the keys of other nodes; None when there are none.
+
+    They may have renewed their certificates since this state, each time with another key. The one
+    with which a node comes back is its key from then on (dispatcher.py).
+    """
+    nodes = [node for node in state.nodes.values() if node.id != own and node.public_keys]
+    draft = Draft(state)
+    for node in nodes[:NODES_A_CHANGE]:
+        draft.put(dataclasses.replace(node, public_keys=()))
+    return draft if nodes else None
 
 
 def rebirth(state: ClusterState, *, own: NodeId, server: int, epoch: int, at: float) -> Draft:

@@ -6,6 +6,7 @@ import dataclasses
 import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -16,6 +17,7 @@ from swarmlet.agent.assignment import Assignment, Receiver
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.dispatcher import Dispatcher, ReportCopy
 from swarmlet.manager.leadership import Leadership
+from swarmlet.manager.rebirth import forget_keys
 from swarmlet.manager.sessions import TOLD_A_STEP
 from swarmlet.model import (
     ContainerTemplate,
@@ -75,11 +77,15 @@ async def leading(
 
 @asynccontextmanager
 async def session(
-    dispatcher: Dispatcher, hello: Hello, host: str = "192.0.2.1", node: NodeId = WORKER
+    dispatcher: Dispatcher,
+    hello: Hello,
+    host: str = "192.0.2.1",
+    node: NodeId = WORKER,
+    certificate=None,
 ) -> AsyncIterator[FrameStream]:
     """Open a session as *node*; its stream, behind the Welcome."""
     ours, theirs = memory_stream_pair()
-    peer = Peer(protocol=Protocol.SESSION, address=(host, 1), node=node)
+    peer = Peer(protocol=Protocol.SESSION, address=(host, 1), node=node, certificate=certificate)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(dispatcher.serve, FrameStream(theirs, peer, wire))
         stream = FrameStream(ours, peer, wire)
@@ -138,6 +144,21 @@ async def test_a_worker_that_names_a_managers_server_is_a_worker_still(
     served = hello(raft_server=SERVER)
     async with leading(world) as (leadership, dispatcher), session(dispatcher, served):
         assert leadership.store.state.nodes[WORKER].facts == NodeFacts(hostname="n1")
+
+
+async def test_after_a_restore_the_key_with_which_a_node_comes_back_is_its_own(
+    autojump_clock,
+) -> None:
+    world = World(2)
+    for name in world.state.nodes:
+        world.edit_node(name, public_keys=(b"of the backup",))
+    while draft := forget_keys(world.state, NodeId("n2")):
+        world.commit(draft.change())
+    async with leading(world) as (leadership, dispatcher):
+        for key in (b"first", b"second"):
+            async with session(dispatcher, hello(), certificate=Mock(public_key=key)):
+                keys = [node.public_keys for node in leadership.store.state.nodes.values()]
+                assert keys == [(b"first",), (b"of the backup",)]
 
 
 async def test_an_assignment_of_any_size_arrives(autojump_clock: MockClock) -> None:

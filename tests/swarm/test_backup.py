@@ -21,6 +21,12 @@ async def test_a_backup_restores_the_swarm_on_a_host_with_another_address() -> N
         await h1.run("sh", "-c", f"echo pass | {command} > {saved}")
         assert b"a secret" not in saved.read_bytes()
         await s.create("later", "--replicas", "1", "--constraint", "node.hostname==h3")
+        # With each role it gets another certificate, and with that another key.
+        info = ("swarmlet", "info", "--format", "{{.Swarm.ControlAvailable}}")
+        await h1.run("swarmlet", "node", "promote", "h3")
+        await eventually(lambda: h3.run(*info, check=False), until=lambda r: "true" in r.stdout)
+        await h1.run("swarmlet", "node", "demote", "h3")
+        await eventually(lambda: h3.run(*info, check=False), until=lambda r: "false" in r.stdout)
         containers = h3.main_pids()
         assert len(containers) == 2
         async with trio.open_nursery() as nursery:
