@@ -571,8 +571,9 @@ class Engine(Holdings):
         before = self.addresses_of(container.record)
         if container.is_up:
             self.sandboxes.check_bridge(record)
-            joined = await self.overlays.join(record)
+            joined = await self.overlays.join(record, only_new=True)
             record = nets.attach(joined, self.networks.table, self.networks.others(record.id))
+            record = record if record.ports else self.sandboxes.with_ports(record)
         with self.sandboxes.taking_over(container, record):
             container.record = record
             await self.starter.store(container.record)

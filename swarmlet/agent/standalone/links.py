@@ -43,6 +43,13 @@ class Linked:
         return "".join(self.address + ending if line.endswith(ending) else line for line in lines)
 
 
+def links_of(record: ContainerRecord) -> tuple[str, ...]:
+    """Return its links, but none for a container that has left the bridge which they were for."""
+    config = record.config
+    has_left = all(a.network != DEFAULT_NETWORK for a in config.attachments)
+    return () if config.network == DEFAULT_NETWORK and has_left else config.links
+
+
 def find_linked(
     record: ContainerRecord,
     link: str,

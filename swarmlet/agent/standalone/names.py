@@ -59,5 +59,12 @@ def new_id(rng: random.Random) -> str:
             return text
 
 
+def new_network_id(rng: random.Random) -> str:
+    """One that begins with a digit: else `db`, a network of the swarm, might be its beginning."""
+    while not (id_ := new_id(rng))[0].isdecimal():
+        pass
+    return id_
+
+
 def is_name(text: str) -> bool:
     return len(text) <= NAME_CHARACTERS_MAX and NAME.match(text) is not None

@@ -23,7 +23,7 @@ from overlay.topology import IPNetwork
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.errors import Conflict, Forbidden, Invalid, NoSuch, Taken
-from swarmlet.agent.standalone.names import new_id
+from swarmlet.agent.standalone.names import new_id, new_network_id
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
     BUILT_IN_IDS,
@@ -176,7 +176,7 @@ class NetworkTable:
                 raise Invalid(f"Driver: the kernel of this host has no {driver}")
         async with self._changing:
             self._check_name(name)
-            id_ = new_id(self._rng)
+            id_ = new_network_id(self._rng)
             if ipv4:
                 chosen = await self._subnet(subnet, is_lan=is_lan)
             else:

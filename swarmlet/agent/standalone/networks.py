@@ -286,11 +286,13 @@ def attach(
     """
     attachments: list[Attachment] = []
     taken: dict[str, set[str]] = {}
+    promised: dict[str, set[str]] = {}  # to stopped containers: given only to one that asks, too
     chooses = any(a.network not in BUILT_IN for a in record.config.attachments)
     for other in others if chooses else ():
         for a in other.config.attachments:
-            theirs = (a.address, a.asked_address, a.address_ipv6, a.asked_ipv6, a.mac)
+            theirs = (a.address, a.address_ipv6, a.mac)
             taken.setdefault(a.network, set()).update(filter(None, theirs))
+            promised.setdefault(a.network, set()).update((a.asked_address, a.asked_ipv6))
     named = [a.interface or a.options.get(NAME_OPTION) for a in record.config.attachments]
     for a, name in zip(record.config.attachments, named, strict=True):
         on = networks.get(a.network)
@@ -319,7 +321,11 @@ def attach(
                 f"network {network.name} has only IPv6, which container {record.name} turns off "
                 "with the sysctl disable_ipv6"
             )
-        used = taken.get(network.id, set())
+        if network.id != a.network:  # the new one may have another subnet
+            for asked in filter(None, (a.asked_address, a.asked_ipv6)):
+                check_address(network, asked)
+        others_asked = promised.get(network.id, set()) - {a.asked_address, a.asked_ipv6, ""}
+        used = taken.get(network.id, set()) | others_asked
         asked = a.asked_address if network.has_ipv4 else a.asked_ipv6
         address = a.address or _first_address(network, used, asked)
         address_ipv6 = a.address_ipv6

@@ -74,16 +74,17 @@ class Overlays:
                 continue  # the caller says that there is none
         return found
 
-    async def join(self, record: ContainerRecord) -> ContainerRecord:
+    async def join(self, record: ContainerRecord, *, only_new: bool = False) -> ContainerRecord:
         """Return *record* with an address on each network of the swarm. Raises LocalError."""
         if any(attachment.swarm for attachment in record.config.attachments):
             await self._host.wait_open()  # containers are restarted while the daemon still starts
-        attachments = [
-            await self._joined(record, a) if a.swarm else a for a in record.config.attachments
+        found = [
+            await self._joined(record, a) if a.swarm and not (only_new and a.address) else a
+            for a in record.config.attachments
         ]
-        return record.changed(config=replace(record.config, attachments=tuple(attachments)))
+        return record.changed(config=replace(record.config, attachments=tuple(filter(None, found))))
 
-    async def _joined(self, record: ContainerRecord, asked: Attachment) -> Attachment:
+    async def _joined(self, record: ContainerRecord, asked: Attachment) -> Attachment | None:
         id_, names = endpoint_id(record.id, asked.network), _dns_names(record, asked)
         known = self._told.get(id_)
         if known is not None and known.names == names:
@@ -93,6 +94,8 @@ class Overlays:
         except NoSuch:
             # It was removed while the container was stopped; another one may have its name.
             new = await self._swarm.find_network(asked.name)
+            if any(a.network == new.network != asked.network for a in record.config.attachments):
+                return None  # it was connected to that one meanwhile
             asked = replace(asked, network=new.network, swarm=new.swarm)
             id_ = endpoint_id(record.id, asked.network)
             _, mac = await self._swarm.join_network(record.id, asked, names)

@@ -112,9 +112,15 @@ class Sandboxes:
         self._networks.check_parents(container.record)
         others = self._networks.others(container.id)
         record = nets.attach(container.record, self._networks.table, others)
+        container.record, container.is_up = self.with_ports(record), True
+
+    def with_ports(self, record: ContainerRecord) -> ContainerRecord:
+        """Return *record* with the ports that it asks for, if its networks let it have any."""
         published = nets.has_sandbox(record) and (record.config.ports or record.config.publish_all)
         if published and not ports.is_on_lan(record, self._networks.table):
-            uses = [use for other in others for use in ports.uses_of(other)]
+            uses = [
+                use for other in self._networks.others(record.id) for use in ports.uses_of(other)
+            ]
             uses += uses_of_assignment(self._host.assignment)
             uses += uses_of_programs(self._host.surroundings.programs_now())
             binding = ports.binding_of(record, self._networks.table)
@@ -126,7 +132,7 @@ class Sandboxes:
                 check_protocols((port.target, port.protocol) for port in record.ports)
             except UnusableTemplate as exc:
                 raise Invalid(str(exc)) from exc
-        container.record, container.is_up = record, True
+        return record
 
     def disconnect(self, container: Container) -> None:
         """The container has ended: take its network away, unless another one is in it."""

@@ -40,7 +40,7 @@ from swarmlet.agent.standalone.errors import (
     Taken,
 )
 from swarmlet.agent.standalone.imagemounts import as_bind
-from swarmlet.agent.standalone.links import Linked, find_linked, variables
+from swarmlet.agent.standalone.links import Linked, find_linked, links_of, variables
 from swarmlet.agent.standalone.mending import make_whole, may_be_needed
 from swarmlet.agent.standalone.mounting import (
     mount_volumes,
@@ -223,7 +223,7 @@ class Starter:
 
         Raises LocalError, UnusableTemplate, SpecError.
         """
-        links = [self._linked(record, link) for link in record.config.links]
+        links = [self._linked(record, link) for link in links_of(record)]
         config = replace(
             record.config,
             hosts=(*record.config.hosts, *(link.hosts for link in links)),
@@ -377,7 +377,7 @@ class Starter:
             targets = [normpath(point.target) for point in config.mounts]
             twice = next(target for target in targets if targets.count(target) > 1)
             raise Invalid(f"Duplicate mount point: {twice}")
-        for text in config.volumes_from:
+        for text in reversed(config.volumes_from):  # as with Docker, the last one counts
             for point in lent(self._find(text.partition(":")[0]).record.config.mounts, text):
                 mounts.setdefault(normpath(point.target), point)
         for target in config.volumes:
