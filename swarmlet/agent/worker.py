@@ -74,7 +74,7 @@ RETRY_ALONE = 10.0
 LOOK_AGAIN, CHECK_AGAIN = 10.0, 300.0
 
 #: Tasks that are being ended at one time: hundreds would keep all other work of the daemon waiting.
-ENDING_AT_ONCE = 8
+ENDING_AT_ONCE = 24
 #: Seconds after which one of them that is slow to stop, or to be cleared away, lets the next begin.
 STOPPING_TURN, TIDYING_TURN = 0.05, 1.0
 
@@ -114,7 +114,8 @@ class Worker:
         )
         self._entries: dict[TaskId, Entry] = {}
         self._cleared = Bell()
-        self._ending = FairTurns(ENDING_AT_ONCE)
+        # Apart, so that ends are reported close together: each report costs a new assignment.
+        self._ending, self._tidying = FairTurns(ENDING_AT_ONCE), FairTurns(ENDING_AT_ONCE)
         self._assignment = Assignment()
         self._nursery: trio.Nursery | None = None
         self._is_leaving = False
@@ -362,8 +363,7 @@ class Worker:
             case Restart(at, attempt):
                 await self._restart(entry, at, attempt)
             case Finish(state, error):
-                finish = partial(self._finish, entry, state, error)
-                await self._ending.begin(task.service, finish, TIDYING_TURN)
+                await self._finish(entry, state, error)
 
     async def _interruptible(self, entry: Entry, work: Callable[[], Awaitable[None]]) -> bool:
         """Do *work*; False if the task was to stop before it was done."""
@@ -503,7 +503,8 @@ class Worker:
         self._volumes.leave(entry.id)
         task, is_well = entry.task, state is TaskState.COMPLETE
         if entry.container and not (is_well and task and keeps_files(task.template.restart)):
-            await self._remains.keep_log(entry.container)
+            keep_log = partial(self._remains.keep_log, entry.container)
+            await self._tidying.begin(task.service if task else "", keep_log, TIDYING_TURN)
             await self._companions.keep_logs(entry)
         logger.info("task ended id=%s state=%s error=%s", entry.id, state.name, entry.error)
 
@@ -565,7 +566,7 @@ class Worker:
         await self._companions.clear(entry)
         if entry.container:
             remove = partial(self._supervisor.remove, entry.container, force=True)
-            await self._ending.begin("", remove, TIDYING_TURN)
+            await self._tidying.begin("", remove, TIDYING_TURN)
             entry.container = ""
         for end in entry.ends:
             await self._remains.remove(end.container)
