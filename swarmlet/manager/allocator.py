@@ -279,8 +279,10 @@ class Allocator:
         for task in self._state.tasks.values():
             owner_of = self._state.services.get(task.service)
             if task.host_ports and task.outcome is None and owner_of is not None:
+                own = self._state.asked_ports_of(task) if owner_of.spec.name == spec.name else ()
                 for port in self._state.ports_of(task):
-                    on_hosts.setdefault((port.published, port.protocol), owner_of.spec.name)
+                    if port.mode is PublishMode.HOST and port not in own:
+                        on_hosts.setdefault((port.published, port.protocol), owner_of.spec.name)
         taken = dict(self._ports)
         for port in old.ports if old else ():
             taken.pop((port.published, port.protocol), None)

@@ -205,3 +205,28 @@ def test_the_ingress_network_has_room_for_many_nodes() -> None:
     world.look()
     addresses = {node.ingress.address for node in world.state.nodes.values() if node.ingress}
     assert len(addresses) == 300
+
+
+@pytest.mark.parametrize("published", [8080, 0])
+def test_a_service_with_free_ports_of_its_hosts_is_not_in_its_own_way(published: int) -> None:
+    world = World(2)
+    any_port = PortConfig(target=90, mode=PublishMode.HOST)
+    spec = publish(service_spec(), PortConfig(target=80, published=published), any_port)
+    web = world.add_service(spec)
+    world.tick(5)
+    before = world.state.services[web].ports
+    world.update(web, publish(service_spec(replicas=4), *spec.endpoint.ports))
+    assert world.state.services[web].ports == before
+    held = PortConfig(target=80, published=world.running(web)[0].host_ports[0])
+    with pytest.raises(SpecError, match="already published by service web"):
+        world.add_service(publish(service_spec("api"), held))
+
+
+def test_a_port_of_the_hosts_may_move_to_the_mesh_beside_a_free_one() -> None:
+    world = World(3)
+    any_port = PortConfig(target=90, mode=PublishMode.HOST)
+    named = PortConfig(target=80, published=8080, mode=PublishMode.HOST)
+    web = world.add_service(publish(service_spec(), named, any_port))
+    world.tick(5)
+    world.update(web, publish(service_spec(), PortConfig(target=80, published=8080), any_port))
+    assert world.state.services[web].ports[0].mode is PublishMode.INGRESS
