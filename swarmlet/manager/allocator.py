@@ -286,21 +286,20 @@ class Allocator:
         taken = dict(self._ports)
         for port in old.ports if old else ():
             taken.pop((port.published, port.protocol), None)
-        kept = {(p.target, p.protocol, p.mode): p.published for p in (old.ports if old else ())}
+        asked = spec.endpoint.ports
+        numbers = _numbers(asked, _chosen_before(self._state, spec, old) if old else ())
+        spoken_for = {(number, port.protocol) for number, port in zip(numbers, asked, strict=True)}
         chosen: list[PortConfig] = []
-        for position, port in enumerate(spec.endpoint.ports):
-            published = port.published
+        for position, (published, port) in enumerate(zip(numbers, asked, strict=True)):
             if port.mode is PublishMode.INGRESS:
-                published = published or kept.get((port.target, port.protocol, port.mode), 0)
                 key = (published, port.protocol)
                 owner = taken.get(key) or on_hosts.get(key)
                 if owner is not None and port.published:
                     raise _taken(position, published, port, owner)
                 if not published or owner is not None:
-                    published = _free_port(port, {*taken, *on_hosts, *reserved})
+                    published = _free_port(port, {*taken, *on_hosts, *reserved, *spoken_for})
                 taken[(published, port.protocol)] = spec.name
             else:
-                published = published or kept.get((port.target, port.protocol, port.mode), 0)
                 # On the host's own network a program is where it listens.
                 if spec.task.network_mode or not levels.has(self._state, levels.HOST_PORTS):
                     published = published or port.target
@@ -512,6 +511,27 @@ def _next_fit(pools: Sequence[IPNetwork], last: IPAddress) -> Iterator[IPAddress
         *pools[:at],
         (pools[at][n] for n in range(place)),
     )
+
+
+def _chosen_before(state: ClusterState, spec: ServiceSpec, old: Service) -> list[PortConfig]:
+    """Return the ports that were chosen for *old*; if *spec* goes back, first those of then."""
+    pairs = list(zip(old.spec.endpoint.ports, old.ports, strict=False))
+    if old.previous_spec and old.previous_spec.endpoint == spec.endpoint != old.spec.endpoint:
+        rows = [row for row in state.revisions.values() if row.service == old.id]
+        if last := max(rows, key=lambda row: (row.created_at, row.spec_version), default=None):
+            pairs[:0] = zip(spec.endpoint.ports, last.ports, strict=False)
+    return [given for asked, given in pairs if asked == _published(given, 0)]
+
+
+def _numbers(asked: Sequence[PortConfig], chosen: Sequence[PortConfig]) -> list[int]:
+    """Return for each port the number that it names, or one that was *chosen* for it, or 0."""
+    seen = {(port.published, port.protocol) for port in asked}
+    kept: dict[tuple[int, Protocol, PublishMode], list[int]] = {}
+    for port in chosen:
+        if (port.published, port.protocol) not in seen:
+            seen.add((port.published, port.protocol))
+            kept.setdefault((port.target, port.protocol, port.mode), []).append(port.published)
+    return [p.published or (kept.get((p.target, p.protocol, p.mode)) or [0]).pop(0) for p in asked]
 
 
 def _taken(position: int, published: int, port: PortConfig, owner: str | None) -> SpecError:

@@ -230,3 +230,41 @@ def test_a_port_of_the_hosts_may_move_to_the_mesh_beside_a_free_one() -> None:
     world.tick(5)
     world.update(web, publish(service_spec(), PortConfig(target=80, published=8080), any_port))
     assert world.state.services[web].ports[0].mode is PublishMode.INGRESS
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [([(0, 80), (8080, 80)], [30000, 8080])] * 2,
+        [([(0, 80), (0, 80)], [30000, 30001])] * 2,
+        [([(0, 80), (30000, 81)], [30001, 30000])] * 2,
+        [([(9090, 80)], [9090]), ([(0, 80)], [30000])],
+        [([(0, 80)], [30000]), ([(0, 81), (0, 80)], [30001, 30000])],
+        [([(0, 80)], [30000]), ([(0, 80), (30000, 80)], [30001, 30000])],
+        [([(0, 80)], [30000]), ([(30000, 80)], [30000])],
+    ],
+)
+def test_only_a_port_that_was_chosen_is_kept_and_named_ones_come_first(
+    steps: list[tuple[list[tuple[int, int]], list[int]]],
+) -> None:
+    world = World(1)
+    web = world.add_service(service_spec())
+    for asked, given in steps:
+        ports = (PortConfig(published=published, target=target) for published, target in asked)
+        world.update(web, publish(service_spec(), *ports))
+        assert [port.published for port in world.state.services[web].ports] == given
+
+
+def test_a_rollback_goes_back_to_the_chosen_port_and_keeps_its_tasks() -> None:
+    world = World(3)
+    first = world.add_service(publish(service_spec("first"), PortConfig(target=80)))
+    web = world.add_service(publish(service_spec(), PortConfig(target=80)))
+    world.remove_service(first)
+    world.tick(5)
+    world.update(web, publish(service_spec(), PortConfig(target=80, published=9090)))
+    world.tick(2)
+    kept = {task.id for task in world.running(web)}
+    world.roll_back(web)
+    world.tick(40)
+    assert world.state.services[web].ports[0].published == PORT_CHOICE[1]
+    assert len(kept & {task.id for task in world.running(web)}) == 2
