@@ -155,7 +155,7 @@ def _places(
     if isinstance(service.spec.mode, Global):
         # An update waits for no node that is away, perhaps for months, and takes no task from a
         # paused one, which would get no other. Those are replaced later (orchestrator.py).
-        tasks = [task for task in tasks if not task.node or _takes_tasks(view, task.node)]
+        tasks = [task for task in tasks if _takes_tasks(view, task.node or task.only_node)]
     failed = _failures(view, service, tasks, config)
     by_place = {key: _PlaceUnderUpdate([], [], reason) for key, reason in failed.items()}
     for count, task in enumerate(tasks, 1):
