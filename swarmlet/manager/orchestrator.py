@@ -31,6 +31,7 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.placement import may_keep, may_start
+from swarmlet.manager.scheduler import Room
 from swarmlet.manager.updater import SETTLED, UNDER_WAY, advance, order_of
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -73,11 +74,12 @@ def reconcile_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     groups = by_service(view.state.tasks.values())
-    looked_at = 0
+    looked_at, room = 0, Room(view)
     for service in view.state.services.values():
         tasks = groups.pop(service.id, [])
         before = len(decisions)
-        decisions.add((yield from attempt_steps(attempt, service, _service(view, service, tasks))))
+        steps = _service(view, service, tasks, room)
+        decisions.add((yield from attempt_steps(attempt, service, steps)))
         looked_at += len(tasks) + len(decisions) - before
         if looked_at >= TASKS_A_STEP:
             looked_at = 0
@@ -87,7 +89,7 @@ def reconcile_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
     return decisions
 
 
-def _service(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions]:
+def _service(view: View, service: Service, tasks: list[Task], room: Room) -> Steps[Decisions]:
     decisions = Decisions()
     match service.spec.mode:
         case Replicated(replicas):
@@ -106,7 +108,7 @@ def _service(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions
         yield
     decisions.add(_promote(view, service, tasks))
     coming = sum(isinstance(decision, NewTask) for decision in decisions)
-    decisions.add((yield from advance(view, service, tasks, coming=coming)))
+    decisions.add((yield from advance(view, service, tasks, room, coming=coming)))
     return decisions
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import field, replace
 from functools import cached_property, partial
 from heapq import heapify, heappop, heapreplace
 from typing import Any, TypeAlias
@@ -39,6 +39,7 @@ from swarmlet.model import (
     Desired,
     NetworkId,
     Node,
+    NodeId,
     NodeState,
     PortConfig,
     PublishMode,
@@ -108,6 +109,20 @@ class _Load:
             self.tasks += 1
             self.services[version.id[0]] += 1
             self.versions[version.id] += 1
+
+    def without(self, version: _Version) -> _Load:
+        """Return the load as _full() would find it after one task of *version* has ended."""
+        devices = self.devices.copy()
+        for kind, count in version.devices.items():
+            devices[count_of(self.known_devices, kind)[0]] -= count
+        return replace(
+            self,
+            memory_bytes=self.memory_bytes - version.template.reserved.memory_bytes,
+            nano_cpus=self.nano_cpus - version.template.reserved.nano_cpus,
+            services=self.services - Counter([version.id[0]]),
+            host_ports=self.host_ports - version.host_ports,
+            devices=devices,
+        )
 
 
 def host_ports(ports: Iterable[PortConfig]) -> frozenset[HostPort]:
@@ -187,9 +202,12 @@ class _Places:
         self._view = view
         self._versions: dict[VersionId, _Version | None] = {}
         self._candidates: dict[ServiceId, _Candidates] = {}
-        self._loads = {
-            id_: _Load(node, known_devices=devices_of(view, id_))
-            for id_, node in sorted(view.state.nodes.items())
+
+    @cached_property
+    def _loads(self) -> dict[NodeId, _Load]:
+        return {
+            id_: _Load(node, known_devices=devices_of(self._view, id_))
+            for id_, node in sorted(self._view.state.nodes.items())
         }
 
     def count(self, task: Task) -> None:
@@ -256,6 +274,54 @@ class _Places:
                 made = _Version(id_, template, ports, host_ports(ports), any_ports(ports), own)
             self._versions[id_] = made
         return self._versions[id_]
+
+
+class Room(_Places):
+    """Where tasks would fit, for updates to ask. It places none, and serves one look."""
+
+    def __init__(self, view: View) -> None:
+        super().__init__(view)
+        self._fits: dict[tuple[VersionId, NodeId], bool] = {}
+        #: A task of each version that waits for a node, by the node that it has to be.
+        self._waiting: dict[NodeId, dict[VersionId, Task]] = {}
+        self._is_counted = False
+
+    def count_all(self) -> Steps[None]:
+        """Count what the nodes have, unless that is done. It comes before any question."""
+        if self._is_counted:
+            return
+        self._is_counted = True
+        for number, task in enumerate(self._view.state.tasks.values(), 1):
+            if number % TASKS_A_STEP == 0:
+                yield
+            self.count(task)
+            if not task.node and _is_live(task):
+                self._waiting.setdefault(task.only_node, {})[task.service, task.spec_version] = task
+
+    def fits(self, like: Task, node: NodeId) -> bool:
+        """Whether another task *like* this one fits on *node*, or anywhere if that is ""."""
+        key = (like.service, like.spec_version), node
+        if key not in self._fits:
+            loads = [self._loads.get(node)] if node else self._loads.values()
+            self._fits[key] = any(self._takes(load, like) for load in loads if load)
+        return self._fits[key]
+
+    def fits_instead(self, like: Task, old: Task) -> bool:
+        """Whether the room of *old* is enough for one *like* this, and no other service gets it."""
+        load, version = self._loads.get(old.node), self._version_of(old)
+        if load is None or version is None:
+            return False
+        load = load.without(version)
+        waiting = (t for at in (NodeId(""), old.node) for t in self._waiting.get(at, {}).values())
+        return self._takes(load, like) and not any(
+            self._takes(load, task) for task in waiting if task.service != old.service
+        )
+
+    def _takes(self, load: _Load, like: Task) -> bool:
+        version = self._version_of(like)
+        if version is None:
+            return False
+        return not (_full(load, version) or _unfit(self._view, load.node, version))
 
 
 class _Candidates:

@@ -3,6 +3,9 @@
 Pure. Everything it needs is in the view, so a new leader goes on where the old one stopped: a
 place is dirty while its task is of another version; a new task is good once it has been ready
 for *monitor* seconds; its worker then waits *delay* before it takes the next place.
+
+A new task that finds no node holds its worker, unless the version before would find none either.
+The update then goes on, but only in places where the next task is sure of its room.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from swarmlet.manager.decisions import (
     Steps,
 )
 from swarmlet.manager.placement import may_keep
+from swarmlet.manager.scheduler import Room
 from swarmlet.manager.view import View
 from swarmlet.model import (
     HOST_NETWORK,
@@ -53,7 +57,7 @@ class _PlaceUnderUpdate:
 
 
 def advance(
-    view: View, service: Service, tasks: list[Task], *, coming: int = 0
+    view: View, service: Service, tasks: list[Task], room: Room, *, coming: int = 0
 ) -> Steps[Decisions]:
     """Return the next steps of *service*'s update; none when there is none.
 
@@ -74,6 +78,7 @@ def advance(
     staying = [p.old[0] for p in places if not p.new and _may_stay(view, service, p.old)]
     if staying:
         return Decisions([Adopt(task, service) for task in staying])
+    crowded_out = yield from _crowded_out(view, service, tasks, places, room)
     busy = coming
     dirty: list[_PlaceUnderUpdate] = []
     for count, place in enumerate(places, 1):
@@ -95,17 +100,22 @@ def advance(
         if place.old and (order is UpdateOrder.STOP_FIRST or serves):
             decisions.extend(SetDesired(task, Desired.SHUTDOWN) for task in place.old)
         if until is None:
-            busy += not place.failed  # its worker does not wait for what failed
+            # Its worker does not wait for what failed, or had no room before.
+            busy += not place.failed and place.new[0].place not in crowded_out
         elif view.now < until + config.delay:
             # The worker that updated this place still watches it, or takes its pause.
             busy += 1
             decisions.wake(until if view.now < until else until + config.delay)
-    if not dirty and not decisions and all(_is_good(view, p, config) for p in places):
+    awaited = [p for p in places if p.old or not p.new or p.new[0].place not in crowded_out]
+    # Where no task of the new version has been tried, the update is not over.
+    if not dirty and not decisions and all(_is_good(view, p, config) for p in awaited or places):
         phase = UpdatePhase.ROLLBACK_COMPLETED if rolling_back else UpdatePhase.COMPLETED
         message = "rollback completed" if rolling_back else "update completed"
         done = dataclasses.replace(status, phase=phase, completed_at=view.now, message=message)
         return Decisions([SetUpdate(service, done)])
     parallelism = config.parallelism or len(places)
+    if crowded_out and busy < parallelism:
+        dirty = yield from _with_room(view, dirty, next(iter(crowded_out.values())), order, room)
     # First places that serve no client, as the tasks of an update that this one takes the place of:
     # else both together would take more out of service than either may.
     dirty.sort(key=lambda place: any(view.is_ready(task) for task in place.old))
@@ -114,6 +124,49 @@ def advance(
             yield
         decisions.add(_replace(service, place, order))
     return decisions
+
+
+def _crowded_out(
+    view: View, service: Service, tasks: list[Task], places: list[_PlaceUnderUpdate], room: Room
+) -> Steps[dict[tuple[int, NodeId], Task]]:
+    """The new tasks that fit nowhere, and would not in the version that ran before, by place."""
+    waiting = [
+        place.new[0]
+        for place in places
+        if len(place.new) == 1 and not place.new[0].node and place.new[0].id in view.explanations
+    ]
+    if not waiting:
+        return {}
+    yield from room.count_all()
+    older = [task for task in tasks if task.node and not is_current(service, task)]
+    before = max(older, key=lambda task: (task.created_at, task.id), default=waiting[0])
+    held = {task.place for task in older if task.outcome is None and view.is_up(task.node)}
+    return {
+        task.place: task
+        for task in waiting
+        if task.place not in held
+        and not room.fits(task, task.only_node)
+        and not room.fits(before, task.only_node)
+    }
+
+
+def _with_room(
+    view: View, dirty: list[_PlaceUnderUpdate], new: Task, order: UpdateOrder, room: Room
+) -> Steps[list[_PlaceUnderUpdate]]:
+    """The *dirty* places where nothing runs, or a task like *new* will fit on the same node."""
+    found = []
+    for count, place in enumerate(dirty, 1):
+        if count % TASKS_A_STEP == 0:
+            yield
+        if all(
+            room.fits_instead(new, old)
+            if order is UpdateOrder.STOP_FIRST
+            else room.fits(new, old.node)
+            for old in place.old
+            if view.is_up(old.node)
+        ):
+            found.append(place)
+    return found
 
 
 def order_of(service: Service, config: UpdateConfig) -> UpdateOrder:
@@ -246,5 +299,5 @@ def _replace(service: Service, place: _PlaceUnderUpdate, order: UpdateOrder) -> 
     slot, node = place.old[0].place
     new = NewTask(service=service, slot=slot, only_node=node)
     if order is UpdateOrder.START_FIRST:
-        return Decisions([new])
+        return Decisions([*(stop for stop in stops if not stop.task.node), new])
     return Decisions([*stops, dataclasses.replace(new, desired=Desired.READY)])

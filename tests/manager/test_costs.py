@@ -17,8 +17,8 @@ import trio
 from swarmlet.manager import leadership, orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, straight
-from swarmlet.model import ReplicatedJob, TaskState, UpdateConfig
-from tests.manager.world import World, on_network, service_spec
+from swarmlet.model import Placement, ReplicatedJob, TaskState, UpdateConfig
+from tests.manager.world import World, on_network, service_spec, with_task
 
 MANY = 3 * TASKS_A_STEP
 
@@ -86,6 +86,18 @@ def waiting_for_the_old(replicas: int):
     return reconciled(world)
 
 
+def passing_those_without_room(replicas: int):
+    world = running(replicas)
+    (service,) = world.state.services.values()
+    spec = with_task(service.spec, placement=Placement(max_replicas_per_node=replicas // 10))
+    world.write(dataclasses.replace(service, spec=spec))
+    more = dataclasses.replace(spec, mode=service_spec(replicas=replicas + replicas // 10).mode)
+    world.update(service.id, with_task(more, force_update=1))
+    world.look()
+    assert len(world.explanations) == replicas // 10
+    return reconciled(world)
+
+
 def beginning_a_job(replicas: int):
     world = World(1)
     world.add_service(
@@ -116,7 +128,16 @@ def telling(replicas: int):
 
 @pytest.mark.parametrize(
     "loop",
-    [giving_up, replacing, waiting_for_the_old, beginning_a_job, placing, reaping, telling],
+    [
+        giving_up,
+        replacing,
+        waiting_for_the_old,
+        passing_those_without_room,
+        beginning_a_job,
+        placing,
+        reaping,
+        telling,
+    ],
 )
 def test_ten_times_the_tasks_are_ten_times_the_work_in_several_steps(loop) -> None:
     few, many = calls_in(loop(MANY // 10)), calls_in(loop(MANY))

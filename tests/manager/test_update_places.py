@@ -7,7 +7,19 @@ from typing import Any
 
 import pytest
 
-from swarmlet.model import Global, NodeId, ServiceId, UpdateOrder, UpdatePhase
+from swarmlet.model import (
+    EndpointSpec,
+    Global,
+    NodeId,
+    Placement,
+    PortConfig,
+    PublishMode,
+    Replicated,
+    Resources,
+    ServiceId,
+    UpdateOrder,
+    UpdatePhase,
+)
 from tests.manager.test_updater import rolling, with_image
 from tests.manager.world import World, service_spec, with_task
 
@@ -37,3 +49,86 @@ def test_a_global_update_goes_on_when_a_node_is_lost_at_its_turn(order: UpdateOr
     world.find_again("n1")
     world.tick(20)
     assert world.images(web) == ["busybox:2"] * 3
+
+
+def reserving(megabytes: int) -> dict[str, Any]:
+    return {"reservations": Resources(memory_bytes=megabytes << 20)}
+
+
+def fewest_running(world: World, web: ServiceId, seconds: int) -> int:
+    counts = []
+    for _ in range(seconds):
+        world.tick()
+        counts.append(len(world.running(web)))
+    return min(counts)
+
+
+ON_HOST = EndpointSpec(ports=(PortConfig(target=80, published=80, mode=PublishMode.HOST),))
+one_a_node = pytest.mark.parametrize(
+    "fields",
+    [
+        {"endpoint": ON_HOST},
+        {"task": {"placement": Placement(max_replicas_per_node=1)}},
+        {"task": reserving(600)},
+    ],
+    ids=["port", "limit", "memory"],
+)
+
+
+@one_a_node
+@pytest.mark.parametrize("replicas", [4, 6])
+def test_a_slot_that_fits_nowhere_does_not_hold_up_an_update(
+    fields: dict[str, Any], replicas: int
+) -> None:
+    world = World(4)
+    web = started(world, mode=Replicated(replicas), **fields)
+    world.lose("n1")
+    world.tick(3)
+    for image in ("busybox:2", "busybox:3"):
+        update(world, web, image)
+        assert fewest_running(world, web, 60) == 2
+        assert world.images(web) == [image] * 3
+        assert world.phase(web) is UpdatePhase.COMPLETED
+    world.find_again("n1")
+    world.tick(10)
+    assert world.images(web) == ["busybox:3"] * 4
+
+
+@one_a_node
+@pytest.mark.parametrize("replicas", [3, 4])
+@pytest.mark.parametrize(
+    "impossible", [{"placement": Placement(constraints=("node.hostname==none",))}, reserving(9000)]
+)
+def test_an_update_that_fits_nowhere_takes_down_one_task_at_most(
+    fields: dict[str, Any], replicas: int, impossible: dict[str, Any]
+) -> None:
+    world = World(3)
+    web = started(world, mode=Replicated(replicas), **fields)
+    first = world.state.services[web].spec
+    for image in ("busybox:2", "busybox:3"):
+        update(world, web, image, **impossible)
+        assert fewest_running(world, web, 60) == replicas - 1
+        assert world.phase(web) is UpdatePhase.UPDATING
+    world.update(web, first)
+    world.tick(30)
+    assert world.images(web) == ["busybox:1"] * 3
+    assert world.phase(web) is UpdatePhase.COMPLETED
+
+
+def test_an_update_does_not_give_the_room_of_task_after_task_to_another_service() -> None:
+    world = World(3)
+    web = started(world, reserving(600), mode=Replicated(4))
+    started(world, reserving(600), name="other")
+    update(world, web)
+    assert fewest_running(world, web, 60) == 3
+
+
+@pytest.mark.parametrize("order", UpdateOrder)
+def test_a_node_without_room_does_not_hold_up_a_global_update(order: UpdateOrder) -> None:
+    world = World(3)
+    started(world, reserving(900), name="other", mode=Replicated(1))
+    web = started(world, reserving(300), mode=Global(), update=rolling(order=order))
+    update(world, web)
+    world.tick(40)
+    assert world.images(web) == ["busybox:2"] * 2
+    assert world.phase(web) is UpdatePhase.COMPLETED
