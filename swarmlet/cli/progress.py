@@ -115,7 +115,25 @@ class Convergence:
         if self._stable_since is not None:
             lines.append(Line("verify", "Detected task failure", is_error=True))
         self._stable_since = None
-        return Look(tuple(lines), error=self._hopeless(service, tasks, current))
+        error = self._left_out(service, state, current) or self._hopeless(service, tasks, current)
+        return Look(tuple(lines), error=error)
+
+    def _left_out(self, service: Document, state: str, current: Mapping[str, Document]) -> str:
+        """Name a place where start-first has ended with the old task; "" if there is none."""
+        key = {"completed": "UpdateConfig", "rollback_completed": "RollbackConfig"}.get(state)
+        config = service["Spec"].get(key) or {}
+        may_fail = config.get("FailureAction") == "continue" or config.get("MaxFailureRatio")
+        if config.get("Order") != "start-first" or not may_fail:
+            return ""
+        for _, task in sorted(current.items()):
+            if ORDER.get(task["Status"]["State"], 0) > RUNNING and not _is_finished(task, service):
+                why = _one_line(_why(task) or "its new task did not stay up")
+                return (
+                    f"{self._name}.{place_of(task)[:12]} was not updated: {why}. See `swarmlet "
+                    f"service ps --no-trunc {self._name}`, then correct it with `swarmlet service "
+                    "update`"
+                )
+        return ""
 
     def _step_job(
         self, service: Document, tasks: Sequence[Document], nodes: Sequence[Document]

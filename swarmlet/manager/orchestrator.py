@@ -332,6 +332,12 @@ def _fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Deci
             decisions.extend(_retire(left, Desired.SHUTDOWN))
         decisions.add(_wait_for_replacing(view, service, good))
         return decisions
+    if left and (failed := _failed_successors(view, service, tasks, left)):
+        decisions.add(_start_again(view, service, failed, new))
+        if not decisions and decisions.wake_at is None:  # there will be no other
+            going = (task for task in left if service.spec.is_job or _must_go(view, task))
+            decisions.extend(_retire(going, Desired.SHUTDOWN))
+        return decisions
     if left:
         if any(lost[task.id].told for task in left):
             start_first = order_of(service, service.spec.update) is UpdateOrder.START_FIRST
@@ -344,6 +350,25 @@ def _fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Deci
         return decisions
     decisions.add(_start_again(view, service, tasks, new))
     return decisions
+
+
+def _failed_successors(
+    view: View, service: Service, tasks: list[Task], left: list[Task]
+) -> list[Task]:
+    """The tasks that were made because those *left* cannot go on, and ended by themselves."""
+    nodes = [node for task in left if (node := view.state.nodes.get(task.node))]
+    since = max(
+        *(task.created_at for task in left),
+        *(max(node.state_since, node.updated_at) for node in nodes),
+        service.spec_version_at,
+    )
+    return [t for t in tasks if t.outcome and t.desired <= Desired.RUNNING and t.created_at > since]
+
+
+def _must_go(view: View, task: Task) -> bool:
+    """Whether the node of *task* may not have it, even without a successor."""
+    node, template = view.state.nodes.get(task.node), view.state.template_of(task)
+    return node is None or template is None or not may_keep(template, node)
 
 
 def _preference(view: View, task: Task) -> tuple[bool, bool, float, str]:

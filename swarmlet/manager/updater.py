@@ -85,7 +85,8 @@ def advance(
         if count % TASKS_A_STEP == 0:
             yield
         if not place.new:
-            if place.old:
+            # Start-first has had its try where a new task failed: the old one stays.
+            if place.old and not (place.failed and order is UpdateOrder.START_FIRST):
                 dirty.append(place)
             continue
         until = _good_at(view, place.new, config.monitor)

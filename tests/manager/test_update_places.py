@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
+from swarmlet.cli.progress import Convergence
 from swarmlet.model import (
     EndpointSpec,
+    FailureAction,
     Global,
     NodeId,
     Placement,
@@ -132,3 +134,57 @@ def test_a_node_without_room_does_not_hold_up_a_global_update(order: UpdateOrder
     world.tick(40)
     assert world.images(web) == ["busybox:2"] * 2
     assert world.phase(web) is UpdatePhase.COMPLETED
+
+
+@pytest.mark.parametrize("mode", [Replicated(3), Global()])
+@pytest.mark.parametrize("restart_ticks", [0, 5])
+@pytest.mark.parametrize(
+    "bearing", [{"failure_action": FailureAction.CONTINUE}, {"max_failure_ratio": 1.0}]
+)
+def test_start_first_tries_each_place_once_if_it_may_fail(
+    mode: Any, restart_ticks: int, bearing: dict[str, Any]
+) -> None:
+    world = World(3, restart_ticks=restart_ticks)
+    world.broken.add("busybox:2")
+    web = started(world, mode=mode, update=rolling(order=UpdateOrder.START_FIRST, **bearing))
+    update(world, web)
+    world.tick(60)
+    assert world.phase(web) is UpdatePhase.COMPLETED
+    assert world.images(web) == ["busybox:1"] * 3
+    assert len(world.tasks(web)) == 6
+    before = world.changes
+    world.tick(300)
+    assert world.changes == before
+
+
+@pytest.mark.parametrize("leave", [World.drain, World.lose])
+def test_a_failing_successor_of_a_task_that_has_to_leave_is_tried_ever_more_slowly(
+    leave: Any,
+) -> None:
+    world = World(2)
+    web = started(world, mode=Replicated(1), update=rolling(order=UpdateOrder.START_FIRST))
+    (old,) = world.running(web)
+    world.broken.add("busybox:1")
+    world.silent.add(old.node)  # so that this one does not fail
+    leave(world, old.node)
+    made = set()
+    for _ in range(100):
+        world.tick()
+        made |= {task.id for task in world.tasks(web)}
+    assert 3 < len(made) < 10
+    world.broken.clear()
+    world.tick(300)
+    assert len(world.running(web)) == 1
+
+
+def test_a_client_does_not_wait_for_a_place_that_a_completed_update_has_given_up() -> None:
+    def error_in(state: str) -> str:
+        spec: dict[str, Any] = {"Mode": {"Replicated": {"Replicas": 1}}, "TaskTemplate": {}}
+        spec["UpdateConfig"] = {"Order": "start-first", "FailureAction": "continue"}
+        status = {"State": "rejected", "Err": "no such image"}
+        task = {"ID": "t", "Slot": 1, "CreatedAt": "", "DesiredState": "shutdown", "Status": status}
+        service = {"Spec": spec, "UpdateStatus": {"State": state}}
+        return Convergence("web").step(service, [task], [], 0.0).error
+
+    assert not error_in("updating")
+    assert "web.1 was not updated: no such image" in error_in("completed")
