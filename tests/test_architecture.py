@@ -237,6 +237,7 @@ PURE = {
     "swarmlet/manager/gossippreset.py",
     "swarmlet/manager/decisions.py",
     "swarmlet/manager/placement.py",
+    "swarmlet/manager/homes.py",
     "swarmlet/manager/reaper.py",
     "swarmlet/runtime/bpf.py",
     "swarmlet/runtime/defaults.py",

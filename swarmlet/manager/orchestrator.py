@@ -302,17 +302,16 @@ def _lost(view: View, service: Service, task: Task) -> _Lost | None:
 
 
 def _missed_update(service: Service, task: Task, node: Node) -> bool:
-    """Whether *node* was away or paused when a global service was updated, and is no longer."""
+    """Whether *node* was away or paused when the service was updated, and is no longer."""
     status = service.update
     settled = status is None or status.phase in SETTLED
     since = status.completed_at if status is not None else service.updated_at
     return (
-        isinstance(service.spec.mode, Global)
-        and task.spec_version != service.spec_version
+        task.spec_version != service.spec_version
         and settled
         and node.state is NodeState.READY
         and node.spec.availability is Availability.ACTIVE
-        and max(node.state_since, node.updated_at) > since
+        and max(node.state_since, node.updated_at) >= since
     )
 
 

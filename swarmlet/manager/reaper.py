@@ -17,6 +17,7 @@ from swarmlet.manager.decisions import (
     at_once,
     straight,
 )
+from swarmlet.manager.homes import is_pinned, last_at_home
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Desired,
@@ -69,7 +70,9 @@ def reap_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
         # The last one stays in any case: restarts are counted from it, and a job knows by it that
         # it was done.
         kept = max(history_limit(state, id_), 1)
-        decisions.extend(Forget(task) for task in ended[: max(0, len(ended) - kept)])
+        if len(ended) > kept:
+            home = last_at_home(ended) if is_pinned(service) else None
+            decisions.extend(Forget(task) for task in ended[:-kept] if task is not home)
     decisions.add(_revisions(view))
     for token in state.join_tokens.values():
         if view.now - token.expires_at > TOKEN_KEPT:

@@ -30,8 +30,9 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.encrypting import lacks_encryption
+from swarmlet.manager.homes import is_pinned, last_at_home
 from swarmlet.manager.hosts import devices_of, lacks_protocol, ports_in_use, swarm_ports
-from swarmlet.manager.placement import attribute, unmet_constraint
+from swarmlet.manager.placement import attribute, may_keep, unmet_constraint
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Availability,
@@ -155,16 +156,24 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
     if not waiting:
         return decisions, explanations
     places = _Places(view)
+    services = view.state.services
+    pinned: dict[tuple[ServiceId, int], list[Task]] = {
+        (task.service, task.slot): [] for task in waiting if is_pinned(services.get(task.service))
+    }
     for number, task in enumerate(view.state.tasks.values(), 1):
         if number % TASKS_A_STEP == 0:
             yield
         places.count(task)
+        if pinned and (task.service, task.slot) in pinned:
+            pinned[task.service, task.slot].append(task)
+    homes = {slot: last for slot, tasks in pinned.items() if (last := last_at_home(tasks))}
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
-    waiting.sort(key=lambda task: (task.created_at, task.service, task.id))
+    # But first those that have a node of their own, before others take their room there.
+    waiting.sort(key=lambda t: ((t.service, t.slot) not in homes, t.created_at, t.service, t.id))
     for number, task in enumerate(waiting, 1):
         if number % PLACED_A_STEP == 0:
             yield
-        match attempt(task, partial(_place, places, task)):
+        match attempt(task, partial(_place, places, task, homes.get((task.service, task.slot)))):
             case Place() as place:
                 decisions.append(place)
             case str(explanation):
@@ -172,8 +181,10 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
     return decisions, explanations
 
 
-def _place(places: _Places, task: Task) -> Place | str | None:
-    """The placement of *task*, or why there is none."""
+def _place(places: _Places, task: Task, last: Task | None) -> Place | str | None:
+    """The placement of *task*, or why there is none. *last* tells the node that it is pinned to."""
+    if last is not None and (at_home := places.at_home(task, last)) is not None:
+        return at_home
     candidates = places.candidates_for(task)
     if candidates is None:
         return None  # the orchestrator retires it
@@ -240,6 +251,23 @@ class _Places:
             known = _Candidates(self._view, self._loads.values(), version)
             self._candidates[task.service] = known
         return known
+
+    def at_home(self, task: Task, last: Task) -> Place | str | None:
+        """Put *task* on the node of *last*, or say why it waits; None: it has to go elsewhere."""
+        load, version = self._loads.get(last.node), self._version_of(task)
+        if load is None or version is None or not may_keep(version.template, load.node):
+            return None
+        reason = _away(self._view, load.node)
+        if reason is None:
+            if _unfit(self._view, load.node, version):
+                return None
+            reason = _full(load, version)
+            if reason is None:
+                load.take(version)
+                return Place(task, load.node.id, self.choose_ports(load, version))
+            if last.outcome is not None or _is_live(last):  # else its room is about to be free
+                return None
+        return f"waits for its node {load.node.facts.hostname} ({reason})"
 
     def choose_ports(self, load: _Load, version: _Version) -> tuple[int, ...]:
         """Free ports of the node for those that the spec leaves open."""
@@ -418,14 +446,21 @@ class _Branch:
         return load
 
 
-def _unfit(view: View, node: Node, version: _Version) -> str | None:
-    """Why *node* cannot run such a task, however little it has to do."""
+def _away(view: View, node: Node) -> str | None:
+    """Why *node* takes no task at all now."""
     if node.state is NodeState.DOWN:
         return "down"
     if view.connections.get(node.id) is Connection.DISCONNECTED:
         return "disconnected"
     if node.spec.availability is not Availability.ACTIVE:
         return f"availability {node.spec.availability}"
+    return None
+
+
+def _unfit(view: View, node: Node, version: _Version) -> str | None:
+    """Why *node* cannot run such a task, however little it has to do."""
+    if away := _away(view, node):
+        return away
     unmet = unmet_constraint(version.template, node)
     if unmet is not None:
         return f"constraint {unmet}"

@@ -22,6 +22,7 @@ from swarmlet.manager.decisions import (
     SetUpdate,
     Steps,
 )
+from swarmlet.manager.homes import is_pinned, last_at_home
 from swarmlet.manager.placement import may_keep
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.view import View
@@ -33,6 +34,8 @@ from swarmlet.model import (
     Global,
     NodeId,
     PublishMode,
+    Replicated,
+    Resources,
     Service,
     Task,
     TaskState,
@@ -69,7 +72,10 @@ def advance(
     rolling_back = status.phase is UpdatePhase.ROLLBACK_STARTED
     config = service.spec.rollback if rolling_back else service.spec.update
     order = order_of(service, config)
-    places = yield from _places(view, service, tasks, config)
+    away = yield from _slots_away(view, service, tasks)
+    places = yield from _places(view, service, [t for t in tasks if t.slot not in away], config)
+    if away and not places:
+        return Decisions()  # the new version has not been tried anywhere
     decisions = Decisions()
     failures = [place.failed for place in places if place.failed]
     too_many = len(failures) > config.max_failure_ratio * len(places)
@@ -171,8 +177,15 @@ def _with_room(
 
 
 def order_of(service: Service, config: UpdateConfig) -> UpdateOrder:
-    """Start-first cannot be with a given port of the host: the old task still holds it."""
-    on_host = service.spec.task.network_mode == HOST_NETWORK
+    """Start-first cannot be with a given port of the host: the old task still holds it.
+
+    Nor where a pinned task and its successor may not both fit on their node.
+    """
+    task = service.spec.task
+    needs_room = task.reserved != Resources() or task.placement.max_replicas_per_node
+    if is_pinned(service) and (needs_room or any(one.devices for one in task.containers)):
+        return UpdateOrder.STOP_FIRST
+    on_host = task.network_mode == HOST_NETWORK
     if on_host or any(port.mode is PublishMode.HOST and port.published for port in service.ports):
         return UpdateOrder.STOP_FIRST
     return config.order
@@ -220,6 +233,30 @@ def _places(
         place = by_place.setdefault(task.place, _PlaceUnderUpdate([], []))
         (place.new if is_current(service, task) else place.old).append(task)
     return [by_place[key] for key in sorted(by_place)]
+
+
+def _slots_away(view: View, service: Service, tasks: list[Task]) -> Steps[set[int]]:
+    """The slots that wait for their node. They are updated when it is back (orchestrator.py)."""
+    pinned, patience = is_pinned(service), service.spec.replace_after
+    if not isinstance(service.spec.mode, Replicated) or not (pinned or patience):
+        return set()
+    slots: dict[int, list[Task]] = {}
+    for task in tasks:
+        slots.setdefault(task.slot, []).append(task)
+    away = set()
+    for count, (slot, mine) in enumerate(slots.items(), 1):
+        if count % TASKS_A_STEP == 0:
+            yield
+        last = last_at_home(mine)
+        node = view.state.nodes.get(last.node) if last else None
+        if last is None or node is None or _takes_tasks(view, node.id):
+            continue
+        is_wanted = last.outcome is None and last.desired <= Desired.RUNNING
+        is_old = is_wanted and not is_current(service, last)
+        has_time = not view.is_up(node.id) and view.now < node.state_since + patience
+        if (pinned or (is_old and has_time)) and may_keep(service.spec.task, node):
+            away.add(slot)
+    return away
 
 
 def _takes_tasks(view: View, id_: NodeId) -> bool:

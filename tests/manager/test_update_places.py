@@ -9,16 +9,19 @@ import pytest
 
 from swarmlet.cli.progress import Convergence
 from swarmlet.model import (
+    Availability,
     EndpointSpec,
     FailureAction,
     Global,
     NodeId,
+    OfflinePolicy,
     Placement,
     PortConfig,
     PublishMode,
     Replicated,
     Resources,
     ServiceId,
+    TaskState,
     UpdateOrder,
     UpdatePhase,
 )
@@ -188,3 +191,129 @@ def test_a_client_does_not_wait_for_a_place_that_a_completed_update_has_given_up
 
     assert not error_in("updating")
     assert "web.1 was not updated: no such image" in error_in("completed")
+
+
+def homes(world: World, web: ServiceId) -> dict[int, str]:
+    return {task.slot: task.node for task in world.running(web)}
+
+
+def pinned(world: World, replicas: int = 2, **fields: Any) -> ServiceId:
+    return started(world, mode=Replicated(replicas), offline=OfflinePolicy.PIN, **fields)
+
+
+@pytest.mark.parametrize("order", UpdateOrder)
+@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize("away", ["down", "lost at its turn", "paused"])
+def test_a_pinned_task_is_updated_when_its_node_is_back(
+    order: UpdateOrder, replicas: int, away: str
+) -> None:
+    world = World(3)
+    web = pinned(world, replicas, update=rolling(order=order))
+    before = homes(world, web)
+    node = before[1]
+    update(world, web)
+    if away == "lost at its turn":
+        world.silent.add(NodeId(node))
+        world.tick(3)
+    if away == "paused":
+        world.drain(node, Availability.PAUSE)
+    else:
+        world.lose(node)
+    world.tick(40)
+    assert world.images(web) == ["busybox:1"] * (away == "paused") + ["busybox:2"] * (replicas - 1)
+    assert world.phase(web) is (UpdatePhase.COMPLETED if replicas > 1 else UpdatePhase.UPDATING)
+    world.find_again(node)
+    world.drain(node, Availability.ACTIVE)
+    world.tick(20)
+    assert world.images(web) == ["busybox:2"] * replicas
+    assert homes(world, web) == before
+    assert world.phase(web) is UpdatePhase.COMPLETED
+
+
+@pytest.mark.parametrize("order", UpdateOrder)
+@pytest.mark.parametrize("fields", [{}, {"endpoint": ON_HOST}, {"task": reserving(600)}])
+def test_a_pinned_task_stays_with_its_node(order: UpdateOrder, fields: dict[str, Any]) -> None:
+    world = World(2)
+    web = pinned(world, update=rolling(order=order), **fields)
+    before = homes(world, web)
+    started(world, name="other", mode=Replicated(4))
+    world.add_node("n3")
+    update(world, web)
+    world.tick(40)
+    assert (homes(world, web), world.images(web)) == (before, ["busybox:2"] * 2)
+    world.fail(world.running(web)[0].id)
+    world.tick(20)
+    assert homes(world, web) == before
+
+
+def reject_for(world: World, web: ServiceId, seconds: int) -> set[str]:
+    """Return the nodes that were tried."""
+    nodes: set[str] = set()
+    for _ in range(seconds):
+        world.now += 1
+        world.look()
+        for task in world.tasks(web):
+            if task.node and task.outcome is None:
+                world.observe(task.id, TaskState.REJECTED, error="no such path")
+                nodes.add(task.node)
+    return nodes
+
+
+def test_a_pinned_task_remembers_its_node_over_more_rejections_than_the_history_has() -> None:
+    world = World(3)
+    web = pinned(world, 1)
+    before = homes(world, web)
+    update(world, web)
+    world.tick()
+    assert reject_for(world, web, 900) == {before[1]}
+    update(world, web, "busybox:3")
+    started(world, name="other", mode=Replicated(1))
+    world.tick(300)
+    assert homes(world, web) == before
+
+
+def test_a_pinned_task_that_never_ran_is_tried_on_other_nodes() -> None:
+    world = World(2)
+    spec = dataclasses.replace(service_spec(replicas=1), offline=OfflinePolicy.PIN)
+    web = world.add_service(spec)
+    assert reject_for(world, web, 300) == {"n1", "n2"}
+
+
+def test_a_pinned_task_that_is_rejected_after_it_has_run_keeps_its_node() -> None:
+    world = World(2)
+    web = pinned(world, 1)
+    world.now += 3600
+    assert reject_for(world, web, 300) == {"n1"}
+
+
+@pytest.mark.parametrize("why", ["drained", "ruled out", "too small"])
+def test_a_pinned_task_leaves_a_node_that_may_not_have_it(why: str) -> None:
+    world = World(2)
+    web = pinned(world, 1)
+    assert world.nodes_of(web) == ["n1"]
+    if why == "too small":
+        facts = world.state.nodes[NodeId("n1")].facts
+        world.edit_node("n1", facts=dataclasses.replace(facts, memory_bytes=1 << 20))
+        update(world, web, **reserving(600))
+    elif why == "drained":
+        world.lose("n1")
+        world.drain("n1")
+    else:
+        world.lose("n1")
+        update(world, web, placement=Placement(constraints=("node.hostname!=n1",)))
+    world.tick(20)
+    assert world.nodes_of(web) == ["n2"]
+
+
+@pytest.mark.parametrize("returns", [False, True])
+def test_an_update_gives_a_node_its_time_to_come_back(returns: bool) -> None:
+    world = World(3)
+    web = started(world, replace_after=100.0)
+    world.lose("n1")
+    update(world, web)
+    world.tick(40)
+    assert world.images(web) == ["busybox:2"] * 2
+    if returns:
+        world.find_again("n1")
+    world.tick(80)
+    assert world.images(web) == ["busybox:2"] * 3
