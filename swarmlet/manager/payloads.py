@@ -6,14 +6,15 @@ Pure. Each function fills a draft, or raises and changes nothing.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import TypeVar
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.errors import Conflicting
+from swarmlet.manager.orchestrator import is_wanted
 from swarmlet.manager.rows import check_version, find_row
-from swarmlet.manager.updater import SETTLED
-from swarmlet.model import Config, FileReference, Secret, Service, ServiceSpec
+from swarmlet.manager.updater import SETTLED, is_current
+from swarmlet.model import Config, FileReference, Secret, Service, ServiceSpec, Task, TaskTemplate
 from swarmlet.model.validation import check_labels, check_name
 from swarmlet.state import ClusterState, Draft
 
@@ -83,15 +84,26 @@ def relabel(
 
 
 def remove(state: ClusterState, draft: Draft, cls: type[P], *, id_: str) -> P:
-    """Raises Conflicting while a service names it, or did before an update that is under way."""
+    """Raises Conflicting while a service names it, or did before an update that is under way, or
+    has a task that goes on with it."""
     current: P = find_row(state, cls.table, id_)
+    kind = cls.table.value
     users = sorted(s.spec.name for s in state.services.values() if id_ in _ids_of(s, cls))
     if users:
-        kind = cls.table.value
         raise Conflicting(
             f"{kind} {current.name} is in use by service {', '.join(users)}; take it out there "
             f"first, with `service update --{kind}-rm {current.name}`, and let that update end"
         )
+    for service, task in _older_tasks(state):
+        template = state.template_of(task)
+        if template and any(one.id == id_ for one in _references(template, cls)):
+            node = state.nodes.get(task.node)
+            where = f" on {node.facts.hostname}" if node else ""
+            raise Conflicting(
+                f"{kind} {current.name} is in use by service {service.spec.name}: a task of an "
+                f"earlier version{where} still has it; wait until that is replaced (see `service "
+                f"ps {service.spec.name}`)"
+            )
     draft.delete(current)
     return current
 
@@ -99,7 +111,7 @@ def remove(state: ClusterState, draft: Draft, cls: type[P], *, id_: str) -> P:
 def check_references(state: ClusterState, spec: ServiceSpec) -> None:
     """Raise SpecError if *spec* names a secret or config that is not there."""
     for cls in (Secret, Config):
-        for position, reference in enumerate(_references(spec, cls)):
+        for position, reference in enumerate(_references(spec.task, cls)):
             if state.find(cls.table, reference.id) is None:
                 kind = cls.table.value
                 raise SpecError(
@@ -114,10 +126,20 @@ def _ids_of(service: Service, cls: type[P]) -> set[str]:
     specs = [service.spec]
     if service.previous_spec and service.update and service.update.phase not in SETTLED:
         specs.append(service.previous_spec)
-    return {reference.id for spec in specs for reference in _references(spec, cls)}
+    return {reference.id for spec in specs for reference in _references(spec.task, cls)}
 
 
-def _references(spec: ServiceSpec, cls: type[Secret | Config]) -> list[FileReference]:
-    """Of all containers of its tasks."""
+def _older_tasks(state: ClusterState) -> Iterator[tuple[Service, Task]]:
+    """Those of earlier versions that are to go on. A job without a schedule stops its own."""
+    for task in state.tasks.values():
+        service = state.services.get(task.service)
+        if service is None or is_current(service, task) or not is_wanted(task):
+            continue
+        if not service.spec.is_job or service.spec.schedule is not None:
+            yield service, task
+
+
+def _references(template: TaskTemplate, cls: type[Secret | Config]) -> list[FileReference]:
+    """Of all its containers."""
     field = f"{cls.table.value}s"
-    return [one for container in spec.task.containers for one in getattr(container, field)]
+    return [one for container in template.containers for one in getattr(container, field)]

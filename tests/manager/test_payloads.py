@@ -11,9 +11,12 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.manager import payloads
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
 from swarmlet.model import (
+    Availability,
     Config,
     ContainerTemplate,
     FileReference,
+    Global,
+    ReplicatedJob,
     Secret,
     ServiceSpec,
     UpdatePhase,
@@ -57,12 +60,9 @@ def test_what_a_service_uses_stays_until_its_update_has_ended() -> None:
     old, new = add(world, "old"), add(world, "new")
     web = world.add_service(using(old))
 
-    def remove(secret: Secret) -> None:
-        payloads.remove(world.state, Draft(world.state), Secret, id_=secret.id)
-
     with pytest.raises(Conflicting, match=r"in use by service web.*--secret-rm old"):
-        remove(old)
-    remove(new)
+        remove(world, old)
+    remove(world, new)
     row = world.state.services[web]
     for phase in UpdatePhase:
         update = UpdateStatus(phase=phase)
@@ -70,12 +70,56 @@ def test_what_a_service_uses_stays_until_its_update_has_ended() -> None:
             dataclasses.replace(row, spec=using(new), previous_spec=row.spec, update=update)
         )
         with pytest.raises(Conflicting):
-            remove(new)
+            remove(world, new)
         if phase in (UpdatePhase.COMPLETED, UpdatePhase.ROLLBACK_COMPLETED):
-            remove(old)
+            remove(world, old)
         else:
             with pytest.raises(Conflicting):
-                remove(old)
+                remove(world, old)
+
+
+def remove(world: World, secret: Secret) -> None:
+    payloads.remove(world.state, Draft(world.state), Secret, id_=secret.id)
+
+
+def test_what_a_task_of_an_older_version_uses_stays() -> None:
+    world = World(2)
+    old = add(world, "old")
+    web = world.add_service(dataclasses.replace(using(old), mode=Global()))
+    world.tick(6)
+    world.drain("n2", Availability.PAUSE)
+    world.update(web, dataclasses.replace(using(), mode=Global()))
+    world.tick(30)
+    assert world.phase(web) is UpdatePhase.COMPLETED
+    with pytest.raises(Conflicting, match=r"in use by service web.* on n2"):
+        remove(world, old)
+    world.drain("n2", Availability.ACTIVE)
+    world.tick()
+    remove(world, old)
+
+
+def test_what_tasks_use_stays_over_two_failed_updates_but_not_after_their_service() -> None:
+    world = World(2)
+    old = add(world, "old")
+    web = world.add_service(dataclasses.replace(using(old), mode=service_spec().mode))
+    world.tick(6)
+    for image in ("busybox:2", "busybox:3"):
+        world.broken.add(image)
+        world.update(web, service_spec(image=image))
+        world.tick(30)
+    with pytest.raises(Conflicting, match="in use by service web"):
+        remove(world, old)
+    world.remove_service(web)
+    remove(world, old)
+
+
+def test_what_a_job_no_longer_names_may_go_at_once() -> None:
+    world = World(1)
+    old, mode = add(world, "old"), ReplicatedJob(completions=1)
+    job = world.add_service(dataclasses.replace(using(old), mode=mode))
+    world.tick(6)
+    world.update(job, dataclasses.replace(using(), mode=mode))
+    remove(world, old)
 
 
 def test_what_cannot_be_kept_is_refused() -> None:
