@@ -398,17 +398,29 @@ def _published_ports(
 
 
 def _ports_of(service: ServiceView, backends: Collection[EndpointView]) -> Iterator[PublishedPort]:
+    """An older task that has neither the port nor its target is asked only if no other has it.
+
+    Its program may listen there all the same, and a port without backends would refuse anyway.
+    """
     current = tuple(ip(e.address) for e in backends if not e.ports)
     older = [
-        (ip(e.address), {(p.published, p.protocol): p.target for p in e.ports})
+        (
+            ip(e.address),
+            {(p.published, p.protocol): p.target for p in e.ports},
+            {(p.target, p.protocol) for p in e.ports},
+        )
         for e in backends
         if e.ports
     ]
     for port in service.ports:
         by_target = {port.target: current}
-        for address, targets in older:
-            target = targets.get((port.published, port.protocol), port.target)
-            by_target[target] = (*by_target.get(target, ()), address)
+        for address, targets, listening in older:
+            key = port.published, port.protocol
+            if key in targets or (port.target, port.protocol) in listening:
+                target = targets.get(key, port.target)
+                by_target[target] = (*by_target.get(target, ()), address)
+        if not any(by_target.values()):
+            by_target[port.target] = tuple(address for address, _, _ in older)
         for target, addresses in by_target.items():
             yield PublishedPort(
                 protocol=Protocol(port.protocol.value),

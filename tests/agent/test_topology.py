@@ -272,6 +272,25 @@ def test_each_task_is_asked_at_the_port_of_its_version() -> None:
 
 
 @pytest.mark.parametrize(
+    ("had", "new_is_ready", "octets"),
+    [
+        (PortConfig(target=79, published=7070), True, [6]),
+        (PortConfig(target=80, published=7070), True, [6, 8]),
+        (PortConfig(target=79, published=7070), False, [8]),  # it may listen there all the same
+    ],
+)
+def test_an_older_task_without_the_port_is_asked_only_while_no_other_has_it(
+    had: PortConfig, new_is_ready: bool, octets: list[int]
+) -> None:
+    old = replace(endpoint("t8", "b", 8, ready=True, on=INGRESS), ports=(had,))
+    new = endpoint("t6", "b", 6, ready=new_is_ready, on=INGRESS)
+    given = usual((Kind.ENDPOINT, "t8.ingr1", old), (Kind.ENDPOINT, "t6.ingr1", new))
+    (port,) = built(given).published_ports
+    assert (port.port, port.target_port) == (8080, 80)
+    assert list(map(str, port.backends)) == [f"10.128.1.{octet}" for octet in octets]
+
+
+@pytest.mark.parametrize(
     ("rights", "manages"),
     [
         ({}, False),
