@@ -514,13 +514,17 @@ def _next_fit(pools: Sequence[IPNetwork], last: IPAddress) -> Iterator[IPAddress
 
 
 def _chosen_before(state: ClusterState, spec: ServiceSpec, old: Service) -> list[PortConfig]:
-    """Return the ports that were chosen for *old*; if *spec* goes back, first those of then."""
+    """Return the ports that were chosen for *old*; if *spec* goes back, first those of then.
+
+    After them those of all nodes that it named: as with Docker, they stay where none is named now.
+    """
     pairs = list(zip(old.spec.endpoint.ports, old.ports, strict=False))
     if old.previous_spec and old.previous_spec.endpoint == spec.endpoint != old.spec.endpoint:
         rows = [row for row in state.revisions.values() if row.service == old.id]
         if last := max(rows, key=lambda row: (row.created_at, row.spec_version), default=None):
             pairs[:0] = zip(spec.endpoint.ports, last.ports, strict=False)
-    return [given for asked, given in pairs if asked == _published(given, 0)]
+    chosen = [given for asked, given in pairs if asked == _published(given, 0)]
+    return chosen + [port for port in old.ports if port.mode is PublishMode.INGRESS]
 
 
 def _numbers(asked: Sequence[PortConfig], chosen: Sequence[PortConfig]) -> list[int]:

@@ -238,13 +238,13 @@ def test_a_port_of_the_hosts_may_move_to_the_mesh_beside_a_free_one() -> None:
         [([(0, 80), (8080, 80)], [30000, 8080])] * 2,
         [([(0, 80), (0, 80)], [30000, 30001])] * 2,
         [([(0, 80), (30000, 81)], [30001, 30000])] * 2,
-        [([(9090, 80)], [9090]), ([(0, 80)], [30000])],
+        [([(9090, 80)], [9090]), ([(0, 80)], [9090])],
         [([(0, 80)], [30000]), ([(0, 81), (0, 80)], [30001, 30000])],
         [([(0, 80)], [30000]), ([(0, 80), (30000, 80)], [30001, 30000])],
         [([(0, 80)], [30000]), ([(30000, 80)], [30000])],
     ],
 )
-def test_only_a_port_that_was_chosen_is_kept_and_named_ones_come_first(
+def test_a_port_is_kept_where_none_is_named_and_named_ones_come_first(
     steps: list[tuple[list[tuple[int, int]], list[int]]],
 ) -> None:
     world = World(1)
