@@ -49,7 +49,7 @@ from swarmlet.model import (
     NodeState,
     Role,
 )
-from swarmlet.session import ManagerView, Redirect
+from swarmlet.session import RESTORE_GAP, ManagerView, Redirect
 from swarmlet.state import SCHEMA, Draft
 from swarmlet.store import ChangeConflict, OutcomeUnknown, Store
 from swarmlet.store import NotLeader as StoreNotLeader
@@ -284,7 +284,8 @@ class Manager:
         state = self.store.state
         if state.cluster is None or is_reborn(state.cluster, epoch):
             return
-        while (draft := forget_keys(self.store.state, self._node)) is not None:
+        is_restored = status.last_index >= state.cluster.version + RESTORE_GAP
+        while is_restored and (draft := forget_keys(self.store.state, self._node)):
             await self.store.propose(draft.change(term=status.term))
         state, server = self.store.state, self.replica.server
         draft = rebirth(state, own=self._node, server=server, epoch=epoch, at=time.time())

@@ -28,8 +28,8 @@ def is_reborn(cluster: Cluster, epoch: int) -> bool:
 def forget_keys(state: ClusterState, own: NodeId) -> Draft | None:
     """Return the next change that drops the keys of other nodes; None when there are none.
 
-    They may have renewed their certificates since this state, each time with another key. The one
-    with which a node comes back is its key from then on (dispatcher.py).
+    For a restore: they may have renewed their certificates since the backup, each time with another
+    key. The one with which a node comes back is its key from then on (dispatcher.py).
     """
     nodes = [node for node in state.nodes.values() if node.id != own and node.public_keys]
     draft = Draft(state)
