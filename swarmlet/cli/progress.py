@@ -9,7 +9,7 @@ cannot start is given up with the reason, where the docker client waits for ever
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from swarmlet.cli.tasks import how_far, place_of
@@ -81,8 +81,12 @@ class Convergence:
         tasks: Sequence[Document],
         nodes: Sequence[Document],
         now: float,
+        waiting: Collection[str] = (),
     ) -> Look:
-        """Look once. *tasks* are those of the current spec; *now* is a monotonic clock."""
+        """Look once. *tasks* are those of the current spec; *now* is a monotonic clock.
+
+        The places *waiting* for their nodes are not waited for here.
+        """
         if _is_job(service):
             return self._step_job(service, tasks, nodes)
         status = service.get("UpdateStatus") or {}
@@ -94,7 +98,8 @@ class Convergence:
         rolls_back = state in ("rollback_started", "rollback_completed")
         up = {node["ID"] for node in nodes if node["Status"]["State"] != "down"}
         current = _current(tasks, up, service)
-        wanted = _wanted(service, current)
+        current = {key: task for key, task in current.items() if place_of(task) not in waiting}
+        wanted = _wanted(service, current) - len(waiting)
         running = sum(_is_running(task) or _is_finished(task, service) for task in current.values())
         word = "rolling back update: " if rolls_back else ""
         progress = f"{word}{running} out of {wanted} tasks"
@@ -106,6 +111,11 @@ class Convergence:
         if rolls_back and message:
             lines.append(Line("rollback", message))
         lines += _task_lines(self._name, current, wanted, nodes)
+        if waiting:
+            named = ", ".join(
+                f"{self._name}.{place}" for place in sorted(waiting, key=int)[:BARS_MAX]
+            )
+            lines.append(Line("later", f"{named}: when the node is back, see `swarmlet node ls`"))
         failures = self._count_new(tasks)
         # A node starts a task again by itself, and between two looks it runs: only the count tells.
         has_failed_since, self._failures = failures > self._failures, failures
@@ -252,6 +262,27 @@ def _failures_of(task: Document) -> int:
     """Its own end, and the times that its node started it again before that."""
     ended = task["Status"]["State"] in ("failed", "rejected")
     return int(task["Status"].get("Attempt", 0)) + ended
+
+
+def awaited_nodes(service: Document, nodes: Sequence[Document]) -> set[str]:
+    """The nodes that are away, if tasks of *service* wait for theirs."""
+    own = service["Spec"].get("Swarmlet") or {}
+    is_pinned = own.get("Offline") == "pin"
+    if "Replicated" not in service["Spec"]["Mode"] or not (is_pinned or own.get("ReplaceAfter")):
+        return set()
+    return {
+        node["ID"]
+        for node in nodes
+        if node["Spec"]["Availability"] != "drain"
+        if node["Status"]["State"] == "down"
+        or (is_pinned and node["Spec"]["Availability"] == "pause")
+    }
+
+
+def waiting_places(wanted: Sequence[Document], awaited: Collection[str]) -> set[str]:
+    """The places whose *wanted* tasks, of any version, are all on *awaited* nodes."""
+    elsewhere = {place_of(task) for task in wanted if task.get("NodeID") not in awaited}
+    return {place_of(task) for task in wanted} - elsewhere
 
 
 def _current(tasks: Sequence[Document], up: set[str], service: Document) -> dict[str, Document]:

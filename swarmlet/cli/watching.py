@@ -10,7 +10,14 @@ from contextlib import AbstractContextManager
 
 from swarmlet.api.client import Client, ClientError, Refused, Unreachable
 from swarmlet.cli.app import Failure
-from swarmlet.cli.progress import Convergence, Line, count_failures, rotation_lines
+from swarmlet.cli.progress import (
+    Convergence,
+    Line,
+    awaited_nodes,
+    count_failures,
+    rotation_lines,
+    waiting_places,
+)
 from swarmlet.cli.terminal import can_redraw
 
 TYPE_CHECKING = False
@@ -110,10 +117,10 @@ def watch_service(
             if looked is None:
                 screen.show([Line("overall progress", "waiting for the leader to answer")])
             else:
-                service, tasks, nodes = looked
+                service, tasks, nodes, waiting = looked
                 if convergence is None:
                     convergence = Convergence(name, old_failures=count_failures(tasks))
-                look = convergence.step(service, tasks, nodes, time.monotonic())
+                look = convergence.step(service, tasks, nodes, time.monotonic(), waiting)
                 screen.show(look.lines)
                 if look.error:
                     raise Failure(look.error)
@@ -122,13 +129,17 @@ def watch_service(
             patience.pause()
 
 
-def _look(client: Client, id_: str) -> tuple[Any, Any, Any]:
+def _look(client: Client, id_: str) -> tuple[Any, Any, Any, set[str]]:
     service = client.get(f"/services/{id_}", insertDefaults=False)
     filters = {"service": {id_: True}, "_up-to-date": {"true": True}}
     rows = client.get("/tasks", filters=filters)
     # A task tells itself how often it was started again.
     tasks = [row for row in rows if "ContainerOf" not in row]
-    return service, tasks, client.get("/nodes")
+    nodes, wanted = client.get("/nodes"), []
+    if awaited := awaited_nodes(service, nodes):
+        filters = {"service": {id_: True}, "desired-state": {"running": True, "ready": True}}
+        wanted = client.get("/tasks", filters=filters)
+    return service, tasks, nodes, waiting_places(wanted, awaited)
 
 
 def watch_removal(client: Client, id_: str, name: str, *, quiet: bool) -> None:

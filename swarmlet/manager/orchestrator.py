@@ -32,7 +32,7 @@ from swarmlet.manager.decisions import (
 )
 from swarmlet.manager.placement import may_keep, may_start
 from swarmlet.manager.scheduler import Room
-from swarmlet.manager.updater import SETTLED, UNDER_WAY, advance, order_of
+from swarmlet.manager.updater import UNDER_WAY, advance, missed_update, order_of
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Availability,
@@ -292,27 +292,13 @@ def _lost(view: View, service: Service, task: Task) -> _Lost | None:
     template = view.state.template_of(task) or service.spec.task
     if not may_keep(template, node):
         return _Lost(told=True)
-    if _missed_update(service, task, node):
+    if isinstance(service.spec.mode, Global) and missed_update(service, task, node):
         return _Lost(told=True)
     if node.state is NodeState.DOWN and isinstance(service.spec.mode, Replicated | ReplicatedJob):
         overdue = view.now - node.state_since >= service.spec.replace_after
         if service.spec.offline is OfflinePolicy.KEEP and overdue:
             return _Lost(told=False)
     return None
-
-
-def _missed_update(service: Service, task: Task, node: Node) -> bool:
-    """Whether *node* was away or paused when the service was updated, and is no longer."""
-    status = service.update
-    settled = status is None or status.phase in SETTLED
-    since = status.completed_at if status is not None else service.updated_at
-    return (
-        task.spec_version != service.spec_version
-        and settled
-        and node.state is NodeState.READY
-        and node.spec.availability is Availability.ACTIVE
-        and max(node.state_since, node.updated_at) >= since
-    )
 
 
 def _fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Decisions:
@@ -332,7 +318,7 @@ def _fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Deci
         decisions.add(_wait_for_replacing(view, service, good))
         return decisions
     if left and (failed := _failed_successors(view, service, tasks, left)):
-        decisions.add(_start_again(view, service, failed, new))
+        decisions.add(_start_again(view, service, failed, new, must_move=True))
         if not decisions and decisions.wake_at is None:  # there will be no other
             going = (task for task in left if service.spec.is_job or _must_go(view, task))
             decisions.extend(_retire(going, Desired.SHUTDOWN))
@@ -386,8 +372,13 @@ def _wait_for_replacing(view: View, service: Service, good: list[Task]) -> Decis
     return decisions
 
 
-def _start_again(view: View, service: Service, tasks: list[Task], new: NewTask) -> Decisions:
-    """A place without a task that is meant to run: the first one, or one after an end."""
+def _start_again(
+    view: View, service: Service, tasks: list[Task], new: NewTask, *, must_move: bool = False
+) -> Decisions:
+    """A place without a task that is meant to run: the first one, or one after an end.
+
+    Where a task *must_move*, its successors are tried until one has run, whatever the policy is.
+    """
     ended = sorted((t for t in tasks if t.outcome), key=lambda t: (t.created_at, t.id))
     if not ended:
         return Decisions([new])
@@ -398,6 +389,9 @@ def _start_again(view: View, service: Service, tasks: list[Task], new: NewTask) 
     if last.desired > Desired.RUNNING or orphaned or not current:
         return Decisions([dataclasses.replace(new, desired=Desired.READY)])
     policy = service.spec.task.restart
+    rejected = last.outcome.state is TaskState.REJECTED
+    if must_move and rejected:
+        policy = dataclasses.replace(policy, condition=RestartCondition.ANY, max_attempts=0)
     failed = last.outcome.state is not TaskState.COMPLETE
     if policy.condition is RestartCondition.NONE:
         return Decisions()
@@ -409,7 +403,6 @@ def _start_again(view: View, service: Service, tasks: list[Task], new: NewTask) 
         attempt = 1  # it held long enough: the count begins again
     if policy.max_attempts and attempt > policy.max_attempts:
         return Decisions()
-    rejected = last.outcome.state is TaskState.REJECTED
     tries = 1 if held > HELD_AFTER and not rejected else attempt
     not_before = last.updated_at + _delay(policy, tries - TRIES_ELSEWHERE * rejected)
     if rejected and view.now < not_before:

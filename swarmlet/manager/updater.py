@@ -32,7 +32,9 @@ from swarmlet.model import (
     Desired,
     FailureAction,
     Global,
+    Node,
     NodeId,
+    NodeState,
     PublishMode,
     Replicated,
     Resources,
@@ -68,7 +70,7 @@ def advance(
     """
     status = service.update
     if status is None or status.phase not in UNDER_WAY:
-        return Decisions()
+        return _reopen(view, service, tasks)
     rolling_back = status.phase is UpdatePhase.ROLLBACK_STARTED
     config = service.spec.rollback if rolling_back else service.spec.update
     order = order_of(service, config)
@@ -131,6 +133,44 @@ def advance(
             yield
         decisions.add(_replace(service, place, order))
     return decisions
+
+
+def missed_update(service: Service, task: Task, node: Node) -> bool:
+    """Whether *node* was away or paused when the service was updated, and is no longer."""
+    status = service.update
+    settled = status is None or status.phase in SETTLED
+    since = status.completed_at if status is not None else service.updated_at
+    return (
+        task.spec_version != service.spec_version
+        and settled
+        and node.state is NodeState.READY
+        and node.spec.availability is Availability.ACTIVE
+        and max(node.state_since, node.updated_at) >= since
+    )
+
+
+def _reopen(view: View, service: Service, tasks: list[Task]) -> Decisions:
+    """Go on with an update that ended without the slots of a node, which is back now."""
+    if not _waits_for_nodes(service):
+        return Decisions()
+    since = service.spec_version_at  # a rollback meets earlier tasks of its version
+    tried = {task.slot for task in tasks if is_current(service, task) and task.created_at >= since}
+    if not any(
+        task.slot not in tried and missed_update(service, task, node)
+        for task in tasks
+        if task.outcome is None and task.desired <= Desired.RUNNING
+        if (node := view.state.nodes.get(task.node))
+    ):
+        return Decisions()
+    went_back = service.update and service.update.phase is UpdatePhase.ROLLBACK_COMPLETED
+    phase = UpdatePhase.ROLLBACK_STARTED if went_back else UpdatePhase.UPDATING
+    status = UpdateStatus(phase=phase, started_at=view.now, message="a node is back")
+    return Decisions([SetUpdate(service, status)])
+
+
+def _waits_for_nodes(service: Service) -> bool:
+    is_replicated = isinstance(service.spec.mode, Replicated)
+    return is_pinned(service) or (is_replicated and service.spec.replace_after > 0)
 
 
 def _crowded_out(
@@ -236,10 +276,10 @@ def _places(
 
 
 def _slots_away(view: View, service: Service, tasks: list[Task]) -> Steps[set[int]]:
-    """The slots that wait for their node. They are updated when it is back (orchestrator.py)."""
-    pinned, patience = is_pinned(service), service.spec.replace_after
-    if not isinstance(service.spec.mode, Replicated) or not (pinned or patience):
+    """The slots that wait for their node. They are updated when it is back (_reopen)."""
+    if not _waits_for_nodes(service):
         return set()
+    pinned, patience = is_pinned(service), service.spec.replace_after
     slots: dict[int, list[Task]] = {}
     for task in tasks:
         slots.setdefault(task.slot, []).append(task)

@@ -6,7 +6,15 @@ from typing import Any
 
 import pytest
 
-from swarmlet.cli.progress import BARS_MAX, FAILURES_MAX, Convergence, Look, count_failures
+from swarmlet.cli.progress import (
+    BARS_MAX,
+    FAILURES_MAX,
+    Convergence,
+    Look,
+    awaited_nodes,
+    count_failures,
+    waiting_places,
+)
 
 NODES = [
     {"ID": f"n{n}", "Status": {"State": "ready"}, "Description": {"Hostname": f"h{n}"}}
@@ -243,3 +251,15 @@ def test_many_tasks_have_no_bars() -> None:
     tasks = [{**task(1), "Slot": n, "ID": str(n)} for n in range(1, count + 1)]
     look = Convergence("web").step(service(count), tasks, NODES, 0.0)
     assert len(look.lines) == 2
+
+
+def test_a_pinned_task_on_a_node_that_is_away_is_named_and_not_waited_for() -> None:
+    pinned = service()
+    pinned["Spec"]["Swarmlet"] = {"Offline": "pin"}
+    states = zip(NODES, ("active", "pause", "active"), strict=True)
+    nodes = [{**node, "Spec": {"Availability": state}} for node, state in states]
+    assert not awaited_nodes(service(), nodes)
+    waiting = waiting_places([task(1), task(2)], awaited_nodes(pinned, nodes))
+    core = Convergence("web")
+    assert "later: web.2: when" in texts(core.step(pinned, [task(1)], nodes, 0.0, waiting))[-2]
+    assert core.step(pinned, [task(1)], nodes, 6.0, waiting).done

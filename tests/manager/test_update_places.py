@@ -20,6 +20,8 @@ from swarmlet.model import (
     PublishMode,
     Replicated,
     Resources,
+    RestartCondition,
+    RestartPolicy,
     ServiceId,
     TaskState,
     UpdateOrder,
@@ -317,3 +319,61 @@ def test_an_update_gives_a_node_its_time_to_come_back(returns: bool) -> None:
         world.find_again("n1")
     world.tick(80)
     assert world.images(web) == ["busybox:2"] * 3
+
+
+def test_the_slots_of_a_node_that_is_back_are_updated_one_after_the_other() -> None:
+    world = World(2)
+    web = started(world, mode=Replicated(6), offline=OfflinePolicy.PIN)
+    world.drain("n1", Availability.PAUSE)
+    update(world, web)
+    world.tick(60)
+    assert world.phase(web) is UpdatePhase.COMPLETED
+    world.drain("n1", Availability.ACTIVE)
+    for _ in range(60):
+        world.tick()
+        assert len(world.running(web)) >= 5
+    assert (world.images(web), world.phase(web)) == (["busybox:2"] * 6, UpdatePhase.COMPLETED)
+
+
+def test_a_rollback_goes_on_when_a_node_is_back() -> None:
+    world = World(2)
+    web = started(world, mode=Replicated(2), offline=OfflinePolicy.PIN)
+    update(world, web)
+    world.tick(60)
+    world.drain("n1", Availability.PAUSE)
+    world.roll_back(web)
+    world.tick(60)
+    assert world.images(web) == ["busybox:1", "busybox:2"]
+    world.drain("n1", Availability.ACTIVE)
+    world.tick(60)
+    assert world.images(web) == ["busybox:1"] * 2
+    assert world.phase(web) is UpdatePhase.ROLLBACK_COMPLETED
+
+
+@pytest.mark.parametrize("offline", OfflinePolicy)
+def test_a_write_to_a_node_does_not_try_again_what_an_update_gave_up(offline) -> None:
+    world = World(2)
+    config = dataclasses.replace(
+        rolling(), order=UpdateOrder.START_FIRST, failure_action=FailureAction.CONTINUE
+    )
+    web = started(world, update=config, offline=offline)
+    world.broken.add("busybox:2")
+    update(world, web)
+    world.tick(60)
+    before = set(world.state.tasks)
+    world.drain("n1", Availability.ACTIVE)
+    world.tick(60)
+    assert (set(world.state.tasks), world.images(web)) == (before, ["busybox:1"] * 3)
+
+
+def test_a_lost_task_is_replaced_though_its_first_successor_is_rejected() -> None:
+    world = World(2)
+    never = RestartPolicy(condition=RestartCondition.NONE)
+    web = started(world, {"restart": never}, mode=Replicated(1))
+    (old,) = world.running(web)
+    world.lose(old.node)
+    world.tick()
+    (first,) = (task for task in world.tasks(web) if task.id != old.id)
+    world.observe(first.id, TaskState.REJECTED, error="the registry does not answer")
+    world.tick(30)
+    assert len(world.running(web)) == 1
