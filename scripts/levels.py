@@ -72,6 +72,8 @@ REASON_CHARACTERS = 600
 #: Pytest's exit code for "no test was collected".
 NO_TESTS = 5
 
+_sessions: set[int] = set()  # of the commands that run
+
 
 @dataclass
 class Result:
@@ -102,15 +104,24 @@ def run(
     with subprocess.Popen(
         command, cwd=ROOT, start_new_session=True, stdout=out, stderr=out
     ) as process:
+        _sessions.add(process.pid)
         try:
             return process.wait(seconds)
-        except BaseException as error:
-            # Hosts of a lab end with their owner: the lifelines break.
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            if isinstance(error, subprocess.TimeoutExpired):
-                return None
+        except subprocess.TimeoutExpired:
+            _kill(process.pid)
+            return None
+        except BaseException:
+            for session in list(_sessions):  # an interrupt does not reach the threads beside
+                _kill(session)
             raise
+        finally:
+            _sessions.discard(process.pid)
+
+
+def _kill(session: int) -> None:
+    """Hosts of a lab end with their owner: the lifelines break."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(session, signal.SIGKILL)
 
 
 def check(name: str) -> Result:
