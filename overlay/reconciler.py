@@ -137,6 +137,7 @@ class _Wish:
     everything: bool = False
     again: bool = False  # a second look at the host, for what was changed during the first
     done: trio.Event = field(default_factory=trio.Event)
+    parts: Parts | None = None  # designed once for all of its steps
     operations: int = 0
     error: Exception | None = field(
         default_factory=lambda: RuntimeError("the reconciler was stopped meanwhile")
@@ -390,7 +391,7 @@ class Reconciler:
 
     async def _try(self, topology: Topology, wish: _Wish) -> NotConverged | None:
         try:
-            operations = await self._converge(topology, RULES_A_STEP if wish.topology else 0)
+            operations = await self._converge(topology, wish)
         except NotConverged as exc:
             if str(exc) != str(self._differs):
                 logger.warning("network not converged %s", exc)
@@ -428,7 +429,7 @@ class Reconciler:
             self._backlog.forget_later(due[0])
             logger.warning("old connections not ended error=%s", exc)
 
-    async def _converge(self, topology: Topology, following: int) -> list[Operation]:
+    async def _converge(self, topology: Topology, wish: _Wish) -> list[Operation]:
         if self._desired is None:
             self._designer.keeps_apart = await self._in_kernel(Pass.keeps_apart)
             self._designer.undoes_early_demux = is_since(UNDOES_EARLY_DEMUX, os.uname().release)
@@ -440,7 +441,7 @@ class Reconciler:
         known, unsure = self._desired, self._unsure
         # Runs in a worker thread while the loop waits for it: with many tasks it takes a while, in
         # which the daemon must not miss its heartbeats.
-        wanted = self._desired = await self._in_thread(partial(self._design, topology, following))
+        wanted = self._desired = await self._in_thread(partial(self._design, topology, wish))
         done: list[Operation] = []
         if known is None or unsure is None:
             self._unsure = None  # until it is known better
@@ -454,9 +455,12 @@ class Reconciler:
         self._unsure = frozenset()
         return done
 
-    def _design(self, topology: Topology, following: int) -> Parts:
-        wanted = self._designer.design(self._leeway.as_ever(topology), self._underlay_mtu_bytes)
-        return self._backlog.next_rules(self._desired or {}, wanted, following)
+    def _design(self, topology: Topology, wish: _Wish) -> Parts:
+        if wish.parts is None:
+            mtu_bytes = self._underlay_mtu_bytes
+            wish.parts = self._designer.design(self._leeway.as_ever(topology), mtu_bytes)
+        following = RULES_A_STEP if wish.topology else 0
+        return self._backlog.next_rules(self._desired or {}, wish.parts, following)
 
     def _has_firewall(self) -> bool:
         try:
