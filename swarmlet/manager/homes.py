@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from swarmlet.manager.view import is_wanted
 from swarmlet.model import Desired, OfflinePolicy, Replicated, Service, Task, TaskState
 
 #: Seconds after which a task that is rejected, at a restart say, is taken to have run before.
@@ -34,5 +35,4 @@ def _never_ran(task: Task) -> bool:
 
 
 def _recency(task: Task) -> tuple[bool, float, float, str]:
-    is_wanted = task.outcome is None and task.desired <= Desired.RUNNING
-    return is_wanted, task.updated_at, task.created_at, task.id
+    return is_wanted(task), task.updated_at, task.created_at, task.id

@@ -11,9 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import TypeAlias
 
-from swarmlet.manager.view import View
+from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
-    Desired,
     Network,
     Node,
     NodeId,
@@ -191,7 +190,7 @@ def _by_number(ports: Iterable[PortConfig]) -> dict[_Number, PortConfig]:
 
 
 def _is_live(task: Task) -> bool:
-    return bool(task.node) and task.outcome is None and task.desired <= Desired.RUNNING
+    return bool(task.node) and is_wanted(task)
 
 
 def _is_in_the_way(held: HeldPort, port: PortConfig) -> bool:

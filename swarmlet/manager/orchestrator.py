@@ -33,7 +33,7 @@ from swarmlet.manager.decisions import (
 from swarmlet.manager.placement import may_keep, may_start
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.updater import UNDER_WAY, advance, missed_update, order_of
-from swarmlet.manager.view import View
+from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Availability,
     Desired,
@@ -131,10 +131,6 @@ def _due(view: View, service: Service, schedule: Schedule, tasks: list[Task]) ->
     else:
         decisions.append(Run(service, latest))
     return decisions
-
-
-def is_wanted(task: Task) -> bool:
-    return task.outcome is None and task.desired <= Desired.RUNNING
 
 
 def _retire(tasks: Iterable[Task], desired: Desired) -> list[SetDesired]:

@@ -11,9 +11,9 @@ from typing import TypeVar
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.errors import Conflicting
-from swarmlet.manager.orchestrator import is_wanted
 from swarmlet.manager.rows import check_version, find_row
 from swarmlet.manager.updater import SETTLED, is_current
+from swarmlet.manager.view import is_wanted
 from swarmlet.model import Config, FileReference, Secret, Service, ServiceSpec, Task, TaskTemplate
 from swarmlet.model.validation import check_labels, check_name
 from swarmlet.state import ClusterState, Draft

@@ -33,11 +33,10 @@ from swarmlet.manager.encrypting import lacks_encryption
 from swarmlet.manager.homes import is_pinned, last_at_home
 from swarmlet.manager.hosts import devices_of, lacks_protocol, ports_in_use, swarm_ports
 from swarmlet.manager.placement import attribute, may_keep, unmet_constraint
-from swarmlet.manager.view import View
+from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Availability,
     Connection,
-    Desired,
     NetworkId,
     Node,
     NodeId,
@@ -152,7 +151,7 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     explanations: dict[TaskId, str] = {}
-    waiting = [task for task in view.state.tasks.values() if not task.node and _is_live(task)]
+    waiting = [task for task in view.state.tasks.values() if not task.node and is_wanted(task)]
     if not waiting:
         return decisions, explanations
     places = _Places(view)
@@ -202,10 +201,6 @@ def connect_nodes(view: View, _: Attempt = straight) -> Decisions:
     return Decisions(map(Connect, nodes))
 
 
-def _is_live(task: Task) -> bool:
-    return task.outcome is None and task.desired <= Desired.RUNNING
-
-
 class _Places:
     """The nodes with what is on them, while tasks are placed one after the other."""
 
@@ -229,7 +224,7 @@ class _Places:
         if task.outcome is None:
             version = self._version_of(task)
             if version is not None:
-                load.take(version, stays=_is_live(task))
+                load.take(version, stays=is_wanted(task))
             if task.host_ports:
                 load.host_ports |= host_ports(self._view.state.ports_of(task))
         elif (
@@ -265,7 +260,7 @@ class _Places:
             if reason is None:
                 load.take(version)
                 return Place(task, load.node.id, self.choose_ports(load, version))
-            if last.outcome is not None or _is_live(last):  # else its room is about to be free
+            if last.outcome is not None or is_wanted(last):  # else its room is about to be free
                 return None
         return f"waits for its node {load.node.facts.hostname} ({reason})"
 
@@ -323,7 +318,7 @@ class Room(_Places):
             if number % TASKS_A_STEP == 0:
                 yield
             self.count(task)
-            if not task.node and _is_live(task):
+            if not task.node and is_wanted(task):
                 self._waiting.setdefault(task.only_node, {})[task.service, task.spec_version] = task
 
     def fits(self, like: Task, node: NodeId) -> bool:

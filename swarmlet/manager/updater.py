@@ -25,7 +25,7 @@ from swarmlet.manager.decisions import (
 from swarmlet.manager.homes import is_pinned, last_at_home
 from swarmlet.manager.placement import may_keep
 from swarmlet.manager.scheduler import Room
-from swarmlet.manager.view import View
+from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     HOST_NETWORK,
     Availability,
@@ -158,7 +158,7 @@ def _reopen(view: View, service: Service, tasks: list[Task]) -> Decisions:
     if not any(
         task.slot not in tried and missed_update(service, task, node)
         for task in tasks
-        if task.outcome is None and task.desired <= Desired.RUNNING
+        if is_wanted(task)
         if (node := view.state.nodes.get(task.node))
     ):
         return Decisions()
@@ -291,8 +291,7 @@ def _slots_away(view: View, service: Service, tasks: list[Task]) -> Steps[set[in
         node = view.state.nodes.get(last.node) if last else None
         if last is None or node is None or _takes_tasks(view, node.id):
             continue
-        is_wanted = last.outcome is None and last.desired <= Desired.RUNNING
-        is_old = is_wanted and not is_current(service, last)
+        is_old = is_wanted(last) and not is_current(service, last)
         has_time = not view.is_up(node.id) and view.now < node.state_since + patience
         if (pinned or (is_old and has_time)) and may_keep(service.spec.task, node):
             away.add(slot)

@@ -183,3 +183,7 @@ def remember(state: ClusterState, alive: Collection[NodeId], now: float) -> View
         now=now,
         led_from=state.index + 1,
     )
+
+
+def is_wanted(task: Task) -> bool:
+    return task.outcome is None and task.desired <= Desired.RUNNING
