@@ -1,6 +1,6 @@
 """Odd values in the fields of services, on a real daemon, beside a service that must not notice.
 
-A few in a usual run; SWARMLET_LONG tries a thousand, which takes a quarter of an hour. What the
+A few in a usual run; SWARMLET_LONG tries hundreds, which takes a quarter of an hour. What the
 managers and the API do with such values is tried without a daemon in tests/specs.
 """
 
@@ -22,7 +22,8 @@ from tests.swarm.cluster import swarm
 
 pytestmark = pytest.mark.level5
 
-COUNT = 12
+#: How many services the daemon is to take. Those that it refuses do not count.
+COUNT = 4
 #: Seconds that tasks have to fail, or to run, before their service is removed.
 LIFE = 0.5
 
@@ -55,7 +56,7 @@ async def test_no_spec_ends_a_daemon_or_harms_its_neighbour() -> None:
         await s.create("good", "--publish", "9090:80")
         (before,) = await s.running("good")
         taken = 0
-        for document, places in mutations(base(), random.Random(seed), count):
+        for document, places in mutations(base(), random.Random(seed), count * 50):
             body = json.dumps(document).encode()
             answer = await host.api("POST", "/services/create", body)
             assert answer.status < 500, f"{answer.body!r} with {places!r:.300}"
@@ -65,7 +66,9 @@ async def test_no_spec_ends_a_daemon_or_harms_its_neighbour() -> None:
                 await remove(host, json.loads(answer.body)["ID"])
             assert host.daemon is not None
             assert host.daemon.code is None, f"{places!r:.300}\n{s.logs()}"
-        assert taken
+            if taken == count:
+                break
+        assert taken == count
         (after,) = await s.running("good")
         assert after["ID"] == before["ID"]
         assert after["Status"]["ContainerStatus"] == before["Status"]["ContainerStatus"]
