@@ -313,8 +313,11 @@ class LocalNode(Protocol):
 
     async def leave(self, *, force: bool) -> None: ...
 
-    async def backup(self, phrase: str) -> bytes:
-        """Return the swarm's state and this manager's identity, sealed with *phrase*."""
+    async def backup(self, phrase: str) -> tuple[bytes, str]:
+        """Return the swarm's state and this manager's identity, sealed with *phrase*.
+
+        And why that state may be old, if it may.
+        """
         ...
 
     async def restore(self, data: bytes, phrase: str, *, listen: str, advertise: str) -> NodeId:

@@ -88,8 +88,6 @@ class Client:
             connection.close()
             raise Unreachable(f"the daemon's answer broke off ({exc}); try again") from None
         self._keep(connection, answer)
-        if warning := answer.headers.get("warning"):
-            self._warn(warning.partition(" ")[2].partition(" ")[2].strip('"'))
         if not text.strip():
             return None
         try:
@@ -173,6 +171,8 @@ class Client:
                 text = f"the daemon at {self.host} closed the connection ({exc})"
                 raise Unreachable(f"{text}; see its log, and try again") from None
             raise
+        if warning := answer.headers.get("warning"):
+            self._warn(warning.partition(" ")[2].partition(" ")[2].strip('"'))
         return connection, answer
 
     def _connection(self) -> Connection:

@@ -317,17 +317,26 @@ class Belonging:
             "init", lambda: found_cluster(request, self._settings, self._vault)
         )
 
-    async def backup(self, phrase: str) -> bytes:
-        """Return a backup of the swarm, as this manager has it, that *phrase* opens."""
+    async def backup(self, phrase: str) -> tuple[bytes, str]:
+        """Return a backup of the swarm that *phrase* opens, and why it may be old, if it may."""
         node = self.node
         if node is None or node.manager is None or node.manager.store.state.cluster is None:
             raise Conflicting("only a manager of a swarm can make a backup of it")
         from swarmlet.daemon.backup import write_backup
+        from swarmlet.store import NotLeader
 
-        return await trio.to_thread.run_sync(
+        manager = node.manager
+        # Without a leader it is made all the same: that is when one is wanted most.
+        doubt = missing_quorum(manager, node.gossip.alive)
+        if not doubt:
+            try:
+                await manager.wait_current()
+            except NotLeader as exc:
+                doubt = str(exc)
+        data = await trio.to_thread.run_sync(
             partial(
                 write_backup,
-                node.manager.store.state,
+                manager.store.state,
                 key=node.credentials.key,
                 node=node.id,
                 name=self._settings.host_name,
@@ -336,6 +345,7 @@ class Belonging:
                 phrase=phrase,
             )
         )
+        return data, doubt
 
     async def restore(self, data: bytes, phrase: str, *, listen: str, advertise: str) -> NodeId:
         """Become the manager that made the backup *data*, with the swarm's state as it was."""

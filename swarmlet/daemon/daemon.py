@@ -302,7 +302,7 @@ class Daemon:
     async def unlock(self, key: str) -> None:
         await (await self._belong()).unlock(key)
 
-    async def backup(self, phrase: str) -> bytes:
+    async def backup(self, phrase: str) -> tuple[bytes, str]:
         return await (await self._belong()).backup(phrase)
 
     async def restore(self, data: bytes, phrase: str, *, listen: str, advertise: str) -> NodeId:

@@ -211,7 +211,7 @@ class Manager:
                 own=self._node,
                 reach=self._reach,
                 report_copy=self._report_copy,
-                wait_current=self._wait_current,
+                wait_current=self.wait_current,
                 rng=self._rng,
             )
             await nursery.start(dispatcher.run)
@@ -231,7 +231,7 @@ class Manager:
             status = await self.replica.wait_for_change(status)
         scope.cancel()
 
-    async def _wait_current(self) -> None:
+    async def wait_current(self) -> None:
         """Return once the store here has everything that was committed before the call."""
         try:
             await self.replica.read_index(timeout=CATCH_UP_PATIENCE)

@@ -231,7 +231,7 @@ class FakeNode:
     def last_known(self) -> tuple[View, str] | None:
         return (self._fake.cluster.view, self.status.error) if self.status.error else None
 
-    async def backup(self, phrase: str) -> bytes:
+    async def backup(self, phrase: str) -> tuple[bytes, str]:
         raise Unavailable("the fake has no backup")
 
     async def restore(self, data: bytes, phrase: str, *, listen: str, advertise: str) -> NodeId:

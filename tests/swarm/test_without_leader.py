@@ -37,3 +37,6 @@ async def test_two_of_four_hosts_lose_their_power_and_the_others_serve_on() -> N
         assert "may be old: no manager leads" in said.stderr
         states = await h1.run("swarmlet", "node", "ls", "--format", "{{.Hostname}} {{.Status}}")
         assert states.stdout == "h1 Ready\nh2 Down\nh3 Down\nh4 Ready\n"
+        backup = "echo a long passphrase | swarmlet backup --passphrase-file - -o /dev/null"
+        saved = await h1.run("sh", "-c", backup)
+        assert "may be old: no manager leads" in saved.stderr

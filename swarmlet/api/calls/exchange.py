@@ -329,6 +329,14 @@ class RawStream(trio.abc.HalfCloseableStream):
         await self._stream.aclose()
 
 
+def maybe_old(answer: Response, manager: str, reason: str) -> Response:
+    """*answer* with a warning that no leader has confirmed what *manager* says in it."""
+    warning = f"this is what {manager} knew last, and may be old: {reason}"
+    plain = warning.encode("ascii", "replace").decode().replace('"', "'")
+    headers = (*answer.headers, ("Warning", f'199 swarmlet "{plain}"'))
+    return Response(answer.status, answer.body, headers)
+
+
 def json_response(document: Any, status: int = 200) -> Response:
     body = json.dumps(document, separators=(",", ":")).encode() + b"\n"
     return Response(status, body, (("Content-Type", "application/json"),))

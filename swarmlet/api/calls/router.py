@@ -35,6 +35,7 @@ from swarmlet.api.calls.exchange import (
     Streamed,
     Upgraded,
     error_response,
+    maybe_old,
 )
 from swarmlet.api.calls.once import Once, Tries
 from swarmlet.api.calls.proxy import forward
@@ -228,9 +229,7 @@ async def _ask_leader(call: Call, handler: Handler, tries: Tries | None) -> Answ
     answer = await handler(replace(call, known=view))
     if not isinstance(answer, Response):
         return answer
-    warning = f"this is what {call.node.status.name} knew last, and may be old: {reason}"
-    plain = warning.encode("ascii", "replace").decode().replace('"', "'")
-    return replace(answer, headers=(*answer.headers, ("Warning", f'199 swarmlet "{plain}"')))
+    return maybe_old(answer, call.node.status.name, reason)
 
 
 def _memory(call: Call) -> tuple[View, str] | None:

@@ -10,7 +10,7 @@ import base64
 import binascii
 
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, Response, json_response
+from swarmlet.api.calls.exchange import Answer, ApiError, Response, json_response, maybe_old
 from swarmlet.api.calls.rights import Right
 from swarmlet.fields.reader import Fields
 
@@ -24,8 +24,9 @@ async def make_backup(call: Call) -> Answer:
     fields.done()
     if not phrase:
         raise ApiError(400, "Passphrase: is missing; the backup holds all secrets of the swarm")
-    data = await call.node.backup(phrase)
-    return Response(200, data, (("Content-Type", "application/octet-stream"),))
+    data, doubt = await call.node.backup(phrase)
+    answer = Response(200, data, (("Content-Type", "application/octet-stream"),))
+    return maybe_old(answer, call.node.status.name, doubt) if doubt else answer
 
 
 async def restore(call: Call) -> Answer:
