@@ -9,10 +9,11 @@ all of them: else each change would cost the square of the cluster.
 from __future__ import annotations
 
 from bisect import bisect
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
-from operator import is_
+from operator import attrgetter, is_
 from types import MappingProxyType
 from typing import Any, TypeAlias, TypeVar
 
@@ -147,25 +148,29 @@ class Assignments:
         )
         #: By the ids of the old and the new part; the old one is kept, so that its id stays taken.
         self._part_news: dict[tuple[int, int], tuple[Items, News]] = {}
-        self._tasks: dict[NodeId, list[Task]] = {}
+        self._tasks: dict[NodeId, list[Task]] = defaultdict(list)
         #: In groups by the first letter of their ids, so that a change costs its group alone.
-        self._on_network: dict[NetworkId, dict[str, list[Task]]] = {}
+        self._on_network: dict[NetworkId, dict[str, list[Task]]] = defaultdict(
+            lambda: defaultdict(list)
+        )
         self._groups: dict[tuple[NetworkId, str], _Group] = {}
         self._containers: dict[NetworkId, list[ContainerEndpoint]] = {}  # run by hand
-        self._networks_of_containers: dict[NodeId, set[NetworkId]] = {}
+        self._networks_of: dict[NodeId, set[NetworkId]] = defaultdict(set)
         for row in self._state.rows(Table.CONTAINER_ENDPOINT).values():
             network = row.endpoint.network
             self._containers.setdefault(network, []).append(row)
-            self._networks_of_containers.setdefault(row.node, set()).add(network)
-        for task in _kept_for_their_logs(self._state):
-            self._tasks.setdefault(task.node, []).append(task)
-        for task in self._state.tasks.values():
-            if task.outcome is not None or not task.node:
-                continue
-            self._tasks.setdefault(task.node, []).append(task)
-            for endpoint in task.endpoints:
-                groups = self._on_network.setdefault(endpoint.network, {})
-                groups.setdefault(task.id[:1], []).append(task)
+            self._networks_of[row.node].add(network)
+        ended = []
+        for task in self._state.tasks.values():  # once: each pass over thousands takes its time
+            if task.outcome is not None:
+                ended.append(task)
+            elif task.node:
+                self._tasks[task.node].append(task)
+                for endpoint in task.endpoints:
+                    self._networks_of[task.node].add(endpoint.network)
+                    self._on_network[endpoint.network][task.id[:1]].append(task)
+        for task in _kept_for_their_logs(self._state, ended):
+            self._tasks[task.node].append(task)
 
     def prepare(self) -> Iterator[None]:
         """Work out what nodes share, in steps: else the first node waits for all."""
@@ -185,9 +190,7 @@ class Assignments:
         leaving = [task.id for task in tasks if task.id in self._leaving] if self._leaving else []
         source = *self._sources, *tasks, *leaving, *map(self._leaving.get, leaving)
         own = self._made.find(node, source, partial(self._own, tasks, node))
-        networks = {e.network for task in tasks if task.outcome is None for e in task.endpoints}
-        networks |= self._networks_of_containers.get(node, set())
-        networks |= self._ingress
+        networks = self._networks_of[node] | self._ingress
         if self._encrypted and not can_encrypt(self._state.nodes.get(node)):
             networks -= self._encrypted
         shared = {"": self._part("", self._common)}
@@ -334,7 +337,7 @@ class Assignments:
         if key not in self._groups:
             tasks = self._on_network[network][letter]
             services = self._state.services  # whose ports may have changed
-            of_tasks = [services.get(id_) for id_ in dict.fromkeys(t.service for t in tasks)]
+            of_tasks = map(services.get, dict.fromkeys(map(_service_of, tasks)))
             source = *of_tasks, *tasks, *map(self._view.is_ready, tasks)
             make = partial(self._endpoints, network, tasks)
             self._groups[key] = self._made.find(("group", *key), source, make)
@@ -506,15 +509,15 @@ class Assignments:
                     yield ItemKey(kind, reference.id), pack(view)
 
 
-def _kept_for_their_logs(state: ClusterState) -> Iterator[Task]:
-    """Tasks that have ended, and whose containers stay on their nodes for what they wrote.
+def _kept_for_their_logs(state: ClusterState, tasks: list[Task]) -> Iterator[Task]:
+    """Of *tasks* that have ended, those whose containers stay on their nodes for what they wrote.
 
     That is often what a job was run for: its last ones stay. Of any other service the last one of
     each place does, if it failed; what was stopped while it ran well goes at once.
     """
     ended: dict[tuple[ServiceId, NodeId], list[Task]] = {}
     failed: dict[tuple[ServiceId, tuple[int, NodeId], NodeId], Task] = {}
-    for task in state.tasks.values():
+    for task in tasks:
         if task.outcome is None or not task.node:
             continue
         service = state.services.get(task.service)
@@ -527,9 +530,8 @@ def _kept_for_their_logs(state: ClusterState) -> Iterator[Task]:
         elif service.spec_version == task.spec_version:
             ended.setdefault((service.id, task.node), []).append(task)
     yield from failed.values()
-    for tasks in ended.values():
-        tasks.sort(key=_age)
-        yield from tasks[-JOB_TASKS_KEPT:]
+    for of_job in ended.values():
+        yield from sorted(of_job, key=_age)[-JOB_TASKS_KEPT:]
 
 
 def _age(task: Task) -> tuple[float, str]:
@@ -553,6 +555,7 @@ def _images_of(state: ClusterState) -> dict[str, str]:
 #: Of a template for a host name that is told to all nodes, each of which fills it in.
 HOSTNAME_CHARACTERS_MAX = 255
 _EMPTY: Items = {}
+_service_of = attrgetter("service")
 
 
 class _Made:

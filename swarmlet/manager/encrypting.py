@@ -6,7 +6,7 @@ Pure. A node of a release that knows no such networks would send their packets i
 from __future__ import annotations
 
 from swarmlet.manager.errors import Conflicting
-from swarmlet.model import Network, NetworkId, Node, NodeState, TaskTemplate
+from swarmlet.model import Network, Node, NodeState
 from swarmlet.state import ClusterState
 
 WHAT_TO_DO = (
@@ -24,12 +24,6 @@ def can_encrypt(node: Node | None) -> bool:
 
 def can_join(node: Node, network: Network) -> bool:
     return not network.spec.encrypted or can_encrypt(node)
-
-
-def lacks_encryption(state: ClusterState, node: Node, template: TaskTemplate) -> bool:
-    """Whether tasks of *template* are on a network that *node* cannot join."""
-    targets = (state.networks.get(NetworkId(a.target)) for a in template.overlays)
-    return any(network is not None and not can_join(node, network) for network in targets)
 
 
 def may_yet_encrypt(state: ClusterState, now: float) -> bool:

@@ -37,6 +37,8 @@ DEVICES_MAX = 500
 TEXT_CHARACTERS_MAX = 100
 #: Nodes that one text names.
 NAMED_MAX = 5
+#: Of a node that has said nothing of its host yet.
+_UNTOLD = HostView()
 
 
 def usable_host(host: HostView) -> HostView:
@@ -162,23 +164,23 @@ def faults_by_task(view: View, tasks: Iterable[Task]) -> dict[TaskId, str]:
 
 def disk_fault(view: View, node: NodeId) -> str:
     """Why the disk of *node* takes nothing more; "" if it does."""
-    return view.hosts.get(node, HostView()).disk_fault
+    return view.hosts.get(node, _UNTOLD).disk_fault
 
 
 def devices_of(view: View, node: NodeId) -> tuple[str, ...]:
     """What *node* has of vendors' devices."""
-    return view.hosts.get(node, HostView()).devices
+    return view.hosts.get(node, _UNTOLD).devices
 
 
 def lacks_protocol(view: View, node: NodeId, ports: Iterable[PortConfig]) -> str:
     """Return the protocol of one of *ports* that the kernel of *node* does not speak, or ""."""
-    lacks = view.hosts.get(node, HostView()).lacks
+    lacks = view.hosts.get(node, _UNTOLD).lacks
     return next((port.protocol.value for port in ports if port.protocol.value in lacks), "")
 
 
 def ports_in_use(view: View, node: NodeId) -> set[tuple[int, str]]:
     """The ports that no task can have on *node*: a program of the host has all addresses there."""
-    host = view.hosts.get(node, HostView())
+    host = view.hosts.get(node, _UNTOLD)
     return {(held.port, held.protocol) for held in host.ports if not held.address}
 
 

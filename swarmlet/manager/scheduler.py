@@ -11,7 +11,7 @@ to the top.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import field, replace
 from functools import cached_property, partial
@@ -29,7 +29,7 @@ from swarmlet.manager.decisions import (
     at_once,
     straight,
 )
-from swarmlet.manager.encrypting import lacks_encryption
+from swarmlet.manager.encrypting import can_join
 from swarmlet.manager.homes import is_pinned, last_at_home
 from swarmlet.manager.hosts import devices_of, lacks_protocol, ports_in_use, swarm_ports
 from swarmlet.manager.placement import attribute, may_keep, unmet_constraint
@@ -37,6 +37,7 @@ from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Availability,
     Connection,
+    Network,
     NetworkId,
     Node,
     NodeId,
@@ -51,6 +52,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.devices import count_of, has, own_counts
 from swarmlet.quickclass import dataclass
+from swarmlet.state import ClusterState
 
 #: Failures of one version of a service that make a node the last choice for it (swarmkit's
 #: numbers).
@@ -81,6 +83,13 @@ class _Version:
     host_ports: frozenset[HostPort]  # that its spec names
     any_ports: tuple[str, ...]  # protocols of the ports that may be any free one
     devices: Mapping[str, int]  # how many it has for itself, by kind
+    requests: tuple[str, ...]  # all devices that its containers name
+    networks: tuple[Network, ...]
+    has_checks: bool  # that older releases do not know
+
+
+#: Not a Counter, which runs Python code for each key that it lacks: that is nearly each one here.
+_counts: Callable[[], defaultdict[Any, int]] = partial(defaultdict, int)
 
 
 @dataclass(slots=True)
@@ -91,17 +100,18 @@ class _Load:
     tasks: int = 0
     memory_bytes: int = 0
     nano_cpus: int = 0
-    services: Counter[ServiceId] = field(default_factory=Counter)
-    versions: Counter[VersionId] = field(default_factory=Counter)
-    failures: Counter[VersionId] = field(default_factory=Counter)
+    services: defaultdict[ServiceId, int] = field(default_factory=_counts)
+    versions: defaultdict[VersionId, int] = field(default_factory=_counts)
+    failures: defaultdict[VersionId, int] = field(default_factory=_counts)
     host_ports: set[HostPort] = field(default_factory=set)
     known_devices: tuple[str, ...] = ()
-    devices: Counter[str] = field(default_factory=Counter)  # that tasks have for themselves
+    devices: defaultdict[str, int] = field(default_factory=_counts)  # that tasks have alone
 
     def take(self, version: _Version, *, stays: bool = True) -> None:
         """Add a task. One that is to stop has its share of the node until it has ended."""
-        self.memory_bytes += version.template.reserved.memory_bytes
-        self.nano_cpus += version.template.reserved.nano_cpus
+        reserved = version.template.reserved
+        self.memory_bytes += reserved.memory_bytes
+        self.nano_cpus += reserved.nano_cpus
         self.host_ports |= version.host_ports
         for kind, count in version.devices.items():
             self.devices[count_of(self.known_devices, kind)[0]] += count
@@ -112,14 +122,15 @@ class _Load:
 
     def without(self, version: _Version) -> _Load:
         """Return the load as _full() would find it after one task of *version* has ended."""
-        devices = self.devices.copy()
+        devices, services = self.devices.copy(), self.services.copy()
+        services[version.id[0]] = max(0, services[version.id[0]] - 1)
         for kind, count in version.devices.items():
             devices[count_of(self.known_devices, kind)[0]] -= count
         return replace(
             self,
             memory_bytes=self.memory_bytes - version.template.reserved.memory_bytes,
             nano_cpus=self.nano_cpus - version.template.reserved.nano_cpus,
-            services=self.services - Counter([version.id[0]]),
+            services=services,
             host_ports=self.host_ports - version.host_ports,
             devices=devices,
         )
@@ -139,6 +150,27 @@ def any_ports(ports: Iterable[PortConfig]) -> tuple[str, ...]:
         port.protocol.value
         for port in ports
         if port.mode is PublishMode.HOST and not port.published
+    )
+
+
+def _read_version(state: ClusterState, task: Task) -> _Version | None:
+    """All that is asked of each node for *task* and its like; None if its template is gone."""
+    template = state.template_of(task)
+    if template is None:
+        return None
+    ports = state.asked_ports_of(task)
+    requests = tuple(one for container in template.containers for one in container.devices)
+    networks = (state.networks.get(NetworkId(one.target)) for one in template.overlays)
+    return _Version(
+        id=(task.service, task.spec_version),
+        template=template,
+        ports=ports,
+        host_ports=host_ports(ports),
+        any_ports=any_ports(ports),
+        devices=own_counts(requests),
+        requests=requests,
+        networks=tuple(filter(None, networks)),
+        has_checks=levels.has_checks(template),
     )
 
 
@@ -290,12 +322,7 @@ class _Places:
     def _version_of(self, task: Task) -> _Version | None:
         id_ = task.service, task.spec_version
         if id_ not in self._versions:
-            state, made = self._view.state, None
-            if (template := state.template_of(task)) is not None:
-                ports = state.asked_ports_of(task)
-                own = own_counts(one for c in template.containers for one in c.devices)
-                made = _Version(id_, template, ports, host_ports(ports), any_ports(ports), own)
-            self._versions[id_] = made
+            self._versions[id_] = _read_version(self._view.state, task)
         return self._versions[id_]
 
 
@@ -461,22 +488,20 @@ def _unfit(view: View, node: Node, version: _Version) -> str | None:
         return f"constraint {unmet}"
     if version.template.companions and node.facts.schema < levels.COMPANIONS:
         return "older release, which runs one container a task"
-    if node.facts.schema < levels.CHECKS and levels.has_checks(version.template):
+    if node.facts.schema < levels.CHECKS and version.has_checks:
         return "older release, which does not know these checks"
-    devices = devices_of(view, node.id)
-    for request in (one for c in version.template.containers for one in c.devices):
-        if not has(devices, request):
+    for request in version.requests:
+        if not has(devices_of(view, node.id), request):
             return f"no device {request}"
-    if protocol := lacks_protocol(view, node.id, version.ports):
+    if version.ports and (protocol := lacks_protocol(view, node.id, version.ports)):
         return f"no {protocol.upper()} in the kernel"
-    if lacks_encryption(view.state, node, version.template):
-        return "no WireGuard for an encrypted network"
-    networks = (view.state.networks.get(NetworkId(a.target)) for a in version.template.overlays)
-    for network in filter(None, networks):
+    for network in version.networks:
+        if not can_join(node, network):
+            return "no WireGuard for an encrypted network"
         if unknown := levels.unknown_of(network, node):
             return unknown
     # On the host's own network a task of the service may be that program.
-    if not version.template.network_mode:
+    if version.host_ports and not version.template.network_mode:
         for port, protocol in sorted(version.host_ports & ports_in_use(view, node.id)):
             return f"port {port}/{protocol} in use by another program"
     return None
