@@ -1,7 +1,7 @@
 """The kernel's table of connections: where flows were sent, and how to end them.
 
 Sync; works in the namespace that its socket was opened in. Only flows whose destination was
-translated are looked at, so connections that we have nothing to do with never are.
+translated are ended, and datagrams at a port that has just been published: no others.
 """
 
 from __future__ import annotations
@@ -9,11 +9,13 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
 from ipaddress import ip_address
 
-from overlay.retirement import Flow
-from overlay.rtnetlink import Message, NetlinkSocket, attribute, attributes, nested, u8
+from overlay.retirement import Datagrams, Flow, Survivors
+from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attribute, attributes, nested, u8
+from overlay.savedsettings import PROC_SYS_NET
 
 # linux/netfilter/nfnetlink.h, nfnetlink_conntrack.h, nf_conntrack_common.h
 _CTNETLINK = 1 << 8
@@ -22,8 +24,24 @@ CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_ID, CTA_STATUS_MASK = 1, 2, 3, 
 CTA_TUPLE_IP, CTA_TUPLE_PROTO = 1, 2
 CTA_IP_V4_SRC, CTA_IP_V4_DST, CTA_IP_V6_SRC, CTA_IP_V6_DST = 1, 2, 3, 4
 CTA_PROTO_NUM, CTA_PROTO_SRC_PORT, CTA_PROTO_DST_PORT = 1, 2, 3
-IPS_SEEN_REPLY, IPS_DST_NAT = 1 << 1, 1 << 5
+IPS_SEEN_REPLY, IPS_SRC_NAT, IPS_DST_NAT = 1 << 1, 1 << 4, 1 << 5
+FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 _NFGENMSG = struct.Struct("=BBH")  # family, version, resource id
+
+
+def forget(survivors: Survivors, versions: Iterable[int], opened_in: Iterable[int]) -> None:
+    """End the flows that are over in these *versions* of IP, and those astray in *opened_in*.
+
+    In the namespace of the calling thread. Raises OSError.
+    """
+    # A look takes 10 ms, however few flows there are: the table is one for all namespaces.
+    if (PROC_SYS_NET / "netfilter/nf_conntrack_count").read_text().strip() == "0":
+        return
+    with NetlinkSocket(NETFILTER) as sock:
+        for version in versions:
+            end_flows(sock, survivors.is_over, FAMILIES[version])
+        for version in opened_in:
+            _end(sock, FAMILIES[version], b"", partial(_is_astray, survivors))
 
 
 def end_flows(
@@ -39,13 +57,19 @@ def end_flows(
     """
     # The kernel filters by status since 5.15; before, it ignores that, and _flow() does.
     status = (IPS_DST_NAT).to_bytes(4, "big")
+    wanted = attribute(CTA_STATUS, status) + attribute(CTA_STATUS_MASK, status)
+    return _end(sock, family, wanted, lambda found: bool((flow := _flow(found)) and is_over(flow)))
+
+
+def _end(
+    sock: NetlinkSocket, family: int, wanted: bytes, is_meant: Callable[[dict[int, bytes]], bool]
+) -> int:
+    """Delete what *is_meant* among the entries that the kernel finds by the attributes *wanted*."""
     head = _NFGENMSG.pack(family, 0, 0)
-    wanted = head + attribute(CTA_STATUS, status) + attribute(CTA_STATUS_MASK, status)
     requests = []
-    for body in sock.dump(CT_GET, wanted):
+    for body in sock.dump(CT_GET, head + wanted):
         found = attributes(body[_NFGENMSG.size :])
-        flow = _flow(found)
-        if flow and is_over(flow):
+        if is_meant(found):
             # By the reply's addresses, which name the backend. The client may have used its port
             # again since the dump, and the new flow often has the old one's id: the kernel makes
             # that from the entry's place in memory and the client's side.
@@ -83,6 +107,24 @@ def asked_port(
     body = sock.ask(Message(CT_GET, 0, _NFGENMSG.pack(socket.AF_INET6, 0, 0) + reply))
     asked = attributes(attributes(body[_NFGENMSG.size :])[CTA_TUPLE_ORIG])
     return int.from_bytes(attributes(asked[CTA_TUPLE_PROTO])[CTA_PROTO_DST_PORT], "big")
+
+
+def _is_astray(survivors: Survivors, found: dict[int, bytes]) -> bool:
+    asked = attributes(found[CTA_TUPLE_ORIG])
+    ports = attributes(asked[CTA_TUPLE_PROTO])
+    if ports[CTA_PROTO_NUM][0] != socket.IPPROTO_UDP:
+        return False
+    answer_ports = attributes(attributes(found[CTA_TUPLE_REPLY])[CTA_TUPLE_PROTO])
+    addresses = attributes(asked[CTA_TUPLE_IP])
+    status = int.from_bytes(found.get(CTA_STATUS, b""), "big")
+    flow = Datagrams(
+        sender=ip_address(addresses.get(CTA_IP_V4_SRC) or addresses[CTA_IP_V6_SRC]),
+        port=int.from_bytes(ports[CTA_PROTO_DST_PORT], "big"),
+        answer_port=int.from_bytes(answer_ports[CTA_PROTO_DST_PORT], "big"),
+        is_sent_on=bool(status & IPS_DST_NAT),
+        is_hidden=bool(status & IPS_SRC_NAT),
+    )
+    return survivors.is_astray(flow)
 
 
 def _flow(found: dict[int, bytes]) -> Flow | None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import errno
 import os
 import secrets
-import socket
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
@@ -49,7 +48,7 @@ from overlay.resources import (
     Vxlan,
 )
 from overlay.retirement import Survivors, reached
-from overlay.rtnetlink import NETFILTER, Message, NetlinkError, NetlinkSocket
+from overlay.rtnetlink import Message, NetlinkError, NetlinkSocket
 from overlay.rulesets import KEEPING_APART
 from overlay.savedsettings import PROC_SYS_NET, SavedSettings
 from overlay.shortcuts import Shortcuts, port_request
@@ -485,8 +484,12 @@ class Pass:
         """
         for namespace, subnets in reached(topology).items():
             versions = {subnet.version for subnet in survivors.concerned & subnets}
-            if versions and namespace in where:
-                self._end_flows(namespace, survivors, versions)
+            opened_in: tuple[int, ...] = ()
+            if survivors.opened and namespace == HOST:
+                opened_in = (4, 6) if topology.redirects else (4,)
+            if (versions or opened_in) and namespace in where:
+                self._enter(namespace)
+                conntrack.forget(survivors, versions, opened_in)
         links = [
             (str(sandbox.id), attachment.interface, attachment.network)
             for sandbox in topology.sandboxes
@@ -508,16 +511,6 @@ class Pass:
                             if index == own
                         ]
                     )
-
-    def _end_flows(self, namespace: str, survivors: Survivors, versions: Iterable[int]) -> None:
-        self._enter(namespace)
-        # A look takes 10 ms, however few flows there are: the table is one for all namespaces.
-        if (PROC_SYS_NET / "netfilter/nf_conntrack_count").read_text().strip() == "0":
-            return
-        with NetlinkSocket(NETFILTER) as sock:
-            for version in versions:
-                family = socket.AF_INET if version == 4 else socket.AF_INET6
-                conntrack.end_flows(sock, survivors.is_over, family)
 
     # Namespaces.
 

@@ -2,7 +2,8 @@
 
 Tables and maps say where the next connection goes. But the kernel also remembers: a flow keeps
 its backend as long as packets come, which for UDP may be for ever (a log sender never changes its
-port), and an ARP cache keeps a MAC for half a minute after its owner is another.
+port); one that came while its port was closed is never translated; and an ARP cache keeps a MAC
+for half a minute after its owner is another.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
+from operator import attrgetter
 
 from overlay.resources import HOST
 from overlay.rulesets import NOBODY, NOBODY_6
@@ -26,6 +28,20 @@ class Flow:
     backend: IPAddress
     is_datagram: bool
     is_answered: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Datagrams:
+    """A flow of UDP in the host's namespace, from *sender* to *port*; answers go to *answer_port*.
+
+    It *is_sent_on* to another destination, or *is_hidden* behind the host's address, or neither.
+    """
+
+    sender: IPAddress
+    port: int
+    answer_port: int
+    is_sent_on: bool = False
+    is_hidden: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +62,17 @@ class Survivors:
     concerned: frozenset[IPNetwork] = frozenset()
     #: Backends that have left. One that is live again may be of another service.
     left: frozenset[IPAddress] = frozenset()
+    #: Ports of UDP that the host has just begun to take somewhere.
+    opened: frozenset[int] = frozenset()
+
+    def is_astray(self, flow: Datagrams) -> bool:
+        """Whether *flow* began before a port was opened, and may keep a client away from it."""
+        if flow.is_sent_on:  # of IPv6 to a socket that may be gone; else is_over() knows better
+            return flow.sender.version == 6 and flow.port in self.opened
+        if flow.is_hidden:  # what its peer sends to that port counts as an answer
+            is_ours = any(flow.sender in subnet for subnet in self.subnets)
+            return is_ours and flow.answer_port in self.opened
+        return flow.port in self.opened or flow.answer_port in self.opened
 
     def is_over(self, flow: Flow) -> bool:
         """Whether *flow* has to find another backend.
@@ -89,12 +116,13 @@ def survivors(
         concerned = frozenset(s for s in subnets if any(address in s for address in changed))
         if _open_ports(new) - _open_ports(old):
             concerned |= {new.gateway}  # the host's own clients were refused until now
+    opened = _opened(old, new)
     for earlier in owed:
         subnets, concerned = subnets | earlier.subnets, concerned | earlier.concerned
-        left |= earlier.left
+        left, opened = left | earlier.left, opened | earlier.opened
         for network, addresses in earlier.moved.items():
             moved.setdefault(network, set()).update(addresses)
-    if not moved and not concerned:
+    if not (moved or concerned or opened):
         return None
     return Survivors(
         subnets=subnets,
@@ -104,7 +132,29 @@ def survivors(
         moved={network: frozenset(addresses) for network, addresses in moved.items()},
         concerned=concerned,
         left=left,
+        opened=opened,
     )
+
+
+def _opened(old: Topology | None, new: Topology) -> frozenset[int]:
+    if old is None:
+        return frozenset(port for port, _ in _ways_in(new))
+    parts = attrgetter("published_ports", "host_ports", "redirects", "listeners")
+    if parts(old) == parts(new):  # as at most changes, and there may be ten thousand
+        return frozenset()
+    given_back = (one for one in old.listeners - new.listeners if one.protocol is Protocol.UDP)
+    ways = _ways_in(new) - _ways_in(old)
+    return frozenset({port for port, _ in ways} | {one.port for one in given_back})
+
+
+def _ways_in(topology: Topology) -> set[tuple[int, object]]:
+    """The published ports of UDP, each with what tells one use of it from another."""
+    udp = Protocol.UDP
+    return {
+        *((p.port, (p.within, p.interface)) for p in topology.published_ports if p.protocol is udp),
+        *((p.port, p) for p in topology.host_ports if p.protocol is udp),
+        *((p.port, p) for p in topology.redirects if p.protocol is udp),
+    }
 
 
 def _subnets(topology: Topology) -> frozenset[IPNetwork]:
