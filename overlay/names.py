@@ -22,7 +22,7 @@ class NetworkNames:
     """The names of one network; shared by all sandboxes on it."""
 
     network: str
-    subnets: tuple[IPNetwork, ...]
+    subnets: tuple[IPNetwork, ...]  # in which nobody else gives names: none on a LAN
     addresses: Mapping[str, tuple[IPAddress, ...]]  # names in lower case
     reverse: Mapping[IPAddress, str]
     outside: Mapping[str, str]  # names in lower case that stand for others
@@ -32,11 +32,13 @@ class NetworkNames:
 class NameView:
     """The names of one sandbox, by network in the order of its interfaces.
 
-    *servers* are to be asked for all others; without any the host's.
+    *servers* are to be asked for all others; without any the host's, unless the sandbox
+    *is_shut_in*: questions would carry its data out.
     """
 
     networks: tuple[NetworkNames, ...]
     servers: tuple[IPAddress, ...] = ()
+    is_shut_in: bool = False
 
     def addresses(self, name: str) -> tuple[IPAddress, ...] | None:
         """Return the addresses of *name*, in lower case; None if there is no such name here.
@@ -55,9 +57,10 @@ class NameView:
     def _find(self, name: str, table_of: Callable[[NetworkNames], Mapping[str, T]]) -> list[T]:
         """What each network says of `web`, or the one that is named of `web.shop`."""
         tables = [(names.network.lower(), table_of(names)) for names in self.networks]
-        first, _, network = name.rpartition(".")
         return [table[name] for _, table in tables if name in table] or [
-            table[first] for known_as, table in tables if known_as == network and first in table
+            table[first]
+            for known_as, table in tables
+            if (first := name.removesuffix(f".{known_as}")) in table
         ]
 
     def reverse(self, address: IPAddress) -> str | None:
@@ -75,6 +78,7 @@ class NameView:
 def views(topology: Topology) -> dict[SandboxId, NameView]:
     """Return what each sandbox of this host sees."""
     networks = _networks(topology)
+    lans = {network.id for network in topology.networks if network.parent}
     return {
         sandbox.id: NameView(
             tuple(
@@ -82,6 +86,7 @@ def views(topology: Topology) -> dict[SandboxId, NameView]:
             ),
             # Told to ask itself, the resolver asks the host's.
             tuple(one for one in sandbox.name_servers if str(one) != RESOLVER_ADDRESS),
+            is_shut_in=not (sandbox.gateway or any(a.network in lans for a in sandbox.attachments)),
         )
         for sandbox in topology.sandboxes
     }
@@ -116,7 +121,7 @@ def _networks(topology: Topology) -> dict[NetworkId, NetworkNames]:
     return {
         network.id: NetworkNames(
             network.name,
-            network.subnets,
+            () if network.parent else network.subnets,
             forward[network.id],
             reverse[network.id],
             outside[network.id],

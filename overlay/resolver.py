@@ -11,6 +11,7 @@ resolvers, from the host's namespace, so that a stub on the host's loopback serv
 from __future__ import annotations
 
 import logging
+import math
 import random
 import socket
 from collections import Counter
@@ -41,9 +42,14 @@ logger = logging.getLogger(__name__)
 
 #: Seconds from one look at the sandboxes' namespaces to the next.
 LOOK_SECONDS = 30.0
-#: Questions that wait for an upstream: of one sandbox, and of all. Those beyond are refused.
-WAITING_PER_SANDBOX_MAX = 64
-WAITING_MAX = 512
+#: Questions that are with an upstream, each with a socket: of one sandbox, and of all.
+ASKED_PER_SANDBOX_MAX = 64
+ASKED_MAX = 512
+#: Seconds that a further one waits for its turn.
+TURN_SECONDS = 2.0
+#: With those that wait for a turn or for the answer to the same question. Those beyond are refused.
+WAITING_PER_SANDBOX_MAX = 512
+WAITING_MAX = 2048
 #: Replies that are kept for one sandbox, which asks for the same few names again and again.
 REPLIES_MAX = 16
 #: Questions that are taken in one turn of the loop, which costs more than an answer. A C library
@@ -100,6 +106,9 @@ class _Served:
     inode: int
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     waiting: int = 0
+    turns: trio.CapacityLimiter = field(
+        default_factory=lambda: trio.CapacityLimiter(ASKED_PER_SANDBOX_MAX)
+    )
     connections: int = 0
     asked: dict[tuple[bytes, bool], _Asked] = field(default_factory=dict)
     #: by their questions, both without the id; until the next update
@@ -142,6 +151,7 @@ class Resolver:
         self._updates = self._updates_seen = 0
         self._counts: Counter[str] = Counter()
         self._waiting = 0
+        self._turns = trio.CapacityLimiter(ASKED_MAX)
         self._faults = Faults()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -391,6 +401,9 @@ class Resolver:
         if reply is not None:
             self._counts["answered"] += 1
             return reply
+        if view and view.is_shut_in and not view.servers:
+            self._counts["failed"] += 1
+            return dns.refusal(query, Rcode.SERVFAIL)
         if served.waiting >= WAITING_PER_SANDBOX_MAX or self._waiting >= WAITING_MAX:
             self._counts["refused"] += 1
             return dns.refusal(query, Rcode.SERVFAIL)
@@ -436,13 +449,16 @@ class Resolver:
         first = served.asked[key] = _Asked()
         view = self._views.get(served.sandbox)
         try:
-            first.reply = await self._upstream.ask(
-                query,
-                data,
-                by_tcp=by_tcp,
-                servers=view.servers if view else (),
-                namespace=self._directory / served.sandbox,
-            )
+            with trio.move_on_after(TURN_SECONDS) as patience:
+                async with served.turns, self._turns:
+                    patience.deadline = math.inf
+                    first.reply = await self._upstream.ask(
+                        query,
+                        data,
+                        by_tcp=by_tcp,
+                        servers=view.servers if view else (),
+                        namespace=self._directory / served.sandbox,
+                    )
         finally:
             del served.asked[key]
             first.done.set()

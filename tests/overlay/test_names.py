@@ -285,3 +285,15 @@ def mutations(rng: random.Random, count: int) -> list[bytes]:
             packet = packet or bytearray(1)
         packets.append(bytes(packet))
     return packets
+
+
+def test_a_name_is_found_with_that_of_a_network_that_has_dots() -> None:
+    dotted = replace(TOPOLOGY, networks=(replace(SHOP, name="my.lan"), OFFICE))
+    assert views(dotted)[BOTH].addresses("web.my.lan") == (VIP,)
+
+
+def test_the_machines_of_a_lan_have_names_that_others_know() -> None:
+    lan = replace(TOPOLOGY, networks=(replace(SHOP, vni=0, parent="eth0"), OFFICE))
+    view = views(lan)[BOTH]
+    assert (view.covers(IPv4Address("10.1.0.77")), view.covers(DESK)) == (False, True)
+    assert not view.is_shut_in, "it goes out by the LAN"

@@ -18,7 +18,7 @@ import trio
 
 import overlay.upstream
 from overlay import Resolver, dns, views
-from overlay.resolver import QUESTIONS_AT_ONCE, WAITING_PER_SANDBOX_MAX
+from overlay.resolver import ASKED_PER_SANDBOX_MAX, QUESTIONS_AT_ONCE
 from overlay.topology import Name, SandboxId
 from overlay.upstream import read_resolv_conf, receive_message, send_message
 from tests.lab import eventually
@@ -52,6 +52,7 @@ class Upstream:
     port: int = 0
     asked: list[str] = field(default_factory=list)
     forge: bool = False
+    answers: trio.Event | None = None  # only when that is set
     slow: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(0))
 
     def reply(self, packet: bytes) -> bytes | None:
@@ -77,6 +78,8 @@ class Upstream:
     async def serve_udp(self, sock: trio.socket.SocketType) -> None:
         while True:
             packet, client = await sock.recvfrom(4096)
+            if self.answers is not None:
+                await self.answers.wait()
             if self.forge:
                 await sock.sendto(bytes([packet[0] ^ 1]) + packet[1:], client)
             reply = self.reply(packet)
@@ -308,21 +311,50 @@ async def test_without_an_upstream_the_client_is_told_at_once(lab: Lab, upstream
 
 
 async def test_questions_that_nobody_answers_do_not_pile_up(
-    lab: Lab, resolver: Resolver, upstream: Upstream
+    lab: Lab, resolver: Resolver, upstream: Upstream, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = lab.hosts[0].sandbox("a")
     sock = trio.socket.from_stdlib_socket(socket_in(a, socket.SOCK_DGRAM))
     with sock:
         await sock.connect((ADDRESS, PORT))
-        for number in range(WAITING_PER_SANDBOX_MAX):
+        for number in range(ASKED_PER_SANDBOX_MAX):
             await sock.send(dnslib.DNSRecord.question(f"slow.{number}.example").pack())
         with trio.fail_after(PATIENCE):
-            for _ in range(WAITING_PER_SANDBOX_MAX):
+            for _ in range(ASKED_PER_SANDBOX_MAX):
                 await upstream.slow.acquire()
-    assert await ask(a, "example.org") == "SERVFAIL", "one too many"
+    with monkeypatch.context() as patch:
+        patch.setattr("overlay.resolver.TURN_SECONDS", 0.01)
+        assert await ask(a, "example.org") == "SERVFAIL", "one too many"
     assert await ask(a, "web") == "NOERROR 10.1.0.100", "our own names need no waiting"
     assert await ask(lab.hosts[0].sandbox("b"), "example.org") == "NOERROR 192.0.2.1"
-    assert resolver.statistics().waiting >= WAITING_PER_SANDBOX_MAX
+    assert resolver.statistics().waiting >= ASKED_PER_SANDBOX_MAX
+
+
+@pytest.mark.parametrize("name", ["example.org", "{}.example.org"])
+async def test_a_hundred_threads_ask_for_outside_names_at_once(
+    lab: Lab, resolver: Resolver, upstream: Upstream, name: str
+) -> None:
+    upstream.answers = trio.Event()
+    sock = trio.socket.from_stdlib_socket(socket_in(lab.hosts[0].sandbox("a"), socket.SOCK_DGRAM))
+    with sock, trio.fail_after(PATIENCE):
+        await sock.connect((ADDRESS, PORT))
+        for number in range(100):
+            await sock.send(dnslib.DNSRecord.question(name.format(number)).pack())
+        while (counts := resolver.statistics()).waiting + counts.refused < 100:
+            await trio.lowlevel.checkpoint()
+        upstream.answers.set()
+        replies = [dnslib.DNSRecord.parse(await sock.recv(512)) for _ in range(100)]
+    assert dnslib.RCODE.SERVFAIL not in {reply.header.rcode for reply in replies}
+
+
+async def test_no_question_leaves_a_sandbox_that_has_no_way_out(
+    lab: Lab, resolver: Resolver, upstream: Upstream
+) -> None:
+    topology = topology_of(lab, lab.hosts[0], [A, B])
+    shut_in = tuple(replace(sandbox, gateway=None) for sandbox in topology.sandboxes)
+    resolver.update(views(replace(topology, sandboxes=shut_in)))
+    assert await ask(lab.hosts[0].sandbox("a"), "example.org") == "SERVFAIL"
+    assert not upstream.asked
 
 
 async def test_a_burst_of_questions_is_answered_whole(lab: Lab, resolver: Resolver) -> None:
