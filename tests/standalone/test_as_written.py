@@ -136,6 +136,14 @@ async def test_a_link_follows_a_container_that_starts_again_with_another_address
         await b.docker("start", "redis")
         line = await b.out("exec", "web", "grep", "cache", "/etc/hosts")
         assert line.split()[0] == await b.out(*address) != before
+        before = line.split()[0]
+        await b.docker("stop", "-t", "0", "redis")
+        await b.docker("run", "-d", *sleep)
+        await b.docker("rename", "redis", "valkey")
+        await b.docker("start", "valkey")
+        line = await b.out("exec", "web", "grep", "cache", "/etc/hosts")
+        address = (*address[:-1], "valkey")
+        assert line.split()[0] == await b.out(*address) != before
 
 
 async def test_a_network_of_one_host_may_have_any_name_and_one_address() -> None:

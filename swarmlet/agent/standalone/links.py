@@ -37,10 +37,14 @@ class Linked:
         return f"{self.names}:{self.address}"
 
     def put_into(self, hosts: str) -> str:
-        """Return the text of an /etc/hosts with its present address in its line."""
-        ending = f"\t{self.names}\n"
-        lines = hosts.splitlines(keepends=True)
-        return "".join(self.address + ending if line.endswith(ending) else line for line in lines)
+        """Return the text of an /etc/hosts with its present address and name in its line."""
+        own = f"{self.address}\t{self.names}\n"
+        return "".join(own if self._is_own(line) else line for line in hosts.splitlines(True))
+
+    def _is_own(self, line: str) -> bool:
+        """Not by its name, which may have been another when the line was written."""
+        names = line.partition("\t")[2].split()
+        return names == self.names.split() or names[:2] == [self.alias, self.hostname]
 
 
 def links_of(record: ContainerRecord) -> tuple[str, ...]:
