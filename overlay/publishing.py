@@ -31,6 +31,8 @@ from overlay.topology import (
 #: Where the host's own programs find a port of the mesh that is published at an IPv6 address only:
 #: the one that answers it there needs a way to the backends, which have IPv4.
 RELAY = "127.0.0.6"
+#: The same for one that is published at all addresses. At 127.0.0.1 the port may be a container's.
+RELAY_OF_ALL = "127.0.0.7"
 #: So many ports of a protocol have a rule each for clients of IPv6; more share a map.
 REDIRECT_RULES_MAX = 32
 
@@ -140,12 +142,19 @@ def _ranges(
     return sorted(_joined(single), key=lambda p: (p.protocol, p.first, p.match))
 
 
-def kept_by_programs(topology: Topology) -> tuple[str, ...]:
-    """Return what matches connections to ports that programs of this host have themselves."""
+def kept_by_programs(topology: Topology, version: int) -> tuple[str, ...]:
+    """Return what matches connections to ports that programs of this host have themselves.
+
+    One that a program has at all addresses of IPv6 has no redirect, and needs no rule there.
+    """
     kept = [one for one in topology.listeners if (one.protocol.value, one.port) in topology.ports]
-    everywhere = [_port_of(one) for one in kept if one.address is None]
-    somewhere = [f"{one.address} . {_port_of(one)}" for one in kept if one.address is not None]
-    matches = (("", everywhere), ("ip daddr . ", somewhere))
+    everywhere = [_port_of(one) for one in kept if one.address is None and version == 4]
+    somewhere = [
+        f"{one.address} . {_port_of(one)}"
+        for one in kept
+        if one.address and one.address.version == version and not one.address.is_unspecified
+    ]
+    matches = (("", everywhere), ("ip daddr . " if version == 4 else "ip6 daddr . ", somewhere))
     return tuple(
         f"{address}meta l4proto . th dport {{ {', '.join(sorted(ports))} }}"
         for address, ports in matches

@@ -83,7 +83,7 @@ def host_ruleset(
     open_ports = [(port, f"goto {port.chain}") for port in ports if port.backends]
     closed = [port for port in ports if not port.backends]
     local = "fib daddr type local"
-    kept = tuple(f"{match} return" for match in kept_by_programs(topology))
+    kept = tuple(f"{match} return" for match in kept_by_programs(topology, 4))
     return (
         _REFUSE,
         *(Chain(port.chain, port.rules) for port in ports if port.backends),
@@ -101,7 +101,7 @@ def host_ruleset(
         ),
         Chain(
             "prerouting",
-            (*kept, f"{local} jump published"),
+            (*kept, _NOT_LOOPBACK, f"{local} jump published"),
             "type nat hook prerouting priority dstnat",
         ),
         # A local client's flow is remembered before the port refuses it, so it needs a translation
@@ -201,6 +201,7 @@ def host_ruleset_6(
     Where the hosts reach each other by IPv6, it drops foreign VXLAN frames, too.
     """
     rules, answering = redirect_rules(topology.redirects)
+    rules = (*(f"{match} return" for match in kept_by_programs(topology, 6)), *rules)
     nat = "type nat hook {} priority {}"
     vxlan = vxlan_rules(topology, naming, 6, tracks=tracks_vxlan)
     return (
@@ -493,6 +494,9 @@ def _by_protocol(elements: Iterable[tuple[PortRange, str]]) -> list[tuple[str, s
     return [(name, f"{{ {', '.join(some)} }}") for name, some in found.items()]
 
 
+#: The kernel drops what comes from the wire for a loopback address, but only after translation.
+#: By loopback0, Windows reaches the loopback of its Linux (WSL).
+_NOT_LOOPBACK = 'ip daddr 127.0.0.0/8 iifname != "loopback0" return'
 _CLAMP = "tcp flags & (syn | rst) == syn tcp option maxseg size set"
 _REFUSE = Chain(
     "refuse",

@@ -336,7 +336,7 @@ class Redirect:
 class Listener:
     """A port that a program of the host itself has, at *address* or (None) at all of its addresses.
 
-    Whatever is published there does not take it away.
+    Whatever is published there does not take it away. `::` is all addresses of IPv6 alone.
     """
 
     protocol: Protocol

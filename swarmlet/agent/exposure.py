@@ -7,13 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import replace
+from ipaddress import ip_address, ip_network
 from itertools import groupby
+from typing import TypeAlias
 
 import trio
 
 from overlay.publishing import runs, span
 from overlay.sockets import read_listeners
-from overlay.topology import IPAddress, Protocol
+from overlay.topology import IPAddress, Listener, Protocol
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.agent.surroundings import programs_of, serves
@@ -22,6 +24,8 @@ from swarmlet.quickclass import dataclass
 from swarmlet.session import ClusterView, Kind, NodeView, ServiceView, TaskAssignment
 
 EVERY_ADDRESS = "*"
+#: By protocol and port: the addresses, and which program.
+_Programs: TypeAlias = Mapping[tuple[str, int], tuple[set[str], str]]
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -55,21 +59,40 @@ class _Published:
 async def exposed(host: HostNetwork, records: Iterable[ContainerRecord]) -> list[Exposed]:
     records = list(records)
     published = {*_of_services(host), *_of_containers(records)}
-    taken = {(one.protocol, one.port) for one in published}
-    programs = await trio.to_thread.run_sync(_programs, host.surroundings.own_sockets())
-    swarm = dict(_of_swarm(host))
-    # A program's port is the program's, whatever is published there.
-    free = (one for one in published if (one.protocol, one.port) not in programs)
-    found = {*_as_ranges(free), *_on_lans(host, records), *_by_routes(host, records)}
+    around = host.surroundings
+    programs = await trio.to_thread.run_sync(_programs, around.own_sockets(), around.listeners)
+    ports = _beside_programs(published, programs, dict(_of_swarm(host)))
+    return sorted({*ports, *_on_lans(host, records), *_by_routes(host, records)})
+
+
+def _beside_programs(
+    published: Set[_Published], programs: _Programs, swarm: Mapping[tuple[str, int], str]
+) -> Iterator[Exposed]:
+    """A program's port is the program's at its addresses, whatever is published there."""
+    at: dict[tuple[str, int], set[str]] = {}
+    free = []
+    for one in published:
+        at.setdefault((one.protocol, one.port), set()).add(one.address)
+        held, _ = programs.get((one.protocol, one.port), (set(), ""))
+        if held.isdisjoint((EVERY_ADDRESS, one.address)):
+            free.append(one)
+    yield from _as_ranges(free)
     for (protocol, port), (addresses, program) in programs.items():
-        rule = "the program listens there"
-        if (protocol, port) in taken:
-            rule += ", in the way of what is published"
-        if purpose := swarm.get((protocol, port)):
-            program, rule = "swarmlet", purpose
         for address in addresses:
-            found.add(Exposed(port, protocol, address, program or "a program of the host", rule))
-    return sorted(found)
+            target, rule = program or "a program of the host", "the program listens there"
+            if any(_meet(address, other) for other in at.get((protocol, port), ())):
+                rule += ", in the way of what is published"
+            if purpose := swarm.get((protocol, port)):
+                target, rule = "swarmlet", purpose
+            yield Exposed(port, protocol, address, target, rule)
+
+
+def _meet(listened: str, published: str) -> bool:
+    try:
+        address, network = ip_address(listened), ip_network(published, strict=False)
+    except ValueError:  # every address, or those of an interface
+        return True
+    return address in network or (address.is_unspecified and address.version == network.version)
 
 
 def _as_ranges(ports: Iterable[_Published]) -> Iterator[Exposed]:
@@ -155,16 +178,18 @@ def _of_swarm(host: HostNetwork) -> Iterator[tuple[tuple[str, int], str]]:
         yield ("udp", detour_port(own.port)), "nodes behind routers, which dial this one"
 
 
-def _programs(own: Set[int]) -> Mapping[tuple[str, int], tuple[set[str], str]]:
-    """Where programs listen for others: (protocol, port) -> addresses, and which program. Sync.
+def _programs(own: Set[int], lasting: Set[Listener]) -> _Programs:
+    """Where programs listen for others. Sync.
 
-    *own* are the sockets by which we serve clients of published ports.
+    *own* are the sockets by which we serve clients of published ports. The *lasting* ones count
+    at any port: WireGuard's is among those of clients.
     """
     sockets = [
         one
         for ipv6 in (False, True)
         for one in read_listeners(ipv6=ipv6)
-        if one.inode not in own and serves(one.listener) and not _is_inside(one.listener.address)
+        if one.inode not in own and not _is_inside(one.listener.address)
+        if serves(one.listener) or one.listener in lasting
     ]
     names = programs_of({one.inode for one in sockets})
     found: dict[tuple[str, int], tuple[set[str], str]] = {}

@@ -31,7 +31,7 @@ import trio
 
 from overlay.conntrack import asked_port
 from overlay.drafts import Drafts
-from overlay.publishing import RELAY
+from overlay.publishing import RELAY, RELAY_OF_ALL
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.topology import HostPort, Protocol, PublishedPort, Redirect, Topology
 from swarmlet.agent.memory import memory_bytes
@@ -81,7 +81,10 @@ _Flow: TypeAlias = tuple[Any, bytes, Door]
 def doors(topology: Topology) -> list[Door]:
     """Return what this host answers by IPv6: all ports that are not of an IPv4 address."""
     places = {id_: str(address) for id_, address in topology.port_addresses.items()}
-    programs = {(one.protocol, one.port) for one in topology.listeners}
+    everywhere = (
+        one for one in topology.listeners if not one.address or one.address.is_unspecified
+    )
+    programs = {(one.protocol, one.port) for one in everywhere}
     found = {
         (port.protocol, port.port, address): (places[port.sandbox], port.target_port)
         for port in topology.host_ports
@@ -91,7 +94,7 @@ def doors(topology: Topology) -> list[Door]:
     for port in topology.published_ports:
         for address in _addresses(port):
             # The host's own table finds the service's task, as for any client of this host.
-            target = RELAY if port.within else "127.0.0.1"
+            target = RELAY if port.within else RELAY_OF_ALL
             found.setdefault((port.protocol, port.port, address), (target, port.port))
     all_of_them = [
         Door(port, protocol.value, address, *target)

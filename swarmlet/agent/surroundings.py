@@ -10,6 +10,8 @@ import logging
 import os
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from dataclasses import replace
+from ipaddress import IPv6Address
 from pathlib import Path
 
 import trio
@@ -37,6 +39,7 @@ PORTS_MAX, SURROUNDINGS_MAX = 500, 200
 ID_CHARACTERS = 12
 #: The first port that the kernel gives to clients: most UDP sockets from there on are no servers.
 EPHEMERAL = 32_768
+ALL_OF_IPV6 = IPv6Address("::")
 
 
 class Surroundings:
@@ -114,9 +117,12 @@ class Surroundings:
             self._published = published
         try:
             own = self.own_sockets()
-            sockets = {s.listener: s.inode for s in read_listeners() if s.inode not in own}
+            found = *read_listeners(), *read_listeners(ipv6=True)
+            sockets = {s.listener: s.inode for s in found if s.inode not in own}
             for listener in self._yielding:
                 sockets.pop(listener, None)
+            for one in [one for one in sockets if one.address is None]:
+                sockets.pop(replace(one, address=ALL_OF_IPV6), None)  # sshd has both: told once
         except OSError as exc:
             logger.warning("ports of the host not read reason=%s", exc)
             return
@@ -130,11 +136,7 @@ class Surroundings:
     def programs_now(self) -> Collection[Listener]:
         """Look, and return the listeners that a port published now could collide with."""
         self.look_at_ports()
-        found = {one for one in self._present if serves(one) or one in self.listeners}
-        with suppress(OSError):
-            own = self.own_sockets()
-            found |= {s.listener for s in read_listeners(ipv6=True) if s.inode not in own}
-        return found
+        return {one for one in self._present if serves(one) or one in self.listeners}
 
     async def look_at_networks(self) -> None:
         try:

@@ -60,5 +60,6 @@ async def test_programs_are_found_and_named(version_6_only: bool, tmp_path: Path
                 await around.changed.wait_beyond(around.changed.rung)
             nursery.cancel_scope.cancel()
         found = [held for held in around.view.ports if held.port == port]
-        assert len(found) == len(around.disputed) == (not version_6_only)
+        assert len(around.disputed) == 1
+        assert [held.address for held in found] == ["::" if version_6_only else ""]
         assert all("(pid " in held.program for held in found)

@@ -15,11 +15,13 @@ import pytest
 import trio
 import trio.testing
 
+from overlay.publishing import RELAY
 from overlay.topology import (
     GatewayPort,
     HostPort,
     Listener,
     Protocol,
+    PublishedPort,
     Sandbox,
     SandboxId,
     Topology,
@@ -59,9 +61,23 @@ def test_a_port_is_open_where_it_was_published(within: str | None, opened: list[
     assert [door.address for door in doors(topology(port))] == opened
 
 
-def test_a_port_that_a_program_has_stays_its_own() -> None:
-    program = frozenset({Listener(protocol=Protocol.TCP, port=80)})
-    assert doors(topology(PORT, listeners=program)) == []
+@pytest.mark.parametrize(
+    ("address", "count"), [(None, 0), ("::", 0), ("::1", 1), ("127.0.0.53", 1)]
+)
+def test_a_port_that_a_program_has_everywhere_stays_its_own(
+    address: str | None, count: int
+) -> None:
+    at = ip_address(address) if address else None
+    program = frozenset({Listener(protocol=Protocol.TCP, port=80, address=at)})
+    assert len(doors(topology(PORT, listeners=program))) == count
+
+
+def test_clients_of_a_service_do_not_get_to_a_container_at_the_loopback_address() -> None:
+    private = replace(PORT, within=ip_network("127.0.0.1"))
+    public = PublishedPort(protocol=Protocol.TCP, port=80, target_port=80, backends=())
+    (door,) = doors(replace(topology(private), published_ports=(public,)))
+    assert ip_address(door.target).is_loopback
+    assert door.target not in ("127.0.0.1", RELAY), "where the port may be another's"
 
 
 async def test_a_server_that_says_no_more_still_hears_all() -> None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import socket
 from dataclasses import replace
-from ipaddress import IPv4Address, IPv4Network, IPv6Network
+from functools import partial
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
 
 import pytest
@@ -12,14 +13,17 @@ import trio
 
 from overlay.desired import desired, overlay_mtu_bytes
 from overlay.naming import Naming, overlay_namespace
+from overlay.netns import run_in_netns
 from overlay.resources import Ruleset, Vxlan
 from overlay.topology import (
     Attachment,
     GatewayPort,
     HostPort,
+    Listener,
     Network,
     NetworkId,
     Protocol,
+    Redirect,
     Sandbox,
     SandboxId,
     Topology,
@@ -40,6 +44,7 @@ from tests.overlay.lab import (
     socket_in,
 )
 
+UDP, DATAGRAMS = Protocol.UDP, socket.SOCK_DGRAM
 YARD = Network(id=NetworkId("yard"), name="yard", vni=0, subnet=IPv4Network("172.20.0.0/16"))
 SHED = Network(id=NetworkId("shed"), name="shed", vni=0, subnet=IPv4Network("172.21.0.0/16"))
 
@@ -163,6 +168,98 @@ async def test_datagrams_follow_a_port_to_the_box_that_has_it_next(tmp_path: Pat
                     async with answering(host.sandbox(name), name, 80):
                         await sender.sendto(b"?", (str(OUTSIDE[1]), 8080))
                         assert (await sender.recv(100)).startswith(name.encode())
+
+
+@pytest.mark.level4
+@pytest.mark.parametrize("before", ["nobody", "a program", "a box that sent from it"])
+async def test_a_steady_sender_arrives_once_its_port_is_published(
+    tmp_path: Path, before: str
+) -> None:
+    """A log sender or a telephone never changes its port, and is never silent for long."""
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        wanted = at_home(lab, "a", "b")
+        closed = replace(wanted, host_ports=())
+        if before == "a program":
+            closed = replace(wanted, listeners=frozenset({Listener(protocol=UDP, port=8080)}))
+        sender = trio.socket.from_stdlib_socket(socket_in(lab.client, socket.SOCK_DGRAM))
+        async with reconciling(host):
+            with sender, trio.fail_after(PATIENCE):
+                await sender.bind(("", 5060))
+                await host.reconciler.converge(closed)
+                if before == "a box that sent from it":
+                    with socket_in(host.sandbox("b"), socket.SOCK_DGRAM) as own:
+                        own.bind(("", 8080))
+                        own.sendto(b"here", (str(OUTSIDE[100]), 5060))
+                    assert (await sender.recvfrom(100))[1][1] == 8080
+                await sender.sendto(b"?", (str(OUTSIDE[1]), 8080))
+                await host.reconciler.converge(wanted)
+                async with answering(host.sandbox("a"), "a", 80):
+                    await sender.sendto(b"?", (str(OUTSIDE[1]), 8080))
+                    assert (await sender.recv(100)).startswith(b"a ")
+
+
+def socket_6(namespace: Path) -> socket.socket:
+    run_in(namespace, "sysctl", "-qw", "net.ipv6.conf.lo.disable_ipv6=0")
+    return run_in_netns(namespace, partial(socket.socket, socket.AF_INET6, DATAGRAMS))
+
+
+@pytest.mark.level4
+async def test_a_steady_sender_of_ipv6_follows_its_port_to_another_socket(tmp_path: Path) -> None:
+    """As when the daemon that answers there has been restarted."""
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        sender = socket_6(host.namespace)
+        async with reconciling(host):
+            with sender:
+                for _ in range(2):
+                    with socket_6(host.namespace) as door:
+                        door.bind(("::", 0))
+                        door.settimeout(PATIENCE)
+                        redirect = Redirect(protocol=UDP, port=8080, to=door.getsockname()[1])
+                        wanted = replace(at_home(lab, "a"), redirects=(redirect,))
+                        await host.reconciler.converge(wanted)
+                        sender.sendto(b"?", ("::1", 8080))
+                        assert door.recv(1) == b"?"
+
+
+@pytest.mark.level4
+async def test_a_program_keeps_its_port_at_an_address_of_ipv6(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        wanted = replace(
+            at_home(lab, "a"),
+            redirects=(Redirect(protocol=UDP, port=8080, to=9),),
+            listeners=frozenset({Listener(protocol=UDP, port=8080, address=IPv6Address("::1"))}),
+        )
+        async with reconciling(host):
+            await host.reconciler.converge(wanted)
+            with socket_6(host.namespace) as program:
+                program.bind(("::1", 8080))
+                program.settimeout(PATIENCE)
+                program.sendto(b"?", ("::1", 8080))
+                assert program.recv(1) == b"?"
+
+
+@pytest.mark.level4
+async def test_a_port_at_the_loopback_address_is_closed_to_neighbours(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        wanted = at_home(lab, "a")
+        private = [replace(p, within=IPv4Network("127.0.0.1")) for p in wanted.host_ports]
+        public = [replace(port, port=8081) for port in wanted.host_ports]
+        run_in(lab.client, "sysctl", "-qw", "net.ipv4.conf.all.route_localnet=1")
+        run_in(lab.client, "ip", "address", "flush", "dev", "lo")
+        run_in(lab.client, "ip", "route", "add", "127.0.0.1", "via", str(OUTSIDE[1]))
+        async with reconciling(host):
+            await host.reconciler.converge(replace(wanted, host_ports=(*private, *public)))
+            server = socket_in(host.sandbox("a"), DATAGRAMS)
+            with server, socket_in(lab.client, DATAGRAMS) as client:
+                server.bind(("", 80))
+                server.settimeout(PATIENCE)
+                client.sendto(b"private", ("127.0.0.1", 8080))
+                client.sendto(b"public", (str(OUTSIDE[1]), 8081))
+                assert server.recv(100) == b"public"
 
 
 @pytest.mark.level4

@@ -56,6 +56,17 @@ async def test_a_program_keeps_its_port_and_the_other_nodes_serve_it(tmp_path: P
         )
         await h1.popen(*serve)
         await s.ask_until(h1, {"the host's"})
+        # One at an address of IPv6 has the port there, and there alone.
+        await h2.run("sysctl", "-qw", "net.ipv6.conf.lo.disable_ipv6=0")
+        await h2.run("ip", "address", "add", "fd00::5", "dev", "lo", "nodad")
+        await h2.popen(*(word.replace("8080", "[fd00::5]:8080") for word in serve))
+        await eventually(
+            lambda: h2.run("curl", "-sm3", "http://[fd00::5]:8080/", check=False),
+            until=lambda done: done.stdout == "the host's\n",
+        )
+        rows = await exposed_at(h1, "8080/tcp")
+        assert "h2 *: tasks of web, port 80: service web: --publish 8080:80" in rows
+        assert any(re.fullmatch(r"h2 fd00::5: busybox .* in the way .*", row) for row in rows)
 
 
 async def test_a_card_with_the_addresses_of_a_network_is_told() -> None:
