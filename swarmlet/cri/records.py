@@ -7,6 +7,7 @@ annotations and names for is shown to it again as it was.
 from __future__ import annotations
 
 import base64
+import hashlib
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any
@@ -50,6 +51,8 @@ LIMITS = {
 LOG = {"Type": "local", "Config": {"max-size": "20m", "max-file": "10"}}
 #: The exit code of a container that could not be started, as containerd gives it.
 START_FAILED = 128
+#: Of a name that the daemon takes, and of the hash that stands for the end of a longer one.
+NAME_CHARACTERS_MAX, HASH_CHARACTERS = 128, 16
 
 
 def write_sandbox(config: Any) -> tuple[str, dict[str, Any]]:
@@ -86,7 +89,16 @@ def write_sandbox(config: Any) -> tuple[str, dict[str, Any]]:
     }
     if not on_host:
         document["Hostname"] = config.hostname
-    return "_".join(("k8s_POD", meta.name, meta.namespace, meta.uid, str(meta.attempt))), document
+    return _name_of("POD", meta, meta.attempt), document
+
+
+def _name_of(container: str, pod: Any, attempt: int) -> str:
+    """The same for the same words: so the daemon refuses what a client asks for twice."""
+    name = f"k8s_{container}_{pod.name}_{pod.namespace}_{pod.uid}_{attempt}"
+    if len(name) <= NAME_CHARACTERS_MAX:
+        return name
+    end = f"_{hashlib.sha256(name.encode()).hexdigest()[:HASH_CHARACTERS]}"
+    return name[: NAME_CHARACTERS_MAX - len(end)] + end
 
 
 def _named(metadata: Any) -> Any:
@@ -100,7 +112,7 @@ def write_container(pod: str, config: Any, sandbox: Any) -> tuple[str, dict[str,
 
     Raises SpecError for what it must not silently lack.
     """
-    meta, of_pod = _named(config.metadata), sandbox.metadata
+    meta = _named(config.metadata)
     security = config.linux.security_context
     own = f"container:{pod}"
     spaces = security.namespace_options
@@ -153,8 +165,7 @@ def write_container(pod: str, config: Any, sandbox: Any) -> tuple[str, dict[str,
         "Healthcheck": {"Test": ["NONE"]},  # the kubelet has probes of its own
         "HostConfig": host,
     }
-    words = ("k8s", meta.name, of_pod.name, of_pod.namespace, of_pod.uid, str(meta.attempt))
-    return "_".join(words), document
+    return _name_of(meta.name, sandbox.metadata, meta.attempt), document
 
 
 def write_resources(resources: Any) -> dict[str, Any]:

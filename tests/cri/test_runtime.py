@@ -1,0 +1,76 @@
+"""What the daemon is asked for when a kubelet asks for pods and containers."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+
+from swarmlet.agent.standalone.names import is_name
+from swarmlet.api.client import Refused
+from swarmlet.cri import runtime
+from swarmlet.cri.messages import MESSAGES
+
+POD: dict[str, Any] = {"metadata": {"name": "web", "namespace": "default", "uid": "u"}}
+
+
+class Node:
+    """The runtime service with a daemon that keeps what it is given."""
+
+    def __init__(self) -> None:
+        #: id -> name and document
+        self.made: dict[str, tuple[str, dict[str, Any]]] = {}
+        #: method, id and verb of all else
+        self.done: list[tuple[str, ...]] = []
+        daemon: Any = self
+        self.runtime = runtime.Runtime(daemon, AsyncMock(), AsyncMock())
+
+    async def ask(self, method: str, path: str, document: Any = None, **query: Any) -> Any:
+        word, *verb = path.split("/")[2:]
+        if word == "create":
+            id_ = f"{len(self.made) + 1:x}" * 64
+            self.made[id_] = query["name"], document
+            return {"Id": id_}
+        if word == "json":
+            wanted = {tuple(label.split("=")) for label in query["filters"]["label"]}
+            return [
+                {"Id": id_, "State": "running", "Created": 0, "ImageID": "", **made}
+                for id_, (_, made) in self.made.items()
+                if wanted <= made["Labels"].items()
+            ]
+        found = [id_ for id_ in self.made if id_.startswith(word)]
+        if not found:
+            raise Refused(404, "No such container")
+        if method != "GET":
+            self.done.append((method, found[0], *verb))
+        return {"Id": found[0], "Config": self.made[found[0]][1]}
+
+    async def call(self, name: str, **fields: Any) -> Any:
+        return await self.runtime.handlers[name](MESSAGES[f"{name}Request"](**fields))
+
+    async def pod(self, **config: Any) -> str:
+        return str((await self.call("RunPodSandbox", config=POD | config)).pod_sandbox_id)
+
+    async def container(self, pod: str, sandbox: dict[str, Any] = POD, **config: Any) -> str:
+        config = {"metadata": {"name": "main"}, "image": {"image": "x"}} | config
+        fields = {"pod_sandbox_id": pod, "config": config, "sandbox_config": sandbox}
+        return str((await self.call("CreateContainer", **fields)).container_id)
+
+
+@pytest.fixture
+def node(monkeypatch: pytest.MonkeyPatch) -> Node:
+    monkeypatch.setattr(runtime, "find_lowest_oom_score", lambda: -1000)
+    return Node()
+
+
+async def test_long_names_are_cut_and_stay_apart(node: Node) -> None:
+    for name in ("w" * 108, "w" * 253):
+        for attempt in (0, 1):
+            pod = {"metadata": POD["metadata"] | {"name": name, "attempt": attempt}}
+            metadata = {"name": "main", "attempt": attempt}
+            await node.container(await node.pod(**pod), pod, metadata=metadata)
+    names = [name for name, _ in node.made.values()]
+    assert all(map(is_name, names))
+    assert len(set(names)) == 8
+    assert names[0] == f"k8s_POD_{'w' * 108}_default_u_0", "the longest that fits"
