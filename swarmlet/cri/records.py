@@ -107,10 +107,12 @@ def _named(metadata: Any) -> Any:
     return metadata
 
 
-def write_container(pod: str, config: Any, sandbox: Any) -> tuple[str, dict[str, Any]]:
+def write_container(
+    pod: str, config: Any, sandbox: Any, seccomp: str = ""
+) -> tuple[str, dict[str, Any]]:
     """Return name and document of a container in *pod*, which *sandbox* configures.
 
-    Raises SpecError for what it must not silently lack.
+    *seccomp* is what its seccomp_file() holds. Raises SpecError for what it must not silently lack.
     """
     meta = _named(config.metadata)
     security = config.linux.security_context
@@ -141,7 +143,7 @@ def write_container(pod: str, config: Any, sandbox: Any) -> tuple[str, dict[str,
         "CapAdd": list(security.capabilities.add_capabilities),
         "CapDrop": list(security.capabilities.drop_capabilities),
         "GroupAdd": [str(group) for group in security.supplemental_groups],
-        "SecurityOpt": list(_security_options(security)),
+        "SecurityOpt": list(_security_options(security, seccomp)),
         "CgroupParent": sandbox.linux.cgroup_parent,
         **write_resources(config.linux.resources),
     }
@@ -188,16 +190,26 @@ def _user_of(security: Any) -> str:
     return user
 
 
-def _security_options(security: Any) -> Iterable[str]:
+def seccomp_file(config: Any) -> str | None:
+    """Return the path of a container's own seccomp profile, if it has one."""
+    security = config.linux.security_context
+    is_own = security.seccomp.profile_type == LOCALHOST and not security.privileged
+    return security.seccomp.localhost_ref if is_own else None
+
+
+def _security_options(security: Any, seccomp: str) -> Iterable[str]:
     if security.no_new_privs:
         yield "no-new-privileges"
     if security.privileged:
         return
-    for name, profile in (("seccomp", security.seccomp), ("apparmor", security.apparmor)):
+    for name, profile, own in (
+        ("seccomp", security.seccomp, seccomp),
+        ("apparmor", security.apparmor, security.apparmor.localhost_ref),
+    ):
         if profile.profile_type == UNCONFINED:
             yield f"{name}=unconfined"
         elif profile.profile_type == LOCALHOST:
-            yield f"{name}={profile.localhost_ref}"
+            yield f"{name}={own}"
 
 
 def _write_mount(mount: Any) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import platform
@@ -23,12 +24,15 @@ from swarmlet.cri.messages import MESSAGES, Running
 from swarmlet.cri.pause import CHANGES, IMAGE, rootfs
 from swarmlet.cri.records import CONTAINER, KIND, POD, SANDBOX
 from swarmlet.cri.streaming import Streaming
+from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Code, Status
 
 #: The longest wait for a container that is to stop, beyond the time that it was given.
 STOP_SECONDS = 30.0
 #: Of ExecSync's answer: the rest is thrown away, as the interface demands.
 OUTPUT_BYTES_MAX = 16 << 20
+#: Of a file with a seccomp profile. Docker's default one has 20 KB.
+PROFILE_BYTES_MAX = 1 << 20
 
 #: proc_pid_oom_score_adj(5).
 OOM_SCORE_MIN = -1000
@@ -171,8 +175,10 @@ class Runtime:
 
     async def _create(self, request: Any) -> Any:
         pod = (await self._inspect(request.pod_sandbox_id, SANDBOX))["Id"]
-        sandbox = request.sandbox_config
-        name, document = records.write_container(pod, request.config, sandbox)
+        config, sandbox = request.config, request.sandbox_config
+        file = records.seccomp_file(config)
+        seccomp = "" if file is None else await trio.to_thread.run_sync(_read_profile, file)
+        name, document = records.write_container(pod, config, sandbox, seccomp)
         host = document["HostConfig"]
         host["OomScoreAdj"] = max(host.get("OomScoreAdj", 0), self._lowest_oom_score)
         made = await self._daemon.ask("POST", "/containers/create", document, name=name)
@@ -398,6 +404,18 @@ def find_lowest_oom_score() -> int:
         )
         return int(own)
     return OOM_SCORE_MIN
+
+
+def _read_profile(path: str) -> str:
+    """Return the JSON of a seccomp profile: the daemon takes no path. Raises SpecError."""
+    try:
+        with open(path, "rb") as file:
+            return json.dumps(json.loads(file.read(PROFILE_BYTES_MAX)))
+    except OSError as exc:
+        reason = f"cannot be read: {exc.strerror}"
+    except ValueError as exc:
+        reason = f"is not JSON of at most {PROFILE_BYTES_MAX} bytes: {exc}"
+    raise SpecError("seccomp.localhost_ref", f"{path} {reason}")
 
 
 def _missing(word: str, id_: str) -> Status:

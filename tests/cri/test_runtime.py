@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -9,8 +10,10 @@ import pytest
 
 from swarmlet.agent.standalone.names import is_name
 from swarmlet.api.client import Refused
+from swarmlet.api.convert.create import read_create
 from swarmlet.cri import runtime
-from swarmlet.cri.messages import MESSAGES
+from swarmlet.cri.messages import LOCALHOST, MESSAGES
+from swarmlet.fields.errors import SpecError
 
 POD: dict[str, Any] = {"metadata": {"name": "web", "namespace": "default", "uid": "u"}}
 
@@ -57,6 +60,10 @@ class Node:
         fields = {"pod_sandbox_id": pod, "config": config, "sandbox_config": sandbox}
         return str((await self.call("CreateContainer", **fields)).container_id)
 
+    async def config_for(self, **linux: Any) -> Any:
+        """What the daemon reads of a container with these settings."""
+        return read_create(self.made[await self.container(await self.pod(), linux=linux)][1])
+
 
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Node:
@@ -74,3 +81,19 @@ async def test_long_names_are_cut_and_stay_apart(node: Node) -> None:
     assert all(map(is_name, names))
     assert len(set(names)) == 8
     assert names[0] == f"k8s_POD_{'w' * 108}_default_u_0", "the longest that fits"
+
+
+async def test_a_seccomp_profile_of_the_node_is_read_from_its_file(
+    node: Node, tmp_path: Path
+) -> None:
+    file = tmp_path / "profile.json"
+    security = {"seccomp": {"profile_type": LOCALHOST, "localhost_ref": str(file)}}
+    file.write_text('{"defaultAction": "SCMP_ACT_LOG"}')
+    assert (await node.config_for(security_context=security)).seccomp == file.read_text()
+    file.write_text("")  # the daemon would take it for its default
+    with pytest.raises(SpecError, match=r"profile\.json is not JSON"):
+        await node.config_for(security_context=security)
+    file.unlink()
+    with pytest.raises(SpecError, match=r"profile\.json cannot be read: No such file"):
+        await node.config_for(security_context=security)
+    assert not (await node.config_for(security_context=security | {"privileged": True})).seccomp
