@@ -141,18 +141,21 @@ class Runtime:
         )
 
     async def _stop_pod(self, request: Any) -> Any:
-        pod = request.pod_sandbox_id
-        for row in await self._rows(CONTAINER, pod=pod):
+        pod = await self._find(request.pod_sandbox_id, SANDBOX)
+        # Its containers outlive a pod that was removed by hand.
+        for row in await self._rows(CONTAINER, pod=pod or request.pod_sandbox_id):
             if row["State"] == "running":
                 await self._stop_one(row["Id"], 10)
-        await self._stop_one(pod, 0)
+        if pod:
+            await self._stop_one(pod, 0)
         return MESSAGES["StopPodSandboxResponse"]()
 
     async def _remove_pod(self, request: Any) -> Any:
-        pod = request.pod_sandbox_id
-        for row in await self._rows(CONTAINER, pod=pod):
+        pod = await self._find(request.pod_sandbox_id, SANDBOX)
+        for row in await self._rows(CONTAINER, pod=pod or request.pod_sandbox_id):
             await self._remove_one(row["Id"])
-        await self._remove_one(pod)
+        if pod:
+            await self._remove_one(pod)
         return MESSAGES["RemovePodSandboxResponse"]()
 
     async def _pod_status(self, request: Any) -> Any:
@@ -191,7 +194,8 @@ class Runtime:
         return MESSAGES["StartContainerResponse"]()
 
     async def _stop(self, request: Any) -> Any:
-        await self._stop_one(request.container_id, request.timeout)
+        if id_ := await self._find(request.container_id, CONTAINER):
+            await self._stop_one(id_, request.timeout)
         return MESSAGES["StopContainerResponse"]()
 
     async def _stop_one(self, id_: str, seconds: int) -> None:
@@ -201,7 +205,8 @@ class Runtime:
             )
 
     async def _remove(self, request: Any) -> Any:
-        await self._remove_one(request.container_id)
+        if id_ := await self._find(request.container_id, CONTAINER):
+            await self._remove_one(id_)
         return MESSAGES["RemoveContainerResponse"]()
 
     async def _remove_one(self, id_: str) -> None:
@@ -236,9 +241,10 @@ class Runtime:
         return records.read_container_status(found, image)
 
     async def _update(self, request: Any) -> Any:
+        id_ = (await self._inspect(request.container_id, CONTAINER))["Id"]
         limits = records.write_resources(request.linux)
         limits.pop("OomScoreAdj", None)  # is set at the start
-        await self._daemon.ask("POST", f"/containers/{request.container_id}/update", limits)
+        await self._daemon.ask("POST", f"/containers/{id_}/update", limits)
         return MESSAGES["UpdateContainerResourcesResponse"]()
 
     async def _reopen_log(self, request: Any) -> Any:
@@ -257,7 +263,8 @@ class Runtime:
             room = OUTPUT_BYTES_MAX - len(output[stream])
             output[stream] += data[: max(0, room)]
 
-        command = Command(request.container_id, tuple(request.cmd))
+        id_ = (await self._inspect(request.container_id, CONTAINER))["Id"]
+        command = Command(id_, tuple(request.cmd))
         with trio.move_on_after(request.timeout or float("inf")):
             code = await run_command(self._daemon, command, take)
             return MESSAGES["ExecSyncResponse"](
@@ -279,8 +286,8 @@ class Runtime:
     # What they use.
 
     async def _container_stats(self, request: Any) -> Any:
-        rows = await self._rows(CONTAINER, sized=True)
-        rows = [row for row in rows if row["Id"] == request.container_id]
+        id_ = await self._find(request.container_id, CONTAINER)
+        rows = [row for row in await self._rows(CONTAINER, sized=True) if row["Id"] == id_]
         if not rows:
             raise _missing("container", request.container_id)
         return MESSAGES["ContainerStatsResponse"](stats=(await self._read_stats(rows))[0])
@@ -306,8 +313,9 @@ class Runtime:
         return stats
 
     async def _pod_stats(self, request: Any) -> Any:
+        id_ = await self._find(request.pod_sandbox_id, SANDBOX)
         for row in await self._rows(SANDBOX):
-            if row["Id"] == request.pod_sandbox_id:
+            if row["Id"] == id_:
                 return MESSAGES["PodSandboxStatsResponse"](stats=await self._stats_of_pod(row))
         raise _missing("pod", request.pod_sandbox_id)
 
@@ -356,6 +364,15 @@ class Runtime:
         if labels.get(KIND) != kind or not records.is_whole(labels):
             raise _missing(word, id_)
         return found
+
+    async def _find(self, id_: str, kind: str) -> str | None:
+        """Return the whole id; None if it is not there, or not one of ours."""
+        try:
+            return str((await self._inspect(id_, kind))["Id"])
+        except Status as exc:
+            if exc.code != Code.NOT_FOUND:
+                raise
+            return None
 
     async def events(self) -> AsyncGenerator[Any, None]:
         """Yield ContainerEventResponse for each start, end and removal, for ever."""
@@ -436,7 +453,7 @@ def _matches(found: Any, wanted: Any) -> bool:
         return False
     if "state" in names and found.state != wanted.state.state:
         return False
-    if "pod_sandbox_id" in names and found.pod_sandbox_id != wanted.pod_sandbox_id:
+    if "pod_sandbox_id" in names and not found.pod_sandbox_id.startswith(wanted.pod_sandbox_id):
         return False
     labels = dict(found.labels)
     return all(labels.get(key) == value for key, value in wanted.label_selector.items())

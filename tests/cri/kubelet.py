@@ -258,8 +258,8 @@ def main(folder: str, step: str) -> None:
     assert of_pod.linux.network.default_interface.name == "eth0"
     assert of_pod.linux.process.process_count.value >= 2
     assert of_pod.linux.cpu.usage_core_nano_seconds.value > stats.cpu.usage_core_nano_seconds.value
-    assert client.ask("ContainerStats", container_id=web).stats.attributes.id == web
-    assert client.ask("PodSandboxStats", pod_sandbox_id=id_).stats.attributes.id == id_
+    assert client.ask("ContainerStats", container_id=web[:13]).stats.attributes.id == web
+    assert client.ask("PodSandboxStats", pod_sandbox_id=id_[:13]).stats.attributes.id == id_
 
     # A terminal, by WebSocket: its size arrives, and its lines are in the log.
     script = 'while test "$(stty size)" != "30 100"; do sleep 0.1; done; read a; echo "got $a"'

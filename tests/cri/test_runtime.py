@@ -14,6 +14,7 @@ from swarmlet.api.convert.create import read_create
 from swarmlet.cri import runtime
 from swarmlet.cri.messages import LOCALHOST, MESSAGES
 from swarmlet.fields.errors import SpecError
+from swarmlet.grpc.connection import Status
 
 POD: dict[str, Any] = {"metadata": {"name": "web", "namespace": "default", "uid": "u"}}
 
@@ -97,3 +98,40 @@ async def test_a_seccomp_profile_of_the_node_is_read_from_its_file(
     with pytest.raises(SpecError, match=r"profile\.json cannot be read: No such file"):
         await node.config_for(security_context=security)
     assert not (await node.config_for(security_context=security | {"privileged": True})).seccomp
+
+
+async def test_a_short_id_means_the_pod_with_its_containers(node: Node) -> None:
+    pod = await node.pod()
+    main = await node.container(pod)
+    listed = await node.call("ListContainers", filter={"pod_sandbox_id": pod[:13]})
+    assert [one.id for one in listed.containers] == [main]
+    node.done.clear()
+    await node.call("StopPodSandbox", pod_sandbox_id=pod[:13])
+    assert node.done == [("POST", main, "stop"), ("POST", pod, "stop")]
+    await node.call("RemovePodSandbox", pod_sandbox_id=pod[:13])
+    assert {("DELETE", main), ("DELETE", pod)} <= set(node.done)
+
+
+async def test_the_containers_of_a_pod_that_is_gone_are_removed(node: Node) -> None:
+    pod = await node.pod()
+    main = await node.container(pod)
+    del node.made[pod]
+    await node.call("RemovePodSandbox", pod_sandbox_id=pod)
+    assert ("DELETE", main) in node.done
+
+
+async def test_containers_of_others_are_left_alone(node: Node) -> None:
+    await node.container(await node.pod())
+    node.made["db"] = "db", {"Labels": {}}
+    node.done.clear()
+    for id_ in ("db", "gone"):
+        for verb in ("Stop", "Remove"):
+            await node.call(f"{verb}Container", container_id=id_)
+            await node.call(f"{verb}PodSandbox", pod_sandbox_id=id_)
+        for name in ("UpdateContainerResources", "ExecSync"):
+            with pytest.raises(Status, match="there is no container"):
+                await node.call(name, container_id=id_)
+    for verb in ("Stop", "Remove"):
+        with pytest.raises(Status, match="the id of the pod is missing"):
+            await node.call(f"{verb}PodSandbox")
+    assert node.done == []
