@@ -51,6 +51,8 @@ LIMITS = {
 LOG = {"Type": "local", "Config": {"max-size": "20m", "max-file": "10"}}
 #: The exit code of a container that could not be started, as containerd gives it.
 START_FAILED = 128
+#: As containerd: killing a pod's own container frees no memory, and ends the whole pod.
+SANDBOX_OOM_SCORE = -998
 #: Of a name that the daemon takes, and of the hash that stands for the end of a longer one.
 NAME_CHARACTERS_MAX, HASH_CHARACTERS = 128, 16
 
@@ -85,6 +87,7 @@ def write_sandbox(config: Any) -> tuple[str, dict[str, Any]]:
             "Sysctls": dict(config.linux.sysctls),
             "CgroupParent": config.linux.cgroup_parent,
             "LogConfig": {"Type": "none"},
+            "OomScoreAdj": SANDBOX_OOM_SCORE,
         },
     }
     if not on_host:

@@ -112,6 +112,7 @@ class Runtime:
             text = f"runtime handler {request.runtime_handler!r} is not known; leave it out"
             raise Status(Code.INVALID_ARGUMENT, text)
         name, document = records.write_sandbox(request.config)
+        self._fit(document["HostConfig"])
         try:
             made = await self._daemon.ask("POST", "/containers/create", document, name=name)
         except Refused as exc:
@@ -182,8 +183,7 @@ class Runtime:
         file = records.seccomp_file(config)
         seccomp = "" if file is None else await trio.to_thread.run_sync(_read_profile, file)
         name, document = records.write_container(pod, config, sandbox, seccomp)
-        host = document["HostConfig"]
-        host["OomScoreAdj"] = max(host.get("OomScoreAdj", 0), self._lowest_oom_score)
+        self._fit(document["HostConfig"])
         made = await self._daemon.ask("POST", "/containers/create", document, name=name)
         return MESSAGES["CreateContainerResponse"](container_id=made["Id"])
 
@@ -341,6 +341,13 @@ class Runtime:
         return usage.read_pod_stats(row, containers, [own, *stats], now)
 
     # The daemon's containers.
+
+    def _fit(self, host: dict[str, Any]) -> None:
+        """Take from a HostConfig what would keep the container from starting here."""
+        lowest = self._lowest_oom_score
+        if host["UsernsMode"]:  # it sets its score itself, without the host's CAP_SYS_RESOURCE
+            lowest = max(lowest, 0)
+        host["OomScoreAdj"] = max(host.get("OomScoreAdj", 0), lowest)
 
     async def _rows(self, kind: str, *, pod: str = "", sized: bool = False) -> list[dict[str, Any]]:
         labels = [f"{KIND}={kind}", *([f"{POD}={pod}"] if pod else [])]

@@ -12,7 +12,7 @@ from swarmlet.agent.standalone.names import is_name
 from swarmlet.api.client import Refused
 from swarmlet.api.convert.create import read_create
 from swarmlet.cri import runtime
-from swarmlet.cri.messages import LOCALHOST, MESSAGES
+from swarmlet.cri.messages import LOCALHOST, MESSAGES, Namespaced
 from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Status
 
@@ -135,3 +135,22 @@ async def test_containers_of_others_are_left_alone(node: Node) -> None:
         with pytest.raises(Status, match="the id of the pod is missing"):
             await node.call(f"{verb}PodSandbox")
     assert node.done == []
+
+
+@pytest.mark.parametrize(
+    ("lowest", "users", "scores"),
+    [
+        (-1000, Namespaced.NODE, [-998, -997]),
+        (5, Namespaced.NODE, [5, 5]),
+        (-1000, Namespaced.POD, [0, 0]),
+    ],
+)
+async def test_a_pod_is_killed_for_memory_after_its_containers(
+    monkeypatch: pytest.MonkeyPatch, lowest: int, users: int, scores: list[int]
+) -> None:
+    monkeypatch.setattr(runtime, "find_lowest_oom_score", lambda: lowest)
+    node = Node()
+    linux = {"security_context": {"namespace_options": {"userns_options": {"mode": users}}}}
+    pod = await node.pod(linux=linux)
+    await node.container(pod, linux=linux | {"resources": {"oom_score_adj": -997}})
+    assert [read_create(made).oom_score_adj for _, made in node.made.values()] == scores
