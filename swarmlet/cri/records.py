@@ -27,6 +27,7 @@ from swarmlet.cri.messages import (
 )
 from swarmlet.cri.pause import IMAGE
 from swarmlet.fields.errors import SpecError
+from swarmlet.numerals import is_number
 
 #: What a container is: `sandbox` or `container`.
 KIND = "com.swarmlet.cri"
@@ -66,11 +67,13 @@ def write_sandbox(config: Any) -> tuple[str, dict[str, Any]]:
     security = config.linux.security_context
     spaces = security.namespace_options
     on_host = spaces.network == Namespaced.NODE
-    bindings = {}
+    bindings: dict[str, list[dict[str, str]]] = {}
     for port in config.port_mappings:
         if port.host_port and not on_host:
             key = f"{port.container_port}/{PROTOCOLS[port.protocol]}"
-            bindings[key] = [{"HostIp": port.host_ip, "HostPort": str(port.host_port)}]
+            binding = {"HostIp": port.host_ip, "HostPort": str(port.host_port)}
+            if binding not in bindings.setdefault(key, []):
+                bindings[key].append(binding)
     document = {
         "Image": IMAGE,
         "Labels": {KIND: SANDBOX, CONFIG: _pack(config)},
@@ -143,12 +146,18 @@ def write_container(
         ],
         "Privileged": security.privileged,
         "ReadonlyRootfs": security.readonly_rootfs,
-        "CapAdd": list(security.capabilities.add_capabilities),
+        "CapAdd": _added(security.capabilities),
         "CapDrop": list(security.capabilities.drop_capabilities),
         "GroupAdd": [str(group) for group in security.supplemental_groups],
         "SecurityOpt": list(_security_options(security, seccomp)),
         "CgroupParent": sandbox.linux.cgroup_parent,
         **write_resources(config.linux.resources),
+        # A kubelet names every size for every container, with 0, and limits the pod's group itself.
+        "HugePages": [
+            {"PageSize": pages.page_size, "Limit": pages.limit}
+            for pages in config.linux.resources.hugepage_limits
+            if pages.limit
+        ],
     }
     for name, paths in (
         ("MaskedPaths", security.masked_paths),
@@ -175,7 +184,21 @@ def write_container(
 
 def write_resources(resources: Any) -> dict[str, Any]:
     """Docker's limits: those that are given."""
-    return {name: value for field, name in LIMITS.items() if (value := getattr(resources, field))}
+    limits = {name: value for field, name in LIMITS.items() if (value := getattr(resources, field))}
+    # So a kubelet says it on cgroup v2. Docker's number is memory and swap together.
+    swap, memory = resources.unified.get("memory.swap.max", ""), resources.memory_limit_in_bytes
+    if memory > 0 and swap == "max":
+        limits["MemorySwap"] = -1
+    elif memory > 0 and is_number(swap):
+        limits["MemorySwap"] = memory + int(swap)
+    return limits
+
+
+def _added(capabilities: Any) -> list[str]:
+    """Where ALL is both added and dropped, Docker gives all and Kubernetes none."""
+    drops_all = "ALL" in map(str.upper, capabilities.drop_capabilities)
+    added = capabilities.add_capabilities
+    return [name for name in added if not (drops_all and name.upper() == "ALL")]
 
 
 def _users_of(spaces: Any) -> str:

@@ -36,6 +36,8 @@ PROFILE_BYTES_MAX = 1 << 20
 
 #: proc_pid_oom_score_adj(5).
 OOM_SCORE_MIN = -1000
+#: cgroups(7): a line for each controller, which ends with whether it is enabled.
+CONTROLLERS = Path("/proc/cgroups")
 
 logger = logging.getLogger(__name__)
 
@@ -48,6 +50,7 @@ class Runtime:
         self._logs = logs
         self._streaming = streaming
         self._lowest_oom_score = find_lowest_oom_score()
+        self._limits_huge_pages = _has_controller("hugetlb")
         self.handlers: dict[str, Handler] = {
             "Version": self._version,
             "Status": self._status,
@@ -348,6 +351,8 @@ class Runtime:
         if host["UsernsMode"]:  # it sets its score itself, without the host's CAP_SYS_RESOURCE
             lowest = max(lowest, 0)
         host["OomScoreAdj"] = max(host.get("OomScoreAdj", 0), lowest)
+        if not self._limits_huge_pages:
+            host.pop("HugePages", None)
 
     async def _rows(self, kind: str, *, pod: str = "", sized: bool = False) -> list[dict[str, Any]]:
         labels = [f"{KIND}={kind}", *([f"{POD}={pod}"] if pod else [])]
@@ -428,6 +433,13 @@ def find_lowest_oom_score() -> int:
         )
         return int(own)
     return OOM_SCORE_MIN
+
+
+def _has_controller(name: str) -> bool:
+    with suppress(FileNotFoundError):
+        rows = map(str.split, CONTROLLERS.read_text().splitlines())
+        return any(row[0] == name and row[-1] == "1" for row in rows)
+    return False
 
 
 def _read_profile(path: str) -> str:

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from swarmlet.agent.building import capabilities_of
 from swarmlet.agent.standalone.names import is_name
 from swarmlet.api.client import Refused
 from swarmlet.api.convert.create import read_create
@@ -66,9 +67,13 @@ class Node:
         return read_create(self.made[await self.container(await self.pod(), linux=linux)][1])
 
 
-@pytest.fixture
-def node(monkeypatch: pytest.MonkeyPatch) -> Node:
+@pytest.fixture(autouse=True)
+def _own_score_untouched(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runtime, "find_lowest_oom_score", lambda: -1000)
+
+
+@pytest.fixture
+def node() -> Node:
     return Node()
 
 
@@ -154,3 +159,45 @@ async def test_a_pod_is_killed_for_memory_after_its_containers(
     pod = await node.pod(linux=linux)
     await node.container(pod, linux=linux | {"resources": {"oom_score_adj": -997}})
     assert [read_create(made).oom_score_adj for _, made in node.made.values()] == scores
+
+
+async def test_a_port_is_published_as_often_as_asked(node: Node) -> None:
+    ports = [{"container_port": 80, "host_port": port} for port in (80, 8080, 80)]
+    _, made = node.made[await node.pod(port_mappings=ports)]
+    assert [one["HostPort"] for one in made["HostConfig"]["PortBindings"]["80/tcp"]] == [
+        "80",
+        "8080",
+    ]
+
+
+async def test_dropping_all_capabilities_wins_over_adding_all(node: Node) -> None:
+    asked = {"add_capabilities": ["all", "CHOWN"], "drop_capabilities": ["ALL"]}
+    config = await node.config_for(security_context={"capabilities": asked})
+    assert capabilities_of(config).bounding == ("CAP_CHOWN",)
+
+
+@pytest.mark.parametrize(
+    ("memory", "swap", "total"),
+    [
+        (1 << 28, "0", 1 << 28),
+        (1 << 28, "4096", (1 << 28) + 4096),
+        (1 << 28, "max", -1),
+        (0, "0", 0),
+    ],
+)
+async def test_swap_is_limited_in_the_words_of_cgroup_v2(
+    node: Node, memory: int, swap: str, total: int
+) -> None:
+    resources = {"memory_limit_in_bytes": memory, "unified": {"memory.swap.max": swap}}
+    assert (await node.config_for(resources=resources)).limits.memory_swap_bytes == total
+
+
+@pytest.mark.parametrize(("enabled", "limits"), [(1, {"2MB": 1 << 22}), (0, {})])
+async def test_huge_pages_are_limited_where_the_kernel_can(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, enabled: int, limits: dict[str, int]
+) -> None:
+    (tmp_path / "cgroups").write_text(f"hugetlb\t0\t5\t{enabled}\npids\t8\t5\t1\n")
+    monkeypatch.setattr(runtime, "CONTROLLERS", tmp_path / "cgroups")
+    pages = [{"page_size": "2MB", "limit": 1 << 22}, {"page_size": "1GB", "limit": 0}]
+    config = await Node().config_for(resources={"hugepage_limits": pages})
+    assert config.limits.huge_pages == limits
