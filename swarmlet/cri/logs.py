@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 from typing import Any
 
 import trio
@@ -29,6 +30,9 @@ TAIL_BYTES = 64 * 1024
 REST_SECONDS = 10.0
 #: From one try to read a log to the next, at first and at most. It may end before its container.
 RETRY_FIRST, RETRY_LAST = 0.01, 1.0
+#: A terminal's log comes without frames. A line ends with a newline, or where the time of its next
+#: piece begins: the daemon cuts long ones after 16 KiB, or up to three bytes before.
+TERMINAL_LINE = re.compile(rb"\S+ (?:.{16381,}?(?=\d{4}-\d\d-\d\dT[\d:]{8}\.\d{9}Z )|.*\n)")
 
 
 class Logs:
@@ -96,9 +100,7 @@ class Logs:
                 rest = b""
                 while piece := await upstream.receive():
                     if terminal:
-                        *lines, rest = (rest + piece).splitlines(keepends=True)
-                        if rest.endswith(b"\n"):
-                            lines, rest = [*lines, rest], b""
+                        lines, rest = _split(rest + piece)
                         copy.write([(1, line) for line in lines])
                     else:
                         copy.write(reader.feed(piece))
@@ -113,6 +115,15 @@ class Logs:
         except Broken as exc:
             logger.warning("log waits container=%s reason=%s", container[:12], exc)
         return False
+
+
+def _split(data: bytes) -> tuple[list[bytes], bytes]:
+    """Return the lines of a terminal's log, and the beginning of the next one."""
+    lines, at = [], 0
+    while line := TERMINAL_LINE.match(data, at):
+        lines.append(line[0])
+        at = line.end()
+    return lines, data[at:]
 
 
 class _Copy:
