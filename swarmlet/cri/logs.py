@@ -9,9 +9,12 @@ program is restarted: it goes on behind the last line that it wrote.
 
 from __future__ import annotations
 
+import glob
 import logging
 import os
 import re
+from contextlib import suppress
+from io import FileIO
 from typing import Any
 
 import trio
@@ -19,13 +22,14 @@ import trio
 from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.upstream import Broken
 from swarmlet.api.client import ClientError
-from swarmlet.cri.records import CONTAINER, KIND, is_whole, log_path
+from swarmlet.cri.messages import Running
+from swarmlet.cri.records import CONTAINER, KIND, is_whole, log_path, state_of
 from swarmlet.docker.multiplexing import STDERR, FrameReader, LogPlace
 
 logger = logging.getLogger(__name__)
 
-#: Of the file's end that is read for the time of its last line.
-TAIL_BYTES = 64 * 1024
+#: Of the file's end that is read for the time of its last line, at first and at most.
+TAIL_BYTES, TAIL_BYTES_MAX = 64 * 1024, 4 << 20
 #: Seconds in which the rest of a log is written when its container is removed.
 REST_SECONDS = 10.0
 #: From one try to read a log to the next, at first and at most. It may end before its container.
@@ -44,25 +48,31 @@ class Logs:
         self._copies: dict[str, _Copy] = {}
 
     async def go_on(self) -> None:
-        """Copy the logs of all containers that run, after a restart. Raises ClientError."""
+        """Go on with all logs after a restart. Raises ClientError."""
         filters = {"label": [f"{KIND}={CONTAINER}"]}
-        for row in await self._daemon.ask("GET", "/containers/json", filters=filters):
-            if is_whole(row["Labels"]):
-                self.follow(row["Id"], log_path(row["Labels"]))
+        for row in await self._daemon.ask("GET", "/containers/json", all=True, filters=filters):
+            if row["State"] == "created" or not is_whole(row["Labels"]):
+                continue
+            path = log_path(row["Labels"])
+            # One that has ended meanwhile has last lines, unless the kubelet has removed its log.
+            if state_of(row["State"]) == Running.RUNNING or await trio.Path(path).is_file():
+                self.follow(row["Id"], path)
 
     def follow(self, container: str, path: str) -> None:
         if path and container not in self._copies:
             self._copies[container] = copy = _Copy(path)
+            with suppress(OSError):  # its task tries again
+                copy.open()  # a kubelet looks for it as soon as the container has started
             self._nursery.start_soon(self._copy, container, copy)
 
     def reopen(self, container: str) -> None:
         """The file was moved away: go on in a new one."""
         if copy := self._copies.get(container):
-            copy.reopen()
+            copy.open()
 
     async def finish(self, container: str) -> None:
-        """Return when the log of a container that has ended is copied."""
-        if copy := self._copies.get(container):
+        """Return when the log of a container that has ended is copied, or is stuck."""
+        if (copy := self._copies.get(container)) and not copy.is_stuck:
             with trio.move_on_after(REST_SECONDS):
                 await copy.ended.wait()
 
@@ -74,8 +84,6 @@ class Logs:
                     return
                 await trio.sleep(pause)
                 pause = min(2 * pause, RETRY_LAST)
-        except OSError as exc:
-            logger.error("log not written path=%s reason=%s", copy.path, exc)
         finally:
             copy.close()
             copy.ended.set()
@@ -83,19 +91,20 @@ class Logs:
 
     async def _copy_once(self, container: str, copy: _Copy) -> bool:
         """Return whether the container has ended, and all is written."""
-        copy.place.resume()
         options: dict[str, Any] = {
             "stdout": True,
             "stderr": True,
             "timestamps": True,
             "follow": True,
         }
-        since = copy.place.time or None
         reader = FrameReader()
         path = f"/containers/{container}/logs"
         try:
             found = await self._daemon.ask("GET", f"/containers/{container}/json")
             terminal = found["Config"]["Tty"]
+            copy.flush()
+            copy.place.resume()
+            since = copy.place.time or None
             async with self._daemon.stream("GET", path, since=since, **options) as upstream:
                 rest = b""
                 while piece := await upstream.receive():
@@ -114,6 +123,10 @@ class Logs:
             logger.warning("log waits container=%s reason=%s", container[:12], exc)
         except Broken as exc:
             logger.warning("log waits container=%s reason=%s", container[:12], exc)
+        except OSError as exc:
+            if not copy.is_stuck:
+                logger.error("log waits path=%s reason=%s", copy.path, exc)
+            copy.is_stuck = True
         return False
 
 
@@ -133,21 +146,37 @@ class _Copy:
         self.path = path
         self.ended = trio.Event()
         self.place = LogPlace()
-        os.makedirs(os.path.dirname(path), exist_ok=True)
-        self._file = open(path, "ab+", buffering=0)  # noqa: SIM115 (for as long as it runs)
-        size = self._file.seek(0, os.SEEK_END)
-        self._file.seek(max(0, size - TAIL_BYTES))
-        if size > TAIL_BYTES:
-            self._file.readline()  # the rest of a line, which does not begin with its time
-        for line in self._file.read().split(b"\n")[:-1]:
-            self.place.is_new(line.partition(b" ")[0].decode("ascii", "replace"))
+        self.is_stuck = False
+        self._file: FileIO | None = None
+        #: Lines that `place` has passed, and that the disk has not taken.
+        self._unwritten = b""
 
-    def reopen(self) -> None:
+    def open(self) -> None:
+        """Go on in the file that is at the path now. Raises OSError, and keeps the old one then."""
+        if self._file is None:
+            self.place = _place_in(self.path)
+        os.makedirs(os.path.dirname(self.path), exist_ok=True)
+        file = FileIO(self.path, "a")
         self.close()
-        self._file = open(self.path, "ab", buffering=0)  # noqa: SIM115
+        self._file = file
 
     def close(self) -> None:
-        self._file.close()
+        if self._file is not None:
+            self._file.close()
+
+    def flush(self) -> None:
+        """Write all that waits, or none of it. Raises OSError."""
+        if self._file is None:
+            self.open()
+        assert self._file is not None
+        size, rest = self._file.seek(0, os.SEEK_END), self._unwritten
+        try:
+            while rest:
+                rest = rest[self._file.write(rest) :]
+        except OSError:
+            self._file.truncate(size)  # half a line would spoil the next one
+            raise
+        self._unwritten, self.is_stuck = b"", False
 
     def write(self, lines: list[tuple[int, bytes]]) -> None:
         written = []
@@ -158,4 +187,32 @@ class _Copy:
                 tag = b"F" if text.endswith(b"\n") else b"P"
                 written.append(b"%b %b %b %b\n" % (moment, name, tag, text.rstrip(b"\n")))
         if written:
-            self._file.write(b"".join(written))
+            self._unwritten += b"".join(written)
+            self.flush()
+
+
+def _place_in(path: str) -> LogPlace:
+    """Return how far the log at *path* has come, with the file that was last rotated away."""
+    # A kubelet adds the time to its name, and compresses the ones before.
+    names = glob.glob(f"{glob.escape(path)}.*")
+    rotated = sorted(name for name in names if not name.endswith((".gz", ".tmp")))
+    place = LogPlace()
+    for name in (*rotated[-1:], path):
+        with suppress(FileNotFoundError):
+            for moment in _last_times(name):
+                place.is_new(moment.decode("ascii", "replace"))
+    return place
+
+
+def _last_times(path: str) -> list[bytes]:
+    """Return the times of the last lines: at least of all that have the time of the very last."""
+    with open(path, "rb") as file:
+        size, tail = file.seek(0, os.SEEK_END), TAIL_BYTES
+        while True:
+            file.seek(max(0, size - tail))
+            if size > tail:
+                file.readline()  # the rest of a line, which does not begin with its time
+            times = [line.partition(b" ")[0] for line in file.read().split(b"\n")[:-1]]
+            if tail >= min(size, TAIL_BYTES_MAX) or len(set(times)) > 1:
+                return times
+            tail *= 2

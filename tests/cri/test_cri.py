@@ -67,6 +67,7 @@ def test_a_long_log_is_gone_on_with_behind_its_last_line(tmp_path: Path) -> None
     for cut in range(0, 150, 10):  # the part that is read may begin anywhere in a line
         log.write_text("x" * cut + "\n".join([*lines, ""]))
         copy = _Copy(str(log))
+        copy.open()
         copy.close()
         assert copy.place.time == "2026-01-01T00:00:59.000000000Z"
 

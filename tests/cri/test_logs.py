@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -10,6 +11,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 import trio
+import trio.testing
 
 from swarmlet.cri.logs import Logs
 from swarmlet.cri.messages import MESSAGES
@@ -42,12 +44,8 @@ class Ended:
         return Logs(daemon, nursery)
 
 
-@pytest.fixture
-def log(tmp_path: Path) -> Path:
-    return tmp_path / "0.log"
-
-
-async def test_a_terminals_lines_end_only_where_the_daemons_do(log: Path) -> None:
+async def test_a_terminals_lines_end_only_where_the_daemons_do(tmp_path: Path) -> None:
+    log = tmp_path / "0.log"
     bar = "\r█".encode() * 5000 + b"done\r\n"
     long, rest = LineSplitter().feed(bar)
     sent = b"%b 1%%\r5%%\r\n%b %b%b %b" % (FIRST, FIRST, long, SECOND, rest)
@@ -60,3 +58,81 @@ async def test_a_terminals_lines_end_only_where_the_daemons_do(log: Path) -> Non
         SECOND + b" stdout F " + rest[:-1],
         b"",
     ]
+
+
+async def restart(log: Path, *pieces: bytes) -> None:
+    async with trio.open_nursery() as nursery:
+        await Ended(log, *pieces).logs(nursery).go_on()
+
+
+@pytest.mark.parametrize("count", [1, 5000])
+async def test_what_ended_during_a_restart_is_copied_once(tmp_path: Path, count: int) -> None:
+    log = tmp_path / "0.log"
+    before = (FIRST + b" stdout F a\n") * count
+    log.write_bytes(before)
+    for _ in range(2):
+        await restart(log, (FIRST + b" a\n") * count, SECOND + b" last\n")
+        assert log.read_bytes() == before + SECOND + b" stdout F last\n"
+
+
+async def test_a_log_that_the_kubelet_has_removed_does_not_come_back(tmp_path: Path) -> None:
+    log = tmp_path / "0.log"
+    await restart(log, FIRST + b" a\n")
+    assert not log.exists()
+
+
+@pytest.mark.parametrize("since", [b"", FIRST + b" stdout F b\n"])
+async def test_what_was_rotated_away_is_not_copied_again(tmp_path: Path, since: bytes) -> None:
+    log = tmp_path / "0.log"
+    (tmp_path / "0.log.20260101-000001").write_bytes(FIRST + b" stdout F a\n")
+    (tmp_path / "0.log.20260101-000000.gz").write_bytes(b"\x1f\x8b\n")
+    log.write_bytes(since)
+    await restart(log, b"%b a\n%b b\n" % (FIRST, FIRST))
+    assert log.read_bytes() == FIRST + b" stdout F b\n"
+
+
+async def test_a_copy_goes_on_when_there_is_room_again(tmp_path: Path) -> None:
+    log = tmp_path / "0.log"
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    size = 1 << 30  # the limit is also that of the files which keep this test's output
+    with log.open("wb") as file:
+        end = b"\n2025-01-01T00:00:00Z stdout F \n2025-01-01T00:00:01Z stdout F \n"
+        file.seek(size - len(end))
+        file.write(end)
+    async with trio.open_nursery() as nursery:
+        logs = Ended(log, FIRST + b" a\n", SECOND + b" b\n").logs(nursery)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (size + 10, limits[1]))
+        try:
+            logs.follow("c", str(log))
+            await trio.testing.wait_all_tasks_blocked()
+            assert log.stat().st_size == size, "no half line"
+            with trio.testing.assert_no_checkpoints():
+                await logs.finish("c")  # a removal makes room, and does not wait for it
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    with log.open("rb") as file:
+        file.seek(size)
+        assert file.read() == b"%b stdout F a\n%b stdout F b\n" % (FIRST, SECOND)
+
+
+async def test_a_file_that_cannot_be_made_is_tried_again(tmp_path: Path) -> None:
+    log = tmp_path / "main" / "0.log"
+    log.parent.touch()
+    async with trio.open_nursery() as nursery:
+        logs = Ended(log, FIRST + b" a\n").logs(nursery)
+        logs.follow("c", str(log))
+        await trio.testing.wait_all_tasks_blocked()
+        log.parent.unlink()
+    assert log.read_bytes() == FIRST + b" stdout F a\n"
+
+
+async def test_a_copy_keeps_its_file_if_there_can_be_no_new_one(tmp_path: Path) -> None:
+    log = tmp_path / "0.log"
+    async with trio.open_nursery() as nursery:
+        logs = Ended(log, FIRST + b" a\n").logs(nursery)
+        logs.follow("c", str(log))
+        moved = log.rename(f"{log}.1")
+        log.mkdir()
+        with pytest.raises(IsADirectoryError):
+            logs.reopen("c")
+    assert moved.read_bytes() == FIRST + b" stdout F a\n"
