@@ -16,7 +16,7 @@ from swarmlet.runtime import syscalls
 from swarmlet.runtime.channels import STREAM, Channel, recv_fd, send_fds
 from swarmlet.runtime.child import MASTER, READY
 from swarmlet.runtime.cloning import Newborn, bear, make_namespace, unshare_time
-from swarmlet.runtime.controls import without_missing_groups
+from swarmlet.runtime.controls import read_if_there, without_missing_groups
 from swarmlet.runtime.failures import RuntimeFailure, of_step
 from swarmlet.runtime.oci import bundleplan
 from swarmlet.runtime.oci.bundlechild import HOOKS, BundleChild
@@ -110,6 +110,9 @@ class Maker(Runtime):
         made = bundleplan.bundle_plan(
             config, self.host, driver, group, folder, seccomp, keyring=wishes.keyring
         )
+        # Before the cleanup below, which kills what is in the group. A taken id has its own words.
+        if not os.path.exists(folder):
+            check_group(record)
         try:
             self.store.make(container_id)
         except FileExistsError:
@@ -353,6 +356,13 @@ def check_host(config: Config) -> None:
             raise SpecError("linux.namespaces", f"there is no {name} namespace at {path}")
     if config.time and not os.path.exists("/proc/self/ns/time"):
         raise SpecError("linux.namespaces", "this kernel has no time namespaces")
+
+
+def check_group(record: Record) -> None:
+    """Refuse a group with processes, as runc does: they would get these limits, and this end."""
+    if "populated 1" in read_if_there(f"{record.unified}/cgroup.events"):
+        text = f"the container's cgroup is not empty: {record.unified}"
+        raise RuntimeFailure(record.id, text, advice="give it a linux.cgroupsPath of its own")
 
 
 def check_terminal(process: Process | None, wishes: Wishes) -> None:
