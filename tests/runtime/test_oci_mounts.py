@@ -145,3 +145,17 @@ def test_mounts_of_the_host_and_shared_ones(bench: Bench) -> None:
         {"destination": "/b", "source": f"{bench.base}/b", "options": ["bind", "rshared"]},
     ]
     assert bench.call("run", "-b", str(bench.bundle(made)), "c").stdout == "a\nb\n1\n"
+
+
+@pytest.mark.parametrize("source", ["missing", "."], ids=["before its root", "after"])
+def test_a_failed_creation_leaves_the_engines_mount(bench: Bench, source: str) -> None:
+    made = document("nosuch")
+    made["linux"]["namespaces"].remove({"type": "mount"})
+    made["mounts"].append({"destination": "/b", "source": source, "options": ["bind"]})
+    subprocess.run(["mount", "--bind", bench.rootfs, bench.rootfs], check=True)
+    try:
+        before = bench.picture()
+        bench.call("create", "-b", str(bench.bundle(made)), "c", code=1)
+        assert bench.picture() == before
+    finally:
+        subprocess.run(["umount", bench.rootfs], check=False)

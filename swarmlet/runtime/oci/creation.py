@@ -18,6 +18,7 @@ from swarmlet.runtime.child import MASTER, READY
 from swarmlet.runtime.cloning import Newborn, bear, make_namespace, unshare_time
 from swarmlet.runtime.controls import read_if_there, without_missing_groups
 from swarmlet.runtime.failures import RuntimeFailure, of_step
+from swarmlet.runtime.light import suppress
 from swarmlet.runtime.oci import bundleplan
 from swarmlet.runtime.oci.bundlechild import HOOKS, BundleChild
 from swarmlet.runtime.oci.config import Config, read_config
@@ -30,7 +31,7 @@ from swarmlet.runtime.oci.lifecycle import (
     now,
     short_path,
 )
-from swarmlet.runtime.oci.records import DEFAULT_PARENT, START, Record, state_of
+from swarmlet.runtime.oci.records import DEFAULT_PARENT, START, Mounted, Record, state_of
 from swarmlet.runtime.oci.steps import CheckCommand, MountCopy
 from swarmlet.runtime.parts import Process
 from swarmlet.runtime.plan import Clone, map_text
@@ -98,13 +99,7 @@ class Maker(Runtime):
         )
         driver = record.driver(self.host)
         record = changed(record, unified=driver.unified(group))
-        if not bundleplan.has_own(config):
-            shared = config.mount_namespace
-            namespace = OWN_MOUNTS if shared == "host" else shared
-            if not os.path.exists(namespace):
-                raise SpecError("linux.namespaces", f"there is no mount namespace at {namespace}")
-            mounted = (config.root, namespace, os.stat(namespace).st_ino)
-            record = changed(record, mounted=mounted)
+        mounted = shared_mount(config)
         seccomp = self._filter(config, config.process)
         folder = self.store.folder(container_id)
         made = bundleplan.bundle_plan(
@@ -121,13 +116,20 @@ class Maker(Runtime):
         with self.store.locked(container_id):
             try:
                 self.store.keep(record, document, config)
-                return self._bear(record, config, made, wishes)
+                return self._bear(record, config, made, wishes, mounted)
             except BaseException:
+                with suppress(RuntimeFailure):
+                    record = self.store.read(container_id)  # says whether its root is mounted
                 self._remove(record)
                 raise
 
     def _bear(
-        self, record: Record, config: Config, made: bundleplan.BundlePlan, wishes: Wishes
+        self,
+        record: Record,
+        config: Config,
+        made: bundleplan.BundlePlan,
+        wishes: Wishes,
+        mounted: Mounted,
     ) -> Record:
         trees = self._prepare(record, made.prepare)
         map_mounts(config, trees)
@@ -147,6 +149,8 @@ class Maker(Runtime):
         for message in said:
             match message:
                 case bytes() as word if word == HOOKS:
+                    # Not earlier: until now what is mounted at the root's path is the engine's.
+                    record = changed(record, mounted=mounted)
                     self.store.write(record)
                     state = state_of(record, "creating", config.annotations)
                     data = dumps(state).encode()
@@ -335,6 +339,16 @@ def enter_time(config: Config) -> None:
         os.close(fd)
         return
     unshare_time(config.time_offsets)
+
+
+def shared_mount(config: Config) -> Mounted:
+    """Return where the root will be mounted, unless that is in a namespace of its own."""
+    if bundleplan.has_own(config):
+        return ()
+    namespace = OWN_MOUNTS if config.mount_namespace == "host" else config.mount_namespace
+    if not os.path.exists(namespace):
+        raise SpecError("linux.namespaces", f"there is no mount namespace at {namespace}")
+    return config.root, namespace, os.stat(namespace).st_ino
 
 
 def check_root() -> None:

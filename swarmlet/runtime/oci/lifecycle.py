@@ -217,7 +217,7 @@ def unmount(root: str, namespace: str, inode: int) -> None:
     if os.fstat(fd).st_ino == inode:
         child, pidfd = syscalls.clone3(0)
         if child == 0:
-            with suppress(OSError):  # nothing is mounted there, if the creation failed before
+            with suppress(OSError):  # the engine may have taken it away
                 syscalls.setns(fd, syscalls.CLONE_NEWNS)
                 syscalls.umount(root, syscalls.MNT_DETACH)
             os._exit(0)

@@ -36,6 +36,8 @@ STATE, CONFIG, START = "state.json", "config.json", "start"
 GO = b"go"
 #: The parent of groups of containers for which the engine names none.
 DEFAULT_PARENT = "swarmlet-oci"
+#: A container's root, where that is mounted in another's namespace: the path of that, its inode.
+Mounted = tuple[str, str, int] | tuple[()]
 
 
 @named_value
@@ -51,8 +53,7 @@ class Record:
     pid: int = 0
     start_ticks: int = 0
     unified: str = ""  # the path of its cgroup2
-    #: its root, where that is mounted in another's namespace: the path of that, and its inode
-    mounted: tuple[str, str, int] | tuple[()] = ()
+    mounted: Mounted = ()
 
     @property
     def alive(self) -> bool:
