@@ -121,6 +121,8 @@ class Maker(Runtime):
                 with suppress(RuntimeFailure):
                     record = self.store.read(container_id)  # says whether its root is mounted
                 self._remove(record)
+                # They undo what earlier hooks did, and no `delete` will find the container.
+                self._call_late(record, "poststop", config, "stopped")
                 raise
 
     def _bear(
