@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import stat
 import subprocess
 from typing import Any
 
@@ -111,13 +112,30 @@ def test_mapped_mounts_show_other_owners(bench: Bench) -> None:
 def test_what_is_kept_from_the_engine_is_copied_up(bench: Bench) -> None:
     (bench.rootfs / "data").mkdir()
     (bench.rootfs / "data/file").write_text("before\n")
-    made = document("sh", "-c", "cat /data/file; echo x > /data/new; stat -c %a /data")
+    inner = bench.rootfs / "data/db"
+    inner.mkdir()
+    os.mkfifo(inner / "fifo")
+    (inner / "link").symlink_to("/nowhere")
+    (inner / "program").touch()
+    for path in (inner, *inner.iterdir()):
+        os.lchown(path, 999, 998)
+    for name, mode in ((".", 0o755), ("fifo", 0o620), ("program", 0o4755)):
+        (inner / name).chmod(mode)
+    script = "cat /data/file; echo x > /data/new; stat -c %a /data"
+    made = document("sh", "-c", f"{script}; stat -c '%A %u:%g' /data/db /data/db/*")
     made["mounts"].insert(
         0, {"destination": "/data", "type": "tmpfs", "options": ["tmpcopyup", "nosuid"]}
     )
     folder = bench.bundle(made)
-    assert bench.call("run", "-b", str(folder), "c").stdout == "before\n755\n"
-    assert os.listdir(bench.rootfs / "data") == ["file"]
+    kept = [f"{mode} 999:998" for mode in ("drwxr-xr-x", "prw--w----", "lrwxrwxrwx", "-rwsr-xr-x")]
+    assert bench.call("run", "-b", str(folder), "c").stdout.splitlines() == ["before", "755", *kept]
+    assert sorted(os.listdir(bench.rootfs / "data")) == ["db", "file"]
+    # With users of its own, who have no ids for these owners and can make no device.
+    os.mknod(inner / "device", stat.S_IFCHR | 0o644, os.makedev(1, 3))
+    made["mounts"][0]["options"].append("mode=1777")
+    made["linux"] |= {"uidMappings": IDS, "gidMappings": IDS}
+    made["linux"]["namespaces"].append({"type": "user"})
+    assert bench.call("run", "-b", str(bench.bundle(made)), "c").stdout.startswith("before\n1777\n")
 
 
 def test_the_images_null_device_unmasks_nothing(bench: Bench) -> None:

@@ -99,9 +99,7 @@ class BundleChild(Child):
         # By the working directory, since there may be no /proc yet to name a descriptor by.
         os.fchdir(before)
         os.close(before)
-        import shutil  # loaded by plan_file(): there is no library here any more
-
-        shutil.copytree(".", target, symlinks=True, dirs_exist_ok=True)
+        copy_folder(".", target)
         self.kernel.chdir("/")
         if "mode=" not in data:
             self.kernel.chmod(target, stat.S_IMODE(found.st_mode))
@@ -151,6 +149,34 @@ class BundleChild(Child):
         self.channel = channel
         # For the hooks of the start (runtime.md, "State").
         self.state = self.state.replace(b'"status": "creating"', b'"status": "created"', 1)
+
+
+def copy_folder(source: str, target: str) -> None:
+    """Copy what is in *source* into *target*: files of every kind, with their owners."""
+    import shutil  # loaded by plan_file(): there is no library here any more
+
+    for name in os.listdir(source):
+        old, new = f"{source}/{name}", f"{target}/{name}"
+        found = os.lstat(old)
+        if stat.S_ISDIR(found.st_mode):
+            os.mkdir(new)
+            copy_folder(old, new)
+        elif stat.S_ISLNK(found.st_mode):
+            os.symlink(os.readlink(old), new)
+        elif stat.S_ISREG(found.st_mode):
+            shutil.copyfile(old, new)
+        else:
+            try:
+                os.mknod(new, found.st_mode, found.st_rdev)
+            except PermissionError:
+                continue  # a user namespace can make no device
+        try:
+            os.lchown(new, found.st_uid, found.st_gid)
+        except OSError as failure:
+            if failure.errno != errno.EINVAL:  # an owner who has no id in this user namespace
+                raise
+        # After the owner, whose change clears set-id bits and capabilities.
+        shutil.copystat(old, new, follow_symlinks=False)
 
 
 def call_hook(kind: str, hook: HookCall, state: bytes) -> None:
