@@ -21,6 +21,7 @@ from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.oci import arguments, bundleplan, steps
 from swarmlet.runtime.oci.bundlechild import BundleChild
 from swarmlet.runtime.oci.config import Config, read_config
+from swarmlet.runtime.oci.processes import process_of
 from swarmlet.runtime.oci.reports import template
 from swarmlet.runtime.parts import DeviceRule, HugetlbLimit, IoLimit
 from swarmlet.runtime.steps import EnterProfile
@@ -319,6 +320,39 @@ def test_an_apparmor_profile_is_entered_where_there_is_apparmor() -> None:
     assert [s.profile for s in launch if isinstance(s, EnterProfile)] == ["containers-default"]
     with pytest.raises(SpecError, match=r"process.apparmor: this host's kernel has no AppArmor"):
         plan_of(config)
+
+
+@pytest.mark.parametrize("score", [None, 0, 5])
+def test_an_oom_score_is_inherited_only_if_none_is_given(score: int | None) -> None:
+    birth = plan_of(read(process__oomScoreAdj=score)).birth
+    written = [step for step in birth if isinstance(step, common.SetOomScore)]
+    assert written == ([] if score is None else [common.SetOomScore(score)])
+
+
+@pytest.mark.parametrize(("asked", "group"), [("1001", "1000"), ("1001:0", "0")])
+def test_an_exec_as_another_user_keeps_the_group(asked: str, group: str) -> None:
+    config = read(process__user={"uid": 1000, "gid": 1000})
+    user = process_of(arguments.Options(user=asked), ("id",), config, json.loads).user
+    assert (user.user, user.group) == ("1001", group)
+
+
+@pytest.mark.parametrize(
+    ("own", "profile", "hard"),
+    [
+        ({}, "strict", 9),
+        ({"apparmorProfile": "", "rlimits": []}, "strict", 9),
+        ({"apparmorProfile": "unconfined"}, "unconfined", 9),
+        ({"rlimits": [{"type": "RLIMIT_CPU", "soft": 1, "hard": 2}]}, "strict", 2),
+    ],
+)
+def test_an_exec_from_a_file_is_as_confined_unless_it_says(
+    own: dict[str, Any], profile: str, hard: int
+) -> None:
+    limits = [{"type": "RLIMIT_NPROC", "soft": 9, "hard": 9}]
+    config = read(process__apparmorProfile="strict", process__rlimits=limits)
+    file = document("id", **own)["process"]
+    process = process_of(arguments.Options(process="file"), (), config, lambda _: file)
+    assert (process.apparmor, [limit.hard for limit in process.rlimits]) == (profile, [hard])
 
 
 def test_each_step_has_a_method_of_the_same_parameters() -> None:

@@ -183,7 +183,7 @@ def birth(
     if namespaces.cgroup == "private":
         steps.append(Unshare(linux.CLONE_NEWCGROUP))
     steps.append(NewSession(host.keyrings and keyring))
-    if process.oom_score_adj:
+    if config.sets_oom_score:
         steps.append(SetOomScore(process.oom_score_adj))
     # Mounts of the host reach the container or not, but never the other way round.
     cut = linux.MS_PRIVATE if config.propagation == linux.MS_PRIVATE else linux.MS_SLAVE

@@ -83,6 +83,7 @@ class Config:
     root: str
     readonly: bool = False
     process: Process | None = None
+    sets_oom_score: bool = False  # else the process has that of the engine
     hostname: str = ""
     domainname: str = ""
     mounts: tuple[MountPoint, ...] = ()
@@ -147,6 +148,7 @@ def read_config(document: object, bundle: str) -> Config:
         root=root if root.startswith("/") else f"{bundle}/{root}",
         readonly=top["root"]["readonly"].flag(),
         process=read_process(top["process"]) if top["process"].is_given else None,
+        sets_oom_score=top["process"]["oomScoreAdj"].is_given,
         hostname=top["hostname"].text(""),
         domainname=top["domainname"].text(""),
         mounts=mounts,

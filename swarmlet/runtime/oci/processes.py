@@ -22,12 +22,16 @@ def process_of(
     options: Options, args: tuple[str, ...], config: Config, read: Callable[[str], Any]
 ) -> Process:
     """Return what to run: *args* as the container's own process would, or what a file says."""
+    base = config.process
     if "process" in options:
         if args:
             raise UsageError("exec: give a command or --process, not both")
-        process = read_process(Field(read(options["process"]), "process"))
+        node = Field(read(options["process"]), "process")
+        process = read_process(node)
+        if base is not None:  # as runc: to say nothing does not free it from these
+            apparmor = node["apparmorProfile"].text("") or base.apparmor
+            process = changed(process, apparmor=apparmor, rlimits=process.rlimits or base.rlimits)
         return changed(process, terminal=process.terminal or options.flag("tty"))
-    base = config.process
     if base is None or not args:
         raise UsageError("exec: give a command, or --process FILE")
     capabilities = base.capabilities
@@ -40,7 +44,7 @@ def process_of(
     user = base.user
     if "user" in options:
         uid, _, gid = options["user"].partition(":")
-        user = User(user=uid, group=gid or "0", umask=user.umask)
+        user = User(user=uid, group=gid or user.group, umask=user.umask)
     if "additional-gids" in options:
         user = changed(user, additional_groups=tuple(options.all("additional-gids")))
     process = changed(
