@@ -252,7 +252,6 @@ class Command:
 
     def do_update(self, words: list[str]) -> int:
         from swarmlet.fields.reader import Field
-        from swarmlet.runtime.oci.resources import check_resources, read_resources
 
         flags = {name: f"{name}=" for name in UPDATE}
         options, container_id = self._one(
@@ -266,9 +265,7 @@ class Command:
                 text = part == "cpu" and field in ("cpus", "mems")
                 value = options[name] if text else options.number(name, 0)
                 document.setdefault(part, {})[field] = value
-        resources, files = read_resources(Field(document, "resources"))
-        check_resources(resources, "resources")
-        self.runtime.update(container_id, resources, files)
+        self.runtime.update(container_id, Field(document, "resources"))
         return 0
 
     def do_events(self, words: list[str]) -> int:

@@ -25,10 +25,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import Any
 
+    from swarmlet.fields.reader import Field
     from swarmlet.runtime.host import Host
     from swarmlet.runtime.oci.config import Config
-    from swarmlet.runtime.oci.resources import ControlFile
-    from swarmlet.runtime.parts import Resources
 
 MESSAGE_BYTES_MAX = 1 << 16
 #: Where the mounts are of a bundle that names no namespace for them.
@@ -186,23 +185,23 @@ class Runtime:
         record = self.store.read(container_id)
         return record.driver(self.host).processes(record.group)
 
-    def update(self, container_id: str, new: Resources, files: Sequence[ControlFile]) -> None:
-        """Change the limits that *new* and *files* name, of the running container."""
+    def update(self, container_id: str, asked: Field) -> None:
+        """Change the limits that *asked* names, of the running container."""
         from swarmlet.runtime import cgroups, controls, hostside
-        from swarmlet.runtime.oci.bundleplan import written
+        from swarmlet.runtime.oci.updating import plan_update
 
         record = self.store.read(container_id)
         if not record.alive:
             raise RuntimeFailure(container_id, "container not running")
         driver = record.driver(self.host)
         with self.store.locked(container_id):
+            new, writes = plan_update(asked, driver, record.group)
             for group in driver.groups(record.group, new, more=cgroups.COUNTED):
                 hostside.execute([group])
             late = driver.joins(record.group, new, more=cgroups.COUNTED)
             controls.move_processes(driver.unified(record.group), late)
             try:
-                limits = driver.limits(record.group, new)
-                controls.apply_limits([*limits, *written(files, driver, record.group)])
+                controls.apply_limits(writes)
             except OSError as failure:
                 text = f"{failure.filename}: {failure.strerror}"
                 raise RuntimeFailure(container_id, text) from None
