@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import shutil
 import tarfile
@@ -17,7 +18,7 @@ import trio
 from trio.testing import memory_stream_pair
 
 from swarmlet.build.kit.control import BRIDGE, BUILD_ID, CONTROL
-from swarmlet.build.kit.files import DATA, DIFF_COPY, FIN, IS_FOLDER, REQUEST, STAT
+from swarmlet.build.kit.files import DATA, DIFF_COPY, FIN, IS_FOLDER, REQUEST, STAT, read_files
 from swarmlet.build.kit.protocol import control, gateway, session
 from swarmlet.build.kit.sessions import CHECK_AGENT, FORWARD_AGENT, SECRET, UPLOAD
 from swarmlet.grpc.connection import Call, Code, Connection, Status
@@ -132,6 +133,26 @@ class Client:
             await ask("Return", gateway["ReturnRequest"](result=found.result))
         assert all(vertex.HasField("completed") for vertex in steps.values())
         return answers[0], " ".join(vertex.name for vertex in steps.values())
+
+
+async def test_dockerfile_and_its_list_may_be_links(monkeypatch: pytest.MonkeyPatch) -> None:
+    links = {"near": "real/list", "chain": "/near", "folder": "real", "through": "folder/up"}
+    links |= {"real/up": "../real/list", "loop": "loop", "nowhere": "../list"}
+
+    async def send_folder(*_: object, **__: object) -> AsyncIterator[bytes]:
+        data = io.BytesIO(archive({"real/list": ".env"}))
+        with tarfile.open(fileobj=data, mode="a") as tar:
+            for name, target in {**links, "hard": "real/list"}.items():
+                entry = tarfile.TarInfo(name)
+                entry.type = tarfile.SYMTYPE if name in links else tarfile.LNKTYPE
+                entry.linkname = target
+                tar.addfile(entry)
+        yield data.getvalue()
+
+    monkeypatch.setattr("swarmlet.build.kit.files.send_folder", send_folder)
+    client = Connection(memory_stream_pair()[0], is_client=True)
+    found = await read_files(client, "context", [*links, "hard", "none"])
+    assert found == dict.fromkeys(("near", "chain", "through", "real/up", "hard"), b".env")
 
 
 DOCKERFILE = b"""FROM busybox
@@ -266,6 +287,9 @@ async def test_docker_builds_with_buildx_and_compose() -> None:
         (folder / "a").write_text("hello\n")
         (folder / "compose.yml").write_text("services:\n  web:\n    build: .\n    image: web:1\n")
         home = f"HOME={folder}/home"
+        # The client sends what links lead to beside them.
+        (folder / "Dockerfile").rename(folder / "Shop")
+        (folder / "Dockerfile").symlink_to("Shop")
         await b.host.run("env", home, "docker", "build", "-t", "shop:1", str(folder))
         assert await b.out("run", "--rm", "shop:1") == "hello"
         # Of the same folder only what has changed is asked for, and the build has all of it.

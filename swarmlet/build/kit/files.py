@@ -7,10 +7,20 @@ time, so that a folder of thousands does not take a round trip for each.
 from __future__ import annotations
 
 import io
+import posixpath
 import tarfile
-from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Container,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from typing import Any
 
+from swarmlet.build.copying import LINKS_MAX
 from swarmlet.build.errors import BuildError
 from swarmlet.build.kit.protocol import session
 from swarmlet.grpc.connection import Call, Connection
@@ -74,10 +84,27 @@ async def read_files(client: Connection, name: str, paths: Sequence[str]) -> dic
     data.seek(0)
     found = {}
     with tarfile.open(fileobj=data) as tar:
-        for entry in tar:
-            if file := tar.extractfile(entry) if entry.isfile() else None:
-                found[entry.name] = file.read()
+        entries = {f"/{entry.name}": entry for entry in tar}
+        for path in paths:
+            entry = entries.get(_follow(entries, path))
+            if file := tar.extractfile(entry) if entry and entry.isfile() else None:
+                found[path] = file.read()
     return found
+
+
+def _follow(entries: Mapping[str, tarfile.TarInfo], path: str) -> str:
+    """Return where *path* leads. The client sends links with what they lead to in its folder."""
+    here, parts, links = "/", path.split("/"), 0
+    while parts:
+        inner = posixpath.normpath(posixpath.join(here, parts.pop(0)))
+        entry = entries.get(inner)
+        if entry is None or not entry.linkname or links == LINKS_MAX:
+            here = inner
+            continue
+        if entry.islnk() or entry.linkname.startswith("/"):
+            here = "/"
+        parts, links = [*entry.linkname.split("/"), *parts], links + 1
+    return here
 
 
 async def _receive(call: Call) -> Any:
