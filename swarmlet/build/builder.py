@@ -111,7 +111,7 @@ class Builder:
                 # Stages that were cut off by the failure of another one say nothing new.
                 cause = leaf_of(exc)
                 if NoSpace in (type(cause), type(cause.__cause__)):
-                    await _finally(self._make_room)
+                    await _finally(self.contexts.remove_all)  # so that a retry fits
                 if cause is exc or isinstance(cause, trio.Cancelled):
                     raise
                 raise cause from None
@@ -153,11 +153,6 @@ class Builder:
         old = self._folder / "old"
         old.mkdir(mode=0o700, exist_ok=True)
         folder.rename(old / f"{os.getpid()}-{time.time_ns()}")
-
-    def _make_room(self) -> None:
-        """Remove the files that were kept for later builds, so that a retry of one fits."""
-        for folder in self.contexts.remove_all():
-            remove_tree(folder)
 
     async def _clean(self) -> None:
         """Remove what builds left. Some disks take a millisecond for each file."""
@@ -311,13 +306,11 @@ class Builder:
                 }
                 freed[CACHES] = await trio.to_thread.run_sync(_remove, old)
         if CONTEXTS in asked.kinds and age <= 0:
-            found = await trio.to_thread.run_sync(_uses, self.contexts.remove_all())
-            sizes = {path: size for path, (_, size) in found.items()}
-            freed[CONTEXTS] = await trio.to_thread.run_sync(_remove, sizes)
+            freed[CONTEXTS] = await trio.to_thread.run_sync(self.contexts.remove_all)
         return freed
 
 
-async def _finally(work: Callable[[], None]) -> None:
+async def _finally(work: Callable[[], object]) -> None:
     """Have *work* done in a thread, also for a build that was cancelled."""
     with trio.CancelScope(shield=True):
         await trio.to_thread.run_sync(work)

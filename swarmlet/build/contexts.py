@@ -23,7 +23,7 @@ from pathlib import Path
 
 from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, parent_of
 from swarmlet.build.errors import BuildError
-from swarmlet.files.trees import remove_tree
+from swarmlet.files.trees import remove_tree, size_of
 
 #: Folders whose contexts are kept, those built last.
 KEPT_MAX = 8
@@ -98,7 +98,7 @@ class Contexts:
             source.rename(place / "files")
             os.utime(place)
             if kept.exists():  # of a build that went on at the same time
-                remove_tree(kept)
+                _remove_kept(kept)
             place.rename(kept)
 
     def drop(self, token: str) -> None:
@@ -108,11 +108,17 @@ class Contexts:
             self._large.discard(token)
             remove_tree(self._place(token))
 
-    def remove_all(self) -> list[Path]:
-        """Take all that no build has out of use, and return it."""
+    def remove_all(self) -> int:
+        """Remove all that no build has, and return its bytes."""
         if not self._folder.is_dir():
-            return []
-        return [path for path in self._folder.iterdir() if not path.name.startswith(NEW)]
+            return 0
+        freed = 0
+        with self._changing:  # else a build could get one that is half removed
+            for path in self._folder.iterdir():
+                if path.name.removeprefix(NEW) not in self._keys:
+                    freed += size_of(path)
+                    _remove_kept(path)
+        return freed
 
     def _place(self, token: str) -> Path:
         return self._folder / f"{NEW}{token}"
@@ -129,7 +135,13 @@ class Contexts:
             ):
                 self.drop(token)
         for _, path in sorted(kept, reverse=True)[KEPT_MAX - 1 :]:
-            remove_tree(path)
+            _remove_kept(path)
+
+
+def _remove_kept(path: Path) -> None:
+    """The listing goes first: if this is cut off, the files that are left must not pass for all."""
+    (path / "listing").unlink(missing_ok=True)
+    remove_tree(path)
 
 
 def _read(listing: bytes) -> dict[bytes, bytes]:

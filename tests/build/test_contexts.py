@@ -15,16 +15,32 @@ from swarmlet.cli.buildcontext import PIECE_BYTES, describe_files, find_files, s
 from tests.standalone.box import box
 
 
-def listed(root: Path) -> tuple[list[str], bytes]:
-    files = list(find_files(root, Ignored(()), ()))
+def listed(root: Path, *ignored: str) -> tuple[list[str], bytes]:
+    files = list(find_files(root, Ignored(ignored), ()))
     return [path for path, _ in files], describe_files(files, ())
+
+
+def write(root: Path, *names: str) -> None:
+    for name in names:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text("1")
+
+
+def seen(contexts: Contexts, root: Path, *ignored: str) -> list[str]:
+    """Return what a build of *root* has."""
+    names, listing = listed(root, *ignored)
+    token, needed = contexts.stage("shop", listing)
+    place = root.with_name(token)
+    contexts.take(token, place)
+    write(place, *(names[number] for number in needed if (root / names[number]).is_file()))
+    found = sorted(str(path.relative_to(place)) for path in place.rglob("*"))
+    contexts.give_back(token, place)
+    return found
 
 
 def test_only_what_changed_is_asked_for(tmp_path: Path) -> None:
     contexts, root, place = Contexts(tmp_path / "kept"), tmp_path / "shop", tmp_path / "place"
-    for name in ("a", "b", "sub/c", "sub/d"):
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_text("1")
+    write(root, "a", "b", "sub/c", "sub/d")
     names, listing = listed(root)
     token, needed = contexts.stage("shop", listing)
     assert [names[number] for number in needed] == names
@@ -41,6 +57,44 @@ def test_only_what_changed_is_asked_for(tmp_path: Path) -> None:
     assert len(contexts.stage("shop", listing)[1]) == len(names)
     contexts.take(token, place)
     assert sorted(path.name for path in place.rglob("*")) == ["a", "d", "sub"]
+
+
+@pytest.mark.parametrize("is_pruned", [True, False])
+def test_removal_that_is_cut_off_leaves_nothing_that_passes_for_whole(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_pruned: bool
+) -> None:
+    contexts, root = Contexts(tmp_path / "kept"), tmp_path / "shop"
+    write(root, "a", "b")
+    seen(contexts, root)
+
+    def cut_off(path: Path) -> None:
+        (path / "files/a").unlink()
+        raise InterruptedError
+
+    with monkeypatch.context() as patched:
+        patched.setattr("swarmlet.build.contexts.remove_tree", cut_off)
+        patched.setattr("swarmlet.build.contexts.KEPT_MAX", 1)
+        with pytest.raises(InterruptedError):
+            contexts.remove_all() if is_pruned else contexts.stage("other", b"")
+    assert seen(Contexts(tmp_path / "kept"), root) == ["a", "b"]
+
+
+def test_prune_keeps_builds_from_beginning_and_spares_those_that_have(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    contexts, root = Contexts(tmp_path / "kept"), tmp_path / "shop"
+    write(root, "a")
+    seen(contexts, root)
+    token, _ = contexts.stage("other", b"")
+
+    def remove(path: Path) -> None:
+        with ThreadPoolExecutor(1) as pool:
+            assert not pool.submit(contexts._changing.acquire, blocking=False).result()
+        shutil.rmtree(path)
+
+    monkeypatch.setattr("swarmlet.build.contexts.remove_tree", remove)
+    assert contexts.remove_all() == len("1") + len(listed(root)[1])
+    assert os.listdir(tmp_path / "kept") == [f"new-{token}"]
 
 
 def test_named_dockerfile_comes_from_a_folder_that_is_left_out(tmp_path: Path) -> None:
