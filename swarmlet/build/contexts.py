@@ -68,7 +68,7 @@ class Contexts:
             remove_tree(place)
             (place / "files").mkdir(parents=True)
             before = {}
-        _remove_changed(place / "files", before, now)
+        _remove_changed(place / "files", _with_folders(before), _with_folders(now))
         (place / "listing").write_bytes(listing)
         os.utime(place)
         self._keys[token] = key
@@ -147,6 +147,15 @@ def _remove_kept(path: Path) -> None:
 def _read(listing: bytes) -> dict[bytes, bytes]:
     fields = listing.split(b"\0")
     return dict(zip(fields[:-1:2], fields[1::2], strict=True))
+
+
+def _with_folders(listed: dict[bytes, bytes]) -> dict[bytes, bytes]:
+    """Add folders that are left out and so not listed, but came with files spared in them."""
+    found = dict(listed)
+    for path in listed:
+        while (path := path.rpartition(b"/")[0]) and path not in found:
+            found[path] = FOLDER
+    return found
 
 
 def _remove_changed(files: Path, before: dict[bytes, bytes], now: dict[bytes, bytes]) -> None:

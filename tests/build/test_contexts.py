@@ -97,6 +97,18 @@ def test_prune_keeps_builds_from_beginning_and_spares_those_that_have(
     assert os.listdir(tmp_path / "kept") == [f"new-{token}"]
 
 
+@pytest.mark.parametrize("ignored", [("*", "!**/*.go"), ("**/build", "!**/build/*.go")])
+def test_folder_that_only_came_with_its_files_goes_with_them(
+    tmp_path: Path, ignored: tuple[str, ...]
+) -> None:
+    contexts, root = Contexts(tmp_path / "kept"), tmp_path / "shop"
+    write(root, "new/build/a.go", "old/build/b.go")
+    seen(contexts, root, *ignored)
+    shutil.rmtree(root / "old")
+    for patterns in (ignored, (), ignored):
+        assert seen(contexts, root, *patterns) == ["new", "new/build", "new/build/a.go"]
+
+
 def test_named_dockerfile_comes_from_a_folder_that_is_left_out(tmp_path: Path) -> None:
     for name in ("docker/Web", "docker/Other", "src/a"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
