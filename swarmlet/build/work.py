@@ -295,7 +295,7 @@ def pack_run(disk: Stored, places: Sequence[str], file: str, latest: int | None)
             parts = tuple(os.fsencode(path[1:]).split(b"/"))
             _remove_stub(disk.upper + path, find_below(lower, parts))
             path = os.path.dirname(path)
-    return pack(disk, file, latest)
+    return pack(disk, file, latest, RUNTIME_PLACES)
 
 
 def _remove_stub(path: str, below: os.stat_result | None) -> None:
@@ -313,21 +313,23 @@ def _remove_stub(path: str, below: os.stat_result | None) -> None:
             os.unlink(path)
 
 
-def pack(disk: Stored, file: str, latest: int | None) -> Packed | None:
+def pack(
+    disk: Stored, file: str, latest: int | None, left_out: Sequence[str] = ()
+) -> Packed | None:
     """Write what is in the writable layer of *disk* to the new *file*; None if that is nothing."""
     if not os.path.isdir(disk.upper) or not os.listdir(disk.upper):
         return None
-    layer, diff_id = store_layer(disk, Path(file), lambda: None, latest=latest)
-    measured = _measure(disk.upper) if latest is None and not disk.own_users else None
+    layer, diff_id = store_layer(disk, Path(file), lambda: None, latest=latest, left_out=left_out)
+    measured = _measure(disk.upper, left_out) if latest is None and not disk.own_users else None
     if measured is None:
         return Packed(file, layer, diff_id)
     return Packed(file, layer, diff_id, disk.upper, *measured)
 
 
-def _measure(upper: str) -> tuple[int, int] | None:
+def _measure(upper: str, left_out: Sequence[str]) -> tuple[int, int] | None:
     """Return the bytes and the number of files in the writable layer *upper*.
 
-    None if something in it hides what is below, is a device, or is a place of the runtime's.
+    None if something in it hides what is below, is a device, or is *left_out* of the layer.
     """
     size = entries = 0
     folders = [upper]
@@ -339,7 +341,7 @@ def _measure(upper: str) -> tuple[int, int] | None:
             for entry in found:
                 status = entry.stat(follow_symlinks=False)
                 is_device = stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode)
-                if is_device or entry.path.removeprefix(upper) in RUNTIME_PLACES:
+                if is_device or entry.path.removeprefix(upper) in left_out:
                     return None
                 entries += 1
                 if stat.S_ISDIR(status.st_mode):

@@ -111,6 +111,20 @@ def test_files_get_where_the_reference_says(
     assert copy(context, disk, *sources, target=target, **more) == expected
 
 
+def test_places_of_the_runtime_are_copied_like_others(context: Path, disk: Stored) -> None:
+    names = ["dev/run.sh", "etc/hosts", "sys/a.c"]
+    for name in names:
+        (context / "root" / name).parent.mkdir(parents=True)
+        (context / "root" / name).write_text(name)
+    assert copy(context, disk, "root", target="/") == names
+    # What a command leaves there is not its own.
+    packed = work.pack_run(disk, (), f"{disk.upper}.tar.gz", None)
+    assert packed is not None
+    assert not packed.tree
+    with tarfile.open(packed.path) as tar:
+        assert tar.getnames() == ["etc"]
+
+
 def test_wildcard_may_mean_nothing(context: Path, disk: Stored) -> None:
     assert copy(context, disk, "a.txt", "yarn.lock*", target="/w/") == ["w/a.txt"]
     # A link to a folder around it is not gone into again and again.
