@@ -163,7 +163,7 @@ def _expand(root: int, path: str, parts: list[str]) -> Iterator[str]:
 
 
 def digest_of(root: int, transfer: Transfer) -> str:
-    """Return a digest of what *transfer* brings: names, kinds, modes and bytes, but no times."""
+    """Return a digest of what *transfer* brings: names, kinds, modes, xattrs, bytes; no times."""
     total = hashlib.sha256()
     ignored = Ignored(transfer.exclude)
 
@@ -179,10 +179,11 @@ def digest_of(root: int, transfer: Transfer) -> str:
             tell(piece.below, piece.found, "")
             with opened_in(root, piece.path, READ_DIRECTORY) as folder:
                 for path, inner, own, found in _walk(folder, "", ignored, piece.path):
-                    tell(path, found, _content_of(inner, own, found))
+                    tell(path, found, _content_of(inner, own, found) + _xattrs_of(inner, own))
         elif not _is_excluded(ignored, posixpath.basename(piece.path), piece.path):
             with parent_of(root, _followed(root, piece.path)) as (inner, own):
-                tell(name, piece.found, _content_of(inner, own, piece.found))
+                content = _content_of(inner, own, piece.found) + _xattrs_of(inner, own)
+                tell(name, piece.found, content)
     return total.hexdigest()
 
 
@@ -195,6 +196,12 @@ def _content_of(folder: int, name: str, found: os.stat_result) -> str:
     if key not in digests:
         digests[key] = earlier.get(key) or _sum(folder, name)
     return digests[key]
+
+
+def _xattrs_of(folder: int, name: str) -> str:
+    path = f"/proc/self/fd/{folder}/{name}"  # these calls take no folder
+    keys = sorted(filter(keeps_xattr, os.listxattr(path, follow_symlinks=False)))
+    return "".join(f" {key!r}={os.getxattr(path, key, follow_symlinks=False)!r}" for key in keys)
 
 
 def _sum(folder: int, name: str) -> str:

@@ -222,6 +222,22 @@ def test_digest_is_of_content_and_not_of_times(context: Path) -> None:
 
 
 @pytest.mark.parametrize(
+    ("source", "marked"), [("a.txt", "a.txt"), ("src", "src/x.c"), ("src", "src/deep")]
+)
+def test_digest_is_of_the_attributes_that_are_copied(
+    context: Path, source: str, marked: str
+) -> None:
+    transfers = [Transfer(origin=Folder(str(context)), sources=(source,), target="/")]
+    before = work.digest(transfers)
+    os.setxattr(context / marked, "user.overlay.origin", b"1")
+    assert work.digest(transfers) == before
+    os.setxattr(context / marked, "user.mark", b"1")
+    first = work.digest(transfers)
+    os.setxattr(context / marked, "user.mark", b"2")
+    assert len({before, first, work.digest(transfers)}) == 3
+
+
+@pytest.mark.parametrize(
     ("names", "complaint"),
     [
         (["d/a"], "c: not found in the build context"),
