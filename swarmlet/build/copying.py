@@ -319,24 +319,25 @@ class Copier:
                 continue
             if inner.count("/") >= DEPTH_MAX:
                 raise BuildError(f"{inner}: folders are nested deeper than {DEPTH_MAX}")
-            is_new = self._make_folder(target, name, path)
+            is_link = not self._make_folder(target, name, path)
             folder = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=source)
             try:
                 # Opened by its path, so that a link to a folder is followed.
                 with opened_in(self._root, path, READ_DIRECTORY) as into:
                     self._copy_content(folder, into, inner, origin, path)
-                    if is_new:
+                    if not is_link:
                         self._dress(folder, into, found)
             finally:
                 os.close(folder)
 
     def _make_folder(self, target: int, name: str, path: str) -> bool:
+        """Have the folder there; False if a link to one has its name."""
         try:
             os.mkdir(name, 0o700, dir_fd=target)
         except FileExistsError:
             if not _is_folder(self._root, path):
                 raise BuildError(f"cannot copy a folder to {path}, which is a file") from None
-            return False
+            return stat.S_ISDIR(os.stat(name, dir_fd=target, follow_symlinks=False).st_mode)
         return True
 
     def _copy(

@@ -160,6 +160,22 @@ def test_owner_and_mode_are_as_asked(context: Path, disk: Stored) -> None:
         copy(context, disk, "a.txt", target="/x", owner="you")
 
 
+def test_folders_that_are_there_get_owner_and_mode_but_for_the_target(
+    context: Path, disk: Stored
+) -> None:
+    def found(path: str) -> tuple[int, int]:
+        status = os.stat(f"{disk.upper}/{path}")
+        return status.st_uid, stat.S_IMODE(status.st_mode)
+
+    copy(context, disk, "a.txt", target="/app/deep/")
+    copy(context, disk, "src", target="/app", owner="me", mode="770")
+    assert (found("app"), found("app/deep")) == ((0, 0o755), (7, 0o770))
+    # Where a link leads is another folder than the one that is copied.
+    (context / "src/deep").rename(context / "src/lib")
+    copy(context, disk, "src", target="/", owner="me")
+    assert found("usr/lib")[0] == 0
+
+
 def test_file_with_two_names_is_one_file(context: Path, disk: Stored) -> None:
     os.link(context / "src/x.c", context / "src/deep/again")
     copy(context, disk, "src", target="/src")
