@@ -272,9 +272,10 @@ class Copier:
             self._beside.result()
 
     def _copy_pieces(self) -> None:
-        transfer, target = self._transfer, self._transfer.target
+        transfer, target = self._transfer, posixpath.normpath(self._transfer.target)
         pieces = find_pieces(self._source, transfer)
-        is_folder = target.endswith("/") or len(pieces) > 1 or transfer.is_one_of_many
+        is_folder = posixpath.basename(transfer.target) in ("", ".", "..")
+        is_folder = is_folder or len(pieces) > 1 or transfer.is_one_of_many
         is_folder = is_folder or transfer.parents or _is_folder(self._root, target)
         for piece in pieces:
             self._links.clear()

@@ -88,6 +88,9 @@ def test_large_files_come_whole_and_a_failure_of_the_second_thread_is_told(
     [
         (["a.txt"], "/x", {}, ["x"]),
         (["a.txt"], "/x/", {}, ["x/a.txt"]),
+        (["a.txt"], "/x/.", {}, ["x/a.txt"]),
+        (["a.txt"], "/x/y/..", {}, ["x/a.txt"]),
+        (["a.txt"], "/x/../y", {}, ["y"]),
         (["a.txt"], "/usr", {}, ["usr/a.txt"]),
         (["*.txt"], "/x/", {}, ["x/a.txt", "x/b.txt"]),
         (["src"], "/x", {}, ["x/deep/y.c", "x/deep/y.o", "x/link", "x/x.c", "x/z.o"]),
