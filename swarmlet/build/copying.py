@@ -79,11 +79,15 @@ class Transfer:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """A file or a folder that a source means; *below* are its parents that come with it."""
+    """A file or a folder that a source means; *below* are its parents that come with it.
+
+    *is_named*: the source has no wildcard.
+    """
 
     path: str
     below: str
     found: os.stat_result
+    is_named: bool
 
     @property
     def is_folder(self) -> bool:
@@ -127,7 +131,7 @@ def _find(root: int, source: str, parents: bool) -> Iterator[Piece]:
         below = posixpath.relpath(path, base) if parents else ""
         if parents and not stat.S_ISDIR(found.st_mode):
             below = posixpath.dirname(below)
-        yield Piece(path, "" if below == "." else below, found)
+        yield Piece(path, "" if below == "." else below, found, not set(source) & WILD)
 
 
 def _expand(root: int, path: str, parts: list[str]) -> Iterator[str]:
@@ -165,7 +169,6 @@ def _expand(root: int, path: str, parts: list[str]) -> Iterator[str]:
 def digest_of(root: int, transfer: Transfer) -> str:
     """Return a digest of what *transfer* brings: names, kinds, modes, xattrs, bytes; no times."""
     total = hashlib.sha256()
-    ignored = Ignored(transfer.exclude)
 
     def tell(path: str, found: os.stat_result, content: str) -> None:
         owners = (found.st_uid, found.st_gid) if transfer.names_owners else (0, 0)
@@ -173,14 +176,17 @@ def digest_of(root: int, transfer: Transfer) -> str:
         total.update(line.encode(errors="surrogateescape"))
 
     for piece in find_pieces(root, transfer):
+        if _is_excluded(transfer, piece):
+            continue
         name = f"{piece.below}/{posixpath.basename(piece.path)}"
         if piece.is_folder:
             # The name of the folder itself does not come along.
             tell(piece.below, piece.found, "")
+            ignored = _ignored_in(piece.path, transfer)
             with opened_in(root, piece.path, READ_DIRECTORY) as folder:
-                for path, inner, own, found in _walk(folder, "", ignored, piece.path):
+                for path, inner, own, found in _walk(folder, piece.below, ignored):
                     tell(path, found, _content_of(inner, own, found) + _xattrs_of(inner, own))
-        elif not _is_excluded(ignored, posixpath.basename(piece.path), piece.path):
+        else:
             with parent_of(root, _followed(root, piece.path)) as (inner, own):
                 content = _content_of(inner, own, piece.found) + _xattrs_of(inner, own)
                 tell(name, piece.found, content)
@@ -211,7 +217,7 @@ def _sum(folder: int, name: str) -> str:
 
 
 def _walk(
-    folder: int, path: str, ignored: Ignored, origin: str, depth: int = 0
+    folder: int, path: str, ignored: Ignored, depth: int = 0
 ) -> Iterator[tuple[str, int, str, os.stat_result]]:
     """Yield all that is in *folder*, in the order of names: path, folder, name and what it is."""
     for name in sorted(os.listdir(folder)):
@@ -219,7 +225,7 @@ def _walk(
         below = f"{path}/{name}" if path else name
         is_folder = stat.S_ISDIR(found.st_mode)
         spares = is_folder and ignored.may_spare_below(below)
-        if ignored and not spares and _is_excluded(ignored, below, f"{origin}/{below}"):
+        if ignored and not spares and ignored.leaves_out(below):
             continue
         yield below, folder, name, found
         if is_folder:
@@ -227,14 +233,47 @@ def _walk(
                 raise BuildError(f"{below}: folders are nested deeper than {DEPTH_MAX}")
             inner = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
             try:
-                yield from _walk(inner, below, ignored, origin, depth + 1)
+                yield from _walk(inner, below, ignored, depth + 1)
             finally:
                 os.close(inner)
 
 
-def _is_excluded(ignored: Ignored, below: str, path: str) -> bool:
-    """A pattern is meant from the source, or from the root that it is taken from."""
-    return ignored.leaves_out(below) or ignored.leaves_out(path.strip("/"))
+def _has_spared(folder: int, name: str, path: str, ignored: Ignored) -> bool:
+    """Whether *name*, which is left out as *path*, is a folder with something in it that is not."""
+    if not ignored.may_spare_below(path):
+        return False
+    try:
+        inner = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
+    except NotADirectoryError:
+        return False
+    try:
+        return any(not ignored.leaves_out(below) for below, *_ in _walk(inner, path, ignored))
+    finally:
+        os.close(inner)
+
+
+def _ignored_in(folder: str, transfer: Transfer) -> Ignored:
+    """Return what `--exclude` leaves out of the source *folder*.
+
+    As with BuildKit, patterns are for paths as they get into the target. One may also begin with
+    the folder's own path, as a source does.
+    """
+    start = "" if transfer.parents else f"{folder.strip('/')}/"
+    return Ignored(
+        f"!{text}" if rule.is_exception else text
+        for rule in Ignored(transfer.exclude).rules
+        for text in (rule.text, rule.text.removeprefix(start))
+    )
+
+
+def _is_excluded(transfer: Transfer, piece: Piece) -> bool:
+    """Whether all of *piece* is left out. Of a folder that is named only the content can be."""
+    folder, name = posixpath.split(piece.path)
+    ignored = _ignored_in(folder, transfer)
+    if not piece.is_folder:
+        return ignored.leaves_out(posixpath.join(piece.below, name))
+    path = piece.below or name
+    return not piece.is_named and ignored.leaves_out(path) and not ignored.may_spare_below(path)
 
 
 def _followed(root: int, path: str) -> str:
@@ -254,7 +293,6 @@ class Copier:
         self._source = source
         self._root = target
         self._transfer = transfer
-        self._ignored = Ignored(transfer.exclude)
         self._owner = owner_of(target, transfer.owner) if transfer.owner else None
         #: Where files of the present source got to that have several names.
         self._links: dict[tuple[int, int], str] = {}
@@ -278,6 +316,8 @@ class Copier:
         is_folder = is_folder or len(pieces) > 1 or transfer.is_one_of_many
         is_folder = is_folder or transfer.parents or _is_folder(self._root, target)
         for piece in pieces:
+            if _is_excluded(transfer, piece):
+                continue
             self._links.clear()
             place = posixpath.join(target, piece.below) if piece.below else target
             if piece.is_folder:
@@ -287,11 +327,10 @@ class Copier:
                     opened_in(self._root, place, READ_DIRECTORY) as into,
                     opened_in(self._source, piece.path, READ_DIRECTORY) as folder,
                 ):
-                    self._copy_content(folder, into, "", piece.path, place)
+                    ignored = _ignored_in(piece.path, transfer)
+                    self._copy_content(folder, into, piece.below, ignored, place)
                 continue
             name = posixpath.basename(piece.path)
-            if _is_excluded(self._ignored, name, piece.path):
-                continue
             path = _followed(self._source, piece.path)
             with parent_of(self._source, path) as (folder, own):
                 if transfer.unpack and _is_archive(folder, own):
@@ -307,12 +346,13 @@ class Copier:
         """Make the folder *path* and those above it that are missing."""
         make_owned(self._root, path, self._owner or (0, 0))
 
-    def _copy_content(self, source: int, target: int, below: str, origin: str, place: str) -> None:
+    def _copy_content(
+        self, source: int, target: int, below: str, ignored: Ignored, place: str
+    ) -> None:
         for name in sorted(os.listdir(source)):
             found = os.stat(name, dir_fd=source, follow_symlinks=False)
             inner = f"{below}/{name}" if below else name
-            spares = stat.S_ISDIR(found.st_mode) and self._ignored.may_spare_below(inner)
-            if not spares and _is_excluded(self._ignored, inner, f"{origin}/{inner}"):
+            if ignored.leaves_out(inner) and not _has_spared(source, name, inner, ignored):
                 continue
             path = f"{place.rstrip('/')}/{name}"
             if not stat.S_ISDIR(found.st_mode):
@@ -325,7 +365,7 @@ class Copier:
             try:
                 # Opened by its path, so that a link to a folder is followed.
                 with opened_in(self._root, path, READ_DIRECTORY) as into:
-                    self._copy_content(folder, into, inner, origin, path)
+                    self._copy_content(folder, into, inner, ignored, path)
                     if not is_link:
                         self._dress(folder, into, found)
             finally:

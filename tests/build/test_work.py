@@ -96,6 +96,13 @@ def test_large_files_come_whole_and_a_failure_of_the_second_thread_is_told(
         (["src"], "/x", {}, ["x/deep/y.c", "x/deep/y.o", "x/link", "x/x.c", "x/z.o"]),
         (["src/*/y.?"], "/x/", {}, ["x/y.c", "x/y.o"]),
         (["src"], "/x", {"exclude": ("**/*.o", "link")}, ["x/deep/y.c", "x/x.c"]),
+        (["src"], "/x", {"exclude": ("src", "deep")}, ["x/link", "x/x.c", "x/z.o"]),
+        (["src"], "/x", {"exclude": ("*", "!*.c")}, ["x/x.c"]),
+        (["src"], "/x", {"exclude": ("*/*",)}, ["x/link", "x/x.c", "x/z.o"]),
+        (["src"], "/x", {"exclude": ("src/deep", "src/*.?")}, ["x/link"]),
+        (["src/x.c"], "/x", {"exclude": ("src",)}, ["x"]),
+        (["src/*"], "/x/", {"exclude": ("src/deep", "*.?")}, ["x/link"]),
+        (["src"], "/", {"parents": True, "exclude": ("*/deep", "*/?.?")}, ["src/link"]),
         (["src/deep/y.c"], "/x/", {"parents": True}, ["x/src/deep/y.c"]),
         (["src/./deep/y.c"], "/x/", {"parents": True}, ["x/deep/y.c"]),
         (["src/**/y.c"], "/x/", {"parents": True}, ["x/src/deep/y.c"]),
@@ -126,6 +133,12 @@ def test_places_of_the_runtime_are_copied_like_others(context: Path, disk: Store
     assert not packed.tree
     with tarfile.open(packed.path) as tar:
         assert tar.getnames() == ["etc"]
+
+
+def test_excluded_folder_comes_only_with_what_is_spared_in_it(context: Path, disk: Stored) -> None:
+    (context / "src/other").mkdir()
+    assert copy(context, disk, "src", target="/", exclude=("*", "!**/y.c")) == ["deep/y.c"]
+    assert os.listdir(disk.upper) == ["deep"]
 
 
 def test_wildcard_may_mean_nothing(context: Path, disk: Stored) -> None:
@@ -238,6 +251,10 @@ def test_digest_is_of_content_and_not_of_times(context: Path) -> None:
     (context / "src" / "z.o").write_text("other")
     assert digest() != before
     assert digest(exclude=("src/z.o",)) != digest()
+    inner = [Transfer(origin=Folder(str(context)), sources=("src",), target="/", exclude=("src",))]
+    before = work.digest(inner)
+    (context / "src" / "z.o").write_text("again")
+    assert work.digest(inner) != before
 
 
 @pytest.mark.parametrize(
