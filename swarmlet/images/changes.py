@@ -172,7 +172,7 @@ def _user(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
 
 def _volume(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
     listed = json_list(rest)
-    paths = listed if listed is not None else tuple(words.split(rest))
+    paths = tuple(words.split(rest) if listed is None else map(words.content, listed))
     if not all(path.strip() for path in paths):
         raise BadChange("a volume needs a path")
     return replace(config, volumes=tuple(sorted({*config.volumes, *paths})))

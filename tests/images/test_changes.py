@@ -48,6 +48,7 @@ PLAIN = ImageConfig("amd64", env=("PATH=/bin", "HOME=/root"), working_dir="/srv"
         ("STOPSIGNAL SIGRTMIN+3", "stop_signal", "SIGRTMIN+3"),
         ("USER 1000:1000", "user", "1000:1000"),
         ('VOLUME ["/a b", "/c"]', "volumes", ("/a b", "/c")),
+        ('VOLUME ["$HOME", "${HOME}/it\'s"]', "volumes", ("/root", "/root/it's")),
         ("VOLUME /d /c", "volumes", ("/c", "/d")),
         ("WORKDIR /a/../b", "working_dir", "/b"),
         ("WORKDIR www", "working_dir", "/srv/www"),
