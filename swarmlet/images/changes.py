@@ -29,7 +29,10 @@ CHANGE_LENGTH_MAX = 64 * 1024
 PORT_MAX = 65535
 PORTS_MAX = ENTRIES_MAX
 
-_PORT = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?", re.IGNORECASE)
+#: Docker takes an address and a port of the host before it, as in `run -p`, and passes over them.
+_PORT = re.compile(
+    r"(?:(?:\S*:)?[0-9-]*:)?([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?", re.IGNORECASE
+)
 _SIGNALS = "|".join(one.name.removeprefix("SIG") for one in signal.Signals)
 _SIGNAL = re.compile(
     rf"(?:SIG)?(?:{_SIGNALS}|RTMIN\+[0-9]{{1,2}}|RTMAX-[0-9]{{1,2}})|[1-9]|[1-5][0-9]|6[0-4]",
@@ -179,7 +182,9 @@ def _volume(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
 
 
 def _workdir(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
-    path = posixpath.join("/", config.working_dir, _one(rest, words))
+    if not (folder := words.whole(rest)):
+        raise BadChange("the name of the folder is empty")
+    path = posixpath.join("/", config.working_dir, folder)
     return replace(config, working_dir="/" + posixpath.normpath(path).lstrip("/"))
 
 
@@ -242,9 +247,8 @@ def is_old_pair(rest: str) -> bool:
 
 def _pairs(rest: str, words: Words) -> Iterator[tuple[str, str]]:
     """`a=1 b="x y"`, or the older `a 1 and all the rest`."""
-    if is_old_pair(rest):
-        key, value = rest.split(None, 1)
-        yield key, words.whole(value.strip())
+    if is_old_pair(rest) and (name := _NAME.match(rest)):
+        yield words.whole(name[0]), words.whole(rest[name.end() :].strip())
         return
     for word in words.split(rest):
         key, equals, value = word.partition("=")
