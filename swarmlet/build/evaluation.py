@@ -8,6 +8,7 @@ mistake found, before the first step runs.
 from __future__ import annotations
 
 import posixpath
+from collections import ChainMap
 from collections.abc import Iterator, Mapping
 from dataclasses import field, replace
 
@@ -149,7 +150,8 @@ class _Stage:
         return replace(run, mounts=tuple(mounts))
 
     def _words(self) -> Words:
-        return Words(self.arguments | variables_of(self.config), self._plan.escape)
+        # No copy of the arguments: in `ARG A=1 B=$A` the second one sees the first.
+        return Words(ChainMap(variables_of(self.config), self.arguments), self._plan.escape)
 
     def _add(self, work: Copy | Folder | None, source: Instruction, text: str) -> None:
         self.steps.append(Step(work=work, config=self.config, created_by=text, source=source))

@@ -69,6 +69,12 @@ def test_arguments_have_the_scope_of_their_stage() -> None:
     assert run.created_by == "RUN |2 V=2 W=2 /bin/sh -c x"
 
 
+def test_argument_knows_those_before_it_in_its_line() -> None:
+    text = "FROM a\nARG A=1 B=$A\nRUN x\n"
+    assert last(text).arguments == {"A": "1", "B": "1"}
+    assert last(text, A="2").arguments == {"A": "2", "B": "2"}
+
+
 def test_stage_has_the_arguments_of_the_one_below() -> None:
     made = plan("ARG V=1\nFROM a AS one\nARG V\nARG W=2\nFROM one\nARG W=3\nRUN x\nFROM a\nRUN x\n")
     one, two, three = made.stages
