@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import field
+from dataclasses import field, replace
 
 from swarmlet.build.errors import DOCKERFILE, DockerfileError
 from swarmlet.files.textfiles import NotText, decode
@@ -32,6 +32,8 @@ SYNTAX = (1, 20)
 _DIRECTIVE = re.compile(r"#\s*([A-Za-z][A-Za-z0-9]*)\s*=\s*(.+?)\s*")
 _HEREDOC = re.compile(r"[0-9]*<<(-?)([^<]+)")
 _RAW_WORD = re.compile(r"""(?:[^\s"']|"[^"]*"|'[^']*'|["'])+""")
+#: `<< NAME`, or else a whole word, so that none is found between quotes.
+_APART = re.compile(rf"([0-9]*<<-?)\s+(?!-)({_RAW_WORD.pattern})|{_RAW_WORD.pattern}")
 _SYNTAX = re.compile(r"(?:docker\.io/)?docker/dockerfile(?:-upstream)?(?::([\w.-]+))?(?:@\S+)?")
 
 
@@ -169,6 +171,8 @@ def read_instructions(
             if match is None:
                 break
         instruction = _read_one(parts, first + begin, first + at - 1, escape, file)
+        if _may_have_heredocs(instruction):
+            instruction = replace(instruction, rest=_close_up(instruction.rest, lines[at:]))
         heredocs = []
         for name, chomps, expands in _heredocs(instruction):
             content, at = _read_heredoc(lines, at, name, chomps, instruction)
@@ -270,18 +274,37 @@ def _flag_word(text: str, escape: str) -> tuple[str, int]:
     return "".join(out), at
 
 
-def _heredocs(instruction: Instruction) -> Iterator[tuple[str, bool, bool]]:
-    """Yield name, whether tabs go, and whether variables count, of the heredocs that begin here."""
+def _may_have_heredocs(instruction: Instruction) -> bool:
     text, word = instruction.rest, instruction.word
     if word == "ONBUILD":
         word = text.split(None, 1)[0].upper()
-    if word not in WITH_HEREDOCS or "<<" not in text:
+    return word in WITH_HEREDOCS and "<<" in text
+
+
+def _close_up(text: str, following: Sequence[str]) -> str:
+    """Make `<<NAME` of `<< NAME` if a line ends it; else it may be a shift, as in $((1 << 2))."""
+
+    def close(match: re.Match[str]) -> str:
+        if match[1] and _unquoted(match[2]) in map(str.strip, following):
+            return match[1] + match[2]
+        return match[0]
+
+    return _APART.sub(close, text)
+
+
+def _unquoted(name: str) -> str:
+    return name.replace('"', "").replace("'", "")
+
+
+def _heredocs(instruction: Instruction) -> Iterator[tuple[str, bool, bool]]:
+    """Yield name, whether tabs go, and whether variables count, of the heredocs that begin here."""
+    if not _may_have_heredocs(instruction):
         return
-    for raw in _RAW_WORD.findall(text):
+    for raw in _RAW_WORD.findall(instruction.rest):
         match = _HEREDOC.fullmatch(raw)
         if match is None:
             continue
-        name = match[2].replace('"', "").replace("'", "")
+        name = _unquoted(match[2])
         yield name, bool(match[1]), name == match[2]
 
 

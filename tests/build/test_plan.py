@@ -160,6 +160,15 @@ def test_devices_of_a_command() -> None:
     )
 
 
+def test_name_of_a_heredoc_may_follow_a_blank() -> None:
+    text = "FROM a\nRUN cat << E > /f\nhi\nE\nRUN <<- E\n\tx\n\tE\nCOPY << 'E' /f\n$X\nE\n"
+    first, second, third, fourth = last(f"{text}RUN echo '<< E' $((1 << 2 ))\n").steps
+    assert (first.argv[-1], second.argv[-1]) == ("cat <<E > /f\nhi\nE", "x\n")
+    assert isinstance(third.work, Copy)
+    assert (third.work.sources, third.work.heredocs[0].content) == ((), "$X\n")
+    assert fourth.argv[-1] == "echo '<< E' $((1 << 2 ))"
+
+
 def test_heredoc_alone_is_the_script() -> None:
     first, second, third = last(
         "FROM a\nRUN <<E\nset -e\nx\nE\nRUN cat <<E > /f\nhi\nE\nRUN <<E\n#!/bin/awk\nE\n"
