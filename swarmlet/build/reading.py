@@ -170,6 +170,8 @@ def read_instructions(
             parts.add(kept, first + at - 1, is_first=at - 1 == begin)
             if match is None:
                 break
+        if not parts.text.strip():
+            continue  # an escape alone, with nothing to go on with
         instruction = _read_one(parts, first + begin, first + at - 1, escape, file)
         if _may_have_heredocs(instruction):
             instruction = replace(instruction, rest=_close_up(instruction.rest, lines[at:]))

@@ -17,6 +17,10 @@ def test_lines_go_on_over_comments_and_blank_lines() -> None:
     assert words(text) == [("FROM", "a"), ("RUN", "x &&   y \tz"), ("CMD", '["q"]')]
 
 
+def test_backslash_alone_at_the_end_is_no_instruction() -> None:
+    assert words("FROM a\n\\\n") == [("FROM", "a")]
+
+
 def test_mark_and_carriage_returns_of_windows_are_no_content() -> None:
     text = "\ufeffFROM a\r\nRUN x \\\r\n y\r\n"
     assert words(text) == [("FROM", "a"), ("RUN", "x  y")]
