@@ -34,9 +34,10 @@ def is_repository(link: str) -> bool:
     return by_name or _path_of(link).endswith(".git")
 
 
-def clone(link: str, folder: Path, *, keeps_git: bool = False) -> None:
+def clone(link: str, folder: Path, *, keeps_git: bool = False, checksum: str = "") -> None:
     """Make *folder* of what a repository has: `URL`, `URL#REF` or `URL#REF:FOLDER`.
 
+    *checksum* is what the hash of the commit begins with, or that of an annotated tag.
     Raises BuildError.
     """
     address, _, rest = link.partition("#")
@@ -51,9 +52,13 @@ def clone(link: str, folder: Path, *, keeps_git: bool = False) -> None:
         ("init", "--quiet"),
         ("fetch", "--quiet", ONE_DEEP, "--", address, ref or "HEAD"),
         ("checkout", "--quiet", "FETCH_HEAD"),
-        ("submodule", "--quiet", "update", "--init", "--recursive", ONE_DEEP),
     ):
         _git(link, work, words)
+    if checksum:
+        hashes = _git(link, work, ("rev-parse", "HEAD", "FETCH_HEAD")).split()
+        if not any(one.startswith(checksum.lower()) for one in hashes):
+            raise BuildError(f"{link}: checksum mismatch: {checksum} was wanted, {hashes[0]} came")
+    _git(link, work, ("submodule", "--quiet", "update", "--init", "--recursive", ONE_DEEP))
     if not keeps_git:
         shutil.rmtree(work / ".git")
     source = (work / inner).resolve()
@@ -65,7 +70,7 @@ def clone(link: str, folder: Path, *, keeps_git: bool = False) -> None:
     shutil.rmtree(work, ignore_errors=True)
 
 
-def _git(link: str, folder: Path, words: tuple[str, ...]) -> None:
+def _git(link: str, folder: Path, words: tuple[str, ...]) -> str:
     import subprocess  # most builds need no repository
 
     try:
@@ -82,10 +87,11 @@ def _git(link: str, folder: Path, words: tuple[str, ...]) -> None:
         raise BuildError(f"{link}: this host has no git; install the package git") from None
     if done.returncode and ONE_DEEP in words and "shallow" in done.stderr:
         # A plain web server has the repository as files, and gives it whole.
-        _git(link, folder, tuple(word for word in words if word != ONE_DEEP))
-    elif done.returncode:
+        return _git(link, folder, tuple(word for word in words if word != ONE_DEEP))
+    if done.returncode:
         lines = done.stderr.strip().splitlines() or [f"git {words[0]} failed"]
         raise BuildError(f"{link}: {lines[-1]}")
+    return done.stdout
 
 
 def download(link: str, folder: Path, checksum: str, target: str) -> str:

@@ -235,7 +235,7 @@ def bring(
     for number, link in enumerate(links):
         if is_repository(link):
             found.append(f"repository-{number}")
-            clone(link, Path(folder, found[-1]), keeps_git=keeps_git)
+            clone(link, Path(folder, found[-1]), keeps_git=keeps_git, checksum=checksum)
         else:
             found.append(download(link, Path(folder), checksum, target))
     return tuple(found)

@@ -111,6 +111,19 @@ def test_context_is_a_tar_a_dockerfile_or_a_repository(
             work.fetch_context(f"{repositories}{wrong}", str(folder))
 
 
+def test_checksum_of_a_repository_is_that_of_its_commit_or_tag(
+    repositories: str, tmp_path: Path
+) -> None:
+    git = ("git", "-C", f"{tmp_path}/repositories/shop.git", "-c", "user.name=a")
+    subprocess.run([*git, "-c", "user.email=a@b", "tag", "-am", "2", "v2"], check=True)
+    commit, tag = subprocess.check_output([*git, "rev-parse", "HEAD", "v2"], text=True).split()
+    for checksum in (commit[:8], tag):
+        (tmp_path / checksum).mkdir()
+        assert bring(tmp_path / checksum, f"{repositories}#v2", checksum=checksum)
+    with pytest.raises(BuildError, match=f"checksum mismatch: 0+ was wanted, {commit} came"):
+        bring(tmp_path, f"{repositories}#v2", checksum="0" * 40)
+
+
 def test_what_is_elsewhere_is_told_from_a_file() -> None:
     assert [is_link(text) for text in ("a/b", "https://h/x", "git@h:x.git")] == [False, True, True]
     assert is_repository("https://h/shop.git#main")
