@@ -102,7 +102,7 @@ class Caches:
 
         All are taken at once, or two commands could each hold what the other waits for.
         """
-        names = {m: hashlib.sha256((m.id or m.target).encode()).hexdigest()[:32] for m in mounts}
+        names = {mount: _name_of(mount) for mount in mounts}
         while any(m.sharing == "locked" and self._users.get(name) for m, name in names.items()):
             await self._changed.wait()
         for mount, name in names.items():
@@ -248,6 +248,15 @@ class Mounter:
         if not socket and mount.required:
             raise BuildError(f"SSH agent {id_}: not found; give it with --ssh {id_}")
         return socket
+
+
+def _name_of(cache: Mount) -> str:
+    """As with BuildKit, one id with another owner, mode or first content is another cache."""
+    name = cache.id or cache.target
+    mode = work.CACHE_MODE if cache.mode is None else cache.mode
+    if cache.uid or cache.gid or mode != work.CACHE_MODE or cache.origin:
+        name = json.dumps([name, cache.uid, cache.gid, mode, cache.origin, cache.source])
+    return hashlib.sha256(name.encode()).hexdigest()[:32]
 
 
 def _bind(mount: Mount, source: str) -> MountPoint:

@@ -48,6 +48,9 @@ from swarmlet.images.placing import OPAQUE_XATTRS, find_below
 from swarmlet.images.reference import Digest
 from swarmlet.quickclass import dataclass
 
+#: Of the folder of a cache whose mount names none.
+CACHE_MODE = 0o755
+
 
 @dataclass(frozen=True, slots=True)
 class Packed:
@@ -282,7 +285,7 @@ def open_cache(
     if transfer is not None:
         lay_out(transfer, new)
     os.chown(new, uid, gid)
-    os.chmod(new, 0o755 if mode is None else mode)
+    os.chmod(new, CACHE_MODE if mode is None else mode)
     os.rename(new, folder)
 
 
