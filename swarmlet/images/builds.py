@@ -167,9 +167,11 @@ class Builds:
         now = time.time()
         kept: dict[str, Done] = {}
         gone: set[Digest] = set()
+        counted = set(besides)  # a layer has several keys, and is on the disk once
         latest = sorted(self._steps.items(), key=lambda item: item[1].used_at, reverse=True)
         for key, done in latest:
-            if done.layer and done.layer.digest not in besides:
+            if done.layer and done.layer.digest not in counted:
+                counted.add(done.layer.digest)
                 room -= self._size_of(done)
             if now - done.used_at < older_than and len(kept) < STEPS_MAX and room >= 0:
                 kept[key] = done

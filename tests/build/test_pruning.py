@@ -6,11 +6,15 @@ import json
 import math
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 from urllib.parse import quote
 
 import pytest
 
 from swarmlet.build.pruning import CACHES, CONTEXTS, KINDS, STEPS, Pruning, kinds_of
+from swarmlet.images.builds import Builds, Done
+from swarmlet.images.manifest import Descriptor
+from swarmlet.images.reference import Digest
 from tests.build.test_kit import PLUGINS, needs_buildx
 from tests.standalone.box import box
 
@@ -52,6 +56,17 @@ def test_the_oldest_goes_until_the_bounds_hold(asked: Pruning, age: float) -> No
 )
 def test_conditions_choose_kinds(conditions: list[str], kinds: list[str]) -> None:
     assert kinds_of(conditions) == set(kinds)
+
+
+def test_steps_may_take_a_tenth_of_the_disk_however_many_keys_they_have(tmp_path: Path) -> None:
+    builds = Builds(tmp_path, Mock(), Mock())
+    size = shutil.disk_usage(tmp_path).total * 3 // 100
+    for number in range(4):
+        done = Done(Descriptor(Digest(f"sha256:{number}"), size, ""), None, None, "")
+        builds.remember(f"key {number}", done)
+        builds.remember(f"recipe {number}", done)
+    assert len(builds.forget()) == 1
+    assert (len(builds), builds.size()) == (6, 3 * size)
 
 
 @pytest.mark.level5
