@@ -5,7 +5,7 @@ Pure. A stage is named by its name or its number; what is neither is an image.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from swarmlet.build.errors import BuildError, DockerfileError
@@ -61,6 +61,11 @@ class Plan:
     def find(self, name: str, before: int) -> Stage | None:
         """Return the stage that *name* means in the stage *before*; None if it is an image."""
         return _find(self.stages[:before], name)
+
+    def needing(self, stage: Stage) -> Plan:
+        """Return the plan in which *stage* is needed as well."""
+        numbers = {one.number for one in self.needed} | _needed(self.stages, stage)
+        return replace(self, needed=tuple(self.stages[number] for number in sorted(numbers)))
 
 
 def platform_arguments(target: Platform, host: Platform) -> dict[str, str]:
@@ -207,7 +212,7 @@ def _find(stages: list[Stage] | tuple[Stage, ...], name: str) -> Stage | None:
     return next((stage for stage in reversed(stages) if stage.name == name.lower() != ""), None)
 
 
-def _needed(stages: list[Stage], target: Stage) -> set[int]:
+def _needed(stages: Sequence[Stage], target: Stage) -> set[int]:
     found: set[int] = set()
     waiting = [target.number]
     while waiting:

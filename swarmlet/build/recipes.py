@@ -62,15 +62,15 @@ class Recipes:
 
     async def write(self) -> None:
         """Name all steps. Raises BuildError, ImageError for files that are not there."""
-        for stage in self._plan.needed:
+        for stage in self._needed():
             if stage.base is not None:
                 below = self.of_whole(stage.base)
             else:
                 below = str(self._cook.start_of(stage).chain)
             self._starts[stage.number] = below
             steps = self._evaluated[stage.number].steps
-            taken = {number for step in steps for number in self._taken(stage, step)}
-            if self._cook.is_anew(stage) or not self._anew.isdisjoint({stage.base, *taken}):
+            sources = {number for step in steps for number in self.taken(stage, step)}
+            if self._cook.is_anew(stage) or not self._anew.isdisjoint({stage.base, *sources}):
                 self._anew.add(stage.number)
             names = []
             for place, step in enumerate(steps):
@@ -103,14 +103,17 @@ class Recipes:
                 before = before.after(step, done)
             self._snapshots[stage.number] = before
         for step in steps[len(found) :]:
-            for number in self._taken(stage, step):
+            for number in self.taken(stage, step):
                 await self.look(self._plan.stages[number])
 
-    def _taken(self, stage: Stage, step: Step) -> Iterator[int]:
+    def _needed(self) -> list[Stage]:
+        """Also those that only the trigger of a base takes from, of which the plan cannot know."""
+        return [self._plan.stages[number] for number in sorted(self._evaluated)]
+
+    def taken(self, stage: Stage, step: Step) -> Iterator[int]:
         """Yield the stages that *step* takes files from."""
         for origin in _origins(step):
-            found = self._plan.find(origin, stage.number)
-            if found is not None and found.number in self._evaluated:
+            if (found := self._plan.find(origin, stage.number)) is not None:
                 yield found.number
 
     def _recall(
@@ -120,7 +123,7 @@ class Recipes:
         for place, step in enumerate(self._evaluated[stage.number].steps):
             done = None
             if step.work is not None:
-                if not past and not self._anew.isdisjoint(self._taken(stage, step)):
+                if not past and not self._anew.isdisjoint(self.taken(stage, step)):
                     return
                 recipe = self.of(stage, place)
                 done = self._cook.recall(recipe, before) if recipe else None
@@ -135,7 +138,7 @@ class Recipes:
         Of stages that were not needed it is what is known of them.
         """
         ends: dict[int, Snapshot] = {}
-        for stage in self._plan.needed:
+        for stage in self._needed():
             if not whole and stage.number not in self._line():
                 continue
             before = self._cook.start_of(stage) if stage.base is None else ends.get(stage.base)

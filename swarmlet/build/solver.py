@@ -86,7 +86,7 @@ class Solver:
         self._first = first
         self._evaluated: dict[int, Evaluated] = {}
         self._built: dict[int, Snapshot] = {}
-        self._ended = {stage.number: trio.Event() for stage in plan.needed}
+        self._ended = {stage.number: trio.Event() for stage in plan.stages}
         self._vertices: dict[tuple[int, int], Vertex] = {}
         self._latest = epoch_of(plan)
         self._mounter = Mounter(self, caches)
@@ -98,9 +98,11 @@ class Solver:
 
     async def run(self) -> ImageRecord:
         """Raises BuildError, ImageError."""
-        await self._find_images()
-        for stage in self._plan.needed:
-            await self._evaluate(stage)
+        # The trigger of a base may take from a stage that was not needed so far.
+        while new := [one for one in self._plan.needed if one.number not in self._evaluated]:
+            await self._find_images(new)
+            for stage in new:
+                await self._evaluate(stage)
         await self._show_plan()
         await self.recipes.write()
         await self.recipes.look(self._plan.target)
@@ -144,9 +146,9 @@ class Solver:
 
     # Before the first step.
 
-    async def _find_images(self) -> None:
+    async def _find_images(self, stages: Sequence[Stage]) -> None:
         wanted: dict[tuple[str, Platform, bool], tuple[Stage, Instruction]] = {}
-        for stage in self._plan.needed:
+        for stage in stages:
             if stage.image and stage.image != SCRATCH:
                 key = (stage.image, stage.platform, True)
                 wanted.setdefault(key, (stage, stage.source.source))
@@ -203,6 +205,9 @@ class Solver:
                     "--platform=$BUILDPLATFORM and copy what it makes"
                 )
         self._evaluated[stage.number] = evaluated
+        taken = {number for step in evaluated.steps for number in self.recipes.taken(stage, step)}
+        for number in taken - stage.needs:
+            self._plan = self._plan.needing(self._plan.stages[number])
 
     async def _show_plan(self) -> None:
         vertices: list[Vertex] = []
@@ -519,9 +524,6 @@ class Solver:
         """Give the files of what `from=` names in *stage*: an earlier stage, or an image."""
         found = self._plan.find(name, stage.number)
         if found is not None:
-            # Only a trigger of the base image can take from a stage that the plan left out.
-            if found.number not in self._ended:
-                raise BuildError(f"the stage {name}, which an ONBUILD takes from, is not built")
             await self._ended[found.number].wait()
             snapshot = self._built[found.number]
         elif name == SCRATCH:

@@ -205,6 +205,17 @@ async def test_triggers_of_a_base_take_files_from_other_images(yard: Yard) -> No
     assert image.config.on_build == ()
 
 
+async def test_triggers_of_a_base_take_files_from_stages_that_nothing_else_needs(
+    yard: Yard,
+) -> None:
+    await yard.build(
+        "FROM busybox\nONBUILD COPY --from=made /a /b\n", names=(parse_reference("base"),)
+    )
+    text = "FROM scratch AS first\nCOPY a /a\nFROM first AS made\nFROM base\n"
+    for content in ("1", "1", "2"):
+        assert await yard.files(await yard.build(text, {"a": content})) == {"b": content}
+
+
 async def test_command_that_fails_is_shown_with_its_place_and_last_words(yard: Yard) -> None:
     with pytest.raises(StepFailed) as caught:
         await yard.build("FROM busybox\n\nRUN echo one; \\\n  echo two >&2; exit 7\n")
