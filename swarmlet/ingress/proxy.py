@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ipaddress
 import logging
-import random
 import signal
 import ssl
 from collections.abc import Awaitable, Callable
@@ -32,17 +31,14 @@ from swarmlet.api.calls.pool import IDLE_SECONDS, Pool
 from swarmlet.api.calls.relaying import relay
 from swarmlet.api.calls.upstream import Broken, Unanswered, Upstream, end_to_end
 from swarmlet.api.client import ClientError
-from swarmlet.fields.errors import SpecError
+from swarmlet.api.connector import Connector
 from swarmlet.files.keys import load_pair
 from swarmlet.ingress.handshakes import Handshakes
-from swarmlet.ingress.routes import LABEL, Asked, Route, choose, read_routes
+from swarmlet.ingress.routes import Asked, Route, choose
+from swarmlet.ingress.table import Place, Table
 from swarmlet.streams.splicing import splice
 from swarmlet.waiting import run_program
 
-logger = logging.getLogger(__name__)
-
-#: Seconds for which routes and tasks are taken to be those that were there.
-FRESH_SECONDS = 1.0
 #: Until a task has begun its answer, from when it has last read.
 ANSWER_SECONDS = 300.0
 #: Under way at a time. Each has a connection to the daemon, which must have room for its operator.
@@ -51,11 +47,13 @@ REQUESTS_MAX = CLIENTS_MAX - 256
 IDLE_MAX = 128
 #: What may be sent a second time (RFC 9110, 9.2.1).
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
-#: Tasks that are tried for one request.
+#: Tasks that are tried for a request before it pauses.
 TRIES = 3
+#: How long a request that reaches no task tries again, and the pause before each look.
+RETRY_SECONDS, RETRY_PAUSE = 5.0, 0.2
+#: Requests that do so at a time: a service that is down must leave room for the others.
+RETRYING_MAX = REQUESTS_MAX // 4
 HTTPS_PORT = 443
-#: A task, and its port.
-Place: TypeAlias = tuple[str, int]
 #: Address and port, and TLS or none.
 Listening: TypeAlias = tuple[tuple[str, int], ssl.SSLContext | None]
 TEXT = (("Content-Type", "text/plain; charset=utf-8"),)
@@ -65,26 +63,23 @@ class Ingress:
     """*https_port*: where those are sent that ask without TLS for a host with a certificate."""
 
     def __init__(self, daemon: Daemon, handshakes: Handshakes, https_port: int = 0) -> None:
-        self._daemon = daemon
         self._handshakes = handshakes
         self._https_port = https_port
-        self._routes: list[Route] = []
-        self._tasks: dict[str, list[str]] = {}  # of a service, those that run
-        self._looked_at = -FRESH_SECONDS
-        self._looking = trio.Lock()
-        self._refused: dict[str, str] = {}
-        self._requests = 0
+        self._table = Table(daemon)
+        self._connector = Connector(daemon)
+        self._requests = self._retrying = 0
         self._idle = Pool[Place](IDLE_MAX)
 
     async def respond(self, request: Request, *, scheme: str) -> Response | Relayed:
         asked = Asked.read(request.headers.get("host", ""), request.target)
         host, path = asked.host, asked.path
         try:
-            await self._look()
+            await self._table.refresh()
         except ClientError as exc:
             return _refusal(503, str(exc))
-        found = choose(self._routes, host, path)
-        if asked.resolved_path != path and choose(self._routes, host, asked.resolved_path) != found:
+        routes = self._table.routes
+        found = choose(routes, host, path)
+        if asked.resolved_path != path and choose(routes, host, asked.resolved_path) != found:
             return _refusal(400, f"{path[:100]} leads from one route into another")
         if not found:
             return _refusal(404, f"no service has a route for {host[:100]}{path[:100]}")
@@ -96,21 +91,20 @@ class Ingress:
         ):
             port = f":{self._https_port}" if self._https_port != HTTPS_PORT else ""
             return Response(308, b"", (("Location", f"https://{host}{port}{asked.target}"),))
-        places = [(task, one.port) for one in found for task in self._tasks[one.service]]
-        random.shuffle(places)
-        return Relayed(partial(self._pass_on, request, asked, scheme, found[0].service, places))
+        return Relayed(partial(self._pass_on, request, asked, scheme, found))
 
     async def _pass_on(
         self,
         request: Request,
         asked: Asked,
         scheme: str,
-        service: str,
-        places: list[Place],
+        routes: list[Route],
         begin: Begin,
     ) -> Response | Upgraded | None:
         if self._requests >= REQUESTS_MAX:
             return _refusal(503, f"{REQUESTS_MAX} requests are under way already; try again later")
+        service, places = routes[0].service, self._table.places(routes)
+        places.sort(key=self._is_avoided)
         async with AsyncExitStack() as held:
             self._requests += 1
             held.callback(self._count_out)
@@ -137,7 +131,7 @@ class Ingress:
                         pass
                     finally:
                         await self._idle.give_back(*kept)
-                place, upstream = await self._reach(places, service)
+                place, upstream = await self._reach(places, routes)
                 held.push_async_callback(self._idle.give_back, place, upstream)
                 head = await ask(upstream)
             except ClientError as exc:
@@ -159,47 +153,53 @@ class Ingress:
     def _count_out(self) -> None:
         self._requests -= 1
 
-    async def close_idle(self) -> None:
-        """Close the connections that no request has wanted, until cancelled."""
-        while True:
-            await trio.sleep(IDLE_SECONDS)
-            await self._idle.close_old()
+    async def run(self) -> None:
+        """Look for routes, and close connections that no request has wanted, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._table.follow)
+            while True:
+                await trio.sleep(IDLE_SECONDS)
+                await self._idle.close_old()
 
-    async def _reach(self, places: list[Place], service: str) -> tuple[Place, Upstream]:
-        """Connect to one of *places*. Raises ClientError."""
-        reason = "it has no running task"
-        for task, port in places[:TRIES]:
-            path = f"/swarmlet/containers/{task}/connect"
+    async def _reach(self, places: list[Place], routes: list[Route]) -> tuple[Place, Upstream]:
+        """Connect to one of *places*, or to a task that follows them. Raises ClientError.
+
+        Nothing of the request was sent yet, so it may be tried again whatever its method is.
+        """
+        try:
+            return await self._connect(places, routes[0].service)
+        except ClientError:
+            if self._retrying >= RETRYING_MAX:
+                raise
+        deadline = trio.current_time() + RETRY_SECONDS
+        self._retrying += 1
+        try:
+            while True:
+                await trio.sleep(RETRY_PAUSE)
+                await self._table.refresh(RETRY_PAUSE)
+                try:
+                    return await self._connect(self._table.places(routes), routes[0].service)
+                except ClientError:
+                    if trio.current_time() >= deadline:
+                        raise
+        finally:
+            self._retrying -= 1
+
+    async def _connect(self, places: list[Place], service: str) -> tuple[Place, Upstream]:
+        """Try a few of *places*. Raises ClientError."""
+        reason, left = "it has no running task", list(places)
+        for _ in places[:TRIES]:
+            place = min(left, key=self._is_avoided)
+            left.remove(place)
             try:
-                stream = await self._daemon.upgrade(path, port=port)
-                return (task, port), self._idle.open((task, port), stream)
+                stream = await self._connector.connect(place.task, place.node, place.port)
+                return place, self._idle.open(place, stream)
             except ClientError as exc:
                 reason = str(exc)
-                self._looked_at = -FRESH_SECONDS
         raise ClientError(f"service {service} cannot be reached: {reason}")
 
-    async def _look(self) -> None:
-        """Learn the routes and the tasks, if that was a while ago. Raises ClientError."""
-        async with self._looking:
-            if trio.current_time() - self._looked_at < FRESH_SECONDS:
-                return
-            routes: list[Route] = []
-            names = {}
-            for service in await self._daemon.ask("GET", "/services", filters={"label": [LABEL]}):
-                name, label = service["Spec"]["Name"], service["Spec"]["Labels"][LABEL]
-                names[service["ID"]] = name
-                try:
-                    routes += read_routes(name, label)
-                except SpecError as exc:
-                    if self._refused.get(name) != label:
-                        logger.warning("routes ignored service=%s: %s", name, exc)
-                    self._refused[name] = label
-            tasks: dict[str, list[str]] = {name: [] for name in names.values()}
-            filters = {"service": list(names), "desired-state": ["running"]}
-            for task in await self._daemon.ask("GET", "/tasks", filters=filters) if names else ():
-                if task["Status"]["State"] == "running":
-                    tasks[names[task["ServiceID"]]].append(task["ID"])
-            self._routes, self._tasks, self._looked_at = routes, tasks, trio.current_time()
+    def _is_avoided(self, place: Place) -> bool:
+        return self._connector.avoids(place.node)
 
 
 def _forwarded(request: Request, authority: str, scheme: str) -> Headers:
@@ -268,7 +268,7 @@ async def _serve(
     ingress: Ingress, places: list[Listening], follow: Callable[..., Awaitable[None]]
 ) -> None:
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ingress.close_idle)
+        nursery.start_soon(ingress.run)
         if any(context is not None for _, context in places):
             await nursery.start(follow)
         for (address, port), context in places:

@@ -91,7 +91,7 @@ async def serving(kind: str, server: Server) -> AsyncIterator[Swarm]:
         if kind == "ingress":
             ingress = Ingress(daemon, Handshakes())
             respond = partial(ingress.respond, scheme="http")
-            nursery.start_soon(ingress.close_idle)
+            nursery.start_soon(ingress.run)
         listeners = await nursery.start(partial(trio.serve_tcp, swarm.serve, 0, host="127.0.0.1"))
         swarm.port = listeners[0].socket.getsockname()[1]
         swarm.front = await nursery.start(serve_http, "127.0.0.1", 0, respond)

@@ -1,0 +1,108 @@
+"""The routes and the tasks of their services, as the leader told them last.
+
+They are asked for only while requests come. Tasks run on without a leader, so what is known stays
+in use while none answers.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import random
+from collections.abc import Iterable
+from typing import NamedTuple
+
+import trio
+
+from swarmlet.api.asking import Daemon
+from swarmlet.api.client import ClientError
+from swarmlet.fields.errors import SpecError
+from swarmlet.ingress.routes import LABEL, Route, read_routes
+from swarmlet.waiting import Bell
+
+logger = logging.getLogger(__name__)
+
+#: Seconds for which routes and tasks are taken to be those that were there.
+FRESH_SECONDS = 1.0
+#: From the beginning of a look, until requests go on with what is known.
+PATIENCE_SECONDS = 0.5
+
+
+class Place(NamedTuple):
+    task: str
+    node: str
+    port: int
+
+
+class Table:
+    """Its owner runs follow()."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        self._daemon = daemon
+        self.routes: list[Route] = []
+        self._tasks: dict[str, list[tuple[str, str]]] = {}  # by service: task and node
+        self._refused: dict[str, str] = {}
+        self._is_known = False
+        self._failure = ""  # of the last look
+        self._began_at = self._ended_at = -math.inf
+        self._wanted = trio.Event()  # set until the look has ended
+        self._ended = Bell()
+
+    def places(self, routes: Iterable[Route]) -> list[Place]:
+        """Where tasks run for *routes*, in any order."""
+        places = [
+            Place(task, node, route.port)
+            for route in routes
+            for task, node in self._tasks.get(route.service, ())
+        ]
+        random.shuffle(places)
+        return places
+
+    async def refresh(self, age: float = FRESH_SECONDS) -> None:
+        """Look if the last look is older than *age*. Raises ClientError if nothing is known."""
+        now = trio.current_time()
+        if now - self._ended_at >= age:
+            if not self._wanted.is_set():
+                self._began_at = now
+                self._wanted.set()
+            if not self._is_known:
+                await self._ended.wait()
+            elif not self._failure:
+                with trio.move_on_at(self._began_at + PATIENCE_SECONDS):
+                    await self._ended.wait()
+        if not self._is_known:
+            raise ClientError(self._failure)
+
+    async def follow(self) -> None:
+        """Look whenever that is wanted, until cancelled."""
+        while True:
+            await self._wanted.wait()
+            try:
+                await self._look()
+                self._is_known, self._failure = True, ""
+            except Exception as exc:  # also a bug, which must not end the requests under way
+                if not self._failure:
+                    trace = not isinstance(exc, ClientError)
+                    logger.warning("routes not read, those known are used: %s", exc, exc_info=trace)
+                self._failure = str(exc)
+            self._wanted, self._ended_at = trio.Event(), trio.current_time()
+            self._ended.ring()
+
+    async def _look(self) -> None:
+        routes: list[Route] = []
+        names = {}
+        for service in await self._daemon.ask("GET", "/services", filters={"label": [LABEL]}):
+            name, label = service["Spec"]["Name"], service["Spec"]["Labels"][LABEL]
+            names[service["ID"]] = name
+            try:
+                routes += read_routes(name, label)
+            except SpecError as exc:
+                if self._refused.get(name) != label:
+                    logger.warning("routes ignored service=%s: %s", name, exc)
+                self._refused[name] = label
+        tasks: dict[str, list[tuple[str, str]]] = {name: [] for name in names.values()}
+        filters = {"service": list(names), "desired-state": ["running"]}
+        for task in await self._daemon.ask("GET", "/tasks", filters=filters) if names else ():
+            if task["Status"]["State"] == "running":
+                tasks[names[task["ServiceID"]]].append((task["ID"], task["NodeID"]))
+        self.routes, self._tasks = routes, tasks

@@ -1,0 +1,139 @@
+"""The ingress finds a task while tasks, nodes and the leader come and go."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from swarmlet.api.asking import Daemon
+from swarmlet.api.calls.exchange import Body, Headers, Query, Relayed, Request, Send
+from swarmlet.api.connector import AVOID_SECONDS
+from swarmlet.ingress import proxy
+from swarmlet.ingress.handshakes import Handshakes
+from swarmlet.ingress.proxy import Ingress
+from swarmlet.ingress.table import FRESH_SECONDS, PATIENCE_SECONDS
+from tests.ingress.daemons import LOSS_SECONDS, Pretended
+
+
+class Site(Pretended):
+    def __init__(self) -> None:
+        super().__init__()
+        self.ingress = Ingress(cast(Daemon, self), Handshakes())
+
+    async def post(self) -> tuple[int, float]:
+        """Return the status of the answer, and the seconds that it took."""
+        began, statuses = trio.current_time(), []
+
+        async def send(_: bytes) -> None:
+            pass
+
+        async def begin(status: int, _: Headers) -> Send:
+            statuses.append(status)
+            return send
+
+        request = Request(
+            method="POST",
+            target="/",
+            path="/",
+            version=(0, 0),
+            query=Query(""),
+            headers={"host": "shop"},
+            body=Body.of(b""),
+        )
+        answer: Any = await self.ingress.respond(request, scheme="http")
+        if isinstance(answer, Relayed):
+            answer = await answer.run(begin)
+        return answer.status if answer else statuses[0], trio.current_time() - began
+
+    async def post_at_once(self, count: int) -> list[tuple[int, float]]:
+        answers = []
+
+        async def one() -> None:
+            answers.append(await self.post())
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(count):
+                nursery.start_soon(one)
+        return answers
+
+
+@pytest.fixture
+async def site(nursery: trio.Nursery) -> Site:
+    site = Site()
+    nursery.start_soon(site.ingress.run)
+    return site
+
+
+async def test_a_request_finds_the_successor_of_a_task(
+    site: Site, autojump_clock: MockClock
+) -> None:
+    assert await site.post() == (200, 0)
+    site.tasks, site.listening = {"new": "running"}, {"new"}
+    status, seconds = await site.post()
+    assert (status, seconds < FRESH_SECONDS) == (200, True)
+
+
+@pytest.mark.parametrize("state", ["starting", "running"])
+async def test_a_request_waits_for_a_task_to_listen(
+    site: Site, autojump_clock: MockClock, nursery: trio.Nursery, state: str
+) -> None:
+    async def start() -> None:
+        await trio.sleep(3)
+        site.tasks, site.listening = {"new": "running"}, {"new"}
+
+    site.tasks = {"new": state}
+    nursery.start_soon(start)
+    assert (await site.post())[0] == 200
+
+
+async def test_a_service_without_tasks_holds_few_requests_and_not_for_long(
+    site: Site, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(proxy, "RETRYING_MAX", 2)
+    site.tasks = {}
+    for _ in range(2):
+        answers = await site.post_at_once(3)
+        assert [(status, round(seconds)) for status, seconds in answers] == [
+            (503, 0),
+            *[(503, proxy.RETRY_SECONDS)] * 2,
+        ]
+
+
+async def test_requests_go_on_without_a_leader(site: Site, autojump_clock: MockClock) -> None:
+    await site.post()
+    site.has_leader = False
+    await trio.sleep(FRESH_SECONDS)
+    assert await site.post_at_once(3) == [(200, PATIENCE_SECONDS)] * 3
+    for _ in range(3 * int(LOSS_SECONDS)):
+        await trio.sleep(1)
+        assert await site.post() == (200, 0)
+    site.has_leader, site.labels["swarmlet.routes"] = True, "other"
+    await trio.sleep(LOSS_SECONDS + FRESH_SECONDS)
+    await site.post()
+    await trio.sleep(FRESH_SECONDS)
+    assert (await site.post())[0] == 404
+
+
+async def test_without_any_word_of_a_leader_no_route_is_denied(
+    site: Site, autojump_clock: MockClock
+) -> None:
+    site.has_leader = False
+    assert await site.post_at_once(3) == [(503, LOSS_SECONDS)] * 3
+
+
+@pytest.mark.parametrize("seconds", [LOSS_SECONDS, 3600], ids=["is off", "hangs"])
+async def test_a_lost_node_holds_up_few_requests(
+    site: Site, autojump_clock: MockClock, seconds: float
+) -> None:
+    site.tasks["far"], site.lost = "running", {"far": seconds}
+    assert {status for status, _ in await site.post_at_once(40)} == {200}
+    assert trio.current_time() < 20
+    assert await site.post_at_once(40) == [(200, 0)] * 40
+    await trio.sleep(AVOID_SECONDS)
+    assert sum(took > 0 for _, took in await site.post_at_once(40)) == 1
+    site.lost, site.listening = {}, {"far"}
+    await trio.sleep(AVOID_SECONDS)
+    assert await site.post() == (200, 0)
