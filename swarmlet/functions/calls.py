@@ -10,7 +10,7 @@ import copy
 import logging
 import time
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Container
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -20,6 +20,7 @@ from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.pool import Pool
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.client import ClientError, Refused
+from swarmlet.api.connector import Connector
 from swarmlet.fields.errors import SpecError
 from swarmlet.functions.errors import CallFailed
 from swarmlet.functions.scaling import USED, Scaling, Used
@@ -88,6 +89,7 @@ class Calls:
 
     def __init__(self, daemon: Daemon, seconds: float) -> None:
         self._daemon = daemon
+        self._connector = Connector(daemon)
         self.seconds = seconds
         self.functions: dict[str, Function] = {}
         self._more = trio.Event()
@@ -135,7 +137,7 @@ class Calls:
             if not function.tasks:  # other calls change them: nothing waits from here to the choice
                 await self._wait_for_task(function, deadline)
                 continue
-            place = min(function.tasks.values(), key=lambda p: (p.task in refused, calls[p.task]))
+            place = self._choose(function, refused)
             if not place.runs and now - function.looked_at > STARTING_PAUSE:
                 # It may have gone meanwhile, and only one that is there is waited for.
                 await self._look_at_tasks(function)
@@ -145,12 +147,8 @@ class Calls:
             calls[place.task] += 1
             calls[""] -= 1
             try:
-                stream = await self._daemon.upgrade(
-                    f"/swarmlet/containers/{place.task}/connect",
-                    node=place.node,
-                    port=PORT,
-                    wait=1 if place.task in refused or not place.runs else None,
-                )
+                wait = 1 if place.task in refused or not place.runs else None
+                stream = await self._connector.connect(place.task, place.node, PORT, wait)
             except BaseException as exc:
                 calls[place.task] -= 1
                 calls[""] += 1
@@ -165,6 +163,15 @@ class Calls:
                     raise self._too_late(function) from None
                 continue
             return place.task, function.idle.open(place.task, stream)
+
+    def _choose(self, function: Function, refused: Container[str]) -> Place:
+        """Of the tasks that are most likely to answer at once, the one with the fewest calls."""
+
+        def rank(place: Place) -> tuple[bool, bool, bool, int]:
+            is_avoided = self._connector.avoids(place.node)
+            return place.task in refused, is_avoided, not place.runs, function.calls[place.task]
+
+        return min(function.tasks.values(), key=rank)
 
     async def _wait_for_task(self, function: Function, deadline: float) -> None:
         """Have a first task made. Raises CallFailed with the reason when none can be."""
@@ -233,7 +240,8 @@ class Calls:
             for task in found
             if task.get("NodeID")
             and task["DesiredState"] == "running"
-            and not task["Status"].get("Err")
+            # Beside one that runs it is a warning, of a full disk for instance.
+            and (task["Status"]["State"] == "running" or not task["Status"].get("Err"))
         }
         function.looked_at = trio.current_time()
         if function.tasks:
