@@ -1,7 +1,8 @@
 """Calls on their way to a function's tasks, and how many tasks there are for them.
 
 What this gateway knows of a function is looked up again every few seconds while it is called, and
-when a task cannot be reached. A call that finds no task asks for one, and waits.
+when a task cannot be reached. It stays in use while no leader answers. A call that finds no task
+asks for one, and waits.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import logging
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Container
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import trio
@@ -33,6 +34,8 @@ logger = logging.getLogger(__name__)
 PORT = 8080
 #: Seconds for which a function's tasks are taken to be those that were there.
 FRESH_SECONDS = 2.0
+#: For the leader to say where they are now, before a call goes on with those.
+PATIENCE_SECONDS = 1.0
 #: From one look at all functions to the next.
 LOOK_SECONDS = 5.0
 #: For a first task to come, with its image.
@@ -73,6 +76,7 @@ class Function:
         self.invocations = 0
         self.used = Used()
         self.looked_at = -FRESH_SECONDS
+        self.is_unanswered = False  # the last look: calls leave the next one to keep_sizes()
         self.changing = trio.Lock()
 
     @property
@@ -125,7 +129,7 @@ class Calls:
         while True:
             now = trio.current_time()
             if now - function.looked_at >= FRESH_SECONDS:
-                await self.look(function)
+                await self._refresh(function, refused)
             if 0 < replicas_of(function.service) < function.scaling.needed(function.in_flight):
                 self._more.set()
             calls = function.calls
@@ -163,6 +167,16 @@ class Calls:
                     raise self._too_late(function) from None
                 continue
             return place.task, function.idle.open(place.task, stream)
+
+    async def _refresh(self, function: Function, refused: Container[str]) -> None:
+        """Look again. Tasks run on without a leader, so one that is known will do meanwhile."""
+        if not any(place.runs and place.task not in refused for place in function.tasks.values()):
+            await self.look(function)
+        elif not function.is_unanswered:
+            with trio.move_on_after(PATIENCE_SECONDS), suppress(ClientError):
+                await self.look(function)
+                return
+            function.is_unanswered = True
 
     def _choose(self, function: Function, refused: Container[str]) -> Place:
         """Of the tasks that are most likely to answer at once, the one with the fewest calls."""
@@ -296,6 +310,9 @@ class Calls:
             try:
                 await function.idle.close_old()
                 self._learn(function, service)
+                if function.is_unanswered:
+                    await self._look_at_tasks(function)
+                    function.is_unanswered = False
                 await self._adjust(function)
             except ClientError as exc:
                 logger.warning("function not scaled name=%s: %s", name, exc)

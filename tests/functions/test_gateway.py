@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.exchange import Body, Query, Request
 from swarmlet.functions.administration import Administration
-from swarmlet.functions.calls import Calls
+from swarmlet.functions.calls import FRESH_SECONDS, LOOK_SECONDS, Calls
 from tests.ingress.daemons import LOSS_SECONDS, Pretended
 
 
@@ -56,3 +56,22 @@ async def test_a_lost_node_holds_up_one_call(autojump_clock: MockClock) -> None:
     gateway = Gateway()
     gateway.tasks, gateway.lost = {"far": "running", "old": "running"}, {"far": LOSS_SECONDS}
     assert [await gateway.call() for _ in range(3)] == [LOSS_SECONDS, 0, 0]
+
+
+async def test_calls_go_on_without_a_leader(
+    autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
+    gateway = Gateway()
+    await gateway.call()
+    gateway.has_leader = False
+    nursery.start_soon(gateway.calls.keep_sizes)
+    await trio.sleep(FRESH_SECONDS)
+    assert await gateway.call() <= 1
+    for _ in range(5):
+        await trio.sleep(FRESH_SECONDS)
+        assert await gateway.call() == 0
+    gateway.has_leader = True
+    gateway.tasks, gateway.listening = {"new": "running"}, {"old", "new"}
+    await trio.sleep(LOSS_SECONDS + LOOK_SECONDS)
+    await gateway.call()
+    assert gateway.tried[-1] == "new"
