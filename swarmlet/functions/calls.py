@@ -48,6 +48,8 @@ DOUBT_SECONDS = 0.5
 EMPTY_UNTIL = "tried again "
 #: For the program of a task that runs to listen.
 LISTEN_SECONDS = 30.0
+#: From one try of a task that cannot be reached to the next, at least.
+REFUSED_PAUSE = 0.2
 #: Connections to one function that wait for a next call.
 IDLE_MAX = 32
 #: To change a service that others change as well.
@@ -159,6 +161,8 @@ class Calls:
                 if not isinstance(exc, ClientError):
                     raise
                 function.looked_at = -FRESH_SECONDS
+                if place.task in refused:  # so were all others
+                    await trio.sleep_until(now + REFUSED_PAUSE)
                 since = refused.setdefault(place.task, now)
                 if place.runs and trio.current_time() - since >= LISTEN_SECONDS:
                     text = f"function {function.name} cannot be reached: {exc}"

@@ -156,6 +156,9 @@ class Queue:
             await self._take(config)
         except ClientError as exc:  # the managers have it, and it will be due again
             logger.warning("call put off function=%s: %s", function, exc)
+            if config in self._due:
+                _, due = self._due[config]
+                self._due[config] = function, max(due, time.time() + LOOK_SECONDS)
         except Exception as exc:  # a bug, which stays with this call
             logger.error("call failed function=%s", function, exc_info=exc)
             self._odd.add(config)

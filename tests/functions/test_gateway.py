@@ -5,13 +5,17 @@ from __future__ import annotations
 import json
 from typing import Any, cast
 
+import pytest
 import trio
-from trio.testing import MockClock
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.exchange import Body, Query, Request
+from swarmlet.api.client import Unreachable
 from swarmlet.functions.administration import Administration
 from swarmlet.functions.calls import FRESH_SECONDS, LOOK_SECONDS, Calls
+from swarmlet.functions.errors import CallFailed
+from swarmlet.functions.queue import Queue, Waiting
 from tests.ingress.daemons import LOSS_SECONDS, Pretended
 
 
@@ -75,3 +79,29 @@ async def test_calls_go_on_without_a_leader(
     await trio.sleep(LOSS_SECONDS + LOOK_SECONDS)
     await gateway.call()
     assert gateway.tried[-1] == "new"
+
+
+async def test_tries_pause_while_the_daemon_of_a_task_is_away(autojump_clock: MockClock) -> None:
+    gateway = Gateway()
+    gateway.lost = {"old": 0}
+    with pytest.raises(CallFailed, match="cannot be reached"):
+        await gateway.call()
+
+
+async def test_a_call_for_later_pauses_while_the_daemon_is_away(nursery: trio.Nursery) -> None:
+    asked: list[str] = []
+
+    class Away:
+        async def ask(self, method: str, path: str, *_: Any, **query: Any) -> Any:
+            if method == "POST":
+                return {"ID": "1"}
+            asked.append(path)
+            assert len(asked) < 10, "tries without a pause"
+            raise Unreachable("no daemon answers")
+
+    daemon = cast(Daemon, Away())
+    queue = Queue(daemon, Calls(daemon, 60))
+    await queue.add(Waiting("web", "POST", "/", (), b""))
+    nursery.start_soon(queue.work)
+    await wait_all_tasks_blocked()
+    assert asked == ["/configs", "/configs/1"]
