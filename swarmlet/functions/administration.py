@@ -19,7 +19,6 @@ from swarmlet.api.calls.exchange import (
     Streamed,
     json_response,
 )
-from swarmlet.api.client import Refused
 from swarmlet.docker.loglines import split_details
 from swarmlet.docker.multiplexing import FrameReader
 from swarmlet.fields.reader import Fields
@@ -86,13 +85,10 @@ class Administration:
         """POST makes a function or, as `faas-cli` expects, replaces it; PUT only replaces it."""
         wanted = read_function(document, await self._ids("secrets"), await self._ids("networks"))
         name = wanted["Name"]
-        try:
-            current = await self._daemon.ask("GET", f"/services/{name}")
-        except Refused as exc:
-            if exc.status != 404:
-                raise
+        current = await self._calls.find_service(name)
+        if not current:
             if is_update:
-                raise CallFailed(404, f"there is no function {name}; deploy it first") from None
+                raise CallFailed(404, f"there is no function {name}; deploy it first")
             await self._daemon.ask("POST", "/services/create", wanted)
             return Response(202)
         labels = current["Spec"].get("Labels") or {}

@@ -219,17 +219,23 @@ class Calls:
         """Raises Refused on a worker, which knows the functions alone that have tasks there."""
         await self._daemon.ask("GET", "/swarm")
 
-    async def look(self, function: Function) -> None:
-        """Learn the function's size, labels and tasks. Raises CallFailed."""
+    async def find_service(self, name: str) -> dict[str, Any]:
+        """Return the service *name*; {} if there is none. Raises ClientError."""
         try:
-            service = await self._daemon.ask("GET", f"/services/{function.name}")
+            service: dict[str, Any] = await self._daemon.ask("GET", f"/services/{name}")
         except Refused as exc:
-            if exc.status != 404:
+            if exc.status not in (400, 404):  # 400: several ids begin so
                 raise
             await self.check_manager()
-            service = {}
-        if FUNCTION not in ((service or {}).get("Spec", {}).get("Labels") or {}):
-            function.service = {}
+            return {}
+        # The daemon also takes the beginning of an id.
+        is_meant = service and "Spec" in service and name in (service["Spec"]["Name"], service["ID"])
+        return service if is_meant else {}
+
+    async def look(self, function: Function) -> None:
+        """Learn the function's size, labels and tasks. Raises CallFailed."""
+        service = await self.find_service(function.name)
+        if FUNCTION not in (service.get("Spec", {}).get("Labels") or {}):
             self.functions.pop(function.name, None)
             text = f"there is no function {function.name[:70]}; `swarmlet function ls` lists them"
             raise CallFailed(404, text)
@@ -251,7 +257,7 @@ class Calls:
     async def _look_at_tasks(self, function: Function) -> str:
         """Learn where the tasks are. Return why there is none, if that is known."""
         # One that ended and is started again later is wanted as `ready` meanwhile.
-        filters = {"service": [function.name], "desired-state": ["running", "ready"]}
+        filters = {"service": [function.service["ID"]], "desired-state": ["running", "ready"]}
         found = await self._daemon.ask("GET", "/tasks", filters=filters)
         function.tasks = {
             task["ID"]: Place(task["ID"], task["NodeID"], task["Status"]["State"] == "running")
@@ -268,7 +274,7 @@ class Calls:
 
     async def _last_failure(self, function: Function) -> str:
         """Return why there is none while the swarm waits before it makes another."""
-        filters = {"service": [function.name], "desired-state": ["shutdown"]}
+        filters = {"service": [function.service["ID"]], "desired-state": ["shutdown"]}
         found = await self._daemon.ask("GET", "/tasks", filters=filters)
         errors = (task["Status"].get("Err") or "" for task in found)
         return next((error for error in errors if error.startswith(EMPTY_UNTIL)), "")
@@ -289,7 +295,7 @@ class Calls:
             except Refused as exc:
                 if not tries_left or "out of sequence" not in str(exc):
                     raise
-                service = await self._daemon.ask("GET", f"/services/{function.name}")
+                service = await self._daemon.ask("GET", f"/services/{service['ID']}")
                 continue
             self._learn(function, service)
             function.looked_at = -FRESH_SECONDS  # it has another version now

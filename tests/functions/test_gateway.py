@@ -105,3 +105,12 @@ async def test_a_call_for_later_pauses_while_the_daemon_is_away(nursery: trio.Nu
     nursery.start_soon(queue.work)
     await wait_all_tasks_blocked()
     assert asked == ["/configs", "/configs/1"]
+
+
+@pytest.mark.parametrize("name", ["a", "b"], ids=["of one", "of several"])
+async def test_a_name_is_not_the_beginning_of_an_id(name: str) -> None:
+    gateway = Gateway()
+    with pytest.raises(CallFailed, match=f"there is no function {name}"):
+        await gateway.administer("DELETE", functionName=name)
+    await gateway.administer("POST", service=name, image="fn")
+    assert [path for path, _, _ in gateway.changes] == ["/services/create"]
