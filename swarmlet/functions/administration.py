@@ -24,12 +24,13 @@ from swarmlet.docker.multiplexing import FrameReader
 from swarmlet.fields.reader import Fields
 from swarmlet.functions.calls import Calls
 from swarmlet.functions.errors import CallFailed
-from swarmlet.functions.scaling import REPLICAS_MAX, USED, Used
+from swarmlet.functions.scaling import REPLICAS_MAX, USED, Scaling, Used
 from swarmlet.functions.spec import (
     FUNCTION,
     NAMESPACE,
     check_namespace,
     read_function,
+    replicas_of,
     write_function,
 )
 
@@ -97,6 +98,9 @@ class Administration:
             raise CallFailed(409, text)
         if USED in labels:
             wanted["Labels"][USED] = labels[USED]
+        scaling = Scaling.read(wanted["Labels"])
+        replicas = min(max(replicas_of(current), scaling.least), scaling.most)
+        wanted["Mode"] = {"Replicated": {"Replicas": replicas}}
         version = current["Version"]["Index"]
         path = f"/services/{current['ID']}/update"
         await self._daemon.ask("POST", path, wanted, version=version)

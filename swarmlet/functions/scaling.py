@@ -107,11 +107,8 @@ class Scaling:
         if not needed and self.to_zero and now - used.called >= self.idle_seconds:
             return 0
         least = max(1, self.least) if self.to_zero else self.least
-        return (
-            min(self.most, max(needed, least))
-            if needed > replicas
-            else min(replicas, max(needed, least))
-        )
+        wanted = max(needed, least)
+        return min(self.most, wanted) if needed > replicas else wanted
 
     @property
     def _keep_seconds(self) -> float:

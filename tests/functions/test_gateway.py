@@ -114,3 +114,14 @@ async def test_a_name_is_not_the_beginning_of_an_id(name: str) -> None:
         await gateway.administer("DELETE", functionName=name)
     await gateway.administer("POST", service=name, image="fn")
     assert [path for path, _, _ in gateway.changes] == ["/services/create"]
+
+
+@pytest.mark.parametrize(
+    ("labels", "replicas"),
+    [({}, 8), ({"com.openfaas.scale.max": "5"}, 5), ({"com.openfaas.scale.min": "9"}, 9)],
+)
+async def test_a_new_version_keeps_the_size(labels: dict[str, str], replicas: int) -> None:
+    gateway = Gateway()
+    gateway.replicas = 8
+    await gateway.administer("PUT", service="web", image="fn:2", labels=labels)
+    assert gateway.changes[0][1]["Mode"] == {"Replicated": {"Replicas": replicas}}

@@ -72,6 +72,7 @@ def test_as_many_tasks_as_calls_need() -> None:
     assert scaling.wanted(now, 1, 1000, used) == 4
     used = scaling.used_by(1000, now, used)
     assert scaling.wanted(now, 0, 0, used) == 0, "scaled to zero by hand"
+    assert Scaling(least=3).wanted(now, 1, 0, Used()) == 3, "the label was raised"
 
 
 def test_tasks_beyond_the_need_are_kept_for_a_while() -> None:
