@@ -84,7 +84,8 @@ class Administration:
 
     async def _deploy(self, document: Any, *, is_update: bool) -> Answer:
         """POST makes a function or, as `faas-cli` expects, replaces it; PUT only replaces it."""
-        wanted = read_function(document, await self._ids("secrets"), await self._ids("networks"))
+        secrets, networks = await self._ids("secrets"), await self._ids("networks")
+        wanted = read_function(document, secrets, networks, self._calls.seconds)
         name = wanted["Name"]
         current = await self._calls.find_service(name)
         if not current:

@@ -29,18 +29,18 @@ PROCESS = "fprocess"
 SECRETS = "/var/openfaas/secrets"
 #: As OpenFaaS demands it: the name is a part of addresses.
 NAME = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
-#: For calls that a task has when it is to stop.
+#: For calls that a task has when it is to stop, at least.
 DRAIN_SECONDS = 60
 #: `128Mi` and `128M`, as Kubernetes and Docker write it.
 _MEBI = re.compile(r"([0-9.]+)([KMGT])i?")
 
 
 def read_function(
-    document: Any, secrets: Mapping[str, str], networks: Mapping[str, str]
+    document: Any, secrets: Mapping[str, str], networks: Mapping[str, str], seconds: float = 0.0
 ) -> dict[str, Any]:
     """Return the service spec of a deployment. *secrets* and *networks* have the ids by name.
 
-    Raises SpecError, which names the field.
+    A call may take *seconds*. Raises SpecError, which names the field.
     """
     fields = Fields(document)
     name = fields.text("service")
@@ -87,7 +87,7 @@ def read_function(
         "TaskTemplate": template,
         "Mode": {"Replicated": {"Replicas": scaling.least}},
         "UpdateConfig": {"Parallelism": 1, "Order": "start-first"},
-        "Swarmlet": {"DrainConnections": DRAIN_SECONDS * NANOSECONDS},
+        "Swarmlet": {"DrainConnections": round(max(DRAIN_SECONDS, seconds) * NANOSECONDS)},
     }
 
 

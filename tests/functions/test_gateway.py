@@ -125,3 +125,10 @@ async def test_a_new_version_keeps_the_size(labels: dict[str, str], replicas: in
     gateway.replicas = 8
     await gateway.administer("PUT", service="web", image="fn:2", labels=labels)
     assert gateway.changes[0][1]["Mode"] == {"Replicated": {"Replicas": replicas}}
+
+
+@pytest.mark.parametrize(("seconds", "drain"), [(3, 60), (300, 300)])
+async def test_a_task_that_stops_has_the_time_of_a_call(seconds: int, drain: int) -> None:
+    gateway = Gateway(seconds)
+    await gateway.administer("PUT", service="web", image="fn:2")
+    assert gateway.changes[0][1]["Swarmlet"] == {"DrainConnections": drain * 10**9}
