@@ -214,10 +214,14 @@ class Control(Protocol):
         *,
         version: int,
         rollback: bool = False,
+        autoscaled: bool = False,
         registry_auth: str = "",
         ask_registry: bool = True,
     ) -> Service:
-        """With *rollback* the service returns to its previous spec and *spec* is not looked at."""
+        """With *rollback* the service returns to its previous spec and *spec* is not looked at.
+
+        *autoscaled*: only its size and labels are taken, and that does not count as an update.
+        """
         ...
 
     async def remove_service(self, service: ServiceId) -> None: ...

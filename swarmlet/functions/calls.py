@@ -229,7 +229,9 @@ class Calls:
             await self.check_manager()
             return {}
         # The daemon also takes the beginning of an id.
-        is_meant = service and "Spec" in service and name in (service["Spec"]["Name"], service["ID"])
+        is_meant = (
+            service and "Spec" in service and name in (service["Spec"]["Name"], service["ID"])
+        )
         return service if is_meant else {}
 
     async def look(self, function: Function) -> None:
@@ -288,10 +290,10 @@ class Calls:
             spec, labels = service["Spec"], service["Spec"]["Labels"]
             spec["Mode"] = {"Replicated": {"Replicas": replicas}}
             labels[USED] = function.used.write()
-            version = service["Version"]["Index"]
+            query = {"version": service["Version"]["Index"], "autoscaled": True}
             path = f"/services/{service['ID']}/update"
             try:
-                await self._daemon.ask("POST", path, spec, version=version, queryRegistry=False)
+                await self._daemon.ask("POST", path, spec, queryRegistry=False, **query)
             except Refused as exc:
                 if not tries_left or "out of sequence" not in str(exc):
                     raise

@@ -281,6 +281,23 @@ def put_spec(
     return changed
 
 
+def put_size(draft: Draft, service: Service, spec: ServiceSpec, now: float) -> Service:
+    """Give *service* the size and the labels of *spec*, for a program that scales it by its load.
+
+    No user has asked for that: a paused update stays so, and a rollback goes back to the same
+    version as before, at the new size.
+    """
+    previous = service.previous_spec
+    changed = dataclasses.replace(
+        service,
+        spec=dataclasses.replace(service.spec, mode=spec.mode, labels=spec.labels),
+        previous_spec=previous and dataclasses.replace(previous, mode=spec.mode),
+        updated_at=now,
+    )
+    draft.put(changed)
+    return changed
+
+
 def _image(spec: ServiceSpec) -> str:
     return spec.task.container.image
 

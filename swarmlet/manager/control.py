@@ -39,7 +39,7 @@ from swarmlet.manager import (
     rootrotation,
 )
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.changes import delete_service, new_id, put_spec
+from swarmlet.manager.changes import delete_service, new_id, put_size, put_spec
 from swarmlet.manager.encrypting import NEW, may_yet_encrypt
 from swarmlet.manager.errors import BadRequest, Conflicting, TooLarge
 from swarmlet.manager.gossipkeys import revoked, rotated
@@ -184,6 +184,7 @@ class Control:
         *,
         version: int,
         rollback: bool = False,
+        autoscaled: bool = False,
         registry_auth: str = "",
         ask_registry: bool = True,
     ) -> Service:
@@ -211,6 +212,8 @@ class Control:
                 phase, message = UpdatePhase.ROLLBACK_STARTED, "manually requested rollback"
             else:
                 _check_unchangeable(current, spec)
+                if autoscaled:
+                    return put_size(draft, current, spec, now)
                 wanted = networks.with_ids(state, spec)
                 phase, message = UpdatePhase.UPDATING, "update in progress"
             levels.check_service(state, wanted)

@@ -87,6 +87,22 @@ async def test_only_a_change_of_the_spec_puts_a_user_out_of_sequence() -> None:
         await control.update_node(node.id, node.spec, version=node.version)
 
 
+async def test_autoscaling_keeps_what_to_go_back_to_and_resumes_no_update() -> None:
+    leadership = lead(World(1))
+    control = control_of(leadership)
+    first = await control.create_service(service_spec())
+    spec = service_spec(image="busybox:2")
+    second = await control.update_service(first.id, spec, version=first.version)
+    paused = UpdateStatus(phase=UpdatePhase.PAUSED)
+    by_managers = Draft(leadership.store.state)
+    by_managers.put(dataclasses.replace(second, update=paused))
+    await leadership.commit(by_managers)
+    spec = dataclasses.replace(spec, mode=Replicated(8), labels={"used": "8"})
+    scaled = await control.update_service(first.id, spec, version=second.version, autoscaled=True)
+    assert (scaled.spec, scaled.update) == (spec, paused)
+    assert scaled.previous_spec == dataclasses.replace(first.spec, mode=Replicated(8))
+
+
 async def test_any_change_counts_where_an_older_release_did_not_keep_that_of_the_spec() -> None:
     leadership = lead(World(1))
     stored = dataclasses.replace(leadership.store.state.nodes[NodeId("n1")], settled_after=-1)

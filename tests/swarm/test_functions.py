@@ -112,6 +112,8 @@ async def test_functions_run_when_they_are_called_whatever_happens_to_the_leader
 
         await eventually(replicas, until=lambda count: count == 0)
         assert await ask(h1, "POST", "/function/echo", "again ") == (200, "again sesame")
+        inspected = (await h1.run("swarmlet", "service", "inspect", "echo")).stdout
+        assert "PreviousSpec" not in json.loads(inspected)[0], "scaling is nothing to roll back"
 
         await deploy(h1, "who", "env")
         assert "HTTP_X_FORWARDED_FOR=127.0.0.1" in (await ask(h1, "POST", "/function/who", ""))[1]

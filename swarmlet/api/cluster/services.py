@@ -125,6 +125,7 @@ async def update_service(call: Call) -> Sequence[str]:
         spec,
         version=version,
         rollback=is_rollback,
+        autoscaled=query.flag("autoscaled"),  # ours, for the gateway of functions
         registry_auth=_registry_auth(call),
         ask_registry=_asks_registry(call, spec),
     )
