@@ -14,6 +14,7 @@ from swarmlet.cli.parsing import parse_duration, parse_pair
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
+    from http.client import HTTPResponse
     from typing import Any
 
 GATEWAY = "http://127.0.0.1:8080"
@@ -248,19 +249,26 @@ class _Gateway:
             advice = "start it with `swarmlet function serve`, or name another with --gateway"
             raise Failure(f"no gateway answers at {self.url} ({exc}); {advice}") from None
         if answer.status >= 400:
-            reason = answer.read().decode(errors="replace").strip()
+            reason = b"".join(_body_of(answer)).decode(errors="replace").strip()
             if answer.status == 401:
                 reason = "the gateway wants its password, or another one: --password-file PATH"
             raise Failure(reason or f"the gateway answered with status {answer.status}")
-        while True:
-            try:
-                piece = answer.read1(64 * 1024)
-            except (OSError, http.client.HTTPException):
-                text = "the answer broke off: it took too long, or what sent it ended"
-                raise Failure(f"{text}; the gateway's log says which") from None
-            if not piece:
-                return
+        yield from _body_of(answer)
+
+
+def _body_of(answer: HTTPResponse) -> Iterator[bytes]:
+    """Yield it as it comes. Raises Failure."""
+    from http.client import HTTPException
+
+    try:
+        while piece := answer.read1(64 * 1024):
             yield piece
+        is_whole = not answer.length  # what is missing of its Content-Length
+    except (OSError, HTTPException):
+        is_whole = False
+    if not is_whole:
+        text = "the answer broke off: it took too long, or what sent it ended"
+        raise Failure(f"{text}; the gateway's log says which")
 
 
 def _read_password(path: str) -> str:
