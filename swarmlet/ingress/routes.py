@@ -71,15 +71,17 @@ class Route:
                 return False
         elif self.host not in ("", host):
             return False
+        own = unquote(self.path)  # as that of a request is
         if self.is_exact:
-            return path == self.path
-        beginning = self.path.rstrip("/")
+            return path == own
+        beginning = own.rstrip("/")
         return path == beginning or path.startswith(f"{beginning}/")
 
     @property
     def rank(self) -> tuple[bool, bool, bool, int]:
         """The greatest is meant, as with Kubernetes: the nearest host, then the longest path."""
-        return bool(self.host), not self.host.startswith("*."), self.is_exact, len(self.path)
+        length = len(unquote(self.path))
+        return bool(self.host), not self.host.startswith("*."), self.is_exact, length
 
 
 def read_routes(service: str, label: str) -> list[Route]:

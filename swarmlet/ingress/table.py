@@ -18,6 +18,7 @@ from swarmlet.api.asking import Daemon
 from swarmlet.api.client import ClientError
 from swarmlet.fields.errors import SpecError
 from swarmlet.ingress.routes import LABEL, Route, read_routes
+from swarmlet.numerals import is_number
 from swarmlet.waiting import Bell
 
 logger = logging.getLogger(__name__)
@@ -41,7 +42,7 @@ class Table:
         self._daemon = daemon
         self.routes: list[Route] = []
         self._tasks: dict[str, list[tuple[str, str]]] = {}  # by service: task and node
-        self._refused: dict[str, str] = {}
+        self._warned: dict[str, str] = {}  # of which label, by service
         self._is_known = False
         self._failure = ""  # of the last look
         self._began_at = self._ended_at = -math.inf
@@ -94,15 +95,25 @@ class Table:
         for service in await self._daemon.ask("GET", "/services", filters={"label": [LABEL]}):
             name, label = service["Spec"]["Name"], service["Spec"]["Labels"][LABEL]
             names[service["ID"]] = name
-            try:
-                routes += read_routes(name, label)
-            except SpecError as exc:
-                if self._refused.get(name) != label:
-                    logger.warning("routes ignored service=%s: %s", name, exc)
-                self._refused[name] = label
+            routes += self._read(name, label)
         tasks: dict[str, list[tuple[str, str]]] = {name: [] for name in names.values()}
         filters = {"service": list(names), "desired-state": ["running"]}
         for task in await self._daemon.ask("GET", "/tasks", filters=filters) if names else ():
             if task["Status"]["State"] == "running":
                 tasks[names[task["ServiceID"]]].append((task["ID"], task["NodeID"]))
         self.routes, self._tasks = routes, tasks
+
+    def _read(self, service: str, label: str) -> list[Route]:
+        """Return the routes in *label*; what is wrong with it is logged once."""
+        try:
+            routes, fault = read_routes(service, label), ""
+        except SpecError as exc:
+            routes, fault = [], f"routes ignored service={service}: {exc}"
+        # Taken for a port, a slip such as `shop, 8080` would open the service to every host.
+        if number := next((route.host for route in routes if is_number(route.host)), ""):
+            advice = f"for a port of all hosts write `/ {number}`"
+            fault = f"route for a host named {number} service={service}: {advice}"
+        if fault and self._warned.get(service) != label:
+            logger.warning("%s", fault)
+            self._warned[service] = label
+        return routes

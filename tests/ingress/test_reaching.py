@@ -137,3 +137,13 @@ async def test_a_lost_node_holds_up_few_requests(
     site.lost, site.listening = {}, {"far"}
     await trio.sleep(AVOID_SECONDS)
     assert await site.post() == (200, 0)
+
+
+async def test_a_port_that_is_taken_for_a_host_is_told_once(
+    site: Site, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.labels["swarmlet.routes"] = "shop, 8080"
+    for _ in range(2):
+        assert (await site.post())[0] == 200
+        await trio.sleep(2 * FRESH_SECONDS)
+    assert caplog.text.count("for a port of all hosts write `/ 8080`") == 1

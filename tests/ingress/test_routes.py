@@ -11,6 +11,7 @@ ROUTES = [
     *read_routes("any", "/ 9000"),
     *read_routes("shop", "shop.example.com, *.example.com/static 81"),
     *read_routes("api", "shop.example.com/api/ 82, shop.example.com=/api/health 83"),
+    *read_routes("files", "shop.example.com/my%20files 84, shop.example.com=/a%20b 85"),
 ]
 
 
@@ -23,6 +24,8 @@ ROUTES = [
         ("shop.example.com", "/apis", 80),
         ("shop.example.com", "/api/health", 83),
         ("shop.example.com", "/static/a.css", 80),
+        ("shop.example.com", "/my files/a", 84),
+        ("shop.example.com", "/a b", 85),
         ("www.example.com", "/static/a.css", 81),
         ("www.example.com", "/", 9000),
         ("a.www.example.com", "/static/a.css", 9000),
