@@ -30,6 +30,11 @@ _UNREADABLE = (
 
 def read_hosts(pem: bytes) -> tuple[str, ...]:
     """The hosts that the first certificate is for. Raises ValueError with what is wrong with it."""
+    return read_hosts_and_end(pem)[0]
+
+
+def read_hosts_and_end(pem: bytes) -> tuple[tuple[str, ...], float]:
+    """As read_hosts(), with the end of the certificate in seconds since 1970."""
     text = certificates(pem)
     if isinstance(text, bytes):
         raise ValueError("is not in PEM: `openssl x509 -inform der -in FILE` writes it so")
@@ -39,6 +44,7 @@ def read_hosts(pem: bytes) -> tuple[str, ...]:
         with warnings.catch_warnings(action="ignore"):
             first = x509.load_pem_x509_certificates(data)[0]
             public, hosts = first.public_key(), _names_of(first)
+            end = first.not_valid_after_utc.timestamp()
     except _UNREADABLE:
         raise ValueError("has no certificate that can be read") from None
     try:
@@ -54,7 +60,7 @@ def read_hosts(pem: bytes) -> tuple[str, ...]:
         raise ValueError("has a private key that is not the one of its first certificate")
     if not hosts:
         raise ValueError("is for no host: its certificate has no DNS names")
-    return tuple(host.lower() for host in hosts)
+    return tuple(host.lower() for host in hosts), end
 
 
 def fits(names: Collection[str], host: str) -> bool:

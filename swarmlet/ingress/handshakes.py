@@ -9,6 +9,8 @@ from __future__ import annotations
 import base64
 import logging
 import ssl
+import time
+from typing import NamedTuple
 
 import trio
 
@@ -16,13 +18,18 @@ from swarmlet.api.asking import Daemon
 from swarmlet.api.client import ClientError
 from swarmlet.files.keys import load_text
 from swarmlet.files.textfiles import certificates
-from swarmlet.ingress.certificates import fits, read_hosts
+from swarmlet.ingress.certificates import fits, read_hosts_and_end
 from swarmlet.model import CERTIFICATE
 
 logger = logging.getLogger(__name__)
 
 #: How often it is seen whether certificates have changed.
 LOOK_SECONDS = 2.0
+
+
+class _Certificate(NamedTuple):
+    context: ssl.SSLContext
+    end: float
 
 
 class Handshakes:
@@ -32,7 +39,7 @@ class Handshakes:
         self.context = _context()
         self.context.sni_callback = self._choose
         self.has_default = False
-        self._known: dict[str, ssl.SSLContext] = {}  # by host, or *.example.com
+        self._known: dict[str, _Certificate] = {}  # by host, or *.example.com
         self._seen: set[str] = set()
 
     def has_certificate(self, host: str) -> bool:
@@ -64,26 +71,26 @@ class Handshakes:
 
     def take(self, secrets: list[tuple[str, bytes]]) -> None:
         """Use these, by name and content; of several for a host the first that is well."""
-        known: dict[str, ssl.SSLContext] = {}
+        known: dict[str, _Certificate] = {}
         for name, pem in secrets:
             try:
-                hosts, context = read_hosts(pem), _context()
+                (hosts, end), context = read_hosts_and_end(pem), _context()
                 text = certificates(pem)
-                assert isinstance(text, str), "read_hosts() took it"
+                assert isinstance(text, str), "it was read"
                 load_text(context, text)
             except (ValueError, OSError) as exc:
                 logger.warning("certificate not used secret=%s: it %s", name, exc)
                 continue
-            known = {**dict.fromkeys(hosts, context), **known}
+            known = {**dict.fromkeys(hosts, _Certificate(context, end)), **known}
         self._known = known
         logger.info("certificates hosts=%s", ", ".join(sorted(known)) or "none")
 
     def _choose(self, connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> int | None:
         """Called in the handshake, when the client has named its host, or not."""
         host = (name or "").lower()
-        found = self._known.get(host) or self._known.get(f"*.{host.partition('.')[2]}")
-        if found is not None:
-            connection.context = found
+        names = host, f"*.{host.partition('.')[2]}"
+        if found := [self._known[one] for one in names if one in self._known]:
+            connection.context = min(found, key=lambda one: one.end < time.time()).context
         elif not self.has_default:
             logger.warning("client without a certificate for its host=%.100r", host)
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME

@@ -12,15 +12,18 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 
 @cache
-def pair(*hosts: str, number: int = 0) -> tuple[bytes, bytes]:
-    """A certificate for *hosts*, of the first *number* as its serial, and its key; as PEM."""
+def pair(*hosts: str, number: int = 0, days: int = 1) -> tuple[bytes, bytes]:
+    """A certificate for *hosts*, of the first *number* as its serial, and its key; as PEM.
+
+    It ends in so many *days*.
+    """
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "test")])
     now = datetime.datetime.now(datetime.UTC)
     certificate = (
         x509.CertificateBuilder(name, name, key.public_key(), number + 1)
-        .not_valid_before(now - datetime.timedelta(days=1))
-        .not_valid_after(now + datetime.timedelta(days=1))
+        .not_valid_before(now - datetime.timedelta(days=2))
+        .not_valid_after(now + datetime.timedelta(days=days))
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(one) for one in hosts]), False)
         .sign(key, hashes.SHA256())
     )

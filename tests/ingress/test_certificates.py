@@ -72,6 +72,18 @@ async def test_each_host_has_its_certificate_and_a_broken_one_is_its_own_harm(
         assert "unrecognized name" in str(refusal.value.__cause__).lower().replace("_", " ")
 
 
+@pytest.mark.parametrize(
+    ("own", "wide", "name"), [(1, 1, "a.example"), (-1, 1, "*.example"), (-1, -1, "a.example")]
+)
+async def test_a_wildcard_stands_in_for_a_certificate_that_has_ended(
+    server: tuple[Handshakes, int], own: int, wide: int, name: str
+) -> None:
+    handshakes, port = server
+    new, old = pair("*.example", days=wide), pair("a.example", days=own)
+    handshakes.take([("new", b"".join(new)), ("old", b"".join(old))])
+    assert (await greet(port, "a.example"))[0] == [name]
+
+
 async def test_a_changed_certificate_ends_no_connection(server: tuple[Handshakes, int]) -> None:
     handshakes, port = server
     old, new = (b"".join(pair("a.example", number=number)) for number in (1, 2))
