@@ -10,6 +10,8 @@ from pathlib import Path
 import trio
 
 from overlay.netns import run_in_netns
+from overlay.sockets import read_listeners
+from overlay.topology import Protocol
 
 
 async def connect_inside(pid: int, host: str, port: int) -> trio.SocketStream:
@@ -24,3 +26,14 @@ async def connect_inside(pid: int, host: str, port: int) -> trio.SocketStream:
         opened.close()
         raise
     return trio.SocketStream(opened)
+
+
+async def bound_addresses(pid: int, port: int) -> list[str]:
+    """Return the single addresses at which *port* is listened on beside *pid*. Raises OSError."""
+
+    def read() -> list[str]:
+        found = (one.listener for one in (*read_listeners(), *read_listeners(ipv6=True)))
+        at_port = (one for one in found if one.protocol is Protocol.TCP and one.port == port)
+        return [str(one.address) for one in at_port if one.address]
+
+    return await trio.to_thread.run_sync(run_in_netns, Path(f"/proc/{pid}/ns/net"), read)

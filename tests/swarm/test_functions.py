@@ -37,6 +37,9 @@ body=$($fprocess)
 printf 'Content-Type: text/plain\\r\\n\\r\\n%s' "$body"
 """
 COMMAND = 'CMD ["httpd", "-f", "-p", "8080", "-h", "/fn"]'
+#: The same at the container's own address alone.
+OWN = "$(ip -4 -o address | awk -F'[ /]+' '/global/ {print $4; exit}')"
+BOUND = f'CMD ["sh", "-c", "own={OWN}; exec httpd -f -p ${{own:?}}:8080 -h /fn"]'
 #: Writes what callbacks bring to a file.
 RECEIVER = """
 import http.server, sys
@@ -59,6 +62,7 @@ async def load_image(s: Swarm) -> None:
     await s.first.run("swarmlet", "image", "import", "--change", COMMAND, str(tar), "fn")
     await s.first.run("swarmlet", "image", "import", "--change", 'CMD ["nothere"]', str(tar), "bad")
     await s.first.run("swarmlet", "image", "import", str(tar), "empty")
+    await s.first.run("swarmlet", "image", "import", "--change", BOUND, str(tar), "bound")
 
 
 async def serve(host: Host, gateway: str = GATEWAY, longest: str = "20s") -> None:
@@ -117,6 +121,9 @@ async def test_functions_run_when_they_are_called_whatever_happens_to_the_leader
 
         await deploy(h1, "who", "env")
         assert "HTTP_X_FORWARDED_FOR=127.0.0.1" in (await ask(h1, "POST", "/function/who", ""))[1]
+
+        await deploy(h1, "bound", "cat", image="bound")
+        assert await ask(h1, "POST", "/function/bound", "here") == (200, "here")
 
         # A component of WebAssembly is a function, too.
         site = Path(s.lab.folder) / "site.wasm"

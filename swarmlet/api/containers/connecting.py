@@ -4,15 +4,18 @@ POST /swarmlet/containers/{id}/connect?port=8080     the connection becomes one 
     wait=SECONDS    so long the container may take to start and to listen
     node=ID         where it is, for a task that is on its way there and is known nowhere else
 
-Gateways of functions and Kubernetes' port-forward reach containers by it. The port is looked for at
-the loopback address of the container's network: so a program may listen there alone.
+The ingress, gateways of functions and Kubernetes' port-forward reach containers by it. The port is
+looked for from within the container's network, first at the loopback address: so a program may
+listen at any one address.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import trio
 
-from swarmlet.agent.reaching import connect_inside
+from swarmlet.agent.reaching import bound_addresses, connect_inside
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, RawStream, Upgraded
@@ -75,6 +78,10 @@ async def _open(call: Call, port: int) -> trio.SocketStream:
             return await connect_inside(found.pid, address, port)
         except OSError as exc:  # it has just ended, has no IPv6, or does not listen yet
             reason = reason or str(exc.strerror or exc)
+    with suppress(OSError):
+        for address in await bound_addresses(found.pid, port):
+            with suppress(OSError):
+                return await connect_inside(found.pid, address, port)
     raise ApiError(502, f"port {port} of container {name} cannot be reached: {reason}")
 
 
