@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from swarmlet.files.durable import sync_folder
-from swarmlet.images.errors import BlobNotFound, DigestMismatch, NoSpace
+from swarmlet.images.errors import BadManifest, BlobNotFound, DigestMismatch, NoSpace
 from swarmlet.images.files import WRITE_BYTES, start_writing
 from swarmlet.images.manifest import BLOB_BYTES_MAX
 from swarmlet.images.reference import Digest, digest_of, is_digest, parse_digest
@@ -102,10 +102,17 @@ class Blobs:
         return None
 
     def read(self, digest: Digest, bytes_max: int) -> bytes:
-        """Return a small blob, verified. Raises BlobNotFound when it is rotten, as when absent."""
+        """Return a small blob, verified.
+
+        Raises:
+            BlobNotFound: It is absent, or was rotten and is gone.
+            BadManifest: It is longer than *bytes_max*. It stays: it may well be a layer.
+        """
         with self.open(digest) as file:
             data = file.read(bytes_max + 1)
-        if len(data) > bytes_max or digest_of(data) != digest:
+        if len(data) > bytes_max:
+            raise BadManifest(f"{digest} is too long for a document of an image")
+        if digest_of(data) != digest:
             self.quarantine(digest)
             raise BlobNotFound(f"{digest} was damaged on this node's disk and is gone")
         return data

@@ -12,13 +12,22 @@ import trio
 
 from swarmlet.files.durable import write_atomically
 from swarmlet.images import records
-from swarmlet.images.errors import BlobNotFound, DigestMismatch, ImageError, ImageNotFound
+from swarmlet.images.document import DOCUMENT_BYTES_MAX
+from swarmlet.images.errors import (
+    BadManifest,
+    BlobNotFound,
+    DigestMismatch,
+    ImageError,
+    ImageNotFound,
+)
 from swarmlet.images.layers import Layer
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.images.unpack import Readable
 from tests.images.making import digest_of, make_image, oci_archive, stream, tar_of
 from tests.images.shelf import Shelf
+
+LONG = tar_of(("a", bytes(DOCUMENT_BYTES_MAX)))
 
 
 @pytest.fixture
@@ -71,14 +80,22 @@ async def test_layer_that_is_not_what_the_configuration_says(store: ImageStore) 
 async def test_damaged_table_loses_names_but_no_pinned_image(
     store: ImageStore, tmp_path: Path
 ) -> None:
-    image = make_image(tar_of(("a", b"1")))
-    await store.load(stream(oci_archive(image, "x:1")))
+    image = make_image(LONG, compress=False)
+    await store.load(stream(oci_archive(image, "x:1"), len(LONG)))
     (tmp_path / "images/index.json").write_bytes(b"\0" * 100)
     again = ImageStore(tmp_path / "images")
     await again.open()
     assert again.is_complete(image.digest)
     with pytest.raises(ImageNotFound):
         again.resolve("x:1")
+
+
+async def test_a_layer_that_is_asked_for_as_a_manifest_stays(store: ImageStore) -> None:
+    image = make_image(LONG, compress=False)
+    await store.load(stream(oci_archive(image, "x:1"), len(LONG)))
+    with pytest.raises(BadManifest, match="too long"):
+        await store.read_document(digest_of(LONG))
+    assert store.is_complete(image.digest)
 
 
 async def test_rotten_configuration_takes_its_image_along(
