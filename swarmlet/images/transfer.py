@@ -246,7 +246,7 @@ class Arrivals:
             return
         self._bytes[digest] = count
         for name, listener in self._listeners.items():
-            if name in self._images:
+            if any(blob.digest == digest for blob in self._images.get(name, ())):
                 listener()
 
     def forget(self, name: str) -> None:

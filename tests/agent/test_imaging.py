@@ -97,6 +97,17 @@ async def test_a_task_says_how_far_its_image_is(autojump_clock: object) -> None:
     assert told == ["fetching the image: 25% of 200 MB"]
 
 
+async def test_a_transfer_tells_only_those_that_wait_for_its_blob(autojump_clock: object) -> None:
+    layer = Descriptor(Digest(DIGEST), 100, "application/x-tar")
+    arrivals, told = Arrivals(), list[str]()
+    with telling(arrivals, "web:1", told.append):
+        arrivals.expect("web:1", [])  # all of it is here, and is being unpacked
+        arrivals.expect("db:1", [layer])
+        await trio.sleep(10)
+        arrivals.note(layer.digest, 50)
+    assert told == []
+
+
 async def _nobody(_: NodeView) -> FrameStream:
     raise AssertionError("no node has it")
 
