@@ -133,6 +133,7 @@ class Shelf:
                 if (before := entries.get((repository, tag))) is not None:
                     # It has lost its tag, and services may need it still: see collect().
                     entries[repository, before.target.digest] = before
+                entries.pop((repository, digest), None)  # one entry is enough to keep it
                 await self._commit({**entries, (repository, tag): entry})
         return target
 
@@ -158,12 +159,13 @@ class Shelf:
         *current* says what the tags of *swarm* mean now ("shop:2").
         """
         oldest = time.time() - UNTAGGED_AGE
+        meant = set(current.values()) if current else set()
 
         def stays(repository: str, tag: str, entry: Entry) -> bool:
             if entry.at > oldest or not entry.content.isdisjoint(pins):
                 return True
             if is_digest(tag):
-                return False
+                return tag in meant  # the swarm may have taken a tag, and its answer was lost
             if current is None or entry.swarm != swarm:
                 return True
             return current.get(f"{repository}:{tag}") == entry.target.digest

@@ -161,10 +161,12 @@ class Registry:
             for blob in missing:
                 with suppress(BlobNotFound):
                     await self.store.fetch_blob(blob, repository.sources)
-        swarm = self.repositories.swarm
-        target = await self.store.shelf.put(name, reference, data, media_type, swarm)
-        if not is_digest(reference):
+        shelf, swarm = self.store.shelf, self.repositories.swarm
+        if swarm and not is_digest(reference):
+            # The swarm must hear only of what is kept here, and the tag moves only if it agrees.
+            target = await shelf.put(name, digest, data, media_type, swarm)
             await self.repositories.put(name, reference, target)
+        await shelf.put(name, reference, data, media_type, swarm)
         logger.info("manifest pushed name=%s reference=%s digest=%s", name, reference, digest)
         where = ("Location", f"/v2/{name}/manifests/{digest}")
         return Response(201, b"", (where, ("Docker-Content-Digest", digest)))
