@@ -144,12 +144,21 @@ class Shelf:
                 changed = {(repository, tag): replace(entry, swarm=swarm)}
                 await self._commit({**self._entries, **changed})
 
-    async def remove(self, repository: str, tags: Collection[str]) -> None:
-        """Forget *tags*; what only they needed goes with the next collection."""
+    async def remove(
+        self, repository: str, tags: Collection[str], pins: Collection[Digest] = ()
+    ) -> None:
+        """Forget *tags*; what only they needed goes with the next collection.
+
+        What *pins* need stays under its digest.
+        """
         async with self._changing:
-            gone = {(repository, tag) for tag in tags}
-            if not gone.isdisjoint(self._entries):
-                await self._commit({k: e for k, e in self._entries.items() if k not in gone})
+            entries = dict(self._entries)
+            gone = [entries.pop((repository, tag), None) for tag in tags]
+            for entry in gone:
+                if entry is not None and not entry.content.isdisjoint(pins):
+                    entries[repository, entry.target.digest] = entry
+            if entries != self._entries:
+                await self._commit(entries)
 
     async def collect(
         self, pins: Collection[Digest], swarm: str = "", current: Mapping[str, str] | None = None

@@ -86,3 +86,12 @@ async def test_the_image_stays_that_the_swarm_means(site: Site, hears: bool, ans
     assert site.store.shelf.tags("shop")["1"].digest == (NEW if answers else OLD).digest
     assert await site.left() == [NEW if hears else OLD]
     assert len(site.store.shelf.entries()) == 1
+
+
+@pytest.mark.parametrize("reference", ["1", OLD.digest])
+async def test_a_deleted_image_stays_while_a_service_needs_it(site: Site, reference: str) -> None:
+    site.store.in_use = lambda: [OLD.digest]
+    assert await site.ask("DELETE", reference) == 202
+    assert await site.ask("GET", "1") == 404
+    assert await site.left(OLD.digest) == [OLD]
+    assert await site.left() == []

@@ -180,7 +180,7 @@ class Registry:
             raise Refusal(404, "MANIFEST_UNKNOWN", f"{name}:{reference} was not pushed here")
         if gone:
             await self.repositories.remove(name, gone)
-        await self.store.shelf.remove(name, [*gone, reference])
+        await self.store.shelf.remove(name, [*gone, reference], self.store.in_use())
         return Response(202)
 
     # Blobs.
