@@ -1,8 +1,9 @@
 """What of an image goes to a registry: its documents, and the blobs that they name.
 
 Trio. An index goes whole or not at all: of one whose other platforms are not here, the registry
-gets the manifest for this host. Layers that are stored as plain tars, as `docker save` writes them,
-are compressed on the way, which gives the image a manifest and a digest of its own there.
+gets the manifest for this host. Attestations are not kept here, so an index that names some is
+written again without them. Layers that are stored as plain tars, as `docker save` writes them, are
+compressed on the way. Both give the image a digest of its own there.
 """
 
 from __future__ import annotations
@@ -26,7 +27,9 @@ from swarmlet.images.manifest import (
     Descriptor,
     Manifest,
     decode_manifest_untrusted,
+    encode_index,
     encode_manifest,
+    is_attestation,
 )
 from swarmlet.images.reference import Digest, digest_of
 from swarmlet.images.store import ImageStore
@@ -122,11 +125,21 @@ async def _collect(
         is_whole = all(store.has(blob.digest) for blob in (decoded.config, *decoded.layers))
         return [(document, decoded)] if is_whole else None
     found: list[tuple[Document, Manifest | None]] = []
+    entries = []
     for entry in decoded.manifests:
         inner = await _collect(store, entry, depth + 1)
-        if inner is None:
+        if inner is not None:
+            found += inner
+            sent, _ = inner[-1]
+            again = Descriptor(sent.digest, len(sent.data), sent.media_type)
+            is_same = sent.digest == entry.digest
+            entries.append(entry if is_same else replace(again, platform=entry.platform))
+        elif not is_attestation(entry):
             return None
-        found += inner
+    if tuple(entries) != decoded.manifests:
+        if len(found) < 2:
+            return found or None  # one image needs no index
+        document = replace(document, data=encode_index(replace(decoded, manifests=tuple(entries))))
     return [*found, (document, None)]
 
 

@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
 
 from swarmlet.images.errors import ImageInUse, NoPlatform
-from swarmlet.images.manifest import OCI_INDEX, Platform
+from swarmlet.images.manifest import OCI_INDEX, OCI_MANIFEST, Platform
+from swarmlet.images.parcel import pack
 from swarmlet.images.store import ImageStore
-from tests.images.making import make_image, make_index, oci_archive, stream, tar_of
+from tests.images.making import (
+    MadeImage,
+    describe,
+    digest_of,
+    make_image,
+    make_index,
+    oci_archive,
+    stream,
+    tar_of,
+)
 from tests.images.shelf import Shelf
 from tests.images.test_store import AMD64, open_store
 
@@ -145,3 +156,26 @@ async def test_a_platform_stays_that_a_container_has_or_takes_meanwhile(tmp_path
         await store.remove("x:1", platforms=[AMD64])
     await store.remove("x:1", platforms=[I386])
     assert await platforms_in(store, tmp_path) == ["amd64", "arm64"]
+
+
+def index_of(*entries: object) -> MadeImage:
+    data = json.dumps({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries}).encode()
+    return MadeImage(digest_of(data), data, b"", INDEX.blobs | {digest_of(data): data})
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+async def test_all_platforms_are_pushed_without_their_attestations(
+    store: ImageStore, is_nested: bool
+) -> None:
+    entries = json.loads(INDEX.manifest)["manifests"]
+    unknown = {"platform": {"os": "unknown", "architecture": "unknown"}}
+    index = inner = index_of(*entries, describe(b"how it was built", OCI_MANIFEST) | unknown)
+    if is_nested:
+        index = index_of(describe(inner.manifest, OCI_INDEX))
+        index.blobs |= inner.blobs
+    await store.load(stream(oci_archive(index, "x:1", media_type=OCI_INDEX)))
+    documents = [one.data for one in (await pack(store, store.resolve("x:1"))).documents]
+    assert documents[:3] == [image.manifest for image in THREE.values()]
+    assert json.loads(documents[3])["manifests"] == entries
+    if is_nested:
+        assert json.loads(documents[4])["manifests"] == [describe(documents[3], OCI_INDEX)]
