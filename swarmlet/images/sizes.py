@@ -13,6 +13,7 @@ from swarmlet.images.errors import BlobNotFound
 from swarmlet.images.layers import Layers
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest
+from swarmlet.images.summaries import ImageSummary
 
 #: Bytes of the two empty blocks that each tar ends with.
 TAR_END = 1024
@@ -23,6 +24,24 @@ class Sizes:
         self._blobs = blobs
         self._layers = layers
         self._plain: dict[Digest, int] = {}  # what blobs said of themselves
+
+    def summary(self, image: ImageRecord) -> ImageSummary:
+        unpacked = [self._layers.find(chain_id) for chain_id in image.chain]
+        layers = self.of(image)
+        return ImageSummary(
+            image.id,
+            image.digest,
+            image.references,
+            sum(layers.values()),
+            sum(layer.size for layer in unpacked if layer) if all(unpacked) else None,
+            image.config.created_at,
+            dict(image.config.labels),
+            image.config.platform,
+            tuple(sorted({name.familiar_name for name in image.names})),
+            image.tagged_at,
+            layers,
+            self.parts(image),
+        )
 
     def of(self, image: ImageRecord) -> dict[Digest, int]:
         """Return the bytes of each layer of *image* by its chain id, bottom first.

@@ -44,16 +44,16 @@ from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import ImageError, ImageInUse, ImageNotFound
 from swarmlet.images.intake import Hold, Intake
 from swarmlet.images.layers import Layers
+from swarmlet.images.ledger import Ledger
 from swarmlet.images.manifest import Descriptor, Platform, host_platform
 from swarmlet.images.outlet import Outlet
 from swarmlet.images.placing import Limits
 from swarmlet.images.policy import RegistryPolicy
-from swarmlet.images.records import missing_blobs, read_catalog, write_catalog
+from swarmlet.images.records import missing_blobs
 from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
 from swarmlet.images.shelf import Shelf
 from swarmlet.images.sizes import Sizes
 from swarmlet.images.summaries import DiskUsage, ImageSummary, Removal
-from swarmlet.images.table import ENTRIES_MAX
 from swarmlet.images.tags import Tags
 from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Workers
 from swarmlet.images.unpacking import Unpacking
@@ -114,9 +114,7 @@ class ImageStore:
         self.ask_others: Callable[[str], Awaitable[bool]] = _ask_nobody
         #: The images that containers have at this moment; none is removed. The daemon sets it.
         self.in_use: Callable[[], Collection[Digest]] = tuple
-        self._catalog = Catalog()
-        #: Held during a change of the catalog, from reading it to having written it.
-        self._changing = trio.Lock()
+        self._ledger = Ledger(root, self._blobs, self.workers, self.changed, lambda: self.in_use())
 
     # Life.
     async def open(self) -> None:
@@ -132,32 +130,21 @@ class ImageStore:
         self._root.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._blobs.recover()
         self._layers.recover()
-        self._catalog = read_catalog(self._root, self._blobs, self.platform)
+        self._ledger.load(self.platform)
         self.builds.load()
         self.shelf.load()
         logger.info("image store opened images=%d", len(self._catalog.images))
 
     # Asking.
+    @property
+    def _catalog(self) -> Catalog:
+        return self._ledger.catalog
+
     def images(self) -> tuple[ImageSummary, ...]:
         return tuple(self.summary(image) for image in self._catalog)
 
     def summary(self, image: ImageRecord) -> ImageSummary:
-        unpacked = [self._layers.find(chain_id) for chain_id in image.chain]
-        layers = self._sizes.of(image)
-        return ImageSummary(
-            image.id,
-            image.digest,
-            image.references,
-            sum(layers.values()),
-            sum(layer.size for layer in unpacked if layer) if all(unpacked) else None,
-            image.config.created_at,
-            dict(image.config.labels),
-            image.config.platform,
-            tuple(sorted({name.familiar_name for name in image.names})),
-            image.tagged_at,
-            layers,
-            self._sizes.parts(image),
-        )
+        return self._sizes.summary(image)
 
     def resolve(self, text: str) -> ImageRecord:
         """Return the image that a name, a digest, an id or its beginning means.
@@ -332,9 +319,9 @@ class ImageStore:
         async with self._incoming() as hold:
             joined = await self._intake.join(images, names, hold, notes)
             await self._add([joined])
-        async with self._changing:
+        async with self._ledger.changing:
             gone = {image.digest for image in images} & self._catalog.unwanted(self.in_use())
-            await self._commit(self._catalog.without(gone))
+            await self._ledger.commit(self._catalog.without(gone))
         return self.find(joined.digest)
 
     async def fetch_blob(self, blob: Descriptor, sources: Sequence[BlobSource]) -> None:
@@ -419,9 +406,9 @@ class ImageStore:
     async def tag(self, source: str, target: str) -> None:
         """Give the image *source* the name *target*, taking it from the one that had it."""
         name = read_new_name(target)
-        async with self._changing:
+        async with self._ledger.changing:
             image = self.resolve(source)
-            await self._commit(self._catalog.with_name(image.digest, name, time.time()))
+            await self._ledger.commit(self._catalog.with_name(image.digest, name, time.time()))
         logger.info("image tagged reference=%s digest=%s", name.familiar, image.digest)
 
     async def remove(
@@ -443,17 +430,17 @@ class ImageStore:
         Raises:
             ImageNotFound, ImageInUse, NoPlatform: Nothing was done.
         """
-        async with self._changing:
+        async with self._ledger.changing:
             image, pins = self.resolve(text), {*pins, *self.in_use()}
             parts, others = plan_partial_removal(image, platforms, self._catalog, pins)
             if parts:
                 rest = await self._intake.without(image, parts)
-                await self._commit(self._catalog.without(others).with_image(rest))
+                await self._ledger.commit(self._catalog.without(others).with_image(rest))
             else:
                 gone, is_deleted = plan_removal(image, text, pins, running, force=force)
                 deleted = (image,) if is_deleted else ()
                 catalog = self._catalog.without_names(gone)
-                await self._commit(catalog.without([item.digest for item in deleted]))
+                await self._ledger.commit(catalog.without([item.digest for item in deleted]))
         if parts:
             freed = await self._discard({blob.digest for blob in image.content})
             return Removal.of([v for v in image.variants if v.digest in parts], {}, freed)
@@ -470,14 +457,14 @@ class ImageStore:
         current and previous specs of the cluster say. With *tagged_too* a tag protects no more
         (`image prune --all`).
         """
-        async with self._changing:
+        async with self._ledger.changing:
             while True:
                 kept = {*pins, *self.in_use(), *self.builds.spared()}
                 unwanted = self._catalog.unwanted(kept, tagged_too=tagged_too)
                 images = [image for image in self._catalog if image.digest in unwanted]
                 with suppress(ImageInUse):
                     if images:
-                        await self._commit(self._catalog.without(unwanted))
+                        await self._ledger.commit(self._catalog.without(unwanted))
                     break
             gone = {blob.digest for image in images for blob in image.content}
             orphans = set(self._blobs.digests()) - self._needed() - gone
@@ -529,7 +516,7 @@ class ImageStore:
 
     async def forget_steps(self, *, older_than: float) -> int:
         """Forget what builds did that long ago, in seconds; return the bytes that came free."""
-        async with self._changing:
+        async with self._ledger.changing:
             gone = self.builds.forget(older_than=older_than, besides=self._catalog.blobs())
             await self.workers.run(self.builds.save)
         return await self._discard(gone)
@@ -566,32 +553,16 @@ class ImageStore:
 
     # The catalog.
     async def _add(self, images: Sequence[ImageRecord]) -> list[ImageRecord]:
-        async with self._changing:
+        async with self._ledger.changing:
             catalog = self._catalog
             for image in images:
                 self.builds.note_image(image.digest)
                 tagged_at = time.time() if image.references else 0.0
                 catalog = catalog.with_image(replace(image, tagged_at=tagged_at))
-            await self._commit(catalog)
+            await self._ledger.commit(catalog)
         for image in images:
             logger.info("image added digest=%s names=%s", image.digest, ",".join(image.references))
         return [catalog.images[image.digest] for image in images]  # with all of their names
-
-    async def _commit(self, catalog: Catalog) -> None:
-        """Write *catalog*, then believe it. The caller has the lock. Raises ImageInUse."""
-        entries = sum(max(1, len(image.names)) for image in catalog)
-        if entries > ENTRIES_MAX:
-            raise ImageError(f"the store would have {entries} names; {ENTRIES_MAX} are allowed")
-        write = partial(write_catalog, self._root, self._blobs)
-        await self.workers.run(partial(write, catalog))
-        # The disk may have taken seconds, and a container may run on these layers by now.
-        dropped = self._catalog.lost_in(catalog)
-        if dropped.images and dropped.unwanted(self.in_use(), tagged_too=True) != {*dropped.images}:
-            with trio.CancelScope(shield=True):
-                await self.workers.run(partial(write, self._catalog))
-            raise ImageInUse("conflict: unable to delete the image - a container has just taken it")
-        self._catalog = catalog
-        self.changed.ring()
 
 
 async def _ask_nobody(_: str) -> bool:

@@ -585,7 +585,7 @@ async def test_an_image_that_comes_into_use_stays(
         used.add(image.digest)
         tables.append(set(catalog.images))
 
-    monkeypatch.setattr("swarmlet.images.store.write_catalog", write)
+    monkeypatch.setattr("swarmlet.images.ledger.write_catalog", write)
     if how == "remove":
         with pytest.raises(ImageInUse):
             await store.remove("x:1")
