@@ -221,15 +221,15 @@ class Images:
     ) -> bool:
         """Fetch an image that a user has named from one of *holders*, and give it that name, unless
         it is a digest. *runs*: a container waits for it."""
-        sources = self.sources_of(holders)
+        sources, is_tag = self.sources_of(holders), "@" not in name
         async with self._fetching.take(digest):
             if not self.has(digest):
                 try:
-                    await self._take(name, digest, sources, runs=runs)
+                    await self._take(name, digest, sources, runs=runs, by_hand=is_tag)
                 except BlobNotFound as exc:
                     logger.warning("image not had from its nodes name=%s reason=%s", name, exc)
                     return False
-            if "@" not in name:
+            elif is_tag:
                 await self.store.tag(digest, name)
         return True
 
@@ -248,12 +248,18 @@ class Images:
         return self.has(digest) or (self.store.is_lean and self.store.is_unpacked(Digest(digest)))
 
     async def _take(
-        self, name: str, digest: str, sources: Sequence[BlobSource], *, runs: bool
+        self,
+        name: str,
+        digest: str,
+        sources: Sequence[BlobSource],
+        *,
+        runs: bool,
+        by_hand: bool = False,
     ) -> None:
         """Fetch an image from nodes that have it whole: so this one need not, if it is to run."""
         is_kept = not (runs and self.store.is_lean)
         await self.store.fetch(
-            Digest(digest), *sources, reference=name, unpacks=runs, is_kept=is_kept
+            Digest(digest), *sources, reference=name, unpacks=runs, is_kept=is_kept, by_hand=by_hand
         )
 
     async def _fetch(self, name: str, digest: str, registry_auth: str | None) -> None:

@@ -537,7 +537,7 @@ async def pull(
 ) -> ImageRecord:
     """Bring *reference* from its registry, or from a mirror of that, and give it its name.
 
-    It is for this host, or for those with *platform*.
+    It is for this host, or for those with *platform*. With a digest it moves no tag, as in Docker.
 
     Raises:
         ImageNotFound, RegistryDenied, RegistryUnavailable, RegistryError: As the registry says.
@@ -548,12 +548,9 @@ async def pull(
         reference, store.registries, credentials=credentials, rng=rng
     ) as sources:
         pinned = await resolve_by_first(sources)
-        image = await store.fetch(
-            pinned.digest, *sources, reference=str(reference), platform=platform
+        return await store.fetch(
+            pinned.digest, *sources, reference=str(reference), platform=platform, by_hand=True
         )
-        if reference.tag:
-            await store.tag(pinned.digest, str(reference.tagged))
-    return store.find(image.digest)
 
 
 async def read_refusal(response: Response) -> tuple[str, str]:

@@ -275,13 +275,15 @@ class ImageStore:
         unpacks: bool = False,
         is_kept: bool = True,
         platform: Platform | None = None,
+        by_hand: bool = False,
     ) -> ImageRecord:
         """Bring the image *digest* from the first of *sources* that has it, blob by blob.
 
         A transfer that broke off goes on, now or later and from any source. *reference* is the name
         it is known by in the cluster; it is stored with the digest and moves no tag. An image that
         shall run *unpacks* while it comes; unless it *is_kept*, its layers are not stored besides.
-        One for other nodes is brought for their *platform*.
+        One for other nodes is brought for their *platform*. One that a user asked for *by_hand*
+        gets the tag of *reference* as it comes, unless that has a digest.
 
         Raises:
             BlobNotFound: No source has all of it; says why for each.
@@ -289,7 +291,12 @@ class ImageStore:
             BadManifest, NoPlatform: It is not an image, or none for such hosts.
         """
         intake = replace(self._intake, platform=platform) if platform else self._intake
-        names = (replace(parse_reference(reference), tag=None, digest=digest),) if reference else ()
+        names = []
+        if reference:
+            asked = parse_reference(reference)
+            names.append(replace(asked, tag=None, digest=digest))
+            if by_hand and not asked.digest:
+                names.append(asked)
         name = reference or digest
         follow = self._unpacking.follow if unpacks else None
         try:

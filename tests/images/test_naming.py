@@ -1,0 +1,75 @@
+"""Which names an image gets as it comes, and what keeps one that has none."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarmlet.agent.imaging import Images
+from swarmlet.images import registry
+from swarmlet.images.manifest import Descriptor
+from swarmlet.images.reference import parse_reference
+from swarmlet.images.registry import pull
+from swarmlet.images.store import ImageStore
+from swarmlet.model import NodeId
+from tests.images.making import MadeImage, make_image, oci_archive, stream, tar_of
+from tests.images.shelf import Shelf
+from tests.images.test_store import open_store
+
+OLD, NEW = (make_image(tar_of((name, b"1"))) for name in ("old", "new"))
+
+
+class Outside(Shelf):
+    """A registry at which every name means one image, unless it fails."""
+
+    means: MadeImage | Exception = OLD
+
+    async def resolve(self) -> Descriptor:
+        if isinstance(self.means, Exception):
+            raise self.means
+        return Descriptor(self.means.digest, 0, "")
+
+
+@pytest.fixture
+async def store(tmp_path: Path) -> ImageStore:
+    return await open_store(tmp_path)
+
+
+@pytest.fixture
+def outside(monkeypatch: pytest.MonkeyPatch) -> Outside:
+    source = Outside(OLD.blobs | NEW.blobs)
+
+    @asynccontextmanager
+    async def open_sources(*_: object, **__: object) -> AsyncIterator[list[Outside]]:
+        yield [source]
+
+    monkeypatch.setattr(registry, "open_sources", open_sources)
+    return source
+
+
+@pytest.mark.parametrize("source", ["a registry", "a node"])
+async def test_an_image_is_never_without_its_tag_for_a_prune_to_take(
+    store: ImageStore, outside: Outside, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    seen: list[tuple[str, ...]] = []
+    monkeypatch.setattr(
+        type(store.changed), "ring", lambda _: seen.extend(one.references for one in store.images())
+    )
+    if source == "a registry":
+        await pull(store, parse_reference("app:1"))
+    else:
+        unused: Callable[..., Any] = print
+        images = Images(store, NodeId("h1"), unused, unused)
+        monkeypatch.setattr(images, "sources_of", lambda _: [outside])
+        assert await images.bring("app:1", OLD.digest, [])
+    assert set(seen) == {("app:1",)}
+
+
+async def test_a_pull_by_digest_moves_no_tag(store: ImageStore, outside: Outside) -> None:
+    await store.load(stream(oci_archive(NEW, "app:1")))
+    assert (await pull(store, parse_reference(f"app:1@{OLD.digest}"))).digest == OLD.digest
+    assert store.resolve("app:1").digest == NEW.digest
