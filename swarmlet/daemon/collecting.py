@@ -31,7 +31,7 @@ async def collect_images(
     registry: NodeRegistry,
     boundary: Boundary,
 ) -> None:
-    """Remove images that no user named here and that are not *needed*; None: not known now.
+    """Remove images that no user asked for and that are not *needed*; None: not known now.
 
     *root* is the folder that *store* is in.
     """
@@ -51,7 +51,7 @@ async def collect_images(
                     logger.warning("images not collected while there is file=%s", damaged[0])
                     continue
                 await store.shelf.collect(pins, registry.swarm, await registry.current())
-                await store.collect(pins)
+                await store.collect(pins, by_hand=False)
         except (ImageError, ApiError, OSError) as exc:
             logger.warning("images not collected reason=%s", exc)
         except Exception as exc:

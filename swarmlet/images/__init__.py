@@ -16,7 +16,8 @@ The life of an image
     catalog.py   the image gets into the catalog, with its names; index.json is written
     layers.py    the first container needs it: each layer is unpacked once, by chain id; while it
                  comes, if a container waits for it (following.py)
-    store.py     peers read its blobs; pins keep it; without pin and tag it is collected
+    store.py     peers read its blobs; pins keep it; without pin and tag it is collected, unless a
+                 user brought it without one
 
 A tag is resolved once, where the service is created; what travels in specs is the digest of the
 manifest (or of the index, where nodes of several platforms each take their own from it). What

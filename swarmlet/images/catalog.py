@@ -42,6 +42,8 @@ class ImageRecord:
         tagged_at: When it was tagged last, in seconds since 1970; 0.0 if unknown.
         variants: Of an index, the image for each platform that is here whole.
         lacks_own: The index has an image for this host, but that is not here.
+        kept_at: When a user made, loaded or pulled it without a tag, so that only a user removes
+            it; 0.0 for other images.
     """
 
     target: Descriptor
@@ -53,6 +55,7 @@ class ImageRecord:
     tagged_at: float = 0.0
     variants: tuple[ImageRecord, ...] = ()
     lacks_own: bool = False
+    kept_at: float = 0.0
 
     @property
     def digest(self) -> Digest:
@@ -196,7 +199,12 @@ class Catalog:
         names = tuple(dict.fromkeys((*kept, *image.names)))
         tagged_at = max(image.tagged_at, known.tagged_at if known else 0.0)
         others = self._without_names(image.names)
-        merged = replace(image, names=names, tagged_at=tagged_at)
+        kept_at = max(image.kept_at, known.kept_at if known else 0.0)
+        if names and all(name.tag for name in names):
+            kept_at = (
+                0.0  # its tags keep it now, or each rebuild under one tag would leave an image
+            )
+        merged = replace(image, names=names, tagged_at=tagged_at, kept_at=kept_at)
         return Catalog({**others, image.digest: merged})
 
     def with_name(self, digest: Digest, name: Reference, at: float) -> Catalog:

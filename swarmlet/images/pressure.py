@@ -61,5 +61,6 @@ def _candidates(store: ImageStore, pins: Collection[Digest]) -> Iterator[Digest]
         record = store.find(image.digest)
         # What was fetched has a name with its digest as well.
         is_elsewhere = any(name.digest for name in record.names)
-        if is_elsewhere and image.tagged_at < latest and not is_pinned(record, pins):
+        came_at = max(record.tagged_at, record.kept_at)
+        if is_elsewhere and came_at < latest and not is_pinned(record, pins):
             yield image.digest

@@ -29,7 +29,7 @@ from swarmlet.images.manifest import (
     rank,
 )
 from swarmlet.images.reference import Digest, Reference
-from swarmlet.images.table import LAYOUT, decode_table, encode_table
+from swarmlet.images.table import LAYOUT, Row, decode_table, encode_table
 
 logger = logging.getLogger(__name__)
 
@@ -161,10 +161,11 @@ def read_catalog(root: Path, blobs: Blobs, host: Platform) -> Catalog:
     if not (root / "oci-layout").exists():
         write_atomically(root / "oci-layout", LAYOUT)
     catalog = Catalog()
-    for digest, (names, tagged_at) in _read_table(root / "index.json", blobs).items():
+    for digest, row in _read_table(root / "index.json", blobs).items():
         try:
-            image = read_image(blobs, digest, names, host)
-            catalog = catalog.with_image(replace(image, tagged_at=tagged_at))
+            image = read_image(blobs, digest, row.names, host)
+            image = replace(image, tagged_at=row.tagged_at, kept_at=row.kept_at)
+            catalog = catalog.with_image(image)
         except ImageError as error:
             logger.warning("image dropped digest=%s reason=%s", digest, error)
         except OSError:
@@ -178,11 +179,12 @@ def write_catalog(root: Path, blobs: Blobs, catalog: Catalog) -> None:
     """Make the table durable, after the names of the blobs that it speaks of."""
     blobs.sync_names()
     times = {image.digest: image.tagged_at for image in catalog}
-    data = encode_table(((image.target, image.names) for image in catalog), times)
+    kept = {image.digest: image.kept_at for image in catalog}
+    data = encode_table(((image.target, image.names) for image in catalog), times, kept)
     write_atomically(root / "index.json", data)
 
 
-def _read_table(path: Path, blobs: Blobs) -> Mapping[Digest, tuple[Sequence[Reference], float]]:
+def _read_table(path: Path, blobs: Blobs) -> Mapping[Digest, Row]:
     try:
         return decode_table(path.read_bytes())
     except FileNotFoundError:
@@ -191,7 +193,7 @@ def _read_table(path: Path, blobs: Blobs) -> Mapping[Digest, tuple[Sequence[Refe
         # Without its names an image is still there for the tasks that pinned its digest.
         logger.error("image table lost names=all reason=%s", error)
         path.replace(path.with_name("index.json.damaged"))
-        return dict.fromkeys(_find_manifests(blobs), ((), 0.0))
+        return dict.fromkeys(_find_manifests(blobs), Row())
 
 
 def _find_manifests(blobs: Blobs) -> list[Digest]:

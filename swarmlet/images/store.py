@@ -305,7 +305,7 @@ class ImageStore:
                 image = await intake.fetch(digest, sources, names, hold, name, follow, bypass)
                 if platform:
                     image = await self._intake.read(digest, names, platform)
-                (image,) = await self._add([image])
+                (image,) = await self._add([image], by_hand=by_hand)
         finally:
             self.arrivals.forget(name)
         return image
@@ -455,18 +455,21 @@ class ImageStore:
         owners = {item.familiar: image.id for item in gone}
         return Removal.of(deleted, owners, freed)
 
-    async def collect(self, pins: Collection[Digest], *, tagged_too: bool = False) -> Removal:
+    async def collect(
+        self, pins: Collection[Digest], *, tagged_too: bool = False, by_hand: bool = True
+    ) -> Removal:
         """Remove the images that no pin needs and that have no tag, and all that belongs to none.
 
         Blobs of images that never came whole are spared for ORPHAN_AGE, to go on with.
 
         *pins* are digests of targets, manifests or ids: what tasks on this node use, and what
         current and previous specs of the cluster say. With *tagged_too* a tag protects no more
-        (`image prune --all`).
+        (`image prune --all`). Unless it is *by_hand*, images stay that users brought without a tag.
         """
         async with self._ledger.changing:
             while True:
                 kept = {*pins, *self.in_use(), *self.builds.spared()}
+                kept |= {image.digest for image in self._catalog if image.kept_at and not by_hand}
                 unwanted = self._catalog.unwanted(kept, tagged_too=tagged_too)
                 images = [image for image in self._catalog if image.digest in unwanted]
                 with suppress(ImageInUse):
@@ -559,13 +562,16 @@ class ImageStore:
                 await self._discard(came)
 
     # The catalog.
-    async def _add(self, images: Sequence[ImageRecord]) -> list[ImageRecord]:
+    async def _add(
+        self, images: Sequence[ImageRecord], *, by_hand: bool = True
+    ) -> list[ImageRecord]:
         async with self._ledger.changing:
             catalog = self._catalog
             for image in images:
                 self.builds.note_image(image.digest)
                 tagged_at = time.time() if image.references else 0.0
-                catalog = catalog.with_image(replace(image, tagged_at=tagged_at))
+                kept_at = time.time() if by_hand and not image.references else 0.0
+                catalog = catalog.with_image(replace(image, tagged_at=tagged_at, kept_at=kept_at))
             await self._ledger.commit(catalog)
         for image in images:
             logger.info("image added digest=%s names=%s", image.digest, ",".join(image.references))

@@ -44,7 +44,7 @@ class Around:
 
 
 @pytest.mark.parametrize("why", ["it is time", "the disk is full"])
-async def test_only_images_go_that_have_no_name_and_that_nothing_needs(
+async def test_only_images_go_that_no_user_asked_for_and_that_nothing_needs(
     why: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = ImageStore(tmp_path)
@@ -53,6 +53,7 @@ async def test_only_images_go_that_have_no_name_and_that_nothing_needs(
     _, needed, named = images = [make_image(tar_of((name, b"1"))) for name in "abc"]
     for image in images:
         await store.load(stream(oci_archive(image, "shop:1")))
+    nameless = await store.import_rootfs(stream(tar_of(("d", b"1"))), reference=None)
     is_full, disk_looks = False, 0
 
     async def is_nearly_full(_: Path) -> bool:
@@ -73,20 +74,21 @@ async def test_only_images_go_that_have_no_name_and_that_nothing_needs(
         else:
             is_full = True
         await around.has_looked()
-        assert len(store.images()) == 3, "what the cluster needs is not known yet"
+        assert len(store.images()) == 4, "what the cluster needs is not known yet"
         for around.fault in (ApiError(503, "no leader"), KeyError("a bug")):
             around.pins = [needed.digest]
             await around.has_looked()
-            assert len(store.images()) == 3
+            assert len(store.images()) == 4
         assert {type(fault) for fault in around.explained} == {KeyError}
         if why == "it is time":
             (damaged := tmp_path / "index.json.damaged").touch()
             await around.has_looked()
             around.fault = None
             await around.has_looked()
-            assert len(store.images()) == 3, "they may have had names in that table"
+            assert len(store.images()) == 4, "they may have had names in that table"
             damaged.unlink()
         around.fault = None
         await around.has_looked()
-        assert {image.digest for image in store.images()} == {needed.digest, named.digest}
+        left = {image.digest for image in store.images()}
+        assert left == {needed.digest, named.digest, nameless.digest}
         nursery.cancel_scope.cancel()

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from swarmlet.agent.imaging import Images
-from swarmlet.images import registry
+from swarmlet.images import pressure, registry
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.registry import pull
@@ -73,3 +73,26 @@ async def test_a_pull_by_digest_moves_no_tag(store: ImageStore, outside: Outside
     await store.load(stream(oci_archive(NEW, "app:1")))
     assert (await pull(store, parse_reference(f"app:1@{OLD.digest}"))).digest == OLD.digest
     assert store.resolve("app:1").digest == NEW.digest
+
+
+@pytest.mark.parametrize("how", ["load", "pull"])
+async def test_what_a_user_brought_without_a_tag_waits_for_a_prune(
+    store: ImageStore, outside: Outside, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    if how == "load":
+        await store.load(stream(oci_archive(OLD)))
+    else:
+        await pull(store, parse_reference(f"app@{OLD.digest}"))
+    await store.fetch(NEW.digest, outside, reference="app:2")  # as for a task
+    again = await open_store(tmp_path)
+    assert (await again.collect((), by_hand=False)).deleted == (NEW.id,)
+    monkeypatch.setattr(pressure, "FREE_ENOUGH", 2.0)
+    assert await pressure.relieve(again, tmp_path, ()) == 0  # it has just come
+    assert (await again.collect(())).deleted == (OLD.id,)
+
+
+async def test_an_image_goes_that_got_a_tag_and_lost_it_to_the_next(store: ImageStore) -> None:
+    for image in (OLD, NEW):  # as builds do it: the name comes last
+        await store.load(stream(oci_archive(image)))
+        await store.tag(image.digest, "app:1")
+    assert (await store.collect((), by_hand=False)).deleted == (OLD.id,)
