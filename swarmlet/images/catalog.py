@@ -169,6 +169,16 @@ class Catalog:
             " `image import` or `image pull`"
         )
 
+    def nameless_twin(self, image: ImageRecord, text: str) -> ImageRecord:
+        """Return what `image rm` means by *text*, which resolves to *image*.
+
+        An index and its manifest, or two manifests, may have one id. Of those it means one without
+        a tag: scripts remove dangling images by their ids.
+        """
+        if image.name_in(text) or not _begins(image, text.removeprefix("sha256:")):
+            return image
+        return next((one for one in self if one.id == image.id and not one.references), image)
+
     def named(self, text: str) -> list[tuple[ImageRecord, Reference | None]]:
         """Return what `docker save` means by *text*, each image with the name that it was asked by.
 

@@ -439,6 +439,8 @@ class ImageStore:
         """
         async with self._ledger.changing:
             image, pins = self.resolve(text), {*pins, *self.in_use()}
+            if not platforms:
+                image = self._catalog.nameless_twin(image, text)
             parts, others = plan_partial_removal(image, platforms, self._catalog, pins)
             if parts:
                 rest = await self._intake.without(image, parts)

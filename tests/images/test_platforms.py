@@ -179,3 +179,14 @@ async def test_all_platforms_are_pushed_without_their_attestations(
     assert json.loads(documents[3])["manifests"] == entries
     if is_nested:
         assert json.loads(documents[4])["manifests"] == [describe(documents[3], OCI_INDEX)]
+
+
+@pytest.mark.parametrize("id_", [THREE["amd64"].id, THREE["amd64"].id[7:19]])
+async def test_of_two_images_with_one_id_the_nameless_goes_first(
+    store: ImageStore, id_: str
+) -> None:
+    await store.load(stream(ARCHIVE))
+    await store.load(store.save(["x:1"]))  # this host's part takes the name from the index
+    assert (await store.remove(id_, force=True)).untagged == ()
+    assert store.is_complete(store.resolve("x:1").digest)
+    assert (await store.remove(id_)).untagged == ("x:1",)
