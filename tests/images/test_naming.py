@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from swarmlet.agent.imaging import Images
+from swarmlet.api.calls.exchange import Response
+from swarmlet.api.distribution.mirroring import Mirror
 from swarmlet.images import pressure, registry
+from swarmlet.images.errors import RegistryDenied, RegistryUnavailable
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.registry import pull
@@ -96,3 +100,36 @@ async def test_an_image_goes_that_got_a_tag_and_lost_it_to_the_next(store: Image
         await store.load(stream(oci_archive(image)))
         await store.tag(image.digest, "app:1")
     assert (await store.collect((), by_hand=False)).deleted == (OLD.id,)
+
+
+async def mirrored(store: ImageStore) -> bytes | None:
+    """The manifest that the mirror gives for app:1."""
+    path, query = "/v2/library/app/manifests/1", SimpleNamespace(text=lambda _: "")
+    request: Any = SimpleNamespace(method="GET", path=path, query=query)
+    answer = await Mirror(store).respond(request)
+    assert isinstance(answer, Response)
+    return answer.body if answer.status == 200 else None
+
+
+async def test_the_mirror_stands_in_for_a_registry_that_is_away_but_not_for_a_login(
+    store: ImageStore, outside: Outside
+) -> None:
+    await pull(store, parse_reference("app:1"))
+    outside.means = RegistryUnavailable("no route")
+    assert await mirrored(store) == OLD.manifest
+    outside.means = RegistryDenied("401")
+    assert await mirrored(store) is None
+
+
+@pytest.mark.parametrize("how", ["load", "pull"])
+async def test_the_mirror_moves_only_tags_that_came_from_the_registry(
+    store: ImageStore, outside: Outside, how: str
+) -> None:
+    if how == "load":
+        await store.load(stream(oci_archive(OLD, "app:1")))
+    else:
+        await pull(store, parse_reference("app:1"))
+    outside.means = NEW
+    for _ in ("it is fetched", "it is here"):
+        assert await mirrored(store) == NEW.manifest
+        assert store.resolve("app:1").digest == (OLD if how == "load" else NEW).digest

@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from swarmlet.api.calls.exchange import Answer, ApiError, Request, Response
 from swarmlet.api.distribution.repositories import Repository
 from swarmlet.api.distribution.serving import Registry
-from swarmlet.images.errors import ImageError
+from swarmlet.images.errors import ImageError, ImageNotFound, RegistryDenied
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
 from swarmlet.images.store import ImageStore
@@ -72,17 +72,32 @@ class Mirror:
 
     async def _fetch(self, reference: Reference) -> Descriptor:
         """Have the image here as its registry has it now, or else as a node has it."""
-        from swarmlet.images.registry import check_registry, open_sources, pull, resolve_by_first
+        from swarmlet.images.registry import check_registry, open_sources, resolve_by_first
 
         check_registry(reference)
         try:
             async with open_sources(reference, self._store.registries) as sources:
                 digest = (await resolve_by_first(sources)).digest
+        except RegistryDenied:
+            raise  # the engine may have a login, and get a newer image with it
         except (ImageError, OSError):
             return (await find_image(self._store, str(reference))).target
-        if not self._store.is_complete(digest):
-            pinned = replace(reference, tag=None, digest=digest)
-            if not await self._store.ask_others(str(pinned)):
-                await pull(self._store, reference)
-        await self._store.tag(digest, str(reference))
+        pinned = replace(reference, tag=None, digest=digest)
+        may_tag = not self._is_made_here(reference)
+        if not self._store.is_complete(digest) and not await self._store.ask_others(str(pinned)):
+            async with open_sources(reference, self._store.registries) as sources:
+                image = await self._store.fetch(
+                    digest, *sources, reference=str(reference), by_hand=may_tag
+                )
+            return image.target
+        if may_tag:
+            await self._store.tag(digest, str(reference))
         return self._store.find(digest).target
+
+    def _is_made_here(self, reference: Reference) -> bool:
+        """Whether a user gave this tag to an image that did not come from its repository."""
+        try:
+            names = self._store.resolve(str(reference)).names
+        except ImageNotFound:
+            return False
+        return not any(name.digest and name.name == reference.name for name in names)
