@@ -108,6 +108,11 @@ class ImageRecord:
         best = min(found, key=lambda item: item[0])[1]
         return replace(best, names=self.names, tagged_at=self.tagged_at)
 
+    def has_id(self, text: str) -> bool:
+        """Whether *text* is its id, or the beginning of that."""
+        prefix = text.removeprefix("sha256:")
+        return _is_prefix(prefix) and self.id.startswith(f"sha256:{prefix}")
+
     def answers_to(self, digest: str) -> bool:
         return digest in (self.digest, self.manifest_digest, self.id)
 
@@ -158,7 +163,7 @@ class Catalog:
             found = self.by_digest(reference.digest) if reference.digest else self._named(reference)
             if found is not None:
                 return found
-        matches = {image.id: image for image in self if _begins(image, prefix)}
+        matches = {image.id: image for image in self if image.has_id(prefix)}
         if len(matches) > 1:
             ids = ", ".join(sorted(digest[7 : 7 + SHORT_ID] for digest in matches))
             raise AmbiguousImage(f"{text} begins the ids of {len(matches)} images: {ids}")
@@ -175,7 +180,7 @@ class Catalog:
         An index and its manifest, or two manifests, may have one id. Of those it means one without
         a tag: scripts remove dangling images by their ids.
         """
-        if image.name_in(text) or not _begins(image, text.removeprefix("sha256:")):
+        if image.name_in(text) or not image.has_id(text):
             return image
         return next((one for one in self if one.id == image.id and not one.references), image)
 
@@ -272,10 +277,6 @@ def _has_own_of(now: ImageRecord, before: ImageRecord) -> bool:
 
 def _is_prefix(text: str) -> bool:
     return PREFIX_MIN <= len(text) <= 64 and all(c in "0123456789abcdef" for c in text)
-
-
-def _begins(image: ImageRecord, prefix: str) -> bool:
-    return _is_prefix(prefix) and image.id.startswith(f"sha256:{prefix}")
 
 
 def plan_removal(

@@ -50,7 +50,7 @@ from swarmlet.images.outlet import Outlet
 from swarmlet.images.placing import Limits
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.records import missing_blobs
-from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
+from swarmlet.images.reference import Digest, Reference, parse_reference
 from swarmlet.images.shelf import Shelf
 from swarmlet.images.sizes import Sizes
 from swarmlet.images.summaries import DiskUsage, ImageSummary, Removal
@@ -58,7 +58,7 @@ from swarmlet.images.tags import Tags
 from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Workers
 from swarmlet.images.unpacking import Unpacking
 from swarmlet.images.uploads import Uploads
-from swarmlet.images.variants import choose_loaded, narrowed, plan_partial_removal
+from swarmlet.images.variants import choose_loaded, choose_saved, plan_partial_removal
 from swarmlet.waiting import Bell, run_long
 
 logger = logging.getLogger(__name__)
@@ -388,17 +388,11 @@ class ImageStore:
         Raises:
             ImageNotFound, NoPlatform: At once, before the first byte.
         """
-        chosen: dict[Digest, tuple[ImageRecord, list[Reference]]] = {}
-        for text in texts:
-            for found, name in self._catalog.named(text):
-                image = narrowed(found, platforms) if platforms else found
-                _, carried = chosen.setdefault(image.digest, (image, [*names]))
-                if whole and name is None and not is_digest(text):
-                    name = parse_reference(text).tagged
-                if name and name not in carried:
-                    carried.append(name)
+        chosen = choose_saved(self._catalog, texts, platforms, whole=whole)
         is_whole = whole or len(platforms) > 1
-        return self._outlet.archive([saved_of(*one, whole=is_whole) for one in chosen.values()])
+        return self._outlet.archive(
+            [saved_of(one, [*dict.fromkeys((*names, *own))], whole=is_whole) for one, own in chosen]
+        )
 
     async def unpack(self, digest: Digest) -> tuple[Path, ...]:
         """Have every layer of an image unpacked; return the lower directories, topmost first.

@@ -9,7 +9,7 @@ from dataclasses import replace
 from swarmlet.images.catalog import Catalog, ImageRecord, is_pinned
 from swarmlet.images.errors import ImageInUse, NoPlatform
 from swarmlet.images.manifest import INDEXES, Platform
-from swarmlet.images.reference import Digest
+from swarmlet.images.reference import Digest, Reference, parse_reference
 
 
 def narrowed(image: ImageRecord, platforms: Sequence[Platform]) -> ImageRecord:
@@ -24,6 +24,32 @@ def narrowed(image: ImageRecord, platforms: Sequence[Platform]) -> ImageRecord:
     content = [b for b in image.content if b.digest in needed or b.media_type in INDEXES]
     own = next((one for one in chosen if one.digest == image.manifest_digest), chosen[0])
     return replace(own, target=image.target, content=tuple(content), variants=chosen)
+
+
+def choose_saved(
+    catalog: Catalog, texts: Sequence[str], platforms: Sequence[Platform], *, whole: bool
+) -> list[tuple[ImageRecord, list[Reference]]]:
+    """Return the images that *texts* mean, each with the tags that it carries in an archive.
+
+    One that goes *whole* carries the name before its digest, which is what its service was created
+    with: `app@digest` stands for `app:latest`. Where several ask for one tag, the image that has it
+    here gets it, or else the last. Raises ImageNotFound, NoPlatform.
+    """
+    images: dict[Digest, ImageRecord] = {}
+    owners: dict[Reference, ImageRecord] = {}
+    for text in texts:
+        for found, name in catalog.named(text):
+            image = narrowed(found, platforms) if platforms else found
+            images.setdefault(image.digest, image)
+            written, at, _ = text.partition("@")
+            if whole and at and not found.has_id(written):
+                name = parse_reference(written)
+            if name and not (name in owners and name in owners[name].names):
+                owners[name] = image
+    return [
+        (image, [name for name, owner in owners.items() if owner.digest == digest])
+        for digest, image in images.items()
+    ]
 
 
 def choose_loaded(

@@ -133,3 +133,25 @@ async def test_the_mirror_moves_only_tags_that_came_from_the_registry(
     for _ in ("it is fetched", "it is here"):
         assert await mirrored(store) == NEW.manifest
         assert store.resolve("app:1").digest == (OLD if how == "load" else NEW).digest
+
+
+@pytest.mark.parametrize(
+    ("texts", "names"),
+    [
+        ([f"app@{OLD.digest}"], [("app:latest",)]),
+        ([f"{OLD.id[7:19]}@{OLD.digest}"], [()]),
+        ([OLD.id[7:19]], [()]),
+        ([f"app:2@{OLD.digest}"], [("app:2",)]),
+        ([f"app:1@{NEW.digest}", f"app:1@{OLD.digest}"], [("app:1",), ()]),
+        ([f"app:1@{OLD.digest}", f"app:1@{NEW.digest}"], [(), ("app:1",)]),
+    ],
+)
+async def test_a_bundle_invents_no_tag_and_gives_none_twice(
+    store: ImageStore, tmp_path: Path, texts: list[str], names: list[tuple[str, ...]]
+) -> None:
+    for image in (OLD, NEW):
+        await store.load(stream(oci_archive(image, "app:1")))
+    other = await open_store(tmp_path / "other")
+    await other.load(store.save(texts, whole=True))
+    await other.collect((), by_hand=False)
+    assert [image.references for image in other.images()] == names
