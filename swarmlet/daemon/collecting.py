@@ -28,28 +28,35 @@ async def collect_images(
     store: ImageStore,
     root: Path,
     needed: Callable[[], Collection[Digest] | None],
+    is_alone: Callable[[], bool],
     registry: NodeRegistry,
     boundary: Boundary,
 ) -> None:
     """Remove images that no user asked for and that are not *needed*; None: not known now.
 
-    *root* is the folder that *store* is in.
+    *root* is the folder that *store* is in. A host that *is_alone*, in no swarm, keeps all of its
+    images as Docker does; it loses only what its registry and broken transfers have left.
     """
     collected_at = trio.current_time()
     while True:
         await trio.sleep(LOOK_INTERVAL)
         try:
+            store.uploads.cancel_idle()
             is_full = await is_nearly_full(root)
             if not is_full and trio.current_time() - collected_at < COLLECT_INTERVAL:
                 continue
-            if (pins := needed()) is not None:
-                collected_at = trio.current_time()
-                if is_full:
-                    await relieve(store, root, pins)
-                if damaged := await trio.to_thread.run_sync(_damaged_tables, root):
-                    # Its images have lost their names, and may be the only copies.
-                    logger.warning("images not collected while there is file=%s", damaged[0])
-                    continue
+            if (pins := needed()) is None and not is_alone():
+                continue
+            collected_at = trio.current_time()
+            if is_full and pins is not None:
+                await relieve(store, root, pins)
+            if damaged := await trio.to_thread.run_sync(_damaged_tables, root):
+                # Its images have lost their names, and may be the only copies.
+                logger.warning("images not collected while there is file=%s", damaged[0])
+            elif pins is None:
+                await store.shelf.collect(store.in_use())
+                await store.sweep()
+            else:
                 await store.shelf.collect(pins, registry.swarm, await registry.current())
                 await store.collect(pins, by_hand=False)
         except (ImageError, ApiError, OSError) as exc:

@@ -128,6 +128,7 @@ class Daemon:
                 self.images,
                 self.settings.state_dir / IMAGES_FOLDER,
                 self._images_to_keep,
+                lambda: self.node is None and not was_in_cluster(self.settings.state_dir),
                 self.registry,
                 self.boundary,
             )

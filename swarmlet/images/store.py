@@ -456,8 +456,6 @@ class ImageStore:
     ) -> Removal:
         """Remove the images that no pin needs and that have no tag, and all that belongs to none.
 
-        Blobs of images that never came whole are spared for ORPHAN_AGE, to go on with.
-
         *pins* are digests of targets, manifests or ids: what tasks on this node use, and what
         current and previous specs of the cluster say. With *tagged_too* a tag protects no more
         (`image prune --all`). Unless it is *by_hand*, images stay that users brought without a tag.
@@ -472,15 +470,22 @@ class ImageStore:
                     if images:
                         await self._ledger.commit(self._catalog.without(unwanted))
                     break
-            gone = {blob.digest for image in images for blob in image.content}
-            orphans = set(self._blobs.digests()) - self._needed() - gone
-            aged = await self.workers.run(partial(self._blobs.older, orphans, ORPHAN_AGE))
-        freed = await self._discard(gone | set(aged))
-        await self.workers.run(self._blobs.discard_partials)
+        freed = await self.sweep({blob.digest for image in images for blob in image.content})
         owners = {text: image.id for image in images for text in image.references}
         if images or freed:
             logger.info("images collected images=%d bytes=%d", len(images), freed)
         return Removal.of(images, owners, freed)
+
+    async def sweep(self, gone: Collection[Digest] = ()) -> int:
+        """Remove what belongs to no image, and return its bytes.
+
+        Blobs wait for ORPHAN_AGE, for a fetch to go on with, unless their image is *gone*.
+        """
+        orphans = set(self._blobs.digests()) - self._needed()
+        aged = await self.workers.run(partial(self._blobs.older, orphans, ORPHAN_AGE))
+        freed = await self._discard({*gone, *aged})
+        await self.workers.run(self._blobs.discard_partials)
+        return freed
 
     def idle_bytes(self, pins: Collection[Digest]) -> int:
         """Return what collect() would free with *tagged_too*, without what broke off."""

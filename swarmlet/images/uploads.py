@@ -52,9 +52,7 @@ class Uploads:
 
     async def begin(self) -> Upload:
         """Raises NoSpace, ImageError: there are too many."""
-        for old in list(self._open.values()):
-            if old.seen_at < trio.current_time() - IDLE_MAX and not old.turn.locked():
-                self.cancel(old.id)
+        self.cancel_idle()
         if len(self._open) >= UPLOADS_MAX:
             raise ImageError(f"{UPLOADS_MAX} uploads are open; try again when some have ended")
         writer = await self._workers.run(self._blobs.write)
@@ -106,6 +104,12 @@ class Uploads:
                 await self._workers.run(upload.writer.commit)
             finally:
                 self.cancel(upload.id)
+
+    def cancel_idle(self) -> None:
+        """Give up those that have waited too long for their next piece."""
+        for old in list(self._open.values()):
+            if old.seen_at < trio.current_time() - IDLE_MAX and not old.turn.locked():
+                self.cancel(old.id)
 
     def cancel(self, id_: str) -> None:
         """Forget an upload, and what came of it unless it got its name."""

@@ -10,8 +10,10 @@ import trio
 
 from swarmlet.api.calls.exchange import ApiError
 from swarmlet.daemon import collecting
+from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.store import ImageStore
 from tests.images.making import make_image, oci_archive, stream, tar_of
+from tests.images.shelf import Shelf
 from tests.lab import eventually
 
 
@@ -65,7 +67,7 @@ async def test_only_images_go_that_no_user_asked_for_and_that_nothing_needs(
     monkeypatch.setattr(collecting, "is_nearly_full", is_nearly_full)
     around: Any = Around()
     async with trio.open_nursery() as nursery:
-        arguments = store, tmp_path, around.needed, around, around
+        arguments = store, tmp_path, around.needed, lambda: False, around, around
         nursery.start_soon(collecting.collect_images, *arguments)
         await eventually(lambda: disk_looks > 2, every=0.01)
         assert around.looks == 0
@@ -92,3 +94,30 @@ async def test_only_images_go_that_no_user_asked_for_and_that_nothing_needs(
         left = {image.digest for image in store.images()}
         assert left == {needed.digest, named.digest, nameless.digest}
         nursery.cancel_scope.cancel()
+
+
+async def test_a_host_in_no_swarm_keeps_its_images_and_clears_its_registry(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = ImageStore(tmp_path)
+    await store.open()
+    old, new, fetched = (make_image(tar_of((name, b"1"))) for name in "abc")
+    for image in (old, new):
+        for digest, data in image.blobs.items():
+            await store.ingest(digest, len(data), stream(data))
+        await store.shelf.put("shop", "1", image.manifest, OCI_MANIFEST)
+    await store.fetch(fetched.digest, Shelf(fetched.blobs))
+    await store.uploads.append(await store.uploads.begin(), stream(b"half a layer"))
+    for age in ("shelf.UNTAGGED_AGE", "store.ORPHAN_AGE", "uploads.IDLE_MAX"):
+        monkeypatch.setattr(f"swarmlet.images.{age}", -5.0)
+    monkeypatch.setattr(collecting, "LOOK_INTERVAL", 0.005)
+    monkeypatch.setattr(collecting, "COLLECT_INTERVAL", 0.0)
+    around: Any = Around()
+    async with trio.open_nursery() as nursery:
+        arguments = store, tmp_path, around.needed, lambda: True, around, around
+        nursery.start_soon(collecting.collect_images, *arguments)
+        await around.has_looked()
+        nursery.cancel_scope.cancel()
+    assert not any(map(store.has, old.blobs))
+    assert all(map(store.has, new.blobs | fetched.blobs))
+    assert list((tmp_path / "ingest").iterdir()) == []
