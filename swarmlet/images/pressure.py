@@ -38,7 +38,8 @@ async def relieve(store: ImageStore, root: Path, pins: Collection[Digest]) -> in
 
     *pins* are the images that something needs.
     """
-    await store.forget_steps(older_than=0.0)
+    with suppress(OSError):  # no room for the list of steps yet: all the more reason to go on
+        await store.forget_steps(older_than=0.0)
     gone = 0
     for digest in list(_candidates(store, pins)):
         if await _free(root) >= FREE_ENOUGH:

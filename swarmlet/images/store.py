@@ -438,12 +438,14 @@ class ImageStore:
             parts, others = plan_partial_removal(image, platforms, self._catalog, pins)
             if parts:
                 rest = await self._intake.without(image, parts)
-                await self._ledger.commit(self._catalog.without(others).with_image(rest))
+                await self._ledger.commit(
+                    self._catalog.without(others).with_image(rest), removes=True
+                )
             else:
                 gone, is_deleted = plan_removal(image, text, pins, running, force=force)
                 deleted = (image,) if is_deleted else ()
-                catalog = self._catalog.without_names(gone)
-                await self._ledger.commit(catalog.without([item.digest for item in deleted]))
+                catalog = self._catalog.without_names(gone).without([one.digest for one in deleted])
+                await self._ledger.commit(catalog, removes=True)
         if parts:
             freed = await self._discard({blob.digest for blob in image.content})
             return Removal.of([v for v in image.variants if v.digest in parts], {}, freed)
@@ -468,7 +470,7 @@ class ImageStore:
                 images = [image for image in self._catalog if image.digest in unwanted]
                 with suppress(ImageInUse):
                     if images:
-                        await self._ledger.commit(self._catalog.without(unwanted))
+                        await self._ledger.commit(self._catalog.without(unwanted), removes=True)
                     break
         freed = await self.sweep({blob.digest for image in images for blob in image.content})
         owners = {text: image.id for image in images for text in image.references}
@@ -509,6 +511,7 @@ class ImageStore:
 
         if files or folders:
             await run_long(remove)
+        await self._ledger.catch_up()
         return blob_bytes + layer_bytes
 
     def _needed(self) -> set[Digest]:
@@ -527,10 +530,11 @@ class ImageStore:
 
     async def forget_steps(self, *, older_than: float) -> int:
         """Forget what builds did that long ago, in seconds; return the bytes that came free."""
+        gone = self.builds.forget(older_than=older_than, besides=self._catalog.blobs())
+        freed = await self._discard(gone)  # first, for a full disk has no room for the new list
         async with self._ledger.changing:
-            gone = self.builds.forget(older_than=older_than, besides=self._catalog.blobs())
             await self.workers.run(self.builds.save)
-        return await self._discard(gone)
+        return freed
 
     @contextmanager
     def holding(self) -> Iterator[Hold]:

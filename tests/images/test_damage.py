@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -11,7 +12,7 @@ import pytest
 import trio
 
 from swarmlet.files.durable import write_atomically
-from swarmlet.images import records
+from swarmlet.images import builds, pressure, records
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import (
     BadManifest,
@@ -168,3 +169,35 @@ async def test_an_image_that_cannot_be_understood_keeps_no_other_from_the_store(
     again = ImageStore(tmp_path / "images")
     await again.open()
     assert [image.references for image in again.images()] == [("good:latest",)]
+
+
+@pytest.mark.parametrize("how", ["remove", "prune", "relieve"])
+@pytest.mark.parametrize("stays_full", [False, True])
+async def test_images_can_be_removed_from_a_full_disk(
+    store: ImageStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str, stays_full: bool
+) -> None:
+    image, used = make_image(tar_of(("a", b"1"))), make_image(tar_of(("b", b"2")))
+    await store.fetch(image.digest, Shelf(image.blobs), reference="x:1")
+    await store.load(stream(oci_archive(used, "y:1", "y:2")))
+
+    def write(path: Path, data: bytes) -> None:
+        if stays_full or store.has(image.digest):
+            raise OSError(errno.ENOSPC, "No space left on device")
+        write_atomically(path, data)
+
+    for module in (records, builds):
+        monkeypatch.setattr(module, "write_atomically", write)
+    with pytest.raises(OSError, match="No space"):
+        await store.remove("y:2")  # that makes no room
+    if how == "remove":
+        assert (await store.remove(image.digest)).freed_bytes > 0
+    elif how == "prune":
+        assert (await store.collect([used.digest], tagged_too=True)).freed_bytes > 0
+    else:
+        monkeypatch.setattr(pressure, "FREE_ENOUGH", 2.0)
+        assert await pressure.relieve(store, tmp_path, ()) == 1
+    assert not any(map(store.has, image.blobs))
+    assert (image.digest in (tmp_path / "images/index.json").read_text()) == stays_full
+    again = ImageStore(tmp_path / "images")
+    await again.open()
+    assert [one.references for one in again.images()] == [("y:1", "y:2")]
