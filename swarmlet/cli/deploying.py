@@ -24,6 +24,7 @@ from swarmlet.cli.stackplan import (
     image_update,
     renamed,
     service_update,
+    stack_of,
 )
 from swarmlet.fields.errors import SpecError
 from swarmlet.stack.companions import all_containers, references
@@ -94,11 +95,16 @@ def survey(app: App, stack: Stack, prune: bool) -> tuple[Stack, list[Change]]:
             )
     for kind in ("secret", "config"):
         for name, document in getattr(stack, f"{kind}s").items():
-            row = latest(getattr(present, kind), name)
+            rows = getattr(present, kind)
+            row = latest(present.of_stack(kind, stack.name), name) or rows.get(name)
             if row is None:
                 continue
             is_same = _has_content(app, kind, row, document)
-            new = row["Spec"]["Name"] if is_same else next_name(row, name)
+            if is_same and stack_of(row) != stack.name:
+                progress(
+                    f"{kind} {name} is not of stack {stack.name}; it is used, and left as it is"
+                )
+            new = row["Spec"]["Name"] if is_same else next_name(latest(rows, name) or row, name)
             if new != name:
                 stack = renamed(stack, kind, name, new)
     try:

@@ -175,8 +175,9 @@ def _compare_networks(wanted: Document, current: Document, _: Present) -> Iterat
 
 
 def _compare_payloads(wanted: Document, current: Document, _: Present) -> Iterator[str]:
-    spec = current["Spec"]
-    yield from differences(spec.get("Labels") or {}, wanted["Labels"], "Labels")
+    """One of somebody else keeps its labels: with the stack's it would be removed with it."""
+    if stack_of(current) == stack_of(wanted):
+        yield from differences(current["Spec"].get("Labels") or {}, wanted["Labels"], "Labels")
 
 
 COMPARED = {

@@ -1,0 +1,43 @@
+"""`stack deploy`, `stack rm` and `apply` beside what others have, and when they are cut short."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.cli.world import Shell, open_shell
+
+
+@pytest.fixture
+def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
+    with open_shell(tmp_path, monkeypatch) as opened:
+        yield opened
+
+
+def deploy(shell: Shell, text: str, words: str = "-d shop") -> tuple[int, str, str]:
+    Path("compose.yaml").write_text(text)
+    return shell.type(f"swarmlet stack deploy {words}")
+
+
+def names(shell: Shell, kind: str) -> list[str]:
+    return sorted(shell.type(f"swarmlet {kind} ls --format '{{{{.Name}}}}'")[1].split())
+
+
+@pytest.mark.parametrize("kind", ["secret", "config"])
+def test_a_file_of_somebody_else_is_not_taken_over(shell: Shell, kind: str) -> None:
+    text = "{services: {web: {image: a, KINDs: [p]}}, KINDs: {p: {name: pw, file: pw}}}"
+    text = text.replace("KIND", kind)
+    Path("pw").write_text("one")
+    shell.type(f"swarmlet {kind} create pw pw")
+    code, _, said = deploy(shell, text)
+    assert (code, f"{kind} pw is not of stack shop" in said) == (0, True)
+    shell.type("swarmlet stack rm shop")
+    assert names(shell, kind) == ["pw"]
+
+    for _ in range(2):  # two stacks with other contents do not outbid each other
+        for stack in ("a", "b"):
+            Path("pw").write_text(stack)
+            assert deploy(shell, text, f"-d --prune {stack}")[0] == 0
+    assert names(shell, kind) == ["pw", "pw.2", "pw.3"]
