@@ -149,13 +149,20 @@ def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
         }
         if not any(found.values()):
             raise Failure(f"there is no stack {stack}; `swarmlet stack ls` lists them")
+        refused: dict[str, str] = {}
         for kind, rows in found.items():
             for row in rows:
                 id_ = row.get("ID") or row["Id"]
-                app.client.delete(f"/{kind}s/{id_}")
+                try:
+                    app.client.delete(f"/{kind}s/{id_}")
+                except Refused as exc:  # another service may use it
+                    refused[id_] = str(exc)
+                    continue
                 emit(f"Removed {kind} {row['Spec']['Name'] if 'Spec' in row else row['Name']}")
         if not detach:
-            _wait_for_end(app, {row["ID"] for row in found["service"]})
+            _wait_for_end(app, {row["ID"] for row in found["service"]} - refused.keys())
+        if refused:
+            raise Failure("\n".join(refused.values()))
 
     for_each(stacks, remove)
 

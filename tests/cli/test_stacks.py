@@ -41,3 +41,11 @@ def test_a_file_of_somebody_else_is_not_taken_over(shell: Shell, kind: str) -> N
             Path("pw").write_text(stack)
             assert deploy(shell, text, f"-d --prune {stack}")[0] == 0
     assert names(shell, kind) == ["pw", "pw.2", "pw.3"]
+
+
+def test_rm_goes_on_after_a_refusal(shell: Shell) -> None:
+    deploy(shell, "{services: {web: {image: a}}, configs: {page: {content: a}}}")
+    shell.type("swarmlet service create -d --name other --config shop_page a")
+    code, out, said = shell.type("swarmlet stack rm shop")
+    assert (code, "in use by service other" in said) == (1, True)
+    assert out == "Removed service shop_web\nRemoved network shop_default\n"
