@@ -17,6 +17,7 @@ from swarmlet.quickclass import dataclass
 from swarmlet.stack.companions import all_containers, join, partner_of
 from swarmlet.stack.container import encode
 from swarmlet.stack.loading import Project, Sources, load
+from swarmlet.stack.merging import merge
 from swarmlet.stack.naming import DEFAULT, is_external, labelled, real_name
 from swarmlet.stack.remainder import NOT_OURS, SECTION, read_remainder, with_remainder
 from swarmlet.stack.services import write_service
@@ -182,8 +183,9 @@ def _make_jobs(services: Spot) -> None:
             if one.at("condition").text() != "service_completed_successfully" or not other:
                 continue
             if not other.at("deploy", "mode"):
-                deploy = other.value.setdefault("deploy", Map(place=other.place))
-                deploy.put("mode", "replicated-job", other.place)
+                # A new map: services that extend the same one share theirs.
+                job = Map({"mode": "replicated-job"}, other.place)
+                other.value["deploy"] = merge(other.at("deploy").value, job)
                 other.remark(f"runs once, as a job, for {name} waits until it has ended")
 
 

@@ -283,3 +283,12 @@ def test_a_network_is_encrypted_by_its_driver_options(value: str, is_encrypted: 
 def test_encryption_that_docker_would_refuse_is_refused_and_not_left_out(value: str) -> None:
     _, (said,) = read(VAULT % f"encrypted: {value}")
     assert "driver_opts.encrypted: must be text or a number" in said
+
+
+def test_services_that_extend_the_same_one_do_not_become_jobs_with_it() -> None:
+    stack, _ = read(
+        "services: {app: {image: a, deploy: {labels: [a=b]}}, init: {extends: app}, web: {extends:"
+        " app, depends_on: {init: {condition: service_completed_successfully}}}}"
+    )
+    jobs = [name for name, spec in stack.services.items() if "ReplicatedJob" in spec["Mode"]]
+    assert jobs == ["shop_init"]
