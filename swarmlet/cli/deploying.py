@@ -170,6 +170,7 @@ class Deployment:
         self._changes = {(change.kind, change.name): change for change in changes}
         self._options = options
         self._watched: dict[str, tuple[str, bool]] = {}  # name -> id, and whether it is new
+        self._awaited: set[str] = set()  # by depends_on
         self._has_changed = False
         self._warned: set[str] = set()
 
@@ -290,19 +291,23 @@ class Deployment:
         if self._changes["service", name].verb != CREATE or self._options["detach"]:
             return
         for other, condition in self._stack.waits[name].items():
-            if condition in WAITED and other in self._watched:
+            if condition in WAITED and other not in self._awaited:
+                self._awaited.add(other)
                 self._watch(other)
 
     def _watch(self, name: str) -> None:
         from swarmlet.cli.watching import watch_service
 
-        id_, fresh = self._watched.pop(name)
+        client, quiet = self._app.client, self._options["quiet"]
+        # Of one that has not changed all failures count, and a rollback has led to what is wanted.
+        is_kept = name not in self._watched
+        id_, fresh = self._watched.pop(name, None) or (client.get(f"/services/{name}")["ID"], True)
         mode = self._stack.services[name]["Mode"]
         if fresh and mode == {"Replicated": {"Replicas": 0}}:
             return  # it has no tasks to wait for
-        if not self._options["quiet"]:
+        if not quiet:
             print(f"Service {name}:", flush=True)
-        watch_service(self._app.client, id_, name, quiet=self._options["quiet"], fresh=fresh)
+        watch_service(client, id_, name, quiet=quiet, fresh=fresh, wants_rollback=is_kept)
 
     def _remove(self, change: Change) -> None:
         try:

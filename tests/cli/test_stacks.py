@@ -49,3 +49,24 @@ def test_rm_goes_on_after_a_refusal(shell: Shell) -> None:
     code, out, said = shell.type("swarmlet stack rm shop")
     assert (code, "in use by service other" in said) == (1, True)
     assert out == "Removed service shop_web\nRemoved network shop_default\n"
+
+
+WAITING = """services:
+  db: {image: db, deploy: {restart_policy: {condition: none}, update_config: {monitor: 1ms}}}
+  web: {image: a, depends_on: {db: {condition: service_healthy}},
+        deploy: {update_config: {monitor: 1ms}}}
+"""
+
+
+def test_a_new_service_waits_for_one_that_has_not_changed(shell: Shell) -> None:
+    shell.fake.cluster.bad_images.add("db:latest")
+    for _ in range(2):
+        code, _, said = deploy(shell, WAITING, "shop")
+        assert (code, "shop_db.1 failed" in said) == (1, True)
+    assert names(shell, "service") == ["shop_db"]
+
+    well = WAITING.replace("image: db", "image: a")
+    deploy(shell, well.partition("  web")[0], "-d other")
+    code, out, _ = deploy(shell, well, "other")
+    assert code == 0
+    assert out.index("other_db converged") < out.index("Created service other_web")
