@@ -184,7 +184,11 @@ class Deployment:
             for document in self._stack.builds.values():
                 self._build(document)
         for name in in_order(self._stack.waits):
-            self._wait_for_others(name)
+            try:
+                self._wait_for_others(name)
+            except KeyboardInterrupt:
+                progress(f"Stack {self._stack.name} is deployed in part; deploy it again to go on.")
+                raise
             try:
                 self._put_service(name)
             except Refused as exc:  # for what only the swarm knows, such as a port that is taken

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from swarmlet.cli.app import App, Failure, Misuse, progress
 from swarmlet.cli.base import for_each, refused
 from swarmlet.cli.declare import Between, argument, command, option, pass_app
@@ -356,4 +358,7 @@ def _watch(
 
     if not name:
         name = app.client.get(f"/services/{id_}")["Spec"]["Name"]
-    watch_service(app.client, id_, name, quiet=quiet, fresh=fresh, wants_rollback=wants_rollback)
+    with suppress(KeyboardInterrupt):  # the change is made
+        watch_service(
+            app.client, id_, name, quiet=quiet, fresh=fresh, wants_rollback=wants_rollback
+        )

@@ -6,7 +6,7 @@ On a terminal the lines are redrawn in place; in a pipe each piece of news is on
 from __future__ import annotations
 
 import time
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 
 from swarmlet.api.client import Client, ClientError, Refused, Unreachable
 from swarmlet.cli.app import Failure
@@ -44,7 +44,8 @@ REMOVAL_SECONDS = 120.0
 class Screen(AbstractContextManager["Screen"]):
     """Shows lines: redrawn with rich on a terminal, news alone in a pipe, nothing if quiet.
 
-    Ctrl-c ends the watching, not what is watched: it says so, and *advice* if there is any.
+    Ctrl-c ends the watching, not what is watched: it says so, and *advice* if there is any. The
+    KeyboardInterrupt goes on, for a command may have more to do that is no longer wanted.
     """
 
     def __init__(self, *, quiet: bool = False, advice: str = "") -> None:
@@ -63,15 +64,13 @@ class Screen(AbstractContextManager["Screen"]):
             self._live.start()
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> bool:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if self._live is not None:
             self._live.stop()
-        if kind is not KeyboardInterrupt:
-            return False
-        print("Operation continuing in background.")
-        if self._advice:
-            print(self._advice)
-        return True
+        if kind is KeyboardInterrupt:
+            print("Operation continuing in background.")
+            if self._advice:
+                print(self._advice)
 
     def show(self, lines: Iterable[Line]) -> None:
         if self._quiet:
@@ -156,12 +155,13 @@ def watch_removal(client: Client, id_: str, name: str, *, quiet: bool) -> None:
 def watch_drain(client: Client, node: str, name: str, *, quiet: bool) -> None:
     """Wait until no task runs on a drained node any more."""
     filters = {"node": {node: True}}
-    _watch_tasks(
-        lambda: client.get("/tasks", filters=filters),
-        lambda left: Line(name, f"{left} task{'s' * (left != 1)} still to move"),
-        quiet=quiet,
-        advice=f"`swarmlet node ps {name}` shows what stays, and why",
-    )
+    with suppress(KeyboardInterrupt):
+        _watch_tasks(
+            lambda: client.get("/tasks", filters=filters),
+            lambda left: Line(name, f"{left} task{'s' * (left != 1)} still to move"),
+            quiet=quiet,
+            advice=f"`swarmlet node ps {name}` shows what stays, and why",
+        )
 
 
 def _watch_tasks(
@@ -185,7 +185,8 @@ def _watch_tasks(
 def watch_rotation(client: Client, *, quiet: bool) -> None:
     """Wait until every connected node has moved to the cluster's new root certificate."""
     patience = _Patience()
-    with Screen(quiet=quiet, advice="Use `swarmlet ca` to check progress.") as screen:
+    advice = "Use `swarmlet ca` to check progress."
+    with suppress(KeyboardInterrupt), Screen(quiet=quiet, advice=advice) as screen:
         while True:
             looked = patience.ask(lambda: (client.get("/swarm"), client.get("/nodes")))
             if looked is not None:

@@ -70,3 +70,19 @@ def test_a_new_service_waits_for_one_that_has_not_changed(shell: Shell) -> None:
     code, out, _ = deploy(shell, well, "other")
     assert code == 0
     assert out.index("other_db converged") < out.index("Created service other_web")
+
+
+def interrupt(_: object, __: object) -> None:
+    raise KeyboardInterrupt
+
+
+def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    for stack in ("shop", "other"):
+        deploy(shell, "services: {old: {image: a}}", f"-d {stack}")
+    monkeypatch.setattr("swarmlet.cli.watching._Patience.ask", interrupt)
+    code, _, said = deploy(shell, WAITING, "--prune shop")
+    assert (code, "deploy it again" in said) == (130, True)
+    assert names(shell, "service") == ["other_old", "shop_db", "shop_old"]
+    assert shell.type("swarmlet service rm shop_db other_old")[0] == 130
+    assert shell.type("swarmlet stack rm shop other")[0] == 130
+    assert names(shell, "service") == ["other_old"]
