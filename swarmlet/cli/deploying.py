@@ -161,6 +161,11 @@ def show_changes(changes: Iterable[Change]) -> bool:
     return bool(found)
 
 
+def _published(endpoint: Mapping[str, Any] | None) -> set[tuple[int, str]]:
+    ports = (endpoint or {}).get("Ports") or ()
+    return {(one["PublishedPort"], one["Protocol"]) for one in ports if one.get("PublishedPort")}
+
+
 class Deployment:
     def __init__(
         self, app: App, stack: Stack, changes: Iterable[Change], options: Mapping[str, Any]
@@ -189,6 +194,7 @@ class Deployment:
             except KeyboardInterrupt:
                 progress(f"Stack {self._stack.name} is deployed in part; deploy it again to go on.")
                 raise
+            self._free_ports(name)
             try:
                 self._put_service(name)
             except Refused as exc:  # for what only the swarm knows, such as a port that is taken
@@ -248,6 +254,18 @@ class Deployment:
                 file.flush()
                 given["dockerfile"] = file.name
             build.act(self._app, **given)
+
+    def _free_ports(self, name: str) -> None:
+        """Remove now what is to be pruned and has a port of this service.
+
+        The others go last, and so still run if the deployment stops halfway.
+        """
+        wanted = _published(self._stack.services[name].get("EndpointSpec"))
+        for key, change in list(self._changes.items()) if wanted else ():
+            if (change.kind, change.verb) == ("service", REMOVE):
+                current = self._app.client.get(f"/services/{change.name}")
+                if wanted & _published(current.get("Endpoint")):
+                    self._remove(self._changes.pop(key))
 
     def _put_service(self, name: str) -> None:
         spec, client = self._stack.services[name], self._app.client

@@ -86,3 +86,11 @@ def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.Monk
     assert shell.type("swarmlet service rm shop_db other_old")[0] == 130
     assert shell.type("swarmlet stack rm shop other")[0] == 130
     assert names(shell, "service") == ["other_old"]
+
+
+def test_prune_frees_a_port_before_another_service_takes_it(shell: Shell) -> None:
+    deploy(
+        shell, "services: {web: {image: a, ports: ['80:80']}, old: {image: a, ports: ['81:80']}}"
+    )
+    _, out, _ = deploy(shell, "services: {new: {image: a, ports: ['80:8080']}}", "-d --prune shop")
+    assert out == "Removed service shop_web\nCreated service shop_new\nRemoved service shop_old\n"

@@ -295,6 +295,9 @@ async def test_a_service_that_the_swarm_refuses_is_named(tmp_path: Path) -> None
         said = (await s.first.run(*words, check=False)).stderr
         assert "swarmlet: service shop_door: " in said
         assert "what came before it is deployed" in said
+        for name in ("door", "gate"):  # the port of one that is pruned is free in time
+            file.write_text(f"services: {{{name}: {{image: busybox, scale: 0, ports: ['81:80']}}}}")
+            await s.first.run(*words, "--prune")
 
 
 async def test_single_services_come_back_from_their_exports() -> None:
