@@ -94,12 +94,24 @@ def find_changes(stack: Stack, present: Present, *, prune: bool) -> list[Change]
             lines = list(COMPARED[kind](document, there[name], present))
             changes.append(Change(kind, name, UPDATE if lines else KEEP, lines))
     if prune:
+        inactive = set(_of_inactive(stack, present))
         for kind in reversed(KINDS):
             wanted = getattr(stack, f"{kind}s")
             kept = {*wanted, *stack.external.get(kind, ())}
             gone = sorted(set(present.of_stack(kind, stack.name)) - kept)
-            changes += [Change(kind, name, REMOVE) for name in gone]
+            changes += [Change(kind, name, REMOVE) for name in gone if (kind, name) not in inactive]
     return changes
+
+
+def _of_inactive(stack: Stack, present: Present) -> Iterator[tuple[str, str]]:
+    """Kind and name of the services of other profiles, and of what they use."""
+    for name in present.service.keys() & stack.inactive:
+        spec = named(present.service[name]["Spec"], present)
+        yield "service", name
+        yield from (
+            ("network", one["Target"]) for one in spec["TaskTemplate"].get("Networks") or ()
+        )
+        yield from ((kind.lower(), one[f"{kind}Name"]) for kind, one in references(spec))
 
 
 def _check(spec: Document, present: Present) -> None:

@@ -45,6 +45,8 @@ class Stack:
     waits: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     #: services with folders that lie beside the file, and so on one host
     bound: Sequence[str] = ()
+    #: services that the file has for other profiles: they are neither deployed nor pruned
+    inactive: Sequence[str] = ()
 
 
 def read_stack(
@@ -132,8 +134,14 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
                 external[kind].append(real)
             else:
                 found[real] = _payload(name, real, spot, project.sources)
-    secrets, configs = files["secret"], files["config"]
-    return replace(stack, networks=networks, secrets=secrets, configs=configs, external=external)
+    return replace(
+        stack,
+        networks=networks,
+        secrets=files["secret"],
+        configs=files["config"],
+        external=external,
+        inactive=tuple(f"{name}_{short}" for short in project.inactive),
+    )
 
 
 def _with_remainders(stack: Stack, root: Spot) -> Stack:

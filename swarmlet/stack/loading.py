@@ -69,6 +69,7 @@ class Project:
     sources: Sources
     folder: str = "/"  # of the first file
     mounted: Collection[str] = ()  # what services mount by a relative path, or by one with ~
+    inactive: Collection[str] = ()  # services of other profiles, which the tree does not have
 
     @property
     def name(self) -> str:
@@ -84,7 +85,8 @@ def load(
     loader = _Loader(findings)
     tree = loader.load(paths, folder, sources)
     chosen = set(profiles) or set(sources.variables.get("COMPOSE_PROFILES", "").split(","))
-    return Project(_with_profiles(tree, chosen, findings), sources, folder, loader.mounted)
+    inactive = _take_out_inactive(tree, chosen, findings)
+    return Project(tree, sources, folder, loader.mounted, inactive)
 
 
 class _Loader:
@@ -210,11 +212,12 @@ def _refused(finding: Finding) -> Unreadable:
     return error
 
 
-def _with_profiles(tree: Map, chosen: Collection[str], findings: Findings) -> Map:
-    """Without the services that are for other profiles."""
+def _take_out_inactive(tree: Map, chosen: Collection[str], findings: Findings) -> list[str]:
+    """Take out the services that are for other profiles, and return their names."""
     services = tree.get("services")
     if not isinstance(services, Map):
-        return tree
+        return []
+    inactive = []
     for name in list(services):
         # One that is "" is chosen where none is asked for, as Compose has it.
         profiles = {text_of(one) for one in services[name].get("profiles") or ()}
@@ -223,4 +226,5 @@ def _with_profiles(tree: Map, chosen: Collection[str], findings: Findings) -> Ma
             wanted = " or ".join(sorted(profiles - {""}))
             spot.remark(f"is left out: it is for the profile {wanted} (--profile)")
             del services[name]
-    return tree
+            inactive.append(name)
+    return inactive

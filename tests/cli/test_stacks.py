@@ -94,3 +94,10 @@ def test_prune_frees_a_port_before_another_service_takes_it(shell: Shell) -> Non
     )
     _, out, _ = deploy(shell, "services: {new: {image: a, ports: ['80:8080']}}", "-d --prune shop")
     assert out == "Removed service shop_web\nCreated service shop_new\nRemoved service shop_old\n"
+
+
+def test_prune_keeps_the_services_of_other_profiles(shell: Shell) -> None:
+    text = """{services: {web: {image: a}, db: {image: a, profiles: [db], networks: [back]}},
+               networks: {back: {}}}"""
+    deploy(shell, text, "-d --profile db shop")
+    assert deploy(shell, text, "--plan --prune shop")[1] == "Nothing would change.\n"
