@@ -29,7 +29,7 @@ from swarmlet.cli.stackplan import (
 from swarmlet.fields.errors import SpecError
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack, in_order
-from swarmlet.stack.naming import latest, next_name
+from swarmlet.stack.naming import latest, next_name, tagged
 from swarmlet.stack.payloads import Earlier, read_earlier
 
 if TYPE_CHECKING:
@@ -280,16 +280,18 @@ class Deployment:
 
             headers |= auth_header(container["Image"])
         resolve = self._options["resolve_image"]
-        # No registry knows an image that was built here.
-        is_ours = resolve == "never" or name in self._stack.builds
+        # Of an image that was built here, also for another service, a registry has an older one.
+        built = {tagged(image) for build in self._stack.builds.values() for image in build["names"]}
+        is_built = any(one["Image"] in built for one in all_containers(spec))
+        is_ours = resolve == "never" or is_built
+        asks = resolve == "always" or is_built
         query: dict[str, Any] = {"queryRegistry": "false" if is_ours else None}
         if change.verb == CREATE:
             answer = client.call("POST", "/services/create", spec, query=query, headers=headers)
             self._watched[name] = (answer["ID"], True)
             self._tell(change)
-        elif change.verb == UPDATE or resolve == "always" or name in self._stack.builds:
+        elif change.verb == UPDATE or asks:
             current = client.get(f"/services/{name}")
-            asks = resolve == "always" or name in self._stack.builds
             if change.verb == KEEP:
                 body = image_update(spec, current)
             else:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.model import Service, ServiceSpec
 from tests.cli.world import Shell, open_shell
 
 
@@ -101,3 +102,20 @@ def test_prune_keeps_the_services_of_other_profiles(shell: Shell) -> None:
                networks: {back: {}}}"""
     deploy(shell, text, "-d --profile db shop")
     assert deploy(shell, text, "--plan --prune shop")[1] == "Nothing would change.\n"
+
+
+def test_no_registry_is_asked_for_an_image_that_the_stack_builds(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asks, create = {}, shell.fake.cluster.create_service
+
+    async def note(spec: ServiceSpec, *, registry_auth: str, ask_registry: bool) -> Service:
+        asks[spec.name] = ask_registry
+        return await create(spec)
+
+    monkeypatch.setattr(shell.fake.cluster, "create_service", note)
+    text = """services: {web: {build: {tags: [me/app:2]}, image: me/app}, same: {image: me/app},
+        tag: {image: 'me/app:2'}, other: {image: 'me/app:3'},
+        vpn: {image: a}, side: {build: ., network_mode: 'service:vpn'}}"""
+    assert deploy(shell, text, "-d --no-build shop")[0] == 0
+    assert [name for name, is_asked in asks.items() if is_asked] == ["shop_other"]
