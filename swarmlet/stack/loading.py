@@ -108,6 +108,10 @@ class _Loader:
                     self._import(tree, section, included[section])
             merged = tree if merged is None else merge(merged, tree)
         assert merged is not None
+        # Only now: as a default of each file it would replace what an earlier one names.
+        for service in (merged.get("services") or {}).values():
+            if isinstance(build := service.get("build"), Map):
+                build.setdefault("context", posixpath.normpath(folder))
         return merged
 
     def _folder(self, path: str, sources: Sources) -> Folder:

@@ -218,7 +218,6 @@ def _label_files(value: Items, _: Spot, folder: Folder) -> Items:
 
 def _build(value: Any, spot: Spot, folder: Folder) -> Map:
     build = value if isinstance(value, Map) else Map({"context": value}, spot.place)
-    build.setdefault("context", ".")
 
     def change(key: str, one: Any, at: Place) -> Any:
         if key in ("args", "labels"):

@@ -292,3 +292,20 @@ def test_services_that_extend_the_same_one_do_not_become_jobs_with_it() -> None:
     )
     jobs = [name for name, spec in stack.services.items() if "ReplicatedJob" in spec["Mode"]]
     assert jobs == ["shop_init"]
+
+
+def test_a_build_keeps_its_context_unless_another_is_named() -> None:
+    files = {
+        "p/a": "services: {web: {build: ./web}, db: {build: {target: a}}}",
+        "p/b": "{include: [sub/c], services: {web: {build: {target: b}},"
+        " job: {extends: {file: a, service: web}, build: {target: c}}}}",
+        "p/sub/c": "services: {sub: {build: {target: d}}}",
+    }
+    stack, said = read(files, "p/a", "p/b")
+    assert said == []
+    assert {name: build["context"] for name, build in stack.builds.items()} == {
+        "shop_web": "/p/web",
+        "shop_job": "/p/web",
+        "shop_db": "/p",
+        "shop_sub": "/p/sub",
+    }
