@@ -198,8 +198,8 @@ def _make_jobs(services: Spot) -> None:
 
 
 def _environment(spot: Spot, sources: Sources) -> dict[str, str | None]:
-    """env_file, and `environment` over it; a name alone has the value that it has here."""
-    found: dict[str, str | None] = {}
+    """env_file, and `environment` over it."""
+    found: dict[str, str] = {}
     for one in spot.at("env_file").each():
         path = one.at("path").text()
         try:
@@ -208,15 +208,21 @@ def _environment(spot: Spot, sources: Sources) -> dict[str, str | None]:
                 pairs = parse_env_file(text.split("\n"), dict(sources.variables))
                 found |= dict(pair.split("=", 1) for pair in pairs)
             else:
-                found |= read_variables(text, sources.variables)
+                found |= read_variables(text, sources.variables, found)
         except OSError as exc:
             if one.at("required").flag(True):
                 one.refuse(f"{path}: {exc.strerror}")
         except ValueError as exc:
             one.refuse(f"{path}: {exc}")
-    for key, value in (spot.at("environment").value or {}).items():
-        found[key] = sources.variables.get(key) if value is None else text_of(value)
-    return found
+    return {**found, **_with_values(spot.at("environment"), sources)}
+
+
+def _with_values(spot: Spot, sources: Sources) -> dict[str, str | None]:
+    """The variables at *spot*; a name alone has the value that it has here."""
+    return {
+        key: sources.variables.get(key) if value is None else text_of(value)
+        for key, value in (spot.value or {}).items()
+    }
 
 
 def _labels(spot: Spot, sources: Sources) -> dict[str, str]:
@@ -224,7 +230,7 @@ def _labels(spot: Spot, sources: Sources) -> dict[str, str]:
     found: dict[str, str] = {}
     for one in spot.at("label_file").each():
         try:
-            found |= read_variables(decode(sources.read(one.text())), {})
+            found |= read_variables(decode(sources.read(one.text())), {}, found)
         except OSError as exc:
             one.refuse(f"{one.text()}: {exc.strerror}")
         except ValueError as exc:
@@ -356,10 +362,7 @@ def _build(spot: Spot, spec: Document, sources: Sources, root: Spot) -> Document
     for key, text in advice.items():
         if build.at(key) and build.at(key).value is not False:
             build.at(key).refuse(text)
-    arguments = {
-        key: sources.variables.get(key) if value is None else text_of(value)
-        for key, value in (build.at("args").value or {}).items()
-    }
+    arguments = _with_values(build.at("args"), sources)
     context, dockerfile = build.at("context").text(), build.at("dockerfile").text()
     if dockerfile and context.startswith("/"):  # of a URL it is a path in the repository
         dockerfile = posixpath.join(context, dockerfile)

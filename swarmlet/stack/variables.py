@@ -113,17 +113,20 @@ def interpolate(tree: Any, values: Mapping[str, str], findings: Findings) -> Any
     return fill(tree, (), getattr(tree, "place", Place("", 0)))
 
 
-def read_variables(text: str, known: Mapping[str, str]) -> dict[str, str]:
+def read_variables(
+    text: str, known: Mapping[str, str], earlier: Mapping[str, str] | None = None
+) -> dict[str, str]:
     """A `.env` file: `KEY=value`, quotes, comments, `export`, lines that go on within quotes.
 
     *known* has the variables of the surroundings, which values may name, and which a key alone
-    takes its value from. Raises ValueError with the line.
+    takes its value from. Values may also name those of *earlier* files. Raises ValueError with the
+    line.
     """
     found: dict[str, str] = {}
     at = 0
 
     def expand(value: str) -> str:
-        return substitute(value, {**found, **known}, lambda _: None)
+        return substitute(value, {**(earlier or {}), **found, **known}, lambda _: None)
 
     while at < len(text):
         if text[at].isspace():
@@ -155,8 +158,8 @@ def read_variables(text: str, known: Mapping[str, str]) -> dict[str, str]:
                     found[name] = value.replace("\\'", "'")
             else:
                 end = _line_end(text, at)
-                value, at = text[at:end], end
-                found[name] = expand(re.split(r"(?:^|\s)#", value, maxsplit=1)[0].rstrip())
+                value, at = text[key.end(2) : end], end  # a comment has a blank before it
+                found[name] = expand(re.split(r"\s#", value, maxsplit=1)[0].strip())
         except ValueError as exc:
             raise ValueError(f"line {line}: {exc}") from None
     return found

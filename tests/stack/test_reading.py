@@ -309,3 +309,15 @@ def test_a_build_keeps_its_context_unless_another_is_named() -> None:
         "shop_db": "/p",
         "shop_sub": "/p/sub",
     }
+
+
+def test_a_file_of_variables_knows_the_earlier_ones_and_where_a_comment_begins() -> None:
+    files = {
+        "compose.yaml": "services: {web: {image: a, env_file: [a, b], label_file: [a, b]}}",
+        "a": "PW=#s3cret # not this\nNONE= # nor this\nHOST=db\nPORT=1\n",
+        "b": "PORT=2\nURL=${HOST}:$PORT\n",
+    }
+    stack, said = read(files)
+    assert said == []
+    assert container(stack)["Env"] == ["HOST=db", "NONE=", "PORT=2", "PW=#s3cret", "URL=db:2"]
+    assert container(stack)["Labels"]["URL"] == "db:2"
