@@ -14,7 +14,7 @@ from swarmlet.cli.deploying import Deployment, deploy_options, show_changes, sur
 from swarmlet.cli.payloads import read_content
 from swarmlet.stack.compose import Stack, write_stack
 from swarmlet.stack.loading import Project, Sources, load
-from swarmlet.stack.tree import Findings, Unreadable, plain
+from swarmlet.stack.tree import Findings, Unreadable
 from swarmlet.stack.variables import escaped
 
 if TYPE_CHECKING:
@@ -102,7 +102,7 @@ def config(files: tuple[str, ...], profiles: tuple[str, ...]) -> None:
     project = _load(files, profiles, findings)
     write_stack(project.name or "stack", project, findings)
     _tell(findings)
-    document = escaped(plain(project.tree))  # so that it can be deployed
+    document = escaped(project.tree)  # so that it can be deployed
     emit(write_documents(document).rstrip())
 
 

@@ -58,8 +58,15 @@ class Dumper(yaml.SafeDumper):
         style = "'" if any(pattern.match(data) for _, pattern in others) else None
         return self.represent_scalar(f"{YAML}str", data, '"' if BREAKS.search(data) else style)
 
+    def represent_number(self, data: Whole | Real) -> yaml.ScalarNode:
+        """As it was written. With the tag that PyYAML would guess, it writes no tag or quotes."""
+        tag = self.resolve(yaml.ScalarNode, data.text, (True, False))  # type: ignore[no-untyped-call]
+        return self.represent_scalar(tag, data.text)
+
 
 Dumper.add_representer(str, Dumper.represent_str)
+Dumper.add_representer(Whole, Dumper.represent_number)
+Dumper.add_representer(Real, Dumper.represent_number)
 
 
 def write_documents(*documents: Any) -> str:

@@ -119,3 +119,11 @@ def test_no_registry_is_asked_for_an_image_that_the_stack_builds(
         vpn: {image: a}, side: {build: ., network_mode: 'service:vpn'}}"""
     assert deploy(shell, text, "-d --no-build shop")[0] == 0
     assert [name for name, is_asked in asks.items() if is_asked] == ["shop_other"]
+
+
+def test_config_shows_numbers_as_they_are_written(shell: Shell) -> None:
+    values = ["A: 1.10", "B: 0022", "C: 012345", "D: 12e45", "E: 0o10", "F: '1.10'", "G: 7"]
+    text = f"services: {{web: {{image: a, environment: {{{', '.join(values)}}}}}}}"
+    Path("compose.yaml").write_text(text)
+    shown = shell.type("swarmlet stack config")[1]
+    assert [line.strip() for line in shown.splitlines()[-len(values) :]] == values

@@ -11,8 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarmlet.stack.loading import load
-from swarmlet.stack.tree import Findings, plain
+from swarmlet.stack.tree import Findings
 from swarmlet.stack.variables import escaped, read_variables, substitute
+from swarmlet.stack.yamltext import write_documents
 from tests.stack.reading import read, sources
 
 WORDS = st.text("ab1.-_/", min_size=1, max_size=6).map(lambda text: f"a{text}")
@@ -78,8 +79,8 @@ def test_what_config_prints_is_the_same_stack(document: Any) -> None:
     """As one file with long forms, too; and a file that is given twice says nothing new."""
     text = yaml.safe_dump(document)
     stack, said = read(text)
-    tree = plain(load(["a"], sources({"a": text}), Findings()).tree)
-    shown = read(yaml.safe_dump(escaped(tree)))[0]
+    tree = load(["a"], sources({"a": text}), Findings()).tree
+    shown = read(write_documents(escaped(tree)))[0]
     # Paths are absolute then: nothing says any more that only this host has them.
     assert replace(shown, bound=()) == replace(stack, bound=())
     twice, _ = read({"a": text, "b": text}, "a", "b")
