@@ -133,7 +133,7 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
             if is_external(spot):
                 external[kind].append(real)
             else:
-                found[real] = _payload(name, real, spot, project.sources)
+                found[real] = _payload(kind, name, real, spot, project.sources)
     return replace(
         stack,
         networks=networks,
@@ -320,7 +320,7 @@ def _network(stack: str, name: str, spot: Spot) -> Document:
     return found if has_ipv4 else {**found, "EnableIPv4": False}
 
 
-def _payload(stack: str, name: str, spot: Spot, sources: Sources) -> Document:
+def _payload(kind: str, stack: str, name: str, spot: Spot, sources: Sources) -> Document:
     """A secret or a config, with its content."""
     for key in ("driver", "driver_opts"):
         if spot.at(key):
@@ -328,7 +328,14 @@ def _payload(stack: str, name: str, spot: Spot, sources: Sources) -> Document:
     written: Document = {"Name": name, "Labels": labelled(stack, spot.at("labels").pairs())}
     if spot.at("template_driver"):
         written["Templating"] = {"Name": spot.at("template_driver").text()}
-    return {**written, "Data": _content(spot, sources)}
+    data = _content(spot, sources)
+    if not data and not spot.findings.refusals:
+        if kind == "config":
+            spot.remark("is empty; the swarm keeps no empty config, so it gets an empty line")
+            data = encode(b"\n")
+        else:  # an empty line could become a password
+            spot.remark("is empty; the swarm keeps no empty secret, so an earlier one stays")
+    return {**written, "Data": data}
 
 
 def _content(spot: Spot, sources: Sources) -> str:

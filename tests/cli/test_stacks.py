@@ -127,3 +127,14 @@ def test_config_shows_numbers_as_they_are_written(shell: Shell) -> None:
     Path("compose.yaml").write_text(text)
     shown = shell.type("swarmlet stack config")[1]
     assert [line.strip() for line in shown.splitlines()[-len(values) :]] == values
+
+
+def test_a_file_that_was_emptied_is_not_passed_over(shell: Shell) -> None:
+    text = "{services: {web: {image: a}}, configs: {c: {file: f}}, secrets: {s: {file: f}}}"
+    Path("f").write_text("bob")
+    deploy(shell, text)
+    Path("f").write_text("")
+    code, out, said = deploy(shell, text)
+    assert (code, out) == (0, "Created config shop_c.2\n")
+    assert "configs.c: is empty" in said
+    assert "secrets.s: is empty" in said
