@@ -132,9 +132,10 @@ def _load(
 def _find_files() -> tuple[str, ...]:
     for name in NAMES:
         if os.path.exists(name):
-            stem, dot, kind = name.rpartition(".")
-            other = f"{stem}.override{dot}{kind}"
-            return (name, other) if os.path.exists(other) else (name,)
+            # Of several, the one that is spelled as the file is.
+            others = (one.replace(".", ".override.") for one in (name, *NAMES))
+            other = next(filter(os.path.exists, others), None)
+            return (name, other) if other else (name,)
     raise Misuse(f"there is no {NAMES[0]} here; name the file with -c")
 
 

@@ -138,3 +138,10 @@ def test_a_file_that_was_emptied_is_not_passed_over(shell: Shell) -> None:
     assert (code, out) == (0, "Created config shop_c.2\n")
     assert "configs.c: is empty" in said
     assert "secrets.s: is empty" in said
+
+
+@pytest.mark.parametrize("name", ["compose.yaml", "docker-compose.yml"])
+def test_the_override_may_have_any_of_its_names(shell: Shell, name: str) -> None:
+    Path(name).write_text("services: {web: {image: a}}")
+    Path("compose.override.yml").write_text("services: {web: {user: me}}")
+    assert "user: me" in shell.type("swarmlet stack config")[1]
