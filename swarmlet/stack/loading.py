@@ -86,7 +86,7 @@ def load(
     tree = loader.load(paths, folder, sources)
     chosen = set(profiles) or set(sources.variables.get("COMPOSE_PROFILES", "").split(","))
     inactive = _take_out_inactive(tree, chosen, findings)
-    return Project(tree, sources, folder, loader.mounted, inactive)
+    return Project(tree, sources, posixpath.normpath(folder), loader.mounted, inactive)
 
 
 class _Loader:

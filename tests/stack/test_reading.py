@@ -321,3 +321,9 @@ def test_a_file_of_variables_knows_the_earlier_ones_and_where_a_comment_begins()
     assert said == []
     assert container(stack)["Env"] == ["HOST=db", "NONE=", "PORT=2", "PW=#s3cret", "URL=db:2"]
     assert container(stack)["Labels"]["URL"] == "db:2"
+
+
+@pytest.mark.parametrize("path", ["shop/a", "./shop/a", "shop/../shop/a"])
+def test_a_folder_is_beside_the_file_however_that_is_named(path: str) -> None:
+    stack, _ = read({path: "services: {db: {image: a, volumes: ['/shop/data:/d']}}"}, path)
+    assert list(stack.bound) == ["shop_db"]
