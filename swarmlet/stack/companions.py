@@ -10,6 +10,20 @@ from swarmlet.stack.tree import Spot
 SERVICE, CONTAINER = "service:", "container:"
 #: Keys by which a service of a Compose file shares what another one has.
 SHARED = {"ipc": "ipc", "pid": "pid"}
+#: What is said once for all containers of a task.
+OF_THE_TASK = (
+    "logging",
+    "memswap_limit",
+    "platform",
+    "scale",
+    "deploy.endpoint_mode",
+    "deploy.labels",
+    "deploy.mode",
+    "deploy.placement",
+    "deploy.replicas",
+    "deploy.rollback_config",
+    "deploy.update_config",
+)
 Document = dict[str, Any]
 
 
@@ -58,6 +72,13 @@ def partner_of(spot: Spot, services: Spot) -> str:
             return ""
         seen.append(name)
         spot = services.at(name)
+
+
+def tell_left_out(spot: Spot, partner: Spot) -> None:
+    """Name what the service at *spot* says otherwise than the one in whose tasks it lives."""
+    for keys in (path.split(".") for path in OF_THE_TASK):
+        if (own := spot.at(*keys)) and own.value != partner.at(*keys).value:
+            own.remark(f"is left out: that of {partner.path[-1]} holds for all of its task")
 
 
 def join(spec: Document, name: str, companion: Document, spot: Spot) -> None:

@@ -14,7 +14,7 @@ from swarmlet.cli.parsing import parse_env_file
 from swarmlet.files.textfiles import decode
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.quickclass import dataclass
-from swarmlet.stack.companions import all_containers, join, partner_of
+from swarmlet.stack.companions import all_containers, join, partner_of, tell_left_out
 from swarmlet.stack.container import encode
 from swarmlet.stack.loading import Project, Sources, load
 from swarmlet.stack.merging import merge
@@ -100,6 +100,7 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
     for short, partner in partners.items():
         full, other = f"{name}_{short}", f"{name}_{partner}"
         join(services[other], short, services.pop(full), root.at("services", short))
+        tell_left_out(root.at("services", short), root.at("services", partner))
         waits[other] |= waits.pop(full)
         for known in waits.values():
             if full in known:
@@ -190,7 +191,13 @@ def _make_jobs(services: Spot) -> None:
             other = services.at(short)
             if one.at("condition").text() != "service_completed_successfully" or not other:
                 continue
-            if not other.at("deploy", "mode"):
+            if partner := partner_of(other, services):
+                if other.at("restart").text("no") == "no":
+                    other.value["restart"] = "on-failure"
+                other.remark(
+                    f"lives in the tasks of {partner}, so {name} does not wait for its end"
+                )
+            elif not other.at("deploy", "mode"):
                 # A new map: services that extend the same one share theirs.
                 job = Map({"mode": "replicated-job"}, other.place)
                 other.value["deploy"] = merge(other.at("deploy").value, job)

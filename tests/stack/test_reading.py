@@ -327,3 +327,23 @@ def test_a_file_of_variables_knows_the_earlier_ones_and_where_a_comment_begins()
 def test_a_folder_is_beside_the_file_however_that_is_named(path: str) -> None:
     stack, _ = read({path: "services: {db: {image: a, volumes: ['/shop/data:/d']}}"}, path)
     assert list(stack.bound) == ["shop_db"]
+
+
+def test_what_a_side_car_cannot_have_of_its_own_is_named() -> None:
+    _, said = read(
+        "services: {vpn: {image: a, platform: linux/arm64}, web: {image: b, platform: linux/arm64,"
+        " network_mode: 'service:vpn', logging: {driver: none}, deploy: {replicas: 3, labels: [a=b],"
+        " placement: {constraints: [node.role==worker]}, resources: {limits: {memory: 64m}}}}}"
+    )
+    paths = sorted(line.split(": ")[1].removeprefix("services.web.") for line in said)
+    assert paths == ["deploy.labels", "deploy.placement", "deploy.replicas", "logging"]
+
+
+def test_a_side_car_that_is_to_end_is_not_started_again_and_again() -> None:
+    stack, (said,) = read(
+        "services: {vpn: {image: a}, init: {image: b, network_mode: 'service:vpn', restart: no},"
+        " web: {image: c, depends_on: {init: {condition: service_completed_successfully}}}}"
+    )
+    (init,) = stack.services["shop_vpn"]["Swarmlet"]["Containers"]
+    assert init["Restart"] == "on-failure"
+    assert "web does not wait" in said
