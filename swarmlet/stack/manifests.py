@@ -91,8 +91,13 @@ def read_manifests(
     )
     services: dict[str, dict[str, Document]] = {}
     pods: list[tuple[Manifest, Document, Mapping[str, str], Mapping[str, int]]] = []
+    kinds: dict[tuple[str, str], str] = {}
     for one in found:
         if one.kind in WORKLOADS and not one.is_test:
+            if (kind := kinds.setdefault((one.namespace, one.name), one.kind)) != one.kind:
+                one.spot.refuse(
+                    f"{kind}/{one.name} has this name too, and both would be one service; rename one"
+                )
             spec, template = _workload(one, known)
             services.setdefault(one.namespace, {})[spec["Name"]] = spec
             labels = template.at("metadata", "labels").pairs()

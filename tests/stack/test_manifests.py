@@ -549,3 +549,9 @@ def test_a_pod_of_several_containers_is_one_service() -> None:
 )
 def test_what_is_not_kept_is_named(text: str, wanted: str) -> None:
     assert wanted in " ".join(read(text)[1])
+
+
+def test_workloads_of_two_kinds_cannot_share_a_name() -> None:
+    _, (said,) = read(workload() + workload("DaemonSet"))
+    assert "DaemonSet/web: Deployment/web has this name too" in said
+    assert one(workload() + workload(replicas=2))["Mode"] == {"Replicated": {"Replicas": 2}}
