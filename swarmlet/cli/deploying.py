@@ -104,7 +104,7 @@ def survey(app: App, stack: Stack, prune: bool) -> tuple[Stack, list[Change]]:
                 progress(
                     f"{kind} {name} is not of stack {stack.name}; it is used, and left as it is"
                 )
-            new = row["Spec"]["Name"] if is_same else next_name(latest(rows, name) or row, name)
+            new = row["Spec"]["Name"] if is_same else next_name(row, name, rows)
             if new != name:
                 stack = renamed(stack, kind, name, new)
     try:

@@ -6,7 +6,7 @@ Pure.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Any
 
 from swarmlet.model import NAMESPACE
@@ -80,9 +80,12 @@ def latest(rows: Mapping[str, Document], name: str) -> Document | None:
     return max(found, key=lambda row: _generation(row["Spec"]["Name"], name), default=None)
 
 
-def next_name(row: Document, name: str) -> str:
-    """`shop_page.2` after `shop_page`."""
-    return f"{name}.{_generation(row['Spec']['Name'], name) + 1}"
+def next_name(row: Document, name: str, taken: Container[str]) -> str:
+    """`shop_page.2` after `shop_page`, or the next one that is free."""
+    number = _generation(row["Spec"]["Name"], name) + 1
+    while f"{name}.{number}" in taken:
+        number += 1
+    return f"{name}.{number}"
 
 
 def first_name(row: Document) -> str:

@@ -37,11 +37,12 @@ def test_a_file_of_somebody_else_is_not_taken_over(shell: Shell, kind: str) -> N
     shell.type("swarmlet stack rm shop")
     assert names(shell, kind) == ["pw"]
 
+    shell.type(f"swarmlet {kind} create pw.2 pw")
     for _ in range(2):  # two stacks with other contents do not outbid each other
         for stack in ("a", "b"):
             Path("pw").write_text(stack)
             assert deploy(shell, text, f"-d --prune {stack}")[0] == 0
-    assert names(shell, kind) == ["pw", "pw.2", "pw.3"]
+    assert names(shell, kind) == ["pw", "pw.2", "pw.3", "pw.4"]
 
 
 def test_rm_goes_on_after_a_refusal(shell: Shell) -> None:
