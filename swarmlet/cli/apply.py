@@ -16,15 +16,22 @@ from swarmlet.cli.deploying import (
     survey,
 )
 from swarmlet.cli.payloads import read_content
+from swarmlet.cli.stackplan import CREATE, Change, named
 from swarmlet.ingress.routes import LABEL as ROUTES
 from swarmlet.stack.manifests import read_manifests
+from swarmlet.stack.naming import FIRST_NAME
+from swarmlet.stack.partial import with_kept
+from swarmlet.stack.payloads import CONFIG_MAP, FILE
 from swarmlet.stack.tree import Finding, Findings, Unreadable
 from swarmlet.stack.yamltext import read_documents
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from swarmlet.stack.compose import Stack
+
 KINDS = (".yaml", ".yml", ".json")
+OBJECTS = {"config": "ConfigMap", "secret": "Secret"}
 
 
 @command()
@@ -69,12 +76,22 @@ def apply(
             documents += read_documents(read_content(path), path)
         except Unreadable as exc:
             findings.add(exc.finding)
-    earlier = earlier_of(look_around(app))
-    stacks = read_manifests(documents, findings, namespace, earlier)
+    present = look_around(app)
+    stacks = read_manifests(documents, findings, namespace, earlier_of(present))
     if findings.refusals:
         raise Failure("\n".join(map(str, findings.refusals)))
     for stack in stacks:
-        wanted, changes = survey(app, stack, prune)
+        rows = {} if prune else present.of_stack("service", stack.name)
+        whole, said = with_kept(stack, {name: named(rows[name]["Spec"], present) for name in rows})
+        wanted, changes = survey(app, whole, prune)
+        if rows.keys() - wanted.services.keys():
+            said += [
+                f"{one} has changed; what uses it and is not in these files keeps the old content "
+                "until it is applied again"
+                for one in _renewed(wanted, changes)
+            ]
+        for line in said:
+            progress(line)
         if plan:
             show_changes(changes)
         else:
@@ -82,6 +99,18 @@ def apply(
             if changes and any(ROUTES in spec["Labels"] for spec in wanted.services.values()):
                 progress("The hosts of an Ingress answer while `swarmlet ingress serve` runs.")
     _tell_left_out(findings.remarks)
+
+
+def _renewed(stack: Stack, changes: Iterable[Change]) -> list[str]:
+    """The ConfigMaps and Secrets that get another content."""
+    found = set()
+    for change in changes:
+        if change.verb == CREATE and change.kind in OBJECTS:
+            labels = getattr(stack, f"{change.kind}s")[change.name]["Labels"]
+            name = labels.get(CONFIG_MAP) or labels.get(FILE, "").partition("/")[0]
+            if name and FIRST_NAME in labels:
+                found.add(f"{OBJECTS[change.kind]} {name}")
+    return sorted(found)
 
 
 def _files(paths: Iterable[str], recursive: bool) -> Iterator[str]:

@@ -11,7 +11,7 @@ The life of one file
     5. cli/stack.py compares that with what the swarm has, and sends the difference.
 
 Manifests share yamltext.py and tree.py: manifests.py sorts the objects and writes services, whose
-tasks pods.py makes.
+tasks pods.py makes. partial.py keeps what manifests that are not applied this time gave them.
 
 The way back: exporting.py writes a Compose file of what runs, and kubeexporting.py manifests, with
 an annotation for what they cannot say (remainder.py).

@@ -47,6 +47,8 @@ class Stack:
     bound: Sequence[str] = ()
     #: services that the file has for other profiles: they are neither deployed nor pruned
     inactive: Sequence[str] = ()
+    #: of manifests: kind and name of each object that the files have
+    objects: Sequence[tuple[str, str]] = ()
 
 
 def read_stack(

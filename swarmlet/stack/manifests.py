@@ -13,6 +13,7 @@ import base64
 import binascii
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from decimal import Decimal
 from typing import Any
 
@@ -96,7 +97,7 @@ def read_manifests(
         if one.kind in WORKLOADS and not one.is_test:
             if (kind := kinds.setdefault((one.namespace, one.name), one.kind)) != one.kind:
                 one.spot.refuse(
-                    f"{kind}/{one.name} has this name too, and both would be one service; rename one"
+                    f"{kind}/{one.name} has this name too; both would be one service, so rename one"
                 )
             spec, template = _workload(one, known)
             services.setdefault(one.namespace, {})[spec["Name"]] = spec
@@ -141,10 +142,11 @@ def read_manifests(
             spec = with_remainder(specs.pop(remainder.service), remainder)
             specs[spec["Name"]] = spec
     names = [*services, *(m.namespace for m in found if m.kind in ("ConfigMap", "Secret"))]
-    stacks = [
-        _stack(name, services.get(name, {}), known, [one for at, one in remainders if at == name])
-        for name in dict.fromkeys(names)
-    ]
+    stacks = []
+    for name in dict.fromkeys(names):
+        noted = [one for at, one in remainders if at == name]
+        objects = [(m.kind, m.name) for m in found if m.namespace == name]
+        stacks.append(replace(_stack(name, services.get(name, {}), known, noted), objects=objects))
     if not stacks and not findings.refusals:
         place = found[0].spot.place if found else Place("", 0)
         Spot(None, findings, (), place).refuse(f"has nothing that runs: {', '.join(WORKLOADS)}")

@@ -146,3 +146,53 @@ def test_the_override_may_have_any_of_its_names(shell: Shell, name: str) -> None
     Path(name).write_text("services: {web: {image: a}}")
     Path("compose.override.yml").write_text("services: {web: {user: me}}")
     assert "user: me" in shell.type("swarmlet stack config")[1]
+
+
+DEPLOYMENT = """{kind: Deployment, metadata: {name: web}, spec: {template: {
+    metadata: {labels: {a: b}},
+    spec: {containers: [{name: web, image: a, envFrom: [{configMapRef: {name: page}}]}]}}}}"""
+PAGE = "{kind: ConfigMap, metadata: {name: page}, data: {A: one}}"
+FRONT = """{kind: Service, metadata: {name: front}, spec: {type: NodePort, selector: {a: b},
+    ports: [{port: 80, targetPort: 8080, nodePort: 30080}]}}"""
+HEADLESS = "{kind: Service, metadata: {name: all}, spec: {clusterIP: None, selector: {a: b}}}"
+INGRESS = """{kind: Ingress, metadata: {name: front},
+    spec: {defaultBackend: {service: {name: front, port: {number: 80}}}}}"""
+SCALER = """{kind: HorizontalPodAutoscaler, metadata: {name: web}, spec: {maxReplicas: 3,
+    minReplicas: 2, scaleTargetRef: {name: web},
+    metrics: [{resource: {name: cpu, target: {averageValue: 1}}}]}}"""
+
+
+def apply(shell: Shell, *manifests: str, words: str = "-d") -> tuple[str, str]:
+    Path("a.yaml").write_text("\n---\n".join(manifests))
+    code, out, said = shell.type(f"swarmlet apply {words} -f a.yaml")
+    assert code == 0, said
+    return out, said
+
+
+@pytest.mark.parametrize("others", [(FRONT, HEADLESS, INGRESS, SCALER), (HEADLESS,)])
+def test_a_workload_that_is_applied_alone_keeps_what_other_objects_gave_it(
+    shell: Shell, others: tuple[str, ...]
+) -> None:
+    apply(shell, DEPLOYMENT, PAGE, *others)
+    newer = DEPLOYMENT.replace("image: a", "image: b")
+    out, said = apply(shell, newer)
+    assert (out, "default_web keeps" in said) == ("Updated service default_web\n", True)
+    out, said = apply(shell, newer, PAGE, *others, words="--plan")
+    assert (out, said) == ("Nothing would change.\n", "")
+    assert "all.default.svc" in apply(shell, newer, PAGE, words="--plan --prune")[0]
+
+
+def test_apply_says_what_it_cannot_keep_or_update(shell: Shell) -> None:
+    apply(shell, DEPLOYMENT, PAGE, FRONT, HEADLESS)
+    assert apply(shell, PAGE)[1] == ""
+    assert "ConfigMap page has changed" in apply(shell, PAGE.replace("one", "two"))[1]
+    assert apply(shell, DEPLOYMENT, PAGE, FRONT, HEADLESS)[1] == ""
+    assert "loses the names and ports of Service front" in apply(shell, DEPLOYMENT, HEADLESS)[1]
+
+
+def test_what_the_files_give_to_another_workload_is_not_kept(shell: Shell) -> None:
+    apply(shell, DEPLOYMENT, PAGE, FRONT, INGRESS, SCALER)
+    green = (one.replace("a: b", "a: c") for one in (DEPLOYMENT, FRONT, INGRESS, SCALER))
+    _, said = apply(shell, DEPLOYMENT, *(one.replace("web", "green") for one in green))
+    assert "keeps" not in said
+    assert apply(shell, DEPLOYMENT, words="--plan") == ("Nothing would change.\n", "")

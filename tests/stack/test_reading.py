@@ -332,8 +332,8 @@ def test_a_folder_is_beside_the_file_however_that_is_named(path: str) -> None:
 def test_what_a_side_car_cannot_have_of_its_own_is_named() -> None:
     _, said = read(
         "services: {vpn: {image: a, platform: linux/arm64}, web: {image: b, platform: linux/arm64,"
-        " network_mode: 'service:vpn', logging: {driver: none}, deploy: {replicas: 3, labels: [a=b],"
-        " placement: {constraints: [node.role==worker]}, resources: {limits: {memory: 64m}}}}}"
+        " network_mode: 'service:vpn', logging: {driver: none}, deploy: {replicas: 3,"
+        " labels: [a=b], placement: {constraints: [a==b]}, resources: {limits: {memory: 64m}}}}}"
     )
     paths = sorted(line.split(": ")[1].removeprefix("services.web.") for line in said)
     assert paths == ["deploy.labels", "deploy.placement", "deploy.replicas", "logging"]

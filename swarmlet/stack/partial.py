@@ -1,0 +1,92 @@
+"""Manifests that are applied without the others of their namespace. Pure.
+
+Kubernetes keeps a Service, an Ingress and an autoscaler as objects of their own, which a workload
+that is applied alone does not touch. Here they are parts of its service, and are carried over.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Any
+
+from swarmlet.ingress.routes import LABEL as ROUTES
+from swarmlet.model import OUTSIDE
+from swarmlet.stack.compose import Stack
+from swarmlet.stack.naming import NO_IMAGE
+
+Document = dict[str, Any]
+#: What a service has and the files do not give it, and whether it is kept.
+Part = tuple[str, bool]
+
+
+def with_kept(stack: Stack, running: Mapping[str, Document]) -> tuple[Stack, list[str]]:
+    """*stack* with what objects of other files have given its services, and what to say of that.
+
+    *running* has the specs of the stack's services in the swarm, with names for ids.
+    """
+    services, said = copy.deepcopy(dict(stack.services)), []
+    for name, spec in services.items():
+        current = running.get(name)
+        if current is None or _stands_for_outside(spec) or _stands_for_outside(current):
+            continue
+        parts = [*_keep_services(spec, current, stack), *_keep_others(spec, current, stack)]
+        if kept := ", ".join(what for what, is_kept in parts if is_kept):
+            said.append(f"{name} keeps what these files do not have: {kept}; --prune removes that")
+        if lost := ", ".join(what for what, is_kept in parts if not is_kept):
+            said.append(f"{name} loses {lost}; if that is not meant, apply all its files together")
+    return replace(stack, services=services), said
+
+
+def _stands_for_outside(spec: Document) -> bool:
+    """Whether it is an ExternalName, and no workload."""
+    return bool(spec["TaskTemplate"]["ContainerSpec"]["Image"] == NO_IMAGE)
+
+
+def _networks(spec: Document) -> list[Document]:
+    return spec["TaskTemplate"].get("Networks") or []
+
+
+def _selected_by(spec: Document, namespace: str) -> set[str]:
+    """The Services whose names it has."""
+    names = (a.partition(OUTSIDE)[0] for one in _networks(spec) for a in one.get("Aliases") or ())
+    parts = (name.partition(".") for name in names)
+    return {first for first, _, rest in parts if rest == f"{namespace}.svc.cluster.local"}
+
+
+def _keep_services(spec: Document, current: Document, stack: Stack) -> Iterator[Part]:
+    """All or none: nothing tells which port is of which Service."""
+    had = _selected_by(current, stack.name)
+    if absent := had - {name for kind, name in stack.objects if kind == "Service"}:
+        if is_kept := absent == had and not _selected_by(spec, stack.name):
+            _keep_names_and_ports(spec, current)
+        yield f"the names and ports of Service {', '.join(sorted(absent))}", is_kept
+
+
+def _keep_names_and_ports(spec: Document, current: Document) -> None:
+    aliases = {one["Target"]: one.get("Aliases") or () for one in _networks(current)}
+    for network in _networks(spec):
+        if before := aliases.get(network["Target"]):
+            network["Aliases"] = list(before)
+    endpoint, had = spec["EndpointSpec"], current["EndpointSpec"]
+    ports = endpoint.setdefault("Ports", [])
+    # Those of the host are the pod's own.
+    ports += [p for p in had.get("Ports") or () if p["PublishMode"] == "ingress" and p not in ports]
+    endpoint["Mode"] = had["Mode"]
+    if inner := (current.get("Swarmlet") or {}).get("InnerPorts"):
+        spec.setdefault("Swarmlet", {}).setdefault("InnerPorts", inner)
+
+
+def _keep_others(spec: Document, current: Document, stack: Stack) -> Iterator[Part]:
+    """Routes and autoscaler. An object of their kind in the files may be the one that gave them."""
+    kinds = {kind for kind, _ in stack.objects}
+    if ROUTES in current["Labels"] and ROUTES not in spec["Labels"]:
+        if is_kept := "Ingress" not in kinds:
+            spec["Labels"][ROUTES] = current["Labels"][ROUTES]
+        yield "its routes", is_kept
+    scale = (current.get("Swarmlet") or {}).get("Autoscale")
+    if scale and "Replicated" in spec["Mode"] and "Autoscale" not in spec.get("Swarmlet", {}):
+        if is_kept := "HorizontalPodAutoscaler" not in kinds:
+            spec.setdefault("Swarmlet", {})["Autoscale"] = scale
+        yield "its autoscaler", is_kept
