@@ -24,7 +24,7 @@ from overlay.topology import WIREGUARD_OVERHEAD_BYTES, IPAddress
 from overlay.tunnel import MISSING, PROGRAM, Peer, Tunnel
 from swarmlet.agent.errands import ErrandFailed, run_errand
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
-from swarmlet.agent.tunnelkeys import TunnelKey, TunnelKeys, advance, devices
+from swarmlet.agent.tunnelkeys import Listed, TunnelKey, TunnelKeys, advance, devices
 from swarmlet.quickclass import dataclass
 from swarmlet.waiting import Bell
 
@@ -55,6 +55,7 @@ class Encryption:
         self._changed = changed
         self._keys: TunnelKeys | None = None
         self._epoch = 0
+        self._listed = Listed()
         self._wanted: Wanted | None = None
         self._made: Tunnel | None = None
         self._bell = Bell()
@@ -66,8 +67,13 @@ class Encryption:
         """What other nodes are told; nothing if this host cannot encrypt."""
         return self._keys.public if self._keys is not None else ()
 
-    def want(self, wanted: Wanted | None, epoch: int) -> None:
-        """Have the tunnel as *wanted*; None: no network here is encrypted. *epoch* is gossip's."""
+    def want(self, wanted: Wanted | None, epoch: int, listed: tuple[str, ...]) -> None:
+        """Have the tunnel as *wanted*; None: no network here is encrypted.
+
+        *epoch* is gossip's, *listed* are this node's keys as the managers have them.
+        """
+        if listed != self._listed.public:
+            self._listed = Listed(listed, time.time())
         if (wanted, epoch) != (self._wanted, self._epoch):
             self._wanted, self._epoch = wanted, epoch
             self._bell.ring()
@@ -101,7 +107,7 @@ class Encryption:
                 if not await trio.to_thread.run_sync(can_encrypt):
                     return MISSING
                 self._keys = await trio.to_thread.run_sync(self._read_keys)
-            keys = advance(self._keys, self._epoch, time.time(), _new_key)
+            keys = advance(self._keys, self._epoch, time.time(), _new_key, self._listed)
             if keys is not self._keys:
                 await trio.to_thread.run_sync(write_record, self._file, keys)
                 self._keys = keys

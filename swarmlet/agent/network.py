@@ -481,7 +481,7 @@ class HostNetwork:
         epoch = cluster.gossip_keys[-1].epoch if cluster and cluster.gossip_keys else 0
         own = self._assignment.find(Kind.NODE, self._own, NodeView)
         if not encrypted or own is None:
-            self._encryption.want(None, epoch)
+            self._encryption.want(None, epoch, own.tunnel_keys if own else ())
             return {}
         wanted = Wanted(
             address=topology.underlay.address,
@@ -491,7 +491,7 @@ class HostNetwork:
                 self._assignment.all(Kind.NODE, NodeView), self._own, topology.underlay.address
             ),
         )
-        self._encryption.want(wanted, epoch)
+        self._encryption.want(wanted, epoch, own.tunnel_keys)
         if not (fault := self._encryption.fault):
             return {}
         return {

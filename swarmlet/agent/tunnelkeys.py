@@ -8,6 +8,7 @@ every few weeks, at `swarmlet update --rotate-gossip-key`, and after a node was 
     after a while       this host sends with it, and tells others to send to it
     after a while       the old one goes
 
+A while begins when the managers pass on the step before it: without them the others learn nothing.
 Each key has a number, 0 or 1, which tells its port and its address in the tunnel.
 """
 
@@ -51,8 +52,20 @@ class TunnelKeys:
         return tuple(f"{key.number}:{key.public}" for key in self.keys)
 
 
+@dataclass(frozen=True, slots=True)
+class Listed:
+    """The keys that the managers tell all nodes of this one, and since when."""
+
+    public: tuple[str, ...] = ()
+    since: float = 0.0
+
+
 def advance(
-    known: TunnelKeys | None, epoch: int, now: float, new_key: Callable[[int], TunnelKey]
+    known: TunnelKeys | None,
+    epoch: int,
+    now: float,
+    new_key: Callable[[int], TunnelKey],
+    listed: Listed,
 ) -> TunnelKeys:
     """Return the keys after the step that is due, or *known* itself."""
     if known is None:
@@ -62,7 +75,7 @@ def advance(
             return known
         keys = (*known.keys, new_key(1 - known.keys[0].number))
         return TunnelKeys(keys=keys, epoch=epoch, since=now, is_used=False)
-    if 0 <= now - known.since < SETTLED:
+    if listed.public != known.public or 0 <= now - max(known.since, listed.since) < SETTLED:
         return known
     first, second = known.keys
     if known.is_used:

@@ -16,6 +16,7 @@ from swarmlet.agent.encryption import KEYS_FILE, LOOK, Encryption, Wanted
 from swarmlet.agent.standalone.store import write_record
 from swarmlet.agent.tunnelkeys import (
     SETTLED,
+    Listed,
     TunnelKey,
     TunnelKeys,
     advance,
@@ -35,30 +36,35 @@ def node(id_: str, address: str, *keys: str) -> NodeView:
     return NodeView(id=NodeId(id_), name=id_, address=address, port=7947, tunnel_keys=keys)
 
 
+def step(keys, epoch, now, make):
+    """With managers that have always passed on everything."""
+    return advance(keys, epoch, now, make, Listed(keys.public if keys else ()))
+
+
 def test_others_learn_of_a_key_before_it_is_used_and_use_it_before_the_old_one_goes() -> None:
     def told(keys: TunnelKeys) -> list[str]:
         return [text[0] for text in keys.public]
 
-    keys = advance(None, 1, 0.0, new_key)
+    keys = step(None, 1, 0.0, new_key)
     assert told(keys) == ["0"]
-    assert advance(keys, 1, 9e9, new_key) is keys, "only gossip's next key brings another"
-    keys = advance(keys, 2, 100.0, new_key)
+    assert step(keys, 1, 9e9, new_key) is keys, "only gossip's next key brings another"
+    keys = step(keys, 2, 100.0, new_key)
     assert told(keys) == ["0", "1"]
-    assert advance(keys, 3, 100.0 + SETTLED - 1, new_key) is keys
-    keys = advance(keys, 3, 100.0 + SETTLED, new_key)
+    assert step(keys, 3, 100.0 + SETTLED - 1, new_key) is keys
+    keys = step(keys, 3, 100.0 + SETTLED, new_key)
     assert told(keys) == ["1", "0"]
-    keys = advance(keys, 3, 100.0 + 2 * SETTLED, new_key)
+    keys = step(keys, 3, 100.0 + 2 * SETTLED, new_key)
     assert told(keys) == ["1"]
-    assert told(advance(keys, 3, 9e9, new_key)) == ["1", "0"], "3 came while 2 was under way"
+    assert told(step(keys, 3, 9e9, new_key)) == ["1", "0"], "3 came while 2 was under way"
 
 
 def test_a_clock_that_was_set_back_does_not_stop_it() -> None:
-    keys = advance(advance(None, 1, 0.0, new_key), 2, 9e9, new_key)
-    assert advance(keys, 2, 5.0, new_key).is_used
+    keys = step(step(None, 1, 0.0, new_key), 2, 9e9, new_key)
+    assert step(keys, 2, 5.0, new_key).is_used
 
 
 def test_each_key_is_a_device_and_a_peer_with_the_same_port_and_address() -> None:
-    keys = advance(advance(None, 1, 0.0, new_key), 2, 0.0, new_key)
+    keys = step(step(None, 1, 0.0, new_key), 2, 0.0, new_key)
     mine = devices(keys, ip_address("10.0.0.5"), 7947, "wg")
     nodes = [node("a", "10.0.0.5", *keys.public), node("b", "10.0.0.6")]
     theirs = peers(nodes, NodeId("b"), ip_address("10.0.0.6"))
@@ -83,6 +89,7 @@ class Host:
     """A daemon's encryption, with a kernel in memory and Trio's clock for that on the wall."""
 
     def __init__(self, folder):
+        self.has_manager = True
         self.folder = folder
         self.links = {}  # their private keys
         self.sends_by = ""
@@ -101,9 +108,12 @@ class Host:
     async def daemon(self, epoch):
         def changed():
             self.told.append("".join(key[0] for key in made.public_keys))
+            if self.has_manager:
+                made.want(WANTED, self.epoch, made.public_keys)
 
         made = Encryption(self.folder, self.folder, changed)
-        made.want(WANTED, epoch)
+        self.epoch = epoch
+        made.want(WANTED, epoch, ())
         async with trio.open_nursery() as nursery:
             nursery.start_soon(made.run)
             await trio.sleep(LOOK)
@@ -131,12 +141,26 @@ async def test_the_daemon_changes_its_key_and_its_device_with_the_key_of_gossip(
     old, new = (f"{Naming().tunnel_link}{number}" for number in (0, 1))
     async with host.daemon(epoch=1) as daemon:
         assert (list(host.links), daemon.fault) == ([old], "")
-        daemon.want(WANTED, 2)
+        host.epoch = 2
+        daemon.want(WANTED, 2, daemon.public_keys)
         await trio.sleep(2 * LOOK)
         for links, sends_by in (([old, new], old), ([old, new], new), ([new], new)):
             assert (list(host.links), host.sends_by) == (links, sends_by)
             await trio.sleep(SETTLED)
     assert host.told == ["0", "01", "10", "1"]
+
+
+async def test_the_key_that_others_send_to_stays_while_no_manager_tells_them(host, autojump_clock):
+    async with host.daemon(epoch=1) as daemon:
+        host.epoch, host.has_manager = 2, False
+        daemon.want(WANTED, 2, daemon.public_keys)
+        await trio.sleep(10 * SETTLED)
+        assert host.told == ["0", "01"]
+        daemon.want(WANTED, 2, daemon.public_keys)
+        await trio.sleep(SETTLED - LOOK)
+        assert host.told == ["0", "01"], "the others may not have heard yet"
+        await trio.sleep(10 * SETTLED)
+        assert host.told == ["0", "01", "10"]
 
 
 async def test_a_lost_device_is_made_again_and_keys_outlive_the_daemon(host, autojump_clock):
@@ -154,14 +178,15 @@ async def test_a_host_that_has_left_its_swarm_has_no_keys_until_it_is_in_another
     host, autojump_clock
 ):
     async with host.daemon(epoch=5) as daemon:
+        host.has_manager = False
         await daemon.forget()
         await trio.sleep(2 * LOOK)
         assert (daemon.public_keys, list(host.folder.iterdir())) == ((), [])
 
 
 def test_keys_go_on_changing_in_a_swarm_that_was_restored_from_an_old_backup():
-    keys = advance(None, 5, 0.0, new_key)
-    assert len(advance(keys, 3, 100.0, new_key).keys) == 2
+    keys = step(None, 5, 0.0, new_key)
+    assert len(step(keys, 3, 100.0, new_key).keys) == 2
 
 
 async def test_damaged_keys_are_replaced(host, autojump_clock):
