@@ -348,6 +348,14 @@ def _connect(tunnel: Tunnel) -> None:
                 oif=socket.if_nametoindex(first.link),
                 prefsrc=first.address,
             )
+        for device in tunnel.devices:  # after the host has moved, the old one may be another's
+            index, own = socket.if_nametoindex(device.link), ip_address(device.address)
+            for found in list(routes.get_addr(index=index)):
+                address = ip_address(found.get_attr("IFA_ADDRESS"))
+                if address != own and found["prefixlen"] == address.max_prefixlen:
+                    routes.addr(
+                        "del", index=index, address=str(address), prefixlen=found["prefixlen"]
+                    )
         for link in filter(is_there, tunnel.gone):
             routes.link("del", index=socket.if_nametoindex(link))  # a program of it ends, too
 

@@ -176,6 +176,25 @@ def test_no_device_stays_on_the_host_if_its_namespace_has_just_gone(tmp_path: Pa
 
 
 @needs_wireguard
+async def test_a_host_that_has_moved_leaves_its_address_in_the_tunnel_to_others(
+    tmp_path: Path,
+) -> None:
+    with laboratory(tmp_path, hosts=2) as lab:
+        host, other = lab.hosts
+        member = Member(host)
+        async with reconciling(host):
+            await host.reconciler.converge(member.topology(lab, other, 0))
+            await member.make()
+            before, host.address = host.address, other.address
+            await member.make()
+            shown = run_in(host.run_dir / "netns" / TUNNEL_NAMESPACE, "ip", "address")
+            member.used = ()
+            await member.make()
+    assert f"{tunnel_address(other.address, 0)}/32" in shown
+    assert f"{tunnel_address(before, 0)}/32" not in shown
+
+
+@needs_wireguard
 async def test_no_word_of_an_encrypted_network_leaves_in_plain_text(tmp_path: Path) -> None:
     with laboratory(tmp_path, hosts=2) as lab:
         first, second = (Member(host) for host in lab.hosts)
