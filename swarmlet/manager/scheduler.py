@@ -160,7 +160,9 @@ def _read_version(state: ClusterState, task: Task) -> _Version | None:
         return None
     ports = state.asked_ports_of(task)
     requests = tuple(one for container in template.containers for one in container.devices)
-    networks = (state.networks.get(NetworkId(one.target)) for one in template.overlays)
+    networks = [state.networks.get(NetworkId(one.target)) for one in template.overlays]
+    if any(port.mode is PublishMode.INGRESS for port in ports):
+        networks.append(state.ingress)
     return _Version(
         id=(task.service, task.spec_version),
         template=template,

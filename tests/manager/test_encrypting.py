@@ -8,8 +8,9 @@ import pytest
 
 from swarmlet.manager.encrypting import NEW, may_yet_encrypt, refuse_plain_nodes
 from swarmlet.manager.errors import Conflicting
-from swarmlet.model import Network, NodeId
+from swarmlet.model import Network, NodeId, PortConfig
 from swarmlet.session import ItemKey, Kind
+from tests.manager.test_allocator import publish
 from tests.manager.test_assignments import told
 from tests.manager.world import World, on_network, service_spec
 
@@ -41,6 +42,14 @@ def test_its_tasks_go_where_there_is_wireguard() -> None:
     node = world.state.nodes[NodeId("n2")]
     world.write(dataclasses.replace(node, facts=dataclasses.replace(node.facts, tunnel_keys=())))
     assert key not in told(world, "n2"), "rather cut off than in plain text"
+
+
+def test_so_do_tasks_that_publish_a_port_by_an_encrypted_ingress() -> None:
+    world, vault = with_vault("n2")
+    world.write(dataclasses.replace(vault, spec=dataclasses.replace(vault.spec, ingress=True)))
+    web = world.add_service(publish(service_spec(), PortConfig(target=80, published=8080)))
+    world.tick(5)
+    assert set(world.nodes_of(web)) == {"n2"}
 
 
 def test_it_is_refused_with_what_to_install() -> None:
