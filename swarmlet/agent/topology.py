@@ -45,7 +45,13 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.gateways import ipv6_beyond, mac_of, way_out_6
 from swarmlet.agent.hostnames import host_names
-from swarmlet.agent.localtopology import NOTHING_LOCAL, LocalTopology, connected, local_sandbox
+from swarmlet.agent.localtopology import (
+    NOTHING_LOCAL,
+    LocalSandbox,
+    LocalTopology,
+    connected,
+    local_sandbox,
+)
 from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.tunnelkeys import tunnels
 from swarmlet.model import (
@@ -125,6 +131,8 @@ def build(
             replace(e, ready=e.task in (serving if e.node == own else up)) for e in endpoints
         ]
     ready = _ready(endpoints, networks)
+    if not assignment.remembered:
+        local = _without_taken(local, endpoints, networks)
     made = tuple(_sandboxes(tasks, networks, local, gateway, gateways, drafts))
     mtus_bytes = [n.underlay_mtu for n in nodes.values() if n.underlay_mtu]
     if any(map(needs_detour, nodes.values())):
@@ -277,6 +285,32 @@ def _served(
     for one in _both(network, address):
         if not tasks or any(task.version == one.version for task in tasks):
             yield one
+
+
+def _without_taken(
+    local: LocalTopology, endpoints: Iterable[EndpointView], networks: _Networks
+) -> LocalTopology:
+    """Take containers off the swarm's networks where their addresses are others' by now.
+
+    That happens while their host is out of the swarm.
+    """
+    own = {(str(a.network), str(a.address)) for s in local.sandboxes for a in s.attachments}
+    if not any(network in networks for network, _ in own):
+        return local
+    owners: dict[tuple[str, str], set[str]] = {}
+    for endpoint in endpoints:
+        if (place := (endpoint.network, endpoint.address)) in own:
+            owners.setdefault(place, set()).add(endpoint.task)
+
+    def without(sandbox: LocalSandbox) -> LocalSandbox:
+        kept = tuple(
+            a
+            for a in sandbox.attachments
+            if sandbox.id in owners.get((a.network, str(a.address)), (sandbox.id,))
+        )
+        return sandbox if kept == sandbox.attachments else replace(sandbox, attachments=kept)
+
+    return replace(local, sandboxes=tuple(map(without, local.sandboxes)))
 
 
 def _sandboxes(

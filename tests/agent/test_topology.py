@@ -416,6 +416,21 @@ def test_ipv6_leads_only_to_the_tasks_that_have_it(off: tuple[int, ...]) -> None
     assert named["web.6.t6"] == ([] if off else ["fd00:20::6"])
 
 
+def test_a_container_whose_address_a_task_has_got_meanwhile_is_off_that_network() -> None:
+    taken = endpoint("t9", "b", 9, ready=True)
+    on = Attachment(
+        network=OverlayId(SHOP), address=ipaddress.ip_address(taken.address), mac=taken.mac
+    )
+    mine = LocalSandbox(id="d" * 64, attachments=(on,), interface="gw0")
+    topology = built(
+        usual((Kind.ENDPOINT, f"t9.{SHOP}", taken)),
+        local=LocalTopology(sandboxes=(mine,)),
+        gateways={"t5": 2, mine.id: 3},
+    )
+    assert [s.attachments for s in topology.sandboxes if s.id == mine.id] == [()]
+    assert not topology.is_local(on.network, on.address)
+
+
 def test_a_container_run_by_hand_is_on_the_swarms_network_as_tasks_are() -> None:
     db = replace(
         endpoint("d" * 64, "a", 9, ready=True), service=ServiceId(""), names=("db", "store")
