@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Iterable
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NetworkSpec
-from swarmlet.model.lans import LAN_MODES, PARENT_OPTION, mode_of
+from swarmlet.model.lans import LAN_MODES, PARENT_OPTION, mode_of, wire_of
 from swarmlet.model.validation import INTERFACE, check_address
 
 
@@ -34,6 +35,20 @@ def check_lan(spec: NetworkSpec) -> None:
         is_in = bool(subnet) and gateway in ipaddress.ip_network(subnet)
         if "%" in spec.gateway_ipv6 or not (is_in or gateway.is_link_local):
             raise SpecError(path, f"{gateway} is not in the subnet of IPv6, nor link-local")
+
+
+def check_wire(spec: NetworkSpec, others: Iterable[NetworkSpec]) -> None:
+    """Raises SpecError if one of the *others* has its parent in another way.
+
+    Of networks that are made from a configuration, each node names the parent for itself.
+    """
+    parent, wire = spec.options.get(PARENT_OPTION), wire_of(spec.driver, spec.options)
+    for other in others:
+        is_beside = other.is_lan and other.options.get(PARENT_OPTION) == parent
+        theirs = wire_of(other.driver, other.options)
+        if is_beside and theirs != wire and not (spec.config_from or other.config_from):
+            reason = f"network {other.name} uses {parent} as {theirs}: {wire} cannot be there, too"
+            raise SpecError(f"options.{PARENT_OPTION}", reason)
 
 
 def may_share(one: NetworkSpec, other: NetworkSpec) -> bool:

@@ -13,7 +13,7 @@ from swarmlet.manager.allocator import INGRESS_NAME, Allocator, first_of
 from swarmlet.manager.changes import new_id
 from swarmlet.manager.encrypting import refuse_plain_nodes
 from swarmlet.manager.errors import Conflicting
-from swarmlet.manager.lans import check_lan
+from swarmlet.manager.lans import check_lan, check_wire
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.rows import cluster_of, find_row, is_away, refuse_taken_name
 from swarmlet.model import (
@@ -49,6 +49,7 @@ def create(
         levels.require(state, levels.SUBNETS, "several subnets of one network")
     if spec.is_lan:
         check_lan(spec)
+        check_wire(spec, (network.spec for network in state.networks.values()))
         levels.require(state, levels.LANS, "networks of the swarm by macvlan and ipvlan")
     if spec.encrypted:
         refuse_plain_nodes(state)

@@ -21,6 +21,11 @@ def mode_of(driver: str, options: Mapping[str, str]) -> str:
     return options.get(option) or modes[0]
 
 
+def wire_of(driver: str, options: Mapping[str, str]) -> str:
+    """Return the way in which a network takes its parent: the kernel allows one at a time."""
+    return f"{IPVLAN} {mode_of(driver, options)}" if driver == IPVLAN else driver
+
+
 def card_of(parent: str) -> tuple[str, int]:
     """Read eth0.50 as a VLAN of eth0; 0 if *parent* is not called so."""
     card, _, number = parent.rpartition(".")

@@ -131,3 +131,14 @@ async def test_ipvlan_of_one_host_has_the_mode_that_was_asked_for(
     container = networks.attach(record(Attachment(network=lan.id)), table.table, ())
     made = networks.topology_of([container], table.table)
     assert [(n.parent, n.wire, n.mode) for n in made.networks] == [("eth0", "ipvlan", mode)]
+
+
+async def test_a_vlan_that_was_made_for_one_network_stays_for_the_next(tmp_path, monkeypatch):
+    monkeypatch.setattr(nettable, "knows", lambda _: True)
+    monkeypatch.setattr(nettable, "_vlan_of", Mock(side_effect=[50, 0]))  # it is there by then
+    host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), surroundings=AsyncMock())
+    table = nettable.NetworkTable(tmp_path / "networks", host, tuple, Mock(), random.Random(0), ())
+    for name, subnet in (("a", "192.168.5.0/24"), ("b", "192.168.6.0/24")):
+        options = {"parent": "eth0.50"}
+        lan = await table.create(name, subnet=subnet, labels={}, options=options, driver="macvlan")
+        assert lan.vlan == 50

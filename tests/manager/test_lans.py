@@ -40,6 +40,16 @@ def test_what_a_lan_cannot_be_is_refused(changes: dict[str, Any], words: str) ->
         create_network(replace(LAN, **changes), world_of(SCHEMA, level=SCHEMA))
 
 
+def test_an_interface_is_taken_in_one_way_at_a_time() -> None:
+    world, first = world_of(SCHEMA, level=SCHEMA), replace(LAN, driver="ipvlan")
+    create_network(first, world)
+    second = replace(first, name="second", subnet="192.168.2.0/24")
+    for changes in ({"driver": "macvlan"}, {"options": {**PARENT, "ipvlan_mode": "l3"}}):
+        with pytest.raises(SpecError, match="network lan uses eth0 as ipvlan l2"):
+            create_network(replace(second, **changes), world)  # type: ignore[arg-type]
+    create_network(second, world)
+
+
 def test_networks_share_a_lan_if_their_ranges_are_apart() -> None:
     world = world_of(SCHEMA, level=SCHEMA)
     for last in (53, 54):

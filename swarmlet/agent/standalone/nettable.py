@@ -205,7 +205,7 @@ class NetworkTable:
                 mtu=mtu,
                 driver=driver,
                 config_from=config_from,
-                vlan=vlan,
+                vlan=vlan or self._vlan_made_for(options.get(PARENT_OPTION, "") if is_lan else ""),
                 attachable=attachable,
                 more=tuple(map(_pool_in, subnets[1:], more)),
             )
@@ -213,6 +213,10 @@ class NetworkTable:
             await self._keep({**self.table, network.id: network})
         self._publish("network", "create", network.id, {"name": name, "type": driver})
         return network
+
+    def _vlan_made_for(self, parent: str) -> int:
+        """The VLAN of a *parent* that is there for another network, and would go with that."""
+        return max((one.vlan for one in self.table.values() if one.parent == parent), default=0)
 
     def _check_wire(self, network: LocalNetwork) -> None:
         """Raises Forbidden: the kernel has the interface of a LAN in one way at a time."""

@@ -18,7 +18,7 @@ from hashlib import sha256
 from swarmlet.model import HOST_NETWORK as HOST_NETWORK
 from swarmlet.model import NO_NETWORK as NO_NETWORK
 from swarmlet.model import Healthcheck, Ulimit
-from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION, mode_of
+from swarmlet.model.lans import LAN_MODES, PARENT_OPTION, mode_of, wire_of
 from swarmlet.quickclass import dataclass
 
 DEFAULT_NETWORK = "bridge"
@@ -385,7 +385,7 @@ class LocalNetwork:
     @property
     def wire(self) -> str:
         """The way in which it takes its parent, of which the kernel allows one at a time."""
-        return f"{IPVLAN} {self.mode}" if self.driver == IPVLAN else self.driver
+        return wire_of(self.driver, self.options)
 
     @property
     def pool(self) -> Pool:
