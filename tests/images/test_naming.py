@@ -119,6 +119,8 @@ async def test_the_mirror_stands_in_for_a_registry_that_is_away_but_not_for_a_lo
     assert await mirrored(store) == OLD.manifest
     outside.means = RegistryDenied("401")
     assert await mirrored(store) is None
+    await store.load(stream(oci_archive(NEW, "app:1")))
+    assert await mirrored(store) == NEW.manifest, "Docker Hub refuses what it does not know, too"
 
 
 @pytest.mark.parametrize("how", ["load", "pull"])

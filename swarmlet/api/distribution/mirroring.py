@@ -78,21 +78,20 @@ class Mirror:
         try:
             async with open_sources(reference, self._store.registries) as sources:
                 digest = (await resolve_by_first(sources)).digest
-        except RegistryDenied:
-            raise  # the engine may have a login, and get a newer image with it
-        except (ImageError, OSError):
+        except (ImageError, OSError) as exc:
+            # With a login the engine may get a newer one. But Docker Hub also refuses a name that
+            # it does not know, such as that of an image which was built here.
+            if isinstance(exc, RegistryDenied) and not self._is_made_here(reference):
+                raise
             return (await find_image(self._store, str(reference))).target
         pinned = replace(reference, tag=None, digest=digest)
-        may_tag = not self._is_made_here(reference)
-        if not self._store.is_complete(digest) and not await self._store.ask_others(str(pinned)):
-            async with open_sources(reference, self._store.registries) as sources:
-                image = await self._store.fetch(
-                    digest, *sources, reference=str(reference), by_hand=may_tag
-                )
-            return image.target
-        if may_tag:
-            await self._store.tag(digest, str(reference))
-        return self._store.find(digest).target
+        with self._store.builds.sparing():  # or a prune could take it before it has its tag
+            if not (self._store.is_complete(digest) or await self._store.ask_others(str(pinned))):
+                async with open_sources(reference, self._store.registries) as sources:
+                    await self._store.fetch(digest, *sources, reference=str(reference))
+            if not self._is_made_here(reference):
+                await self._store.tag(digest, str(reference))
+            return self._store.find(digest).target
 
     def _is_made_here(self, reference: Reference) -> bool:
         """Whether a user gave this tag to an image that did not come from its repository."""
