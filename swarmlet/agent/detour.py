@@ -23,6 +23,7 @@ from swarmlet.agent.detours import (
     KEEPALIVE,
     choose_address,
     detour_peers,
+    is_detour,
     needs_detour,
 )
 from swarmlet.agent.encryption import LOOK, can_encrypt, is_made, make_tunnel, new_key_pair
@@ -89,6 +90,8 @@ class Detour:
         Return whether others reach it elsewhere from now on.
         """
         if not seen or ip_address(seen).version == 6 or ip_address(card).version == 6:
+            return False
+        if is_detour(ip_address(seen)):  # on that way no router shows
             return False
         before = self.own_address
         if not is_own(seen):

@@ -10,7 +10,7 @@ import json
 import os
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict, field, replace
 from pathlib import Path
 
@@ -128,6 +128,15 @@ class Membership:
     interface: str = ""
     settings: list[str] = field(default_factory=list)  # Settings.where when the above was found
     data_address: str = ""  # as in NodeFacts
+
+    def with_managers(self, places: Iterable[tuple[str, int]]) -> Membership:
+        """With these in place of the addresses of before. Domains that it joined by stay.
+
+        Such a one follows its manager to a new address, of which nobody else may be able to tell.
+        """
+        known = sorted(map(format_address, places))
+        names = [text for text in self.managers if not _is_address(parse_address(text)[0])]
+        return replace(self, managers=list(dict.fromkeys([*known, *names]))) if known else self
 
     @staticmethod
     def path(state_dir: Path) -> Path:
@@ -374,3 +383,11 @@ def _ipv6_addresses() -> Iterator[tuple[str, str]]:
             digits, _, _, scope, _, name = line.split()
             if scope == "00":
                 yield name, str(ipaddress.IPv6Address(int(digits, 16)))
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True

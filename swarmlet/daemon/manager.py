@@ -37,7 +37,15 @@ from swarmlet.manager.control import Control, PinImage
 from swarmlet.manager.dispatcher import Dispatcher, ReachNode, ReportCopy
 from swarmlet.manager.gossipkeys import first_key
 from swarmlet.manager.leadership import Leadership, new_gossip_key
-from swarmlet.manager.membership import AddLearner, Demote, Promote, Remove, SetRole, next_change
+from swarmlet.manager.membership import (
+    AddLearner,
+    Demote,
+    Promote,
+    Remove,
+    SetRole,
+    better_leader,
+    next_change,
+)
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.rebirth import forget_keys, is_reborn, rebirth, without_retired
 from swarmlet.model import (
@@ -69,6 +77,8 @@ MEMBERSHIP_PATIENCE = 30.0
 MEMBERSHIP_RETRY = 2.0
 #: Seconds for a new leader to have its own entry committed and applied.
 CATCH_UP_PATIENCE = 10.0
+#: Seconds from one try to hand leadership over to the next: no change is made during one.
+GIVE_WAY_PAUSE = 30.0
 
 
 class Term:
@@ -219,6 +229,7 @@ class Manager:
             logger.info("leadership began term=%d index=%d", status.term, self.store.state.index)
             try:
                 nursery.start_soon(leadership.run_roles)
+                nursery.start_soon(self._give_way)
                 nursery.start_soon(Autoscaler(leadership, self._dial_api, self._boundary).run)
                 await self._keep_membership(leadership)
             finally:
@@ -304,6 +315,29 @@ class Manager:
                 await self.replica.transfer_leadership()
             except TransferFailed as exc:
                 logger.info("leadership not handed over reason=%s", exc)
+
+    async def _give_way(self) -> None:
+        """Hand leadership to a manager that all nodes reach, if this one is behind a router."""
+        while True:
+            state, status = self.store.state, self.replica.status
+            own = state.nodes.get(self._node)
+            if own is None or not own.facts.is_behind_router:
+                await self._wait_for_news(state.index, status)
+                continue
+            in_step = {
+                one.server
+                for one in status.progress
+                if not (one.learner or one.silent or one.recovering)
+                if one.match_index >= status.commit_index
+            }
+            if (other := better_leader(state.nodes, in_step)) is None:
+                await trio.sleep(MEMBERSHIP_RETRY)
+                continue
+            try:
+                await self.replica.transfer_leadership(ServerId(other))
+            except TransferFailed as exc:
+                logger.info("leadership stays behind a router reason=%s", exc)
+            await trio.sleep(GIVE_WAY_PAUSE)
 
     # Membership.
 

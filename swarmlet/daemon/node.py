@@ -50,7 +50,6 @@ from swarmlet.model import NodeFacts, NodeId, Role
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import BlobRequest, ManagerView, NodeView, Welcome
 from swarmlet.state import ClusterState
-from swarmlet.streams.addresses import format_address
 from swarmlet.streams.tls import TlsStream
 from swarmlet.swim.messages import Ping, SyncDigest
 from swarmlet.swim.sealing import Keyring
@@ -446,10 +445,10 @@ class Node:
         cluster = self.agent.cluster()
         if cluster is None:
             return
-        managers = sorted(format_address((m.address, m.port)) for m in cluster.managers)
-        if managers and managers != self._membership.managers and self._nursery is not None:
-            # The managers to ask first if the journal is lost: those of the join may be gone.
-            self._membership = dataclasses.replace(self._membership, managers=managers)
+        # The managers to ask first if the journal is lost: those of the join may be gone.
+        membership = self._membership.with_managers((m.address, m.port) for m in cluster.managers)
+        if membership != self._membership and self._nursery is not None:
+            self._membership = membership
             self._nursery.start_soon(self._store_membership)
         keys = {key.epoch: key.key for key in cluster.gossip_keys}
         if cluster.gossip_epoch in keys:

@@ -87,7 +87,7 @@ def swarm_ports(state: ClusterState) -> Mapping[tuple[int, Protocol], str]:
             for number in (0, 1):
                 port = tunnel_port(node.facts.port, number)
                 ports[port, Protocol.UDP] = "where encrypted networks' packets go"
-    if any(node.facts.address == node.facts.detour_address for node in state.nodes.values()):
+    if any(node.facts.is_behind_router for node in state.nodes.values()):
         for node in state.nodes.values():
             port = detour_port(node.facts.port)
             ports[port, Protocol.UDP] = "where nodes behind routers are reached"

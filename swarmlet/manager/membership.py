@@ -98,3 +98,16 @@ def next_change(
     if len(voters) > wanted:
         return Demote(max(server for server in voters if server != own_server))
     return None
+
+
+def better_leader(nodes: Mapping[NodeId, Node], servers: Collection[int]) -> int | None:
+    """Return which of *servers* should lead in place of one that is behind a router.
+
+    A new node needs a session with the leader before it can reach what is behind routers.
+    """
+    able = (
+        node.facts.raft_server
+        for _, node in sorted(nodes.items())
+        if node.spec.role is Role.MANAGER and not node.facts.is_behind_router
+    )
+    return next((server for server in able if server in servers), None)

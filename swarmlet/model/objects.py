@@ -152,6 +152,10 @@ class NodeFacts:
     detour_key: str = ""
     data_address: str = ""  # where the packets of networks reach it, if that is not *address*
 
+    @property
+    def is_behind_router(self) -> bool:
+        return bool(self.address) and self.address == self.detour_address
+
 
 def tunnel_port(port: int, number: int) -> int:
     """The UDP port of a node's WireGuard key *number*; *port* is where other nodes reach it."""

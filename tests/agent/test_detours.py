@@ -5,6 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 
 from overlay.naming import DETOURS
+from swarmlet.agent import detour
 from swarmlet.agent.detours import choose_address, detour_peers, needs_detour, place_of
 from swarmlet.model import NodeId
 from swarmlet.session import NodeView
@@ -77,3 +78,13 @@ def test_networks_send_to_where_the_answer_can_come_from() -> None:
     assert place_of(public, here) == public.address
     assert place_of(public, behind) == public.detour_address
     assert place_of(hidden, here) == place_of(hidden, behind) == hidden.address
+
+
+def test_a_session_by_the_detour_says_nothing_of_the_router(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(detour, "can_encrypt", lambda: True)
+    monkeypatch.setattr(detour, "is_own", lambda address: address != "198.51.100.9")
+    end = detour.Detour(tmp_path, lambda: None)
+    end.begin(NodeId("s1"))
+    assert end.hear("198.51.100.9", "192.168.1.10")
+    assert not end.hear(PLACES[NodeId("s1")], "192.168.1.11")
+    assert end.own_address == PLACES[NodeId("s1")]

@@ -151,3 +151,11 @@ def test_a_host_is_reached_by_ipv4_if_it_has_any(addresses: str, found: str) -> 
     host = ["unshare", "--net", "sh", "-ec", script, sys.executable]
     done = subprocess.run(host, capture_output=True, text=True, check=False)
     assert done.stdout.strip() == found, done.stderr
+
+
+def test_the_domain_that_a_node_has_joined_by_outlasts_the_managers_addresses() -> None:
+    joined = ["198.51.100.7:7947", "plant.example.com:7947", "[fd00::7]:7947"]
+    membership = Membership(cluster="c", node="n", listen="", advertise="", managers=joined)
+    moved = membership.with_managers([("198.51.100.8", 7947)])
+    assert moved.managers == ["198.51.100.8:7947", "plant.example.com:7947"]
+    assert moved.with_managers([("198.51.100.8", 7947)]) == moved == moved.with_managers([])

@@ -13,6 +13,7 @@ from swarmlet.manager.membership import (
     Promote,
     Remove,
     SetRole,
+    better_leader,
     next_change,
     voters_wanted,
 )
@@ -94,3 +95,15 @@ def test_a_log_that_a_node_has_lost_is_replaced_by_its_new_one() -> None:
 
 def test_the_last_server_is_never_removed() -> None:
     assert decide([manager(1, spec=NodeSpec(role=Role.WORKER))], {1}) is None
+
+
+def test_a_leader_behind_a_router_gives_way_to_a_voter_that_all_reach() -> None:
+    def hidden(server: int) -> Node:
+        place = f"240.0.0.{server}"
+        facts = NodeFacts(raft_server=server, address=place, detour_address=place)
+        return manager(server, facts=facts)
+
+    leaving = manager(3, spec=NodeSpec(role=Role.WORKER))
+    nodes = {n.id: n for n in (hidden(1), hidden(2), leaving, manager(4))}
+    assert better_leader(nodes, {2, 3, 4}) == 4
+    assert better_leader(nodes, {2, 3}) is None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from functools import partial
 from typing import Any
@@ -40,6 +41,7 @@ async def test_nodes_behind_routers_take_part_in_everything() -> None:
             await s.join(host, "worker")
         await s.load_busybox()
         await _wait_met(s, lab.hosts)
+        await _see_leadership_come_back(s, h1, [h3, h4])
         for name, options in {"plain": (), "vault": ("--opt", "encrypted")}.items():
             await h1.run("swarmlet", "network", "create", "-d", "overlay", *options, name)
             published = ("--publish", "8080:80") if name == "plain" else ()
@@ -79,6 +81,29 @@ async def test_nodes_behind_routers_take_part_in_everything() -> None:
         await eventually(
             lambda: h1.run("ip", "link"), until=lambda done: "swl-detour" not in done.stdout
         )
+
+
+async def _see_leadership_come_back(s: Swarm, reached: Host, hidden: list[Host]) -> None:
+    """From a manager behind a router, under which no host could join."""
+    names = [host.name for host in hidden]
+    listing = ("swarmlet", "node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}")
+
+    async def wait_listed(on: Host, pattern: str) -> None:
+        await eventually(
+            lambda: on.run(*listing, check=False),
+            until=lambda done: bool(re.search(pattern, done.stdout)),
+            within=90,
+        )
+
+    await reached.run("swarmlet", "node", "promote", *names)
+    await eventually(s.voters, until=lambda count: count == 3)
+    await reached.stop_daemon()
+    await wait_listed(hidden[0], f"({'|'.join(names)}) Leader")
+    await reached.start_daemon()
+    await wait_listed(reached, f"{reached.name} Leader")
+    for name in names:
+        await reached.run("swarmlet", "node", "demote", name)
+    await eventually(s.voters, until=lambda count: count == 1)
 
 
 async def _wait_met(s: Swarm, hosts: list[Host]) -> None:
