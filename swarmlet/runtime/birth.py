@@ -86,7 +86,7 @@ class Container:
         if request["log"]:
             parameters = dict(request["log"])
             if parameters.pop("driver") == "journald":
-                self.log = JournalLog(**parameters)
+                self.log = JournalLog(**parameters, poller=poller)
             else:
                 compressed, server = parameters.pop("compress"), parameters.pop("server", None)
                 file = JsonFileLog(**parameters, compress=compress if compressed else None)

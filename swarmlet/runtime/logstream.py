@@ -1,14 +1,14 @@
 """A connection over which a log is sent: made again when it ends, and never waited for.
 
 Stdlib only and sync: the zygote writes with it. What a server has not taken waits, up to a bound;
-what comes after that is lost, and the container goes on. A message with a receipt waits until the
-server has sent that back, and is sent once more if the connection ends before.
+what comes after that is lost, and the container goes on. Lines wait as they were written and become
+messages in their turn, since a message can be a hundred times as long as its line. A message with a
+receipt waits until the server has sent that back, and is sent again if the connection ends before.
 """
 
 from __future__ import annotations
 
 import errno
-import os
 import select
 import socket
 import time
@@ -16,27 +16,52 @@ from collections import deque
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
     from swarmlet.runtime.logtls import SecureSocket, Security
     from swarmlet.runtime.pump import Poller
 
 #: As the fluentd driver's usual fluentd-buffer-limit.
 WAITING_BYTES_MAX = 1 << 20
+#: What each text that waits counts beside its length, so that the number of short ones is bounded.
+TEXT_BYTES = 32
+#: Bytes of messages that are sent ahead of their receipts.
+UNCONFIRMED_BYTES_MAX = 256 * 1024
+#: Messages that are sent when the server has room again, before others have their turn.
+MESSAGES_AT_ONCE = 256
 #: Bytes of answers that are kept to look for a receipt in.
 HEARD_BYTES_MAX = 4096
 #: Seconds between two tries to connect, and for what waits when the log has ended.
 RETRY_SECONDS, LINGER_SECONDS = 1.0, 10.0
+LEFT_OUT = b"swarmlet: %d lines are left out here, which the log's server did not take in time\n"
 
 
 class LogStream:
+    """*render* makes messages, each with its receipt or none, of a stream's text and its time.
+
+    A Unix socket at *address* may be one for datagrams.
+    """
+
     def __init__(
-        self, poller: Poller, address: tuple[str, int] | str, security: Security | None = None
+        self,
+        poller: Poller,
+        address: tuple[str, int] | str,
+        render: Callable[[str, bytes, int], Iterator[tuple[bytes, bytes]]],
+        security: Security | None = None,
     ) -> None:
+        self.dropped = 0  # lines for which there was no room
+        self.in_datagrams = False
         self._poller = poller
+        self._render = render
         self._security = security
         self._secured: SecureSocket | None = None
         self._greeting = 0  # the event that the handshake waits for
         self._address = address
         self._socket: socket.socket | None = None
+        self._texts: deque[tuple[str, bytes, int]] = deque()
+        self._text_bytes = 0
+        self._untold = 0  # lines that were dropped behind those texts
+        self._rendering: Iterator[tuple[bytes, bytes]] | None = None  # the text before them
         self._waiting: deque[tuple[bytes, bytes]] = deque()  # messages, each with its receipt
         self._bytes = 0
         self._unconfirmed = 0  # the first so many of them have been sent
@@ -45,48 +70,68 @@ class LogStream:
         self._next_try = 0.0
         self._ends_at = float("inf")
 
-    def send(self, message: bytes, receipt: bytes = b"") -> None:
-        """Raises OSError when the message is lost, since too much waits."""
-        if self._bytes + len(message) > WAITING_BYTES_MAX:
-            raise OSError(errno.ENOBUFS, os.strerror(errno.ENOBUFS))
-        self._waiting.append((message, receipt))
-        self._bytes += len(message)
-        self._poller.mind(self)
-        self.tend(time.monotonic())
+    def send(self, stream: str, texts: list[bytes], at_ns: int) -> None:
+        """Send the lines of *texts* (LineSplitter's), now or when the server takes them."""
+        for text in texts:
+            lines = text.count(b"\n") or 1
+            if self._untold or self._text_bytes + len(text) > WAITING_BYTES_MAX:
+                self.dropped += lines
+                self._untold += lines
+                self._tell_loss()
+            else:
+                self._keep(stream, text, at_ns)
+            self._poller.mind(self)
+            self.tend(time.monotonic())
+            # As many as came: a server that keeps pace never has any waiting.
+            self._flush(lines)
 
     def close(self) -> None:
         """End it when all has been sent, or soon."""
         self._ends_at = time.monotonic() + LINGER_SECONDS
-        if not self._waiting:
+        if not self.blocked:
             self._disconnect()
 
     @property
     def blocked(self) -> bool:
         """Whether something waits for the server."""
-        return bool(self._waiting)
+        return bool(self._waiting or self._rendering or self._texts)
 
     def tend(self, now: float) -> None:
         """Do what is due by time: connect, or give up."""
         if now > self._ends_at:
+            self._tell_loss()
+            self._texts.clear()
             self._waiting.clear()
+            self._rendering = None
             self._disconnect()
         elif self._socket is None and now >= self._next_try:
             self._next_try = now + RETRY_SECONDS
-            self._connect()
-        elif self._socket is not None:
-            self._watch()
+            self._connect(socket.SOCK_STREAM)
 
-    def _connect(self) -> None:
+    def _keep(self, stream: str, text: bytes, at_ns: int) -> None:
+        self._texts.append((stream, text, at_ns))
+        self._text_bytes += len(text) + TEXT_BYTES
+
+    def _tell_loss(self) -> None:
+        self._poller.tell(f"lines were lost that the log's server {self._address} did not take")
+
+    def _connect(self, kind: int) -> None:
         family = socket.AF_UNIX
         if not isinstance(self._address, str):
             family = socket.AF_INET6 if ":" in self._address[0] else socket.AF_INET
-        flags = socket.SOCK_STREAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
-        self._socket = socket.socket(family, flags)
+        self._socket = socket.socket(family, kind | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK)
+        self.in_datagrams = kind == socket.SOCK_DGRAM
         self._greeting = select.EPOLLOUT if self._security is not None else 0
-        if self._socket.connect_ex(self._address) in (0, errno.EINPROGRESS):
-            self._watch()
-        else:
-            self._disconnect()
+        try:
+            self._socket.connect(self._address)
+        except OSError as failure:
+            if failure.errno != errno.EINPROGRESS:
+                self._disconnect()
+                if failure.errno == errno.EPROTOTYPE and not self.in_datagrams:
+                    # Connected, too: only then does epoll tell when the server has room.
+                    self._connect(socket.SOCK_DGRAM)
+                return
+        self._watch()
 
     def _watch(self) -> None:
         """Hear when the server can take more, and when it goes away."""
@@ -95,7 +140,7 @@ class LogStream:
         if self._greeting:
             self._poller.watch(self._socket.fileno(), events, self._on_greeting)
             return
-        events |= select.EPOLLOUT if len(self._waiting) > self._unconfirmed else 0
+        events |= select.EPOLLOUT if self._has_unsent else 0
         events |= select.EPOLLIN if self._unconfirmed else 0
         self._poller.watch(self._socket.fileno(), events, self._on_event)
 
@@ -122,29 +167,80 @@ class LogStream:
 
     def _on_event(self, events: int) -> None:
         assert self._socket is not None
+        has_ended = bool(events & (select.EPOLLERR | select.EPOLLHUP | select.EPOLLRDHUP))
         try:
             if events & select.EPOLLIN:
                 self._hear(self._socket.recv(HEARD_BYTES_MAX))
-            if events & (select.EPOLLERR | select.EPOLLHUP | select.EPOLLRDHUP):
-                self._disconnect()
-                return
-            while len(self._waiting) > self._unconfirmed:
-                message, receipt = self._waiting[self._unconfirmed]
-                self._sent += self._socket.send(message[self._sent :])
-                if self._sent == len(message):
-                    self._sent = 0
-                    self._unconfirmed += 1
-                    if not receipt:
-                        self._drop_first()
         except BlockingIOError:
+            pass
+        except OSError:
+            has_ended = True
+        if has_ended:
+            self._disconnect()
+        else:
+            self._flush(MESSAGES_AT_ONCE)
+
+    @property
+    def _has_unsent(self) -> bool:
+        """Whether there is something to send that need not wait for receipts."""
+        if len(self._waiting) > self._unconfirmed:
+            return True
+        return bool(self._rendering or self._texts) and self._bytes < UNCONFIRMED_BYTES_MAX
+
+    def _flush(self, count: int) -> None:
+        """Send up to *count* messages, as far as the server takes them now."""
+        if self._socket is None or self._greeting:
             return
+        try:
+            while self._has_unsent:
+                if len(self._waiting) == self._unconfirmed:
+                    self._render_next()
+                elif count:
+                    count -= 1
+                    self._send_next(self._socket)
+                else:
+                    break
+        except BlockingIOError:
+            pass
         except OSError:
             self._disconnect()
             return
-        if self._ends_at < float("inf") and not self._waiting:
+        if self._ends_at < float("inf") and not self.blocked:
             self._disconnect()
         else:
             self._watch()
+
+    def _render_next(self) -> None:
+        if self._rendering is None:
+            stream, text, at_ns = self._texts.popleft()
+            self._text_bytes -= len(text) + TEXT_BYTES
+            self._rendering = self._render(stream, text, at_ns)
+            # Not at the first room: a slow server would get a note between any two lines.
+            if self._untold and self._text_bytes <= WAITING_BYTES_MAX // 2:
+                self._keep("stderr", LEFT_OUT % self._untold, time.time_ns())
+                self._untold = 0
+        if (made := next(self._rendering, None)) is None:
+            self._rendering = None
+        else:
+            self._waiting.append(made)
+            self._bytes += len(made[0])
+
+    def _send_next(self, connected: socket.socket) -> None:
+        message, receipt = self._waiting[self._unconfirmed]
+        try:
+            self._sent += connected.send(message[self._sent :])
+        except OSError as failure:
+            if failure.errno != errno.EMSGSIZE:
+                raise
+            # No later try would send such a datagram, and the others wait behind it.
+            self.dropped += 1
+            self._tell_loss()
+            self._sent = len(message)
+        if self._sent == len(message):
+            self._sent = 0
+            self._unconfirmed += 1
+            if not receipt:
+                self._drop_first()
 
     def _hear(self, data: bytes) -> None:
         """Drop the messages whose receipts are in what the server says; it keeps their order."""

@@ -141,6 +141,13 @@ class Poller:
             return False
         return True
 
+    def tell(self, text: str) -> None:
+        """Write *text* to the log, once: nothing rotates that."""
+        if text not in self._told:
+            self._told.add(text)
+            with suppress(OSError):
+                os.write(2, f"{text}\n".encode(errors="replace"))
+
     def report(self) -> None:
         """Tell the log of the exception at hand, with its traceback once for each place."""
         if os.getpid() != self._pid:

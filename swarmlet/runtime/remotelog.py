@@ -1,7 +1,7 @@
 """A copy of a container's log, line by line, to a syslog, GELF or fluentd server, as Docker does.
 
-Stdlib only and sync: the zygote writes with it. A datagram for each line, or a message on a
-connection (logstream.py): a server that is away or slow loses lines, and never holds up a
+Stdlib only and sync: the zygote writes with it. A datagram of UDP for each line, or a message on a
+connection (logstream.py): a server that is away or slow for long loses lines, and never holds up a
 container. What is sent stands in the log file as well.
 """
 
@@ -17,7 +17,7 @@ from swarmlet.runtime.logstream import LogStream
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from swarmlet.runtime.logfile import JsonFileLog
     from swarmlet.runtime.pump import Poller
@@ -33,8 +33,8 @@ CHUNK_HEAD = b"\x1e\x0f"
 class RemoteLog:
     """Writes to *file*, and sends each line to *address*: host and port, or a socket's path.
 
-    With *connects* by a connection, for which *poller* is needed. A fluentd server that *confirms*
-    says of each event that it has it. *tls* says how the connection is secured (logtls.py).
+    To a path, or with *connects*, by a connection, for which *poller* is needed. A fluentd server
+    that *confirms* says of each event that it has it. *tls* says how it is secured (logtls.py).
     """
 
     def __init__(
@@ -69,29 +69,27 @@ class RemoteLog:
             security = Security(tls)
         # RFC 5425: a count of bytes in front of each message, and no end of the line.
         self._counts = security is not None and form.startswith("rfc5424")
-        self._stream = LogStream(poller, self._to, security) if connects and poller else None
-        if self._stream is not None:
+        self._stream: LogStream | None = None
+        if connects or isinstance(address, str):
+            assert poller is not None
+            self._stream = LogStream(poller, self._to, self._messages, security)
             return
-        family = socket.AF_UNIX
-        if not isinstance(address, str):
-            family = socket.AF_INET6 if ":" in str(address[0]) else socket.AF_INET
+        family = socket.AF_INET6 if ":" in str(address[0]) else socket.AF_INET
         flags = socket.SOCK_DGRAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
         self._socket = socket.socket(family, flags)
 
     @property
     def dropped(self) -> int:
-        return self._file.dropped + self._lost
+        return self._file.dropped + (self._stream.dropped if self._stream else self._lost)
 
     def append(self, stream: str, texts: list[bytes], at_ns: int) -> None:
         self._file.append(stream, texts, at_ns)
+        if self._stream is not None:
+            self._stream.send(stream, texts, at_ns)
+            return
         for text in texts:
-            for line in text.removesuffix(b"\n").split(b"\n"):
+            for line in _lines(text):
                 try:
-                    if self._stream is not None:
-                        receipt = os.urandom(12).hex() if self._confirms else ""
-                        message = self._message(line, stream, at_ns, receipt)
-                        self._stream.send(message, receipt.encode())
-                        continue
                     for datagram in self._datagrams(line, SEVERITIES[stream], at_ns):
                         self._socket.sendto(datagram, self._to)
                 except OSError:
@@ -101,6 +99,11 @@ class RemoteLog:
         (self._stream or self._socket).close()
         self._file.close()
 
+    def _messages(self, stream: str, text: bytes, at_ns: int) -> Iterator[tuple[bytes, bytes]]:
+        for line in _lines(text):
+            receipt = os.urandom(12).hex() if self._confirms else ""
+            yield self._message(line, stream, at_ns, receipt), receipt.encode()
+
     def _message(self, line: bytes, stream: str, at_ns: int, receipt: str) -> bytes:
         """What a line is on a connection, with what ends it there."""
         if self._form.startswith("fluentd"):
@@ -108,6 +111,8 @@ class RemoteLog:
         if self._form == "gelf":
             return self._gelf(line.decode(errors="replace"), SEVERITIES[stream], at_ns) + b"\0"
         message = self._syslog_head(SEVERITIES[stream], at_ns).encode() + line
+        if self._stream is not None and self._stream.in_datagrams:
+            return message
         return b"%d %s" % (len(message), message) if self._counts else message + b"\n"
 
     def _fluentd(self, line: bytes, stream: str, at_ns: int, receipt: str) -> bytes:
@@ -147,6 +152,10 @@ class RemoteLog:
             f'"short_message":{encode_basestring(line)},'
             f'"timestamp":{at_ns / 1e9:.3f},"level":{severity}{self._fields}}}'
         ).encode(errors="replace")
+
+
+def _lines(text: bytes) -> list[bytes]:
+    return text.removesuffix(b"\n").split(b"\n")
 
 
 def packed(text: str) -> bytes:

@@ -17,7 +17,8 @@ import msgpack
 import pytest
 
 from swarmlet.runtime import logstream
-from swarmlet.runtime.logfile import JsonFileLog
+from swarmlet.runtime.journal import JournalLog
+from swarmlet.runtime.logfile import JsonFileLog, LineSplitter
 from swarmlet.runtime.pump import Poller
 from swarmlet.runtime.remotelog import RemoteLog
 from tests.images.registries import make_certificate
@@ -39,13 +40,14 @@ def test_syslog_gets_each_line(tmp_path: Path, form: str, head: bytes) -> None:
     file = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as server:
         server.bind(path)
-        log = RemoteLog(file, path, form, facility=3, host="box", tag="web", fields={})
+        log = RemoteLog(
+            file, path, form, facility=3, host="box", tag="web", fields={}, poller=Poller()
+        )
         log.append("stderr", [b"two\nlines\n"], SECOND)
         heard = [server.recv(1000) for _ in range(2)]
     for datagram, line in zip(heard, (b"two", b"lines"), strict=True):
         assert re.fullmatch(head + line, datagram), datagram
     log.append("stdout", [b"nobody hears\n"], SECOND)
-    assert log.dropped == 1
     log.close()
     assert (tmp_path / "log").read_text().count("\n") == 3
 
@@ -186,6 +188,97 @@ def test_what_fluentd_does_not_confirm_is_sent_again(
             poller.turn(0.1)
             poller.drop_stalled()
             assert not poller.blocked
+
+
+def listening(path: Path, kind: int) -> socket.socket:
+    server = socket.socket(socket.AF_UNIX, kind)
+    server.bind(str(path))
+    if kind == socket.SOCK_STREAM:
+        server.listen()
+    server.settimeout(10)
+    return server
+
+
+def take_all(poller: Poller, server: socket.socket) -> list[bytes]:
+    """Read as a server does that has a turn only now and then, until nothing waits for it."""
+    heard: list[bytes] = []
+    server.setblocking(False)
+    until = time.monotonic() + 60
+    while poller.blocked and time.monotonic() < until:
+        poller.turn(0)
+        poller.drop_stalled()
+        with suppress(BlockingIOError):
+            while piece := server.recv(1 << 16):
+                heard.append(piece)
+    return heard
+
+
+@pytest.mark.parametrize(
+    ("form", "kind", "line"),
+    [
+        ("journal", socket.SOCK_DGRAM, rb"MESSAGE=(\d+)\n"),
+        ("unix", socket.SOCK_DGRAM, rb": (\d+)(?=<|\Z)"),
+        ("unix", socket.SOCK_STREAM, rb": (\d+)\n"),
+        ("gelf", socket.SOCK_STREAM, rb'"short_message":"(\d+)"'),
+    ],
+    ids=["journal", "syslog-datagrams", "syslog-stream", "gelf"],
+)
+def test_a_burst_arrives_whole(tmp_path: Path, form: str, kind: int, line: bytes) -> None:
+    """Also when its messages together are far more than may wait."""
+    poller, path, fields = Poller(), tmp_path / "server", {"NAME": "x" * 1000}
+    numbers = [b"%d" % number for number in range(3000)]
+    with listening(path, kind) as server:
+        log: JournalLog | RemoteLog = JournalLog(str(path), fields, poller)
+        if form != "journal":
+            file = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1)
+            log = RemoteLog(file, str(path), form, 3, "box", "web", fields, poller=poller)
+        log.append("stdout", LineSplitter().feed(b"\n".join(numbers) + b"\n"), SECOND)
+        log.close()
+        with server.accept()[0] if kind == socket.SOCK_STREAM else server as client:
+            assert re.findall(line, b"".join(take_all(poller, client))) == numbers
+
+
+def test_a_server_that_keeps_pace_loses_nothing_of_more_than_may_wait(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(logstream, "WAITING_BYTES_MAX", 100)
+    with listening(tmp_path / "journal", socket.SOCK_DGRAM) as server:
+        log = JournalLog(str(tmp_path / "journal"), {}, Poller())
+        for _ in range(50):
+            log.append("stdout", [b"one\ntwo\n"], SECOND)
+            assert [server.recv(100)[-4:] for _ in range(2)] == [b"one\n", b"two\n"]
+        log.close()
+
+
+def test_lines_that_found_no_room_are_told_of(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(logstream, "WAITING_BYTES_MAX", 1000)
+    monkeypatch.setattr(logstream, "RETRY_SECONDS", 0)
+    poller, path = Poller(), tmp_path / "journal"
+    log = JournalLog(str(path), {}, poller)
+    for _ in range(100):
+        log.append("stdout", [b"one\ntwo\n"], SECOND)
+    with listening(path, socket.SOCK_DGRAM) as server:
+        *kept, note = take_all(poller, server)
+        assert note == b"PRIORITY=3\nMESSAGE=" + logstream.LEFT_OUT % (200 - len(kept))
+        log.append("stdout", [b"next\n"], SECOND)
+        assert take_all(poller, server) == [b"PRIORITY=6\nMESSAGE=next\n"]
+    log.close()
+    assert capfd.readouterr().err == f"lines were lost that the log's server {path} did not take\n"
+
+
+def test_a_datagram_that_is_too_long_holds_up_no_other(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    poller, path = Poller(), tmp_path / "journal"
+    with listening(path, socket.SOCK_DGRAM) as server:
+        size = server.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
+        monkeypatch.setattr(logstream, "WAITING_BYTES_MAX", 2 * size)
+        log = JournalLog(str(path), {}, poller)
+        log.append("stdout", [b"x" * size, b"next\n"], SECOND)
+        log.close()
+        assert take_all(poller, server) == [b"PRIORITY=6\nMESSAGE=next\n"]
 
 
 def _event_time(code: int, data: bytes) -> int:
