@@ -94,6 +94,9 @@ class _Carrier:
                 await self._wait_for_output()
                 nursery.cancel_scope.cancel()
         if end is None and not self._detached:
+            # Its connection may have broken before the end of its input was read.
+            if self._wanted.ends_input:
+                await self._session.close_stdin()
             raise ClientLeft
         return None if self._detached else end
 
