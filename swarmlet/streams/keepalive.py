@@ -15,7 +15,7 @@ _PROBES = (
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10),
     (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
 )
-_UNSENT = (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 60_000)
+_UNSENT_MILLISECONDS = 60_000
 
 
 def keep_alive(stream: trio.SocketStream, *, may_pause: bool = False) -> None:
@@ -25,5 +25,7 @@ def keep_alive(stream: trio.SocketStream, *, may_pause: bool = False) -> None:
     reading, as a pager or a video player does.
     """
     with suppress(OSError):  # the peer may have hung up already
-        for level, option, value in _PROBES if may_pause else (*_PROBES, _UNSENT):
+        for level, option, value in _PROBES:
             stream.setsockopt(level, option, value)
+        patience = 0 if may_pause else _UNSENT_MILLISECONDS  # 0: as long as the peer answers
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, patience)

@@ -204,6 +204,8 @@ class Transport:
                         await self._handle(handlers[peer.protocol], peer, stream)
                     await close(stream)
                     return
+            if peer.protocol is Protocol.API:  # it reads as fast as the client that it asks for
+                keep_alive(tcp, may_pause=True)
             with (
                 _counted(self._census.counter_of(peer.protocol), peer.node),
                 self._registered(peer),

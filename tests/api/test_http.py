@@ -22,6 +22,7 @@ from swarmlet.api.calls.exchange import (
     QUERY_FIELDS_MAX,
     Answer,
     ApiError,
+    Peer,
     RawStream,
     Request,
     Response,
@@ -31,6 +32,8 @@ from swarmlet.api.calls.exchange import (
 )
 from swarmlet.api.calls.http import serve_stream, split_version
 from swarmlet.api.calls.listening import serve_tcp, serve_unix
+from swarmlet.model import Role
+from tests.api.fake import H1
 
 Respond = Callable[[Request], Awaitable[Answer]]
 
@@ -161,6 +164,22 @@ async def test_times_are_bounded(
     assert trio.current_time() - began == pytest.approx(http.BODY_SECONDS)
     assert await _patient(idle) == b""
     assert trio.current_time() - began == pytest.approx(http.IDLE_SECONDS)
+
+
+async def test_another_node_may_pause_with_the_client_that_it_serves(
+    nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    async def produce(send: Send) -> None:
+        await send(b"all of it")
+
+    async def respond(request: Request) -> Answer:
+        return Streamed(200, produce, ())
+
+    ours, theirs = trio.testing.lockstep_stream_pair()
+    nursery.start_soon(partial(serve_stream, theirs, respond, peer=Peer(H1, Role.MANAGER)))
+    await ours.send_all(GET)
+    await trio.sleep(http.SEND_SECONDS / 2)
+    assert b"all of it" in b"".join([await ours.receive_some(1000) for _ in range(2)])
 
 
 async def _patient(wire: Wire) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+import socket
 import ssl
 from dataclasses import replace
 from functools import partial
@@ -22,6 +23,7 @@ from swarmlet.identity import (
     TrustRequest,
     joining_context,
 )
+from swarmlet.streams.tls import TlsStream
 from swarmlet.transport import (
     ConnectFailed,
     EndOfStream,
@@ -104,6 +106,21 @@ async def test_bytes_go_both_ways_on_a_raw_stream(cluster: Cluster) -> None:
         assert (peer.node, peer.role) == (worker.id, Role.WORKER)
         await stream.send_all(b"GET /_ping HTTP/1.1\r\n\r\n")
         assert await stream.receive_some() == b"GET /_ping HTTP/1.1\r\n\r\n"
+        await stream.aclose()
+
+
+async def test_the_kernel_does_not_cut_off_a_caller_that_pauses(cluster: Cluster) -> None:
+    """It reads an answer of the API no faster than its own client, which may be a pager."""
+
+    async def tell_timeout(peer: object, stream: TlsStream) -> None:
+        assert isinstance(stream.transport_stream, trio.SocketStream)
+        timeout = stream.transport_stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
+        await stream.send_all(b"%d" % timeout)
+
+    worker, manager = worker_of(cluster), manager_of(cluster)
+    async with serving(worker, {Protocol.API: Raw(tell_timeout)}) as address:
+        _, stream = await manager.transport.connect_raw(address, Protocol.API)
+        assert await stream.receive_some() == b"0"
         await stream.aclose()
 
 

@@ -54,10 +54,9 @@ HEAD_SECONDS = 10.0
 IDLE_SECONDS = 300.0
 #: For the next piece of a body.
 BODY_SECONDS = 60.0
-#: For one send: a pager may sleep on `logs -f`, but not for ever.
+#: For one send: a pager may sleep on `logs -f`, but not for ever. Another node reads no faster than
+#: the client that it asks for.
 SEND_SECONDS = 3600.0
-#: The same for another node, which reads at once or is gone.
-PEER_SEND_SECONDS = 30.0
 #: How much of a body that the handler left unread is drained; more closes the connection.
 DRAIN_BYTES_MAX = 64 * 1024
 #: Requests that may wait in the buffer while an answer is streamed.
@@ -126,7 +125,6 @@ class _Connection:
         self._respond = respond
         self._peer = peer
         self._on_idle = on_idle
-        self._send_seconds = SEND_SECONDS if peer is None else PEER_SEND_SECONDS
         self._wire = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._began = False  # some bytes of a head are here
         self._body_is_late = False
@@ -419,7 +417,7 @@ class _Connection:
             await self._send_bytes(data)
 
     async def _send_bytes(self, data: bytes) -> None:
-        with trio.fail_after(self._send_seconds):
+        with trio.fail_after(SEND_SECONDS):
             await self._stream.send_all(data)
 
 
