@@ -68,6 +68,9 @@ class JsonFileLog:
             data = _entries(text, tail)
             start = 0
             while start < len(data):
+                # Not right after a write: where the file starts over, that would be erased unread.
+                if self._size >= self.file_bytes_max:
+                    self._rotate()
                 room = max(self.file_bytes_max - self._size, 1)
                 end = data.find(b"\n", start + min(room, BATCH_BYTES) - 1) + 1 or len(data)
                 self._write(data[start:end])
@@ -87,8 +90,6 @@ class JsonFileLog:
             return
         self._torn = written < len(data)
         self._size += written
-        if self._size >= self.file_bytes_max:
-            self._rotate()
 
     def _rotate(self) -> None:
         try:

@@ -556,6 +556,7 @@ class _Reader:
         if fresh is None:
             if file.started_over:  # as the only file of a set does
                 file.stream.seek(0)
+                self._rest = b""
                 return True
             return False
         if file.has_more:  # it was written to between the last read and the rotation

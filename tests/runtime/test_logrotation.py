@@ -95,3 +95,22 @@ def test_a_follower_finds_its_way_in_the_middle_of_a_rotation(
         monkeypatch.setattr(os, "replace", replace_and_look)
         writer.write(10)
         assert found + read_on(reader) == writer.written
+
+
+def test_the_only_file_keeps_the_line_that_fills_it(tmp_path: Path) -> None:
+    path = str(tmp_path / "log")
+    log, reader = JsonFileLog(path, FILE_BYTES, 1), _Reader(path, follow=True)
+    with contextlib.closing(reader), contextlib.closing(log):
+        for number in range(20):
+            log.append("stdout", [b"%d\n" % number], 0)
+            assert read_on(reader) == [b"%d\n" % number]
+
+
+def test_half_a_line_is_not_joined_to_a_file_that_starts_over(tmp_path: Path) -> None:
+    path = tmp_path / "log"
+    path.write_bytes(b'{"log":"' + b"x" * FILE_BYTES)
+    log, reader = JsonFileLog(str(path), FILE_BYTES, 1), _Reader(str(path), follow=True)
+    with contextlib.closing(reader), contextlib.closing(log):
+        assert read_on(reader) == []
+        log.append("stdout", [b"whole\n"], 0)
+        assert read_on(reader) == [b"whole\n"]
