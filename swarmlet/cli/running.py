@@ -251,7 +251,10 @@ def execute(
     except Detached:
         progress("read escape sequence")
         return 0
-    return int(app.client.get(f"/exec/{id_}/json")["ExitCode"] or 0)
+    code = app.client.get(f"/exec/{id_}/json")["ExitCode"]
+    if code is None:
+        raise Failure("the connection to the command broke; it may still be running", FAILED)
+    return int(code)
 
 
 @contextmanager
