@@ -121,6 +121,10 @@ class TaskEvents:
 
     async def run(self) -> None:
         """Publish until cancelled."""
+        # What an earlier daemon left did not start or end just now.
+        for container, state in self._supervisor.containers.items():
+            if MARK not in state.spec.annotations:
+                self._known[container] = state, _attributes(state, {})
         self._supervisor.tell = self._tell
         async with self._supervisor.subscribe() as changes:
             async for container, _ in changes:

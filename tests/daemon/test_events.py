@@ -1,0 +1,32 @@
+"""Events of the containers of tasks."""
+
+from __future__ import annotations
+
+import math
+from pathlib import Path
+
+import trio
+import trio.testing
+
+from swarmlet.boundary import Boundary
+from swarmlet.daemon.events import EventBus, TaskEvents
+from swarmlet.runtime.spec import ContainerSpec, Process, Root
+from swarmlet.runtime.state import ContainerState, Status
+from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.runtime.table import Record
+
+
+async def test_what_an_earlier_daemon_left_is_no_news(
+    tmp_path: Path, nursery: trio.Nursery
+) -> None:
+    supervisor = Supervisor(run_dir=tmp_path, state_dir=tmp_path, cgroup_parent="none")
+    table, boundary = supervisor.table, Boundary(tmp_path)
+    spec = ContainerSpec(process=Process(args=("true",)), root=Root(layers=("/nowhere",)))
+    for id_, status in (("runs", Status.RUNNING), ("ended", Status.EXITED)):
+        table.records[id_] = Record(ContainerState(id=id_, spec=spec, status=status, created_at=0))
+    bus = EventBus(boundary)
+    nursery.start_soon(TaskEvents(bus, supervisor, lambda _: {}, boundary).run)
+    await trio.testing.wait_all_tasks_blocked()
+    table.change(table.records["runs"], status=Status.EXITED)
+    await trio.testing.wait_all_tasks_blocked()
+    assert [(event.id, event.action) for event in bus.past(0, math.inf)] == [("runs", "die")]
