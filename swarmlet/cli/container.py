@@ -173,7 +173,8 @@ def logs(
         task = (config["Labels"] or {}).get("com.docker.swarm.task.id")
         if not task:
             raise Misuse(f"--container chooses one of a task's, and {container} is of no task")
-        show_logs(app, f"/tasks/{task}/logs", {}, raw=True, **asked)
+        template = app.client.get(f"/tasks/{task}")["Spec"]
+        show_logs(app, f"/tasks/{task}/logs", template, raw=True, **asked)
         return
     query = {
         "stdout": True,

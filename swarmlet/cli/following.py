@@ -41,7 +41,7 @@ def print_log(
 
     read = read_unframed if terminal else read_frames
     query = {**query, "timestamps": True}
-    place = LogPlace()
+    place, began = LogPlace(), time.time()
     while True:
         try:
             for stream, line in read(pieces()):
@@ -62,6 +62,14 @@ def print_log(
         if place.time:
             place.resume()
             query = {**query, "since": place.time, "tail": "all"}
+        elif query.get("tail", "all") != "all":
+            from swarmlet.docker.times import parse_timestamp
+
+            # The tail must not cut what was written meanwhile.
+            since = query.get("since")
+            if not since or parse_timestamp(since, "since") < began:
+                since = f"{began:.6f}"
+            query = {**query, "since": since, "tail": "all"}
 
 
 def _wait_for(client: Client, path: str, failure: ClientError) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import math
+import time
 
 import pytest
 import trio
@@ -205,6 +206,95 @@ async def test_following_shows_what_comes_and_tasks_that_are_new(web: Api) -> No
     supervisor.write(state.id, "late", at=NOW + 2)
     assert await next_line() == "late\n"
     await upstream.aclose()
+
+
+async def follow(api: Api, query: str) -> Upstream:
+    upstream = Upstream(api.connect())
+    await upstream.request("GET", f"/services/web/logs?{ALL}&follow=1&{query}")
+    return upstream
+
+
+async def lines_until(upstream: Upstream, last: str) -> list[str]:
+    text = b""
+    with trio.fail_after(20):
+        while not any(last in line for line in lines(text)):
+            text += await upstream.receive()
+    return lines(text)
+
+
+@pytest.fixture
+def eager(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("swarmlet.api.cluster.logs.NEW_TASKS_SECONDS", 0.01)
+    monkeypatch.setattr("swarmlet.api.cluster.logs.ORDER_SECONDS", 0.01)
+
+
+@pytest.mark.usefixtures("eager")
+async def test_tail_cuts_nothing_of_a_container_that_comes_later(web: Api) -> None:
+    write(web, H1, "old", at=NOW)
+    waiting = web.fake.nodes[H2].supervisor
+    _, state = waiting.containers.popitem()
+    upstream = await follow(web, "tail=1")
+    await lines_until(upstream, "old")
+    service = next(iter(web.fake.cluster.state.services.values()))
+    await web.fake.cluster.update_service(
+        service.id, dataclasses.replace(service.spec, mode=Replicated(4)), version=service.version
+    )
+    latest = max(web.fake.cluster.state.tasks.values(), key=lambda task: task.version)
+    supervisor = web.fake.nodes[latest.node].supervisor
+    new = supervisor.add(latest.id, "web.4")
+    for one, late in ((supervisor, new), (waiting, state)):
+        one.containers[late.id] = late
+        one.write(late.id, "first", at=NOW + 1)
+        one.write(late.id, "second", at=NOW + 2)
+        assert await lines_until(upstream, "second") == ["first", "second"]
+    await upstream.aclose()
+
+
+@pytest.mark.usefixtures("eager")
+@pytest.mark.parametrize(("tail", "old"), [(0, []), (1, []), (3, ["old"])])
+async def test_a_follower_hears_once_of_a_node_that_is_away_and_misses_nothing(
+    web: Api, tail: int, old: list[str]
+) -> None:
+    write(web, H2, "older", at=NOW)
+    write(web, H2, "old", at=NOW + 1)
+    web.fake.unreachable.add(H2)
+    upstream = await follow(web, f"tail={tail}")
+    assert await lines_until(upstream, "warning") == [
+        "warning: waiting for the log on h2 (10.0.0.2): node h2 cannot be reached"
+    ]
+    await trio.sleep(0.05)  # some more tries
+    write(web, H2, "first", at=time.time())
+    write(web, H2, "second", at=time.time())
+    web.fake.unreachable.clear()
+    assert await lines_until(upstream, "second") == [*old, "first", "second"]
+    await upstream.aclose()
+
+
+async def test_last_words_are_not_shown_for_lines_that_were_not_asked_for(web: Api) -> None:
+    task = next(t for t in web.fake.cluster.state.tasks.values() if t.node == H3)
+    write(web, H3, "oops", at=NOW - 3600, stream="stderr")
+    outcome = Outcome(state=TaskState.FAILED, at=NOW, exit_code=3, log_tail=("oops",))
+    web.fake.cluster.end_task(task.id, outcome)
+    early = f"{ALL}&until={NOW - 9000}"
+    for query in (f"{ALL}&since={NOW - 60}", "stdout=1", f"{ALL}&tail=0", early):
+        assert lines((await web.call("GET", f"/services/web/logs?{query}")).text) == [], query
+    web.fake.nodes[H3].supervisor.containers.clear()
+    assert lines((await web.call("GET", f"/services/web/logs?{early}")).text) == []
+
+
+async def test_frames_go_by_the_spec_that_clients_see(api: Api) -> None:
+    template = {"ContainerSpec": {"Image": "busybox", "TTY": True}}
+    await api.call("POST", "/services/create", {"Name": "web", "TaskTemplate": template})
+    api.fake.run_containers()
+    (task,) = api.fake.cluster.state.tasks.values()
+    write(api, task.node, "hello", at=NOW)
+    assert (await api.call("GET", f"/services/web/logs?{ALL}")).text == b"hello\n"
+    found = (await api.call("GET", "/services/web")).json
+    found["Spec"]["TaskTemplate"]["ContainerSpec"]["TTY"] = False
+    version = found["Version"]["Index"]
+    await api.call("POST", f"/services/web/update?version={version}", found["Spec"])
+    assert lines((await api.call("GET", f"/services/web/logs?{ALL}")).text) == ["hello"]
+    assert (await api.call("GET", f"/tasks/{task.id}/logs?{ALL}")).text == b"hello\n"
 
 
 async def test_following_goes_on_after_many_replacements(

@@ -8,6 +8,7 @@ the last lines that it wrote, and how it ended.
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, closing
@@ -35,7 +36,7 @@ from swarmlet.docker.multiplexing import STDERR, BadFrame, FrameReader, content_
 from swarmlet.docker.times import parse_timestamp, timestamp
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.view import View
-from swarmlet.model import CONTAINER_NAME, NAMESPACE, Node, Service, Task, TaskId
+from swarmlet.model import CONTAINER_NAME, NAMESPACE, Node, Service, Task, TaskId, TaskTemplate
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logs import Entries
 from swarmlet.state import ClusterState
@@ -77,12 +78,14 @@ class ServiceLogs:
         self._merge = Merge(patience=ORDER_SECONDS if options.follow else float("inf"))
         self._asked: set[TaskId] = set()
         self._terminal = False
+        self._began = time.time()
 
     def is_terminal(self, tasks: Iterable[Task]) -> bool:
-        view = self._call.view
-        templates = [view.state.template_of(task) for task in tasks]
+        """Whether there are no frames. Clients go by the spec of what they asked for, as it is."""
         if self._service is not None:
-            templates.append(self._service.spec.task)
+            templates: list[TaskTemplate | None] = [self._service.spec.task]
+        else:
+            templates = [self._call.view.state.template_of(task) for task in tasks]
         self._terminal = any(t.container.tty for t in templates if t is not None)
         return self._terminal
 
@@ -94,7 +97,7 @@ class ServiceLogs:
             for task in tasks:
                 if len(self._merge) >= SOURCES_MAX:
                     break
-                self._start(nursery, task, "" if of == task.id else of)
+                self._start(nursery, task, self._options, "" if of == task.id else of)
                 shown += 1
             if self._options.follow and self._service is not None:
                 nursery.start_soon(self._watch_for_tasks, nursery)
@@ -114,12 +117,12 @@ class ServiceLogs:
             text = f"warning: only the newest {shown} of {len(tasks)} tasks are shown"
             await send(self._write(Source(tasks[0], ""), _note(text)))
 
-    def _start(self, nursery: trio.Nursery, task: Task, of: str = "") -> None:
+    def _start(self, nursery: trio.Nursery, task: Task, options: LogOptions, of: str = "") -> None:
         self._asked.add(task.id)
         for name in [""] if of else self._chosen(task):
             source = Source(task, of or task.id, name)
             self._merge.add(source)
-            nursery.start_soon(self._fill, source)
+            nursery.start_soon(self._fill, source, options)
 
     def _chosen(self, task: Task) -> list[str]:
         """The containers of *task* that are asked for; "" is its own."""
@@ -135,9 +138,9 @@ class ServiceLogs:
             self._asked.intersection_update([task.id for task in tasks])
             for task in tasks:
                 if task.id not in self._asked and len(self._merge) < SOURCES_MAX:
-                    self._start(nursery, task)
+                    self._start(nursery, task, replace(self._options, tail=None))
 
-    async def _fill(self, source: Source) -> None:
+    async def _fill(self, source: Source, options: LogOptions) -> None:
         """Send the lines of one task into its channel, and what went wrong behind them.
 
         A follower goes on where it was as soon as the task's node answers again: its daemon may
@@ -145,20 +148,36 @@ class ServiceLogs:
         """
         with closing(source):
             try:
-                problem = await self._fill_once(source)
+                problem = await self._fill_once(source, options)
+                warned_at = None  # the last line before the last warning
                 while self._may_come(source.task):
+                    if problem == NO_CONTAINER:
+                        options = replace(options, tail=None)  # all that it will write is new
                     await trio.sleep(NEW_TASKS_SECONDS)
-                    source.place.resume()
-                    problem = await self._fill_once(source)
+                    before, problem = problem, await self._fill_again(source, options)
+                    lasts = {before, problem}.isdisjoint({"", NO_CONTAINER})
+                    if lasts and warned_at != source.place.time:
+                        warned_at = source.place.time
+                        await self._warn(source, "waiting for the log on {}", problem)
                 if problem:
-                    await self._explain(source, problem)
+                    await self._explain(source, options, problem)
             except trio.BrokenResourceError:
                 return  # the merge has ended
 
-    async def _fill_once(self, source: Source) -> str:
+    async def _fill_again(self, source: Source, options: LogOptions) -> str:
+        """As _fill_once(), later: the tail cuts nothing that was written since the call began."""
+        if options.tail is not None and not source.place.time:
+            past = replace(options, follow=False, until=min(options.until or math.inf, self._began))
+            if problem := await self._fill_once(source, past):
+                return problem
+            options = replace(options, tail=None, since=max(options.since, self._began))
+        return await self._fill_once(source, options)
+
+    async def _fill_once(self, source: Source, options: LogOptions) -> str:
         """Send what is new of the task; return why it ended too soon, "" at its proper end."""
+        source.place.resume()
         try:
-            async with aclosing(self._read(source)) as lines:
+            async with aclosing(self._read(source, options)) as lines:
                 async for piece in lines:
                     new = [
                         (stream, at, some[known:] if known else some)
@@ -173,28 +192,33 @@ class ServiceLogs:
             return str(exc)
         except trio.TooSlowError:
             return f"it did not answer within {NODE_SECONDS:g} seconds"
-        if not source.place.time and not self._options.follow:
+        # Only an answer that nothing was left out of shows that the container said nothing.
+        is_whole = options.stdout and options.stderr and not (options.since or options.until)
+        if is_whole and not source.place.time and not options.follow:
             return NO_CONTAINER
         return ""
 
-    async def _explain(self, source: Source, problem: str) -> None:
+    async def _explain(self, source: Source, options: LogOptions, problem: str) -> None:
         """Show what the cluster kept of the task instead, and name the node that failed."""
         if not source.place.time:
-            await self._recall(source)
-        if problem == NO_CONTAINER:
-            return
+            await self._recall(source, options)
+        if problem != NO_CONTAINER:
+            await self._warn(source, "the log on {} is not whole", problem)
+
+    async def _warn(self, source: Source, text: str, problem: str) -> None:
+        """*text* has a place for the name of the task's node."""
         node = self._call.view.state.nodes.get(source.task.node)
         if node is None:
             problem = "the node was removed from the swarm"
-        text = f"warning: the log on {_described(node, source.task)} is not whole: {problem}"
-        await source.send([_note(text)])
+        where = _described(node, source.task)
+        await source.send([_note(f"warning: {text.format(where)}: {problem}")])
 
     def _may_come(self, task: Task) -> bool:
         """Whether a follower waits for the container that is not there."""
         current = self._call.view.state.tasks.get(task.id)
         return self._options.follow and current is not None and current.outcome is None
 
-    async def _recall(self, source: Source) -> None:
+    async def _recall(self, source: Source, options: LogOptions) -> None:
         """Show what the cluster kept of a task whose container cannot be asked, or says nothing.
 
         Also of one that was just started again on its node, and had no time to say a word.
@@ -210,14 +234,14 @@ class ServiceLogs:
         if source.name != speaker:
             return
         at = timestamp(kept_of.at)
-        if self._options.since and kept_of.at < self._options.since:
+        if not options.since <= kept_of.at <= (options.until or math.inf):
             return
         kept = list(kept_of.log_tail)
-        if self._options.tail is not None:
-            kept = kept[max(0, len(kept) - self._options.tail) :]
-        if self._options.stdout and kept:
+        if options.tail is not None:
+            kept = kept[max(0, len(kept) - options.tail) :]
+        if options.stdout and kept:
             await source.send([("stdout", at, [f"{text}\n".encode() for text in kept])])
-        if self._options.stderr and kept_of.log_tail:
+        if options.stderr and kept:
             code = f" with exit code {kept_of.exit_code}" if kept_of.exit_code is not None else ""
             text = (
                 f"note: the container is gone; these were its last lines. It ended{code}: "
@@ -225,9 +249,8 @@ class ServiceLogs:
             )
             await source.send([_note(text, at)])
 
-    def _read(self, source: Source) -> AsyncGenerator[list[Entries], None]:
+    def _read(self, source: Source, options: LogOptions) -> AsyncGenerator[list[Entries], None]:
         """What the task's log has, in pieces; the last of what is known goes out at once."""
-        options = self._options
         if source.place.time:
             since = parse_timestamp(source.place.time, "since")
             options = replace(options, since=since, tail=None)

@@ -1,0 +1,51 @@
+"""Logs whose stream breaks, or comes from a terminal."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from swarmlet.api.client import Unreachable
+from swarmlet.cli import following
+from tests.api.fake import NOW
+from tests.cli.world import open_shell
+
+
+@pytest.mark.parametrize(
+    ("since", "expected"),
+    [(None, "100.000000"), ("1970-01-01T00:00:50Z", "100.000000"), ("200", "200")],
+)
+def test_a_follower_that_has_seen_no_line_goes_on_from_its_start(
+    monkeypatch: pytest.MonkeyPatch, since: str | None, expected: str
+) -> None:
+    clock = SimpleNamespace(time=lambda: 100.0, monotonic=lambda: 0.0, sleep=lambda _: None)
+    monkeypatch.setattr(following, "time", clock)
+    asked: list[tuple[str, str]] = []
+
+    def stream(*_: str, query: dict[str, Any]) -> Iterator[bytes]:
+        asked.append((query["tail"], query["since"]))
+        if len(asked) == 1:
+            raise Unreachable("gone")
+        return iter(())
+
+    client: Any = SimpleNamespace(stream=stream, get=lambda _: None)
+    query = {"follow": True, "tail": "0", "since": since}
+    following.print_log(client, "/services/web/logs", query, lambda _, text: text)
+    assert asked[1] == ("all", expected)
+
+
+def test_one_container_of_a_task_with_a_terminal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with open_shell(tmp_path, monkeypatch) as shell:
+        shell.type("swarmlet service create --detach --tty --name web busybox")
+        shell.fake.run_containers()
+        (task,) = shell.fake.cluster.state.tasks.values()
+        supervisor = shell.fake.nodes[task.node].supervisor
+        (id_,) = supervisor.containers
+        supervisor.write(id_, "hello there", at=NOW)
+        assert shell.type(f"swarmlet logs -c web {id_}") == (0, "hello there\n", "")
