@@ -17,11 +17,17 @@ import trio
 from swarmlet.runtime.state import ExitStatus
 
 
+def _stream_of(fd: int) -> trio.lowlevel.FdStream:
+    # Trio restores the mode when it closes, also for the zygote's copy, which must never block.
+    os.set_blocking(fd, False)
+    return trio.lowlevel.FdStream(fd)
+
+
 class TerminalStream(trio.abc.Stream):
     """The master of a pseudo terminal; that its other side is gone is the end of file."""
 
     def __init__(self, fd: int) -> None:
-        self._stream = trio.lowlevel.FdStream(fd)
+        self._stream = _stream_of(fd)
 
     def fileno(self) -> int:
         return self._stream.fileno()
@@ -74,6 +80,11 @@ class Session:
     @property
     def terminal(self) -> bool:
         return self._terminal_fd >= 0
+
+    @property
+    def output_fds(self) -> list[int]:
+        kinds = TerminalStream, trio.lowlevel.FdStream
+        return [one.fileno() for one in (self.stdout, self.stderr) if isinstance(one, kinds)]
 
     async def wait(self) -> ExitStatus:
         """Wait for the end of the process; its output may still be in the streams."""
@@ -137,7 +148,7 @@ class Pipes:
 
     def streams(self) -> list[trio.lowlevel.FdStream]:
         """Return our ends as streams, which own them from now on."""
-        streams = [trio.lowlevel.FdStream(fd) for fd in self.ours]
+        streams = [_stream_of(fd) for fd in self.ours]
         self.ours.clear()
         return streams
 

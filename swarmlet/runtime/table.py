@@ -517,6 +517,11 @@ class ContainerTable:
                 forget = self.client.tell if is_dead else self.client.request
                 await forget("forget", id=container_id)
 
+    async def drain(self, container_id: str, exec_id: str, outputs: Iterable[int]) -> None:
+        """Have the zygote, too, discard an exec's *outputs*: they must not break with us."""
+        with contextlib.suppress(ZygoteLost):
+            await self.request("drain", outputs, id=container_id, exec=exec_id)
+
     def removal_of(self, container_id: str) -> list[HostStep]:
         steps = removal(self.driver, self.place_of(container_id))
         known = self.records.get(container_id)

@@ -20,6 +20,7 @@ One request a SEQPACKET message, JSON, with descriptors beside it; the answer be
 | attach | id | a pipe for each output; then the master of a terminal, or the input |
 | hold | id | the master of a terminal, or the end of an input that is open |
 | close_stdin | id | |
+| drain | id, exec; its outputs | reads them, for nobody, until the process has ended |
 | adopt | id, pid, start_ticks, started_at, and the streams, or exec; what was held | facts |
 | forget | id, exec | |
 | keep | name; descriptors, of sockets | keeps them in the place of those that it had by the name |
@@ -70,13 +71,13 @@ from swarmlet.runtime.cloning import PLAIN_CLONE, bear, make_namespace
 from swarmlet.runtime.compressing import Compressions
 from swarmlet.runtime.exits import Exits
 from swarmlet.runtime.pids import start_ticks
-from swarmlet.runtime.pump import Poller
+from swarmlet.runtime.pump import Poller, Pump
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-VERSION = 11
+VERSION = 12
 SOCKET, LOCK, LOG = "zygote.sock", "zygote.lock", "zygote.log"
 LIST_ITEMS_MAX = 100
 #: Seconds between two looks at an adopted process that its parent has not reaped yet.
@@ -252,6 +253,13 @@ class Zygote:
         if container.stdin >= 0:
             os.close(container.stdin)
             container.stdin = -1
+        self._clients.answer(reply, {})
+
+    def _do_drain(self, request: dict[str, Any], fds: list[int], reply: Reply) -> None:
+        container = self._find(request)
+        for stream, fd in zip(("stdout", "stderr"), fds, strict=False):
+            if stream not in container.pumps:
+                container.pumps[stream] = Pump(self.poller, os.dup(fd), stream, None)
         self._clients.answer(reply, {})
 
     def _do_adopt(self, request: dict[str, Any], fds: list[int], reply: Reply) -> None:

@@ -12,9 +12,11 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from tests.api.fake import H1
-from tests.api.serving import Api, open_sockets
+from tests.api.serving import Api, open_api, open_sockets
+from tests.lab import eventually
 from tests.runtime.lab import BUSYBOX, Lab, make_layer
 
 DOCKER = shutil.which("docker")
@@ -154,6 +156,28 @@ class TestInAContainer:
         code, all_, _ = await box.docker("exec", "--privileged", "box", *show)
         assert code == 0
         assert int(all_.split()[1], 16) > int(plain.split()[1], 16)
+
+
+@pytest.mark.level4
+@pytest.mark.parametrize("terminal", [False, True])
+async def test_a_detached_exec_outlives_the_daemon(tmp_path: Path, terminal: bool) -> None:
+    (tmp_path / "api").mkdir()
+    lab = Lab(tmp_path, make_layer(tmp_path / "layer"))
+    # More than a pipe or a terminal holds.
+    script = "until [ -e /tmp/go ]; do sleep 0.05; done; seq 30000 && seq 30000 >&2 && >/tmp/done"
+    try:
+        async with lab.supervisor() as supervisor, open_api(tmp_path / "api") as api:
+            await supervisor.create("box", lab.spec("sleep", "1000"), start=True)
+            api.fake.nodes[H1].supervisor = supervisor
+            asked = {"Cmd": ["sh", "-c", script], "Tty": terminal}
+            id_ = (await api.call("POST", "/containers/box/exec", asked)).json["Id"]
+            await api.call("POST", f"/exec/{id_}/start", {"Detach": True})
+            await trio.testing.wait_all_tasks_blocked()
+            inside = trio.Path(f"/proc/{supervisor.containers['box'].pid}/root/tmp")
+        await (inside / "go").touch()
+        await eventually((inside / "done").exists)
+    finally:
+        lab.clean()
 
 
 async def test_calls_refuse_what_cannot_be(api: Api) -> None:

@@ -7,12 +7,14 @@ import os
 import select
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from swarmlet.runtime import pump
 from swarmlet.runtime.logfile import JsonFileLog
 from swarmlet.runtime.pump import Poller, Pump
+from swarmlet.runtime.sessions import Pipes, TerminalStream, close_all
 
 #: What a pipe holds (pipe(7)).
 PIPE_BYTES = 64 * 1024
@@ -45,6 +47,19 @@ def test_output_reaches_the_log_and_who_is_attached(tmp_path: Path, poller: Poll
     log.close()
     os.close(mine)
     os.close(writer)
+
+
+async def test_an_output_that_the_daemon_closes_does_not_block_the_zygote() -> None:
+    """Both read the outputs of a detached exec, and share their mode."""
+    pipes, (master, slave) = Pipes(), os.openpty()
+    streams: list[Any] = [*pipes.streams(), TerminalStream(master)]
+    copies = [os.dup(stream.fileno()) for stream in streams]
+    for stream in streams:
+        await stream.aclose()
+    modes = [os.get_blocking(fd) for fd in copies]
+    pipes.close()
+    close_all([*copies, slave])
+    assert not any(modes)
 
 
 def test_requests_come_between_the_output(poller: Poller, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -188,7 +188,10 @@ async def _let_go(exec_: Exec, session: Session) -> None:
 
 
 async def _drain(call: Call, exec_: Exec, session: Session, bytes_max: float = math.inf) -> None:
-    """Discard what an exec without a client writes, so that it does not block on a full pipe."""
+    """Discard what an exec without a client writes, so that it does not block on a full pipe.
+
+    One that may write without a bound also outlives this daemon.
+    """
     async with session, trio.open_nursery() as nursery:
 
         async def drain(stream: trio.abc.ReceiveStream) -> None:
@@ -204,6 +207,8 @@ async def _drain(call: Call, exec_: Exec, session: Session, bytes_max: float = m
             nursery.start_soon(drain, session.stderr)
         if not exec_.is_detached:
             await session.close_stdin()
+        if bytes_max == math.inf:
+            await call.node.supervisor.table.drain(exec_.container, exec_.id, session.output_fds)
         exec_.exit = await session.wait()
         exec_.session = None
         nursery.cancel_scope.cancel()
