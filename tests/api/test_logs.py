@@ -24,6 +24,7 @@ from swarmlet.api.containers.logoptions import (
 )
 from swarmlet.docker.loglines import read_details
 from swarmlet.docker.multiplexing import STDERR, STDOUT, FrameReader
+from swarmlet.docker.times import timestamp
 from swarmlet.model import (
     NodeId,
     Outcome,
@@ -267,6 +268,24 @@ async def test_a_follower_hears_once_of_a_node_that_is_away_and_misses_nothing(
     write(web, H2, "second", at=time.time())
     web.fake.unreachable.clear()
     assert await lines_until(upstream, "second") == [*old, "first", "second"]
+    await upstream.aclose()
+
+
+@pytest.mark.usefixtures("eager")
+async def test_the_warning_of_a_follower_is_older_than_the_lines_that_it_waits_for(
+    web: Api,
+) -> None:
+    """Else a client that asks again, since the latest time that it saw, would miss them."""
+    write(web, H2, "one", at=NOW)
+    upstream = await follow(web, "timestamps=1")
+    await lines_until(upstream, "one")
+    web.fake.unreachable.add(H2)
+    supervisor = web.fake.nodes[H2].supervisor
+    (id_,) = supervisor.containers
+    supervisor.end(id_, 0)
+    supervisor.write(id_, "two", at=NOW + 1)  # wakes the reader, which ends
+    *_, warning = await lines_until(upstream, "warning")
+    assert warning < timestamp(NOW + 1)
     await upstream.aclose()
 
 

@@ -51,6 +51,8 @@ SOURCES_MAX = 1500
 ORDER_SECONDS = 0.2
 #: While following: how often tasks that are new are looked for.
 NEW_TASKS_SECONDS = 1.0
+#: More than a time of the log loses as a float.
+BEFORE_SECONDS = 1e-5
 
 PREFIX = "com.docker.swarm."
 #: In the details of a line: the companion that wrote it.
@@ -158,7 +160,8 @@ class ServiceLogs:
                     lasts = {before, problem}.isdisjoint({"", NO_CONTAINER})
                     if lasts and warned_at != source.place.time:
                         warned_at = source.place.time
-                        await self._warn(source, "waiting for the log on {}", problem)
+                        at = self._before_gap(source)
+                        await self._warn(source, "waiting for the log on {}", problem, at)
                 if problem:
                     await self._explain(source, options, problem)
             except trio.BrokenResourceError:
@@ -205,13 +208,18 @@ class ServiceLogs:
         if problem != NO_CONTAINER:
             await self._warn(source, "the log on {} is not whole", problem)
 
-    async def _warn(self, source: Source, text: str, problem: str) -> None:
+    async def _warn(self, source: Source, text: str, problem: str, at: str = "") -> None:
         """*text* has a place for the name of the task's node."""
         node = self._call.view.state.nodes.get(source.task.node)
         if node is None:
             problem = "the node was removed from the swarm"
         where = _described(node, source.task)
-        await source.send([_note(f"warning: {text.format(where)}: {problem}")])
+        await source.send([_note(f"warning: {text.format(where)}: {problem}", at)])
+
+    def _before_gap(self, source: Source) -> str:
+        """A time before the lines still to come: a client goes on from the latest that it saw."""
+        last = parse_timestamp(source.place.time, "since") if source.place.time else 0.0
+        return timestamp((last or self._options.since or self._began) - BEFORE_SECONDS)
 
     def _may_come(self, task: Task) -> bool:
         """Whether a follower waits for the container that is not there."""
