@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 DONE = {CREATE: "Created", UPDATE: "Updated", REMOVE: "Removed"}
 #: depends_on: conditions for which the other service has to be there and well first.
 WAITED = ("service_healthy", "service_completed_successfully")
+#: What the daemon says of a port that another service has.
+PORT_TAKEN = "is already published by service"
 
 #: What a Deployment is told by flags.
 deploy_options = add_options(
@@ -161,9 +163,16 @@ def show_changes(changes: Iterable[Change]) -> bool:
     return bool(found)
 
 
-def _published(endpoint: Mapping[str, Any] | None) -> set[tuple[int, str]]:
-    ports = (endpoint or {}).get("Ports") or ()
-    return {(one["PublishedPort"], one["Protocol"]) for one in ports if one.get("PublishedPort")}
+def _shared_ports(wanted: Mapping[str, Any], row: Mapping[str, Any]) -> list[str]:
+    """The ports of the spec *wanted* that the service *row* keeps it from having."""
+    return [
+        f"{one['PublishedPort']}/{one['Protocol']}"
+        for one in (wanted.get("EndpointSpec") or {}).get("Ports") or ()
+        for other in (row.get("Endpoint") or {}).get("Ports") or ()
+        if one.get("PublishedPort")
+        and all(one[key] == other.get(key) for key in ("PublishedPort", "Protocol"))
+        and not one.get("PublishMode") == other.get("PublishMode") == "host"
+    ]
 
 
 class Deployment:
@@ -194,9 +203,8 @@ class Deployment:
             except KeyboardInterrupt:
                 progress(f"Stack {self._stack.name} is deployed in part; deploy it again to go on.")
                 raise
-            self._free_ports(name)
             try:
-                self._put_service(name)
+                self._put_with_ports(name)
             except Refused as exc:  # for what only the swarm knows, such as a port that is taken
                 later = "; what came before it is deployed" if self._has_changed else ""
                 raise Failure(f"service {name}: {exc}{later}") from None
@@ -255,17 +263,29 @@ class Deployment:
                 given["dockerfile"] = file.name
             build.act(self._app, **given)
 
-    def _free_ports(self, name: str) -> None:
-        """Remove now what is to be pruned and has a port of this service.
+    def _put_with_ports(self, name: str) -> None:
+        """Put the service, and prune early what has its ports if only that is in the way.
 
-        The others go last, and so still run if the deployment stops halfway.
+        All else is pruned last, and so still runs if the deployment stops halfway.
         """
-        wanted = _published(self._stack.services[name].get("EndpointSpec"))
-        for key, change in list(self._changes.items()) if wanted else ():
-            if (change.kind, change.verb) == ("service", REMOVE):
-                current = self._app.client.get(f"/services/{change.name}")
-                if wanted & _published(current.get("Endpoint")):
-                    self._remove(self._changes.pop(key))
+        try:
+            self._put_service(name)
+        except Refused as exc:
+            if PORT_TAKEN not in str(exc):
+                raise
+            spec, keys = self._stack.services[name], []
+            for row in self._app.client.get("/services"):
+                other = row["Spec"]["Name"]
+                if other != name and (ports := _shared_ports(spec, row)):
+                    change = self._changes.get(("service", other))
+                    if change is None or change.verb != REMOVE:
+                        advice = "choose another port or remove that one"
+                        text = f"{ports[0]} {PORT_TAKEN} {other}; {advice}"
+                        raise Refused(exc.status, text) from None
+                    keys.append(("service", other))
+            for key in keys:
+                self._remove(self._changes.pop(key))
+            self._put_service(name)
 
     def _put_service(self, name: str) -> None:
         spec, client = self._stack.services[name], self._app.client

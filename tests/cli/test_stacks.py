@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from swarmlet.fields.errors import SpecError
+from swarmlet.manager.allocator import Allocator
 from swarmlet.model import Service, ServiceSpec
 from tests.cli.world import Shell, open_shell
 
@@ -90,10 +93,28 @@ def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.Monk
     assert names(shell, "service") == ["other_old"]
 
 
-def test_prune_frees_a_port_before_another_service_takes_it(shell: Shell) -> None:
+def test_prune_frees_a_port_only_when_nothing_else_is_in_the_way(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster, create = shell.fake.cluster, shell.fake.cluster.create_service
+
+    async def check(spec: ServiceSpec, **_: object) -> Service:
+        if spec.task.container.image.startswith("typo"):
+            raise SpecError("image", "no node has it")
+        Allocator(cluster.state, random.Random(1)).ports(spec, None)
+        return await create(spec)
+
+    monkeypatch.setattr(cluster, "create_service", check)
     deploy(
         shell, "services: {web: {image: a, ports: ['80:80']}, old: {image: a, ports: ['81:80']}}"
     )
+    shell.type("swarmlet service create -d -q --name other -p 82:80 a")
+    for new, reason in (
+        ("image: typo, ports: ['80:80']", "no node has it"),
+        ("image: a, ports: ['80:80', '82:80']", "published by service other"),
+    ):
+        code, out, said = deploy(shell, f"services: {{new: {{{new}}}}}", "-d --prune shop")
+        assert (code, out, reason in said) == (1, "", True)
     _, out, _ = deploy(shell, "services: {new: {image: a, ports: ['80:8080']}}", "-d --prune shop")
     assert out == "Removed service shop_web\nCreated service shop_new\nRemoved service shop_old\n"
 
