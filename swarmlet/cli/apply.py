@@ -95,7 +95,8 @@ def apply(
         if plan:
             show_changes(changes)
         else:
-            Deployment(app, wanted, changes, {**options, "no_build": True}).run()
+            deployment = Deployment(app, wanted, changes, {**options, "no_build": True})
+            deployment.run(is_last=stack is stacks[-1])
             if changes and any(ROUTES in spec["Labels"] for spec in wanted.services.values()):
                 progress("The hosts of an Ingress answer while `swarmlet ingress serve` runs.")
     _tell_left_out(findings.remarks)

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 DONE = {CREATE: "Created", UPDATE: "Updated", REMOVE: "Removed"}
 #: depends_on: conditions for which the other service has to be there and well first.
 WAITED = ("service_healthy", "service_completed_successfully")
+IN_PART = "Not all is done; deploy it again to go on."
 #: What the daemon says of a port that another service has.
 PORT_TAKEN = "is already published by service"
 
@@ -188,7 +189,8 @@ class Deployment:
         self._has_changed = False
         self._warned: set[str] = set()
 
-    def run(self) -> None:
+    def run(self, *, is_last: bool = True) -> None:
+        """*is_last*: the command deploys no other stack after this one."""
         for name, document in self._stack.networks.items():
             self._create_network(name, document)
         for kind in ("secret", "config"):
@@ -201,7 +203,7 @@ class Deployment:
             try:
                 self._wait_for_others(name)
             except KeyboardInterrupt:
-                progress(f"Stack {self._stack.name} is deployed in part; deploy it again to go on.")
+                progress(IN_PART)
                 raise
             try:
                 self._put_with_ports(name)
@@ -214,12 +216,12 @@ class Deployment:
                 self._remove(change)
         if not (self._has_changed or gone) and not self._options["quiet"]:
             emit(f"Nothing has changed: stack {self._stack.name} is what the file says.")
-        if not self._options["detach"]:
-            for_each(tuple(self._watched), self._watch)
         # Tasks that an update replaces have the old secrets and networks until it is through.
-        for change in gone:
-            if change.kind != "service":
-                self._remove(change)
+        rest = [change for change in gone if change.kind != "service"]
+        if not self._options["detach"]:
+            self._watch_all(is_last=is_last and not rest)
+        for change in rest:
+            self._remove(change)
 
     def _tell(self, change: Change) -> None:
         self._has_changed = True
@@ -338,6 +340,21 @@ class Deployment:
             if condition in WAITED and other not in self._awaited:
                 self._awaited.add(other)
                 self._watch(other)
+
+    def _watch_all(self, *, is_last: bool) -> None:
+        """If nothing is left to do, ctrl-c only ends the watching; failures until then count."""
+
+        def watch(name: str) -> None:
+            try:
+                if name in self._watched:
+                    self._watch(name)
+            except KeyboardInterrupt:
+                if not is_last:
+                    progress(IN_PART)
+                    raise
+                self._watched.clear()
+
+        for_each(tuple(self._watched), watch)
 
     def _watch(self, name: str) -> None:
         from swarmlet.cli.watching import watch_service

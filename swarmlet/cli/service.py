@@ -339,14 +339,15 @@ def rm(app: App, services: tuple[str, ...], detach: bool, quiet: bool) -> None:
 
     swarmlet service rm web
     """
-    from swarmlet.cli.watching import watch_removal
+    from swarmlet.cli.watching import last_wait, watch_removal
 
     def remove(name: str) -> None:
         id_ = app.client.get(f"/services/{name}")["ID"]
         app.client.delete(f"/services/{id_}")
         print(name, flush=True)
         if not detach:
-            watch_removal(app.client, id_, name, quiet=quiet)
+            with last_wait(services.index(name) == len(services) - 1):
+                watch_removal(app.client, id_, name, quiet=quiet)
 
     for_each(services, remove)
 

@@ -160,15 +160,17 @@ def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
                     continue
                 emit(f"Removed {kind} {row['Spec']['Name'] if 'Spec' in row else row['Name']}")
         if not detach:
-            _wait_for_end(app, {row["ID"] for row in found["service"]} - refused.keys())
+            removed = {row["ID"] for row in found["service"]} - refused.keys()
+            _wait_for_end(app, removed, is_last=stacks.index(stack) == len(stacks) - 1)
         if refused:
             raise Failure("\n".join(refused.values()))
 
     for_each(stacks, remove)
 
 
-def _wait_for_end(app: App, services: set[str]) -> None:
-    from swarmlet.cli.watching import watch_removal
+def _wait_for_end(app: App, services: set[str], *, is_last: bool) -> None:
+    from swarmlet.cli.watching import last_wait, watch_removal
 
-    for id_ in services:
-        watch_removal(app.client, id_, id_, quiet=True)
+    with last_wait(is_last):
+        for id_ in services:
+            watch_removal(app.client, id_, id_, quiet=True)

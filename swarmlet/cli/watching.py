@@ -6,7 +6,7 @@ On a terminal the lines are redrawn in place; in a pipe each piece of news is on
 from __future__ import annotations
 
 import time
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 
 from swarmlet.api.client import Client, ClientError, Refused, Unreachable
 from swarmlet.cli.app import Failure
@@ -92,6 +92,11 @@ class Screen(AbstractContextManager["Screen"]):
             Text(str(line), style="red" if line.is_error else "") for line in lines
         )
         live.update(text, refresh=True)
+
+
+def last_wait(is_last: bool) -> AbstractContextManager[None]:
+    """Around a wait: if the command has nothing to do after it, ctrl-c is no error."""
+    return suppress(KeyboardInterrupt) if is_last else nullcontext()
 
 
 def watch_service(

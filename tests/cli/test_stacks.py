@@ -91,6 +91,21 @@ def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.Monk
     assert shell.type("swarmlet service rm shop_db other_old")[0] == 130
     assert shell.type("swarmlet stack rm shop other")[0] == 130
     assert names(shell, "service") == ["other_old"]
+    assert deploy(shell, "{services: {a: {image: a, networks: [n]}}, networks: {n: {}}}")[0] == 0
+    code, _, said = deploy(shell, "services: {b: {image: a}}", "--prune shop")
+    assert (code, "deploy it again" in said) == (130, True)  # the network is still to go
+    pod = "{kind: Pod, metadata: {name: a, namespace: %s}, spec: {containers: [{image: a}]}}"
+    Path("a.yaml").write_text(f"{pod % 'one'}\n---\n{pod % 'two'}")
+    assert [shell.type("swarmlet apply -f a.yaml")[0] for _ in range(2)] == [130, 0]
+
+
+def test_ctrl_c_in_the_last_wait_is_no_error(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("swarmlet.cli.watching._Patience.ask", interrupt)
+    code, out, _ = deploy(shell, "services: {a: {image: a}, b: {image: a}, c: {image: a}}", "shop")
+    assert (code, out.count("continuing in background")) == (0, 1)
+    assert shell.type("swarmlet service rm shop_a")[0] == 0
+    assert shell.type("swarmlet service rm none shop_b")[0] == 1
+    assert shell.type("swarmlet stack rm shop")[0] == 0
 
 
 def test_prune_frees_a_port_only_when_nothing_else_is_in_the_way(
