@@ -41,6 +41,8 @@ class Connector:
             except Refused as exc:
                 if exc.status in NODE_LOST:
                     self._avoid(node)
+                else:  # the node has answered, and its other tasks may be well
+                    self._avoided.pop(node, None)
                 raise
             self._avoided.pop(node, None)
             return stream

@@ -10,7 +10,8 @@ from trio.testing import MockClock
 
 from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.exchange import Body, Headers, Query, Relayed, Request, Send
-from swarmlet.api.connector import AVOID_SECONDS
+from swarmlet.api.client import Refused
+from swarmlet.api.connector import AVOID_SECONDS, Connector
 from swarmlet.ingress import proxy
 from swarmlet.ingress.handshakes import Handshakes
 from swarmlet.ingress.proxy import Ingress
@@ -137,6 +138,18 @@ async def test_a_lost_node_holds_up_few_requests(
     site.lost, site.listening = {}, {"far"}
     await trio.sleep(AVOID_SECONDS)
     assert await site.post() == (200, 0)
+
+
+async def test_a_node_that_answers_for_a_task_that_does_not_is_back(
+    autojump_clock: MockClock,
+) -> None:
+    daemon = Pretended()
+    connector = Connector(cast(Daemon, daemon))
+    for is_lost in (True, False):
+        daemon.lost = {"far": LOSS_SECONDS} if is_lost else {}
+        with pytest.raises(Refused):
+            await connector.connect("far", "of-far", 80)
+        assert connector.avoids("of-far") == is_lost
 
 
 async def test_a_port_that_is_taken_for_a_host_is_told_once(
