@@ -103,15 +103,15 @@ class _Loader:
             tree = self._read(path, folder, sources)
             included = self._include(tree, folder, sources, (*within, path))
             tree = self._extend(tree, path, folder, sources)
+            # Included services have their contexts, and _import compares those of one name.
+            _give_contexts(tree, included.get("services") or (), folder)
             for section in SECTIONS:
                 if section in included:
                     self._import(tree, section, included[section])
             merged = tree if merged is None else merge(merged, tree)
         assert merged is not None
         # Only now: as a default of each file it would replace what an earlier one names.
-        for service in (merged.get("services") or {}).values():
-            if isinstance(build := service.get("build"), Map):
-                build.setdefault("context", posixpath.normpath(folder))
+        _give_contexts(merged, merged.get("services") or (), folder)
         return merged
 
     def _folder(self, path: str, sources: Sources) -> Folder:
@@ -204,6 +204,13 @@ class _Loader:
         assert isinstance(made, Map)
         made.pop("extends", None)
         return made
+
+
+def _give_contexts(tree: Map, names: Collection[str], folder: str) -> None:
+    """Make *folder* the context of those services' builds that name none."""
+    for name, service in (tree.get("services") or {}).items():
+        if name in names and isinstance(build := service.get("build"), Map):
+            build.setdefault("context", posixpath.normpath(folder))
 
 
 def _texts(value: Any) -> list[str]:

@@ -294,6 +294,13 @@ def test_services_that_extend_the_same_one_do_not_become_jobs_with_it() -> None:
     assert jobs == ["shop_init"]
 
 
+@pytest.mark.parametrize(("other", "is_same"), [("b", True), ("sub/b", False)])
+def test_an_included_build_is_compared_with_its_default_context(other: str, is_same: bool) -> None:
+    services = "services: {web: {build: {dockerfile: D}}}"
+    _, said = read({"p/a": f"{{include: [{other}], {services}}}", f"p/{other}": services}, "p/a")
+    assert (said == []) == is_same
+
+
 def test_a_build_keeps_its_context_unless_another_is_named() -> None:
     files = {
         "p/a": "services: {web: {build: ./web}, db: {build: {target: a}}}",
