@@ -243,7 +243,10 @@ class Deployment:
     def _put_payload(self, kind: str, name: str, document: dict[str, Any]) -> None:
         change, client = self._changes[kind, name], self._app.client
         if change.verb == CREATE:
-            client.post(f"/{kind}s/create", document)
+            try:
+                client.post(f"/{kind}s/create", document)
+            except Refused as exc:  # it is empty, or too long
+                raise Failure(f"{kind} {name}: {exc}") from None
             self._tell(change)
             return
         if change.verb == UPDATE:

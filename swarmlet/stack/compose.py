@@ -343,7 +343,7 @@ def _payload(kind: str, stack: str, name: str, spot: Spot, sources: Sources) -> 
             spot.remark("is empty; the swarm keeps no empty config, so it gets an empty line")
             data = encode(b"\n")
         else:  # an empty line could become a password
-            spot.remark("is empty; the swarm keeps no empty secret, so an earlier one stays")
+            spot.remark("is empty, so it cannot be created; if it exists, it keeps its content")
     return {**written, "Data": data}
 
 

@@ -175,6 +175,8 @@ def test_a_file_that_was_emptied_is_not_passed_over(shell: Shell) -> None:
     assert (code, out) == (0, "Created config shop_c.2\n")
     assert "configs.c: is empty" in said
     assert "secrets.s: is empty" in said
+    code, _, said = deploy(shell, text, "-d other")
+    assert (code, "cannot be created" in said, "secret other_s: " in said) == (1, True, True)
 
 
 @pytest.mark.parametrize("name", ["compose.yaml", "docker-compose.yml"])
