@@ -18,6 +18,7 @@ from decimal import Decimal
 from typing import Any
 
 from swarmlet.cli.parsing import NANOSECONDS
+from swarmlet.ingress.routes import LABEL as ROUTES
 from swarmlet.model import NAMESPACE
 from swarmlet.model.specs import ORDINAL, OUTSIDE
 from swarmlet.numerals import is_number
@@ -25,7 +26,7 @@ from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack
 from swarmlet.stack.ingresses import Backend, add_routes, certificate_in
 from swarmlet.stack.leftout import KINDS, SERVER, SERVER_MARKS, tell_left_out
-from swarmlet.stack.naming import DEFAULT, IMAGE, NO_IMAGE, SELECTED, labelled, scoped
+from swarmlet.stack.naming import DEFAULT, IMAGE, NO_IMAGE, OWN_ROUTES, SELECTED, labelled, scoped
 from swarmlet.stack.payloads import Earlier, Known
 from swarmlet.stack.pods import Document, quantity, write_task
 from swarmlet.stack.remainder import (
@@ -285,6 +286,8 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
         "EndpointSpec": {"Mode": "vip", "Ports": []},
         **_mode(one, spot, task, own),
     }
+    if ROUTES in spec["Labels"]:
+        spec["Labels"][OWN_ROUTES] = spec["Labels"][ROUTES]
     own |= schedule
     if seconds := spot.at("minReadySeconds").number():
         spec.setdefault("UpdateConfig", {})["Monitor"] = seconds * NANOSECONDS

@@ -18,6 +18,8 @@ IMAGE = "com.docker.stack.image"
 #: Of a secret or config that has taken the place of one with another content: the name in the file.
 #: What runs keeps the one that it has, so each content has a name of its own.
 FIRST_NAME = "swarmlet.stack.name"
+#: Of a service of manifests: the routes that its workload names. The others are of Ingresses.
+OWN_ROUTES = "swarmlet.stack.routes"
 #: A label of exported pods that have no other, by which Kubernetes finds them.
 SELECTED = "swarmlet.service"
 #: What a service without tasks runs, which only has names for others.

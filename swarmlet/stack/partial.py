@@ -14,7 +14,7 @@ from typing import Any
 from swarmlet.ingress.routes import LABEL as ROUTES
 from swarmlet.model import OUTSIDE
 from swarmlet.stack.compose import Stack
-from swarmlet.stack.naming import NO_IMAGE
+from swarmlet.stack.naming import NO_IMAGE, OWN_ROUTES
 
 Document = dict[str, Any]
 #: What a service has and the files do not give it, and whether it is kept.
@@ -31,7 +31,8 @@ def with_kept(stack: Stack, running: Mapping[str, Document]) -> tuple[Stack, lis
         current = running.get(name)
         if current is None or _stands_for_outside(spec) or _stands_for_outside(current):
             continue
-        parts = [*_keep_services(spec, current, stack), *_keep_others(spec, current, stack)]
+        ways_in = [*_keep_services(spec, current, stack), *_keep_routes(spec, current, stack)]
+        parts = [*ways_in, *_keep_autoscaler(spec, current, stack)]
         if kept := ", ".join(what for what, is_kept in parts if is_kept):
             said.append(f"{name} keeps what these files do not have: {kept}; --prune removes that")
         if lost := ", ".join(what for what, is_kept in parts if not is_kept):
@@ -78,15 +79,32 @@ def _keep_names_and_ports(spec: Document, current: Document) -> None:
         spec.setdefault("Swarmlet", {}).setdefault("InnerPorts", inner)
 
 
-def _keep_others(spec: Document, current: Document, stack: Stack) -> Iterator[Part]:
-    """Routes and autoscaler. An object of their kind in the files may be the one that gave them."""
-    kinds = {kind for kind, _ in stack.objects}
-    if ROUTES in current["Labels"] and ROUTES not in spec["Labels"]:
-        if is_kept := "Ingress" not in kinds:
-            spec["Labels"][ROUTES] = current["Labels"][ROUTES]
+def _has_any(stack: Stack, kind: str) -> bool:
+    """An Ingress or autoscaler in the files may be the one that gave a service what it has."""
+    return any(one == kind for one, _ in stack.objects)
+
+
+def _routes(labels: Mapping[str, str], key: str) -> list[str]:
+    return [route for text in labels.get(key, "").split(",") if (route := text.strip())]
+
+
+def _keep_routes(spec: Document, current: Document, stack: Stack) -> Iterator[Part]:
+    """Those of Ingresses: the workload's own come and go with its annotation."""
+    labels, had = spec["Labels"], current["Labels"]
+    has_ingress = _has_any(stack, "Ingress")
+    # Earlier releases did not note which routes are a workload's own: all may be.
+    if ROUTES in labels and (has_ingress or OWN_ROUTES not in had):
+        return
+    if given := [one for one in _routes(had, ROUTES) if one not in _routes(had, OWN_ROUTES)]:
+        # An Ingress leads to a workload only by way of a Service.
+        if is_kept := not has_ingress and bool(_selected_by(current, stack.name)):
+            labels[ROUTES] = ", ".join(filter(None, (labels.get(ROUTES), *given)))
         yield "its routes", is_kept
+
+
+def _keep_autoscaler(spec: Document, current: Document, stack: Stack) -> Iterator[Part]:
     scale = (current.get("Swarmlet") or {}).get("Autoscale")
     if scale and "Replicated" in spec["Mode"] and "Autoscale" not in spec.get("Swarmlet", {}):
-        if is_kept := "HorizontalPodAutoscaler" not in kinds:
+        if is_kept := not _has_any(stack, "HorizontalPodAutoscaler"):
             spec.setdefault("Swarmlet", {})["Autoscale"] = scale
         yield "its autoscaler", is_kept

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.model import Service, ServiceSpec
+from swarmlet.stack.naming import OWN_ROUTES
 from tests.cli.world import Shell, open_shell
 
 
@@ -218,6 +220,32 @@ def test_a_workload_that_is_applied_alone_keeps_what_other_objects_gave_it(
     out, said = apply(shell, newer, PAGE, *others, words="--plan")
     assert (out, said) == ("Nothing would change.\n", "")
     assert "all.default.svc" in apply(shell, newer, PAGE, words="--plan --prune")[0]
+
+
+OWN = DEPLOYMENT.replace("{name: web}", "{name: web, annotations: {swarmlet.routes: a/b 81}}")
+
+
+def routes(shell: Shell) -> str | None:
+    (row,) = json.loads(shell.type("swarmlet service inspect default_web")[1])
+    return row["Spec"]["Labels"].get("swarmlet.routes")
+
+
+@pytest.mark.parametrize(("others", "left"), [((FRONT,), None), ((FRONT, INGRESS), "/ 8080")])
+def test_a_route_goes_with_the_annotation_of_its_workload(
+    shell: Shell, others: tuple[str, ...], left: str | None
+) -> None:
+    apply(shell, OWN, PAGE, *others)
+    assert apply(shell, OWN, words="--plan")[0] == "Nothing would change.\n"
+    apply(shell, DEPLOYMENT)
+    assert routes(shell) == left
+
+
+def test_routes_of_a_workload_without_a_service_are_of_no_ingress(shell: Shell) -> None:
+    apply(shell, OWN, PAGE)
+    # As an earlier release has left it.
+    assert shell.type(f"swarmlet service update -d --label-rm {OWN_ROUTES} default_web")[0] == 0
+    assert "loses its routes" in apply(shell, DEPLOYMENT)[1]
+    assert routes(shell) is None
 
 
 def test_apply_says_what_it_cannot_keep_or_update(shell: Shell) -> None:
