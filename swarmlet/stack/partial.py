@@ -35,6 +35,11 @@ def with_kept(stack: Stack, running: Mapping[str, Document]) -> tuple[Stack, lis
         parts = [*ways_in, *_keep_autoscaler(spec, current, stack)]
         if kept := ", ".join(what for what, is_kept in parts if is_kept):
             said.append(f"{name} keeps what these files do not have: {kept}; --prune removes that")
+        if any(is_kept for _, is_kept in ways_in):
+            said.append(
+                f"{name}: kept ports and routes lead to the same container ports as before; if "
+                "those have changed, apply all its files together"
+            )
         if lost := ", ".join(what for what, is_kept in parts if not is_kept):
             said.append(f"{name} loses {lost}; if that is not meant, apply all its files together")
     return replace(stack, services=services), said

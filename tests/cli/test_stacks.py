@@ -217,6 +217,7 @@ def test_a_workload_that_is_applied_alone_keeps_what_other_objects_gave_it(
     newer = DEPLOYMENT.replace("image: a", "image: b")
     out, said = apply(shell, newer)
     assert (out, "default_web keeps" in said) == ("Updated service default_web\n", True)
+    assert "the same container ports as before" in said
     out, said = apply(shell, newer, PAGE, *others, words="--plan")
     assert (out, said) == ("Nothing would change.\n", "")
     assert "all.default.svc" in apply(shell, newer, PAGE, words="--plan --prune")[0]
