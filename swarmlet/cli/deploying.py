@@ -293,7 +293,7 @@ class Deployment:
             self._put_service(name)
 
     def _put_service(self, name: str) -> None:
-        spec, client = self._stack.services[name], self._app.client
+        spec, client = copy.deepcopy(self._stack.services[name]), self._app.client
         change = self._changes["service", name]
         container = spec["TaskTemplate"]["ContainerSpec"]
         for kind, reference in references(spec):
@@ -306,21 +306,26 @@ class Deployment:
             headers |= auth_header(container["Image"])
         resolve = self._options["resolve_image"]
         # Of an image that was built here, also for another service, a registry has an older one.
-        built = {tagged(image) for build in self._stack.builds.values() for image in build["names"]}
-        is_built = any(one["Image"] in built for one in all_containers(spec))
-        is_ours = resolve == "never" or is_built
-        asks = resolve == "always" or is_built
+        names = {tagged(image) for build in self._stack.builds.values() for image in build["names"]}
+        built = [one for one in all_containers(spec) if one["Image"] in names]
+        is_ours = resolve == "never" or len(built) == len(all_containers(spec))
+        if built and not is_ours and not self._pin(built):
+            is_ours = True
+            progress(
+                f"service {name}: no registry is asked for its images, so that it runs the "
+                f"swarm's own {built[0]['Image']}"
+            )
+        resolves = resolve == "always" or (bool(built) and is_ours)
         query: dict[str, Any] = {"queryRegistry": "false" if is_ours else None}
         if change.verb == CREATE:
             answer = client.call("POST", "/services/create", spec, query=query, headers=headers)
             self._watched[name] = (answer["ID"], True)
             self._tell(change)
-        elif change.verb == UPDATE or asks:
+        elif change.verb == UPDATE or resolves or built:
             current = client.get(f"/services/{name}")
+            body = service_update(spec, current, resolves=resolves)
             if change.verb == KEEP:
-                body = image_update(spec, current)
-            else:
-                body = service_update(spec, current, resolves=asks)
+                body = image_update(body, current)
             query["version"] = current["Version"]["Index"]
             path = f"/services/{current['ID']}/update"
             answer = client.call("POST", path, body, query=query, headers=headers) or {}
@@ -334,6 +339,21 @@ class Deployment:
             if warning not in self._warned:  # of one image by several services
                 progress(warning)
                 self._warned.add(warning)
+
+    def _pin(self, containers: Iterable[dict[str, Any]]) -> bool:
+        """Name images that were just built by their digests; return whether all could be.
+
+        The daemon asks registries for all images of a service or for none, but never for these.
+        """
+        if self._options["no_build"]:  # another node may have built a newer one
+            return False
+        for container in containers:
+            found = self._app.client.get(f"/images/{container['Image']}/json")
+            # With a digest the daemon shortens docker.io/me/app, which then differs from the file.
+            if container["Image"] not in found["RepoTags"]:
+                return False
+            container["Image"] += f"@{found['Descriptor']['digest']}"
+        return True
 
     def _wait_for_others(self, name: str) -> None:
         """By depends_on, before a service starts for the first time."""

@@ -6,12 +6,15 @@ import json
 import random
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from swarmlet.api.client import Client
+from swarmlet.cli.deploying import Deployment
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
-from swarmlet.model import Service, ServiceSpec
+from swarmlet.model import Service, ServiceId, ServiceSpec
 from swarmlet.stack.naming import OWN_ROUTES
 from tests.cli.world import Shell, open_shell
 
@@ -156,8 +159,34 @@ def test_no_registry_is_asked_for_an_image_that_the_stack_builds(
     text = """services: {web: {build: {tags: [me/app:2]}, image: me/app}, same: {image: me/app},
         tag: {image: 'me/app:2'}, other: {image: 'me/app:3'},
         vpn: {image: a}, side: {build: ., network_mode: 'service:vpn'}}"""
-    assert deploy(shell, text, "-d --no-build shop")[0] == 0
+    code, _, said = deploy(shell, text, "-d --no-build shop")
+    assert (code, said.count("no registry is asked"), "service shop_vpn: " in said) == (0, 1, True)
     assert [name for name, is_asked in asks.items() if is_asked] == ["shop_other"]
+
+
+@pytest.mark.parametrize(("resolve", "main"), [("always", "a:latest"), ("changed", "a:latest@old")])
+def test_a_built_side_car_does_not_keep_the_other_image_from_its_registry(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch, resolve: str, main: str
+) -> None:
+    sent, get, update = [], Client.get, shell.fake.cluster.update_service
+
+    def look(client: Client, path: str, **query: Any) -> Any:
+        if path == "/images/me/side:latest/json":
+            return {"RepoTags": ["me/side:latest"], "Descriptor": {"digest": "new"}}
+        return get(client, path, **query)
+
+    async def note(id_: ServiceId, spec: ServiceSpec, **asked: Any) -> Service:
+        sent.append(([one.image for one in spec.task.containers], asked["ask_registry"]))
+        return await update(id_, spec, **asked)
+
+    text = """services: {web: {image: a},
+        side: {build: ., image: me/side, network_mode: 'service:web'}}"""
+    deploy(shell, text.replace("image: a", "image: 'a:latest@old'"), "-d --no-build shop")
+    monkeypatch.setattr(Deployment, "_build", lambda *_: None)
+    monkeypatch.setattr(Client, "get", look)
+    monkeypatch.setattr(shell.fake.cluster, "update_service", note)
+    assert deploy(shell, text, f"-d --resolve-image {resolve} shop")[::2] == (0, "")
+    assert sent == [([main, "me/side:latest@new"], True)]
 
 
 def test_config_shows_numbers_as_they_are_written(shell: Shell) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import re
 import textwrap
 from functools import partial
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.stack.companions import all_containers
 from tests.ingress.pairs import pair
 from tests.lab import eventually
 from tests.swarm.cluster import swarm
@@ -99,6 +101,8 @@ services:
     post_start: [{command: touch /begun}]
     pre_stop: [{command: touch /data/ending}]
     volumes: ["data:/data", "./notes:/notes"]
+  idle: {image: busybox, scale: 0}
+  side: {image: shop_web, network_mode: "service:idle"}
 volumes: {data: {}}
 secrets: {token: {file: Dockerfile}}
 """
@@ -132,6 +136,10 @@ async def test_a_file_of_a_laptop_runs_on_the_swarm(tmp_path: Path) -> None:
         (tmp_path / "compose.yaml").write_text(LAPTOP.replace("one", "two"))
         await h1.run(*deploy, "shop")
         assert await s.ask(h1) == "two"
+        look = ["swarmlet", "service", "inspect", "shop_web", "shop_idle"]
+        web, idle = (row["Spec"] for row in json.loads((await h1.run(*look)).stdout))
+        assert all_containers(idle)[1]["Image"] == all_containers(web)[0]["Image"]
+        await h1.run("swarmlet", "stack", "diff", *deploy[3:], "shop")
         assert "shop" in (await h1.run("docker", "stack", "ls")).stdout
         await h1.run("swarmlet", "stack", "rm", "shop")
         look = ["swarmlet", "run", "--rm", "-v", "shop_data:/data", "busybox", "ls", "/data"]
