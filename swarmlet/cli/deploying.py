@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 DONE = {CREATE: "Created", UPDATE: "Updated", REMOVE: "Removed"}
 #: depends_on: conditions for which the other service has to be there and well first.
 WAITED = ("service_healthy", "service_completed_successfully")
-IN_PART = "Not all is done; deploy it again to go on."
+IN_PART = "The deployment is not finished; deploy it again to go on."
 #: What the daemon says of a port that another service has.
 PORT_TAKEN = "is already published by service"
 

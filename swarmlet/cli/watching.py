@@ -95,7 +95,7 @@ class Screen(AbstractContextManager["Screen"]):
 
 
 def last_wait(is_last: bool) -> AbstractContextManager[None]:
-    """Around a wait: if the command has nothing to do after it, ctrl-c is no error."""
+    """Around a wait: if the command has nothing to do after it, ctrl-c ends only the wait."""
     return suppress(KeyboardInterrupt) if is_last else nullcontext()
 
 

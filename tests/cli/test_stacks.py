@@ -104,7 +104,7 @@ def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.Monk
     assert [shell.type("swarmlet apply -f a.yaml")[0] for _ in range(2)] == [130, 0]
 
 
-def test_ctrl_c_in_the_last_wait_is_no_error(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_c_in_the_last_wait_ends_with_0(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarmlet.cli.watching._Patience.ask", interrupt)
     code, out, _ = deploy(shell, "services: {a: {image: a}, b: {image: a}, c: {image: a}}", "shop")
     assert (code, out.count("continuing in background")) == (0, 1)
@@ -257,7 +257,8 @@ OWN = DEPLOYMENT.replace("{name: web}", "{name: web, annotations: {swarmlet.rout
 
 def routes(shell: Shell) -> str | None:
     (row,) = json.loads(shell.type("swarmlet service inspect default_web")[1])
-    return row["Spec"]["Labels"].get("swarmlet.routes")
+    labels: dict[str, str] = row["Spec"]["Labels"]
+    return labels.get("swarmlet.routes")
 
 
 @pytest.mark.parametrize(("others", "left"), [((FRONT,), None), ((FRONT, INGRESS), "/ 8080")])
