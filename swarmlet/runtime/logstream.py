@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 #: As the fluentd driver's usual fluentd-buffer-limit.
 WAITING_BYTES_MAX = 1 << 20
-#: What each text that waits counts beside its length, so that the number of short ones is bounded.
-TEXT_BYTES = 32
+#: The memory that each text takes beside its length while it waits.
+TEXT_BYTES = 144
 #: Bytes of messages that are sent ahead of their receipts.
 UNCONFIRMED_BYTES_MAX = 256 * 1024
 #: Messages that are sent when the server has room again, before others have their turn.
@@ -119,7 +119,10 @@ class LogStream:
         family = socket.AF_UNIX
         if not isinstance(self._address, str):
             family = socket.AF_INET6 if ":" in self._address[0] else socket.AF_INET
-        self._socket = socket.socket(family, kind | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK)
+        try:
+            self._socket = socket.socket(family, kind | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK)
+        except OSError:  # descriptors are short just now: the lines wait for the next try
+            return
         self.in_datagrams = kind == socket.SOCK_DGRAM
         self._greeting = select.EPOLLOUT if self._security is not None else 0
         try:

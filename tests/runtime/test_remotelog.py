@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import re
@@ -12,6 +13,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgpack
 import pytest
@@ -266,6 +268,20 @@ def test_lines_that_found_no_room_are_told_of(
         assert take_all(poller, server) == [b"PRIORITY=6\nMESSAGE=next\n"]
     log.close()
     assert capfd.readouterr().err == f"lines were lost that the log's server {path} did not take\n"
+
+
+def test_lines_wait_while_no_descriptor_is_free(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(logstream, "RETRY_SECONDS", 0)
+    poller, path = Poller(), tmp_path / "journal"
+    with listening(path, socket.SOCK_DGRAM) as server:
+        log = JournalLog(str(path), {}, poller)
+        with monkeypatch.context() as patch:
+            patch.setattr(socket, "socket", Mock(side_effect=OSError(errno.EMFILE, "too many")))
+            log.append("stdout", [b"one\n"], SECOND)
+        assert take_all(poller, server) == [b"PRIORITY=6\nMESSAGE=one\n"]
+        log.close()
 
 
 def test_a_datagram_that_is_too_long_holds_up_no_other(
