@@ -48,7 +48,7 @@ ASKED_MAX = 512
 #: Seconds that a further one waits for its turn.
 TURN_SECONDS = 2.0
 #: With those that wait for a turn or for the answer to the same question. Those beyond are refused.
-WAITING_PER_SANDBOX_MAX = 512
+WAITING_PER_SANDBOX_MAX = 256
 WAITING_MAX = 2048
 #: Replies that are kept for one sandbox, which asks for the same few names again and again.
 REPLIES_MAX = 16
@@ -402,8 +402,8 @@ class Resolver:
             self._counts["answered"] += 1
             return reply
         if view and view.is_shut_in and not view.servers:
-            self._counts["failed"] += 1
-            return dns.refusal(query, Rcode.SERVFAIL)
+            self._counts["answered"] += 1
+            return dns.refusal(query, Rcode.NXDOMAIN)  # at a failure musl tries no further domain
         if served.waiting >= WAITING_PER_SANDBOX_MAX or self._waiting >= WAITING_MAX:
             self._counts["refused"] += 1
             return dns.refusal(query, Rcode.SERVFAIL)

@@ -353,7 +353,7 @@ async def test_no_question_leaves_a_sandbox_that_has_no_way_out(
     topology = topology_of(lab, lab.hosts[0], [A, B])
     shut_in = tuple(replace(sandbox, gateway=None) for sandbox in topology.sandboxes)
     resolver.update(views(replace(topology, sandboxes=shut_in)))
-    assert await ask(lab.hosts[0].sandbox("a"), "example.org") == "SERVFAIL"
+    assert await ask(lab.hosts[0].sandbox("a"), "example.org") == "NXDOMAIN"
     assert not upstream.asked
 
 
