@@ -7,6 +7,8 @@ and a new sandbox does not wait for all of them.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from overlay.desired import LINKS, RULES, Parts
 from overlay.resources import HOST
 from overlay.retirement import Survivors, concerned_sandboxes, survivors
@@ -72,7 +74,9 @@ class Backlog:
         now = set([id_ for id_ in waiting if id_ not in self._old_rules][:FORGETTING_A_STEP])
         self._remembering = dict.fromkeys(id_ for id_ in waiting if id_ not in now)
         self._owed = [
-            (one, left) for one, ids in self._owed if (left := ids & self._remembering.keys())
+            (replace(one, opened=frozenset()), left)  # ports are the host's, which forgets now
+            for one, ids in self._owed
+            if (left := ids & self._remembering.keys())
         ]
         return keep, {HOST, *now}
 

@@ -9,13 +9,14 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Set
 from functools import partial
 from ipaddress import ip_address
 
 from overlay.retirement import Datagrams, Flow, Survivors
 from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attribute, attributes, nested, u8
 from overlay.savedsettings import PROC_SYS_NET
+from overlay.topology import IPAddress
 
 # linux/netfilter/nfnetlink.h, nfnetlink_conntrack.h, nf_conntrack_common.h
 _CTNETLINK = 1 << 8
@@ -27,12 +28,16 @@ CTA_PROTO_NUM, CTA_PROTO_SRC_PORT, CTA_PROTO_DST_PORT = 1, 2, 3
 IPS_SEEN_REPLY, IPS_SRC_NAT, IPS_DST_NAT = 1 << 1, 1 << 4, 1 << 5
 FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 _NFGENMSG = struct.Struct("=BBH")  # family, version, resource id
+_OF_UDP = u8(CTA_PROTO_NUM, socket.IPPROTO_UDP)
 
 
-def forget(survivors: Survivors, versions: Iterable[int], opened_in: Iterable[int]) -> None:
-    """End the flows that are over in these *versions* of IP, and those astray in *opened_in*.
+def forget(
+    survivors: Survivors, versions: Iterable[int], hosts: Mapping[int, Set[IPAddress]]
+) -> None:
+    """End the flows that are over in these *versions* of IP, in the calling thread's namespace.
 
-    In the namespace of the calling thread. Raises OSError.
+    And those that are astray, in the versions for which *hosts* has the host's own addresses.
+    Raises OSError.
     """
     # A look takes 10 ms, however few flows there are: the table is one for all namespaces.
     if (PROC_SYS_NET / "netfilter/nf_conntrack_count").read_text().strip() == "0":
@@ -40,8 +45,11 @@ def forget(survivors: Survivors, versions: Iterable[int], opened_in: Iterable[in
     with NetlinkSocket(NETFILTER) as sock:
         for version in versions:
             end_flows(sock, survivors.is_over, FAMILIES[version])
-        for version in opened_in:
-            _end(sock, FAMILIES[version], b"", partial(_is_astray, survivors))
+        for version, own in hosts.items():
+            head = _NFGENMSG.pack(FAMILIES[version], 0, 0)
+            # A busy host has far more of TCP, which are not worth taking apart.
+            entries = (body for body in sock.dump(CT_GET, head) if _OF_UDP in body)
+            _end(sock, head, entries, partial(_is_astray, survivors, own))
 
 
 def end_flows(
@@ -57,17 +65,21 @@ def end_flows(
     """
     # The kernel filters by status since 5.15; before, it ignores that, and _flow() does.
     status = (IPS_DST_NAT).to_bytes(4, "big")
-    wanted = attribute(CTA_STATUS, status) + attribute(CTA_STATUS_MASK, status)
-    return _end(sock, family, wanted, lambda found: bool((flow := _flow(found)) and is_over(flow)))
+    head = _NFGENMSG.pack(family, 0, 0)
+    wanted = head + attribute(CTA_STATUS, status) + attribute(CTA_STATUS_MASK, status)
+    entries = sock.dump(CT_GET, wanted)
+    return _end(sock, head, entries, lambda found: bool((flow := _flow(found)) and is_over(flow)))
 
 
 def _end(
-    sock: NetlinkSocket, family: int, wanted: bytes, is_meant: Callable[[dict[int, bytes]], bool]
+    sock: NetlinkSocket,
+    head: bytes,
+    entries: Iterable[bytes],
+    is_meant: Callable[[dict[int, bytes]], bool],
 ) -> int:
-    """Delete what *is_meant* among the entries that the kernel finds by the attributes *wanted*."""
-    head = _NFGENMSG.pack(family, 0, 0)
+    """Delete what *is_meant* among *entries*; return how many."""
     requests = []
-    for body in sock.dump(CT_GET, head + wanted):
+    for body in entries:
         found = attributes(body[_NFGENMSG.size :])
         if is_meant(found):
             # By the reply's addresses, which name the backend. The client may have used its port
@@ -109,7 +121,7 @@ def asked_port(
     return int.from_bytes(attributes(asked[CTA_TUPLE_PROTO])[CTA_PROTO_DST_PORT], "big")
 
 
-def _is_astray(survivors: Survivors, found: dict[int, bytes]) -> bool:
+def _is_astray(survivors: Survivors, own: Set[IPAddress], found: dict[int, bytes]) -> bool:
     asked = attributes(found[CTA_TUPLE_ORIG])
     ports = attributes(asked[CTA_TUPLE_PROTO])
     if ports[CTA_PROTO_NUM][0] != socket.IPPROTO_UDP:
@@ -117,12 +129,16 @@ def _is_astray(survivors: Survivors, found: dict[int, bytes]) -> bool:
     answer_ports = attributes(attributes(found[CTA_TUPLE_REPLY])[CTA_TUPLE_PROTO])
     addresses = attributes(asked[CTA_TUPLE_IP])
     status = int.from_bytes(found.get(CTA_STATUS, b""), "big")
+    sender = ip_address(addresses.get(CTA_IP_V4_SRC) or addresses[CTA_IP_V6_SRC])
+    receiver = ip_address(addresses.get(CTA_IP_V4_DST) or addresses[CTA_IP_V6_DST])
     flow = Datagrams(
-        sender=ip_address(addresses.get(CTA_IP_V4_SRC) or addresses[CTA_IP_V6_SRC]),
+        sender=sender,
         port=int.from_bytes(ports[CTA_PROTO_DST_PORT], "big"),
         answer_port=int.from_bytes(answer_ports[CTA_PROTO_DST_PORT], "big"),
         is_sent_on=bool(status & IPS_DST_NAT),
         is_hidden=bool(status & IPS_SRC_NAT),
+        is_to_host=receiver in own or receiver.is_loopback,
+        is_from_host=sender in own,
     )
     return survivors.is_astray(flow)
 

@@ -484,12 +484,14 @@ class Pass:
         """
         for namespace, subnets in reached(topology).items():
             versions = {subnet.version for subnet in survivors.concerned & subnets}
-            opened_in: tuple[int, ...] = ()
+            hosts: dict[int, set[IPAddress]] = {}
             if survivors.opened and namespace == HOST:
-                opened_in = (4, 6) if topology.redirects else (4,)
-            if (versions or opened_in) and namespace in where:
+                for version in (4, 6) if topology.redirects else (4,):
+                    found = netlink.read_addresses(self._socket(HOST), conntrack.FAMILIES[version])
+                    hosts[version] = {address for _, _, address, _ in found}
+            if (versions or hosts) and namespace in where:
                 self._enter(namespace)
-                conntrack.forget(survivors, versions, opened_in)
+                conntrack.forget(survivors, versions, hosts)
         links = [
             (str(sandbox.id), attachment.interface, attachment.network)
             for sandbox in topology.sandboxes

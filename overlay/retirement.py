@@ -35,6 +35,7 @@ class Datagrams:
     """A flow of UDP in the host's namespace, from *sender* to *port*; answers go to *answer_port*.
 
     It *is_sent_on* to another destination, or *is_hidden* behind the host's address, or neither.
+    It *is_to_host* and *is_from_host* if those addresses are the host's own.
     """
 
     sender: IPAddress
@@ -42,6 +43,8 @@ class Datagrams:
     answer_port: int
     is_sent_on: bool = False
     is_hidden: bool = False
+    is_to_host: bool = False
+    is_from_host: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +75,9 @@ class Survivors:
         if flow.is_hidden:  # what its peer sends to that port counts as an answer
             is_ours = any(flow.sender in subnet for subnet in self.subnets)
             return is_ours and flow.answer_port in self.opened
-        return flow.port in self.opened or flow.answer_port in self.opened
+        if flow.is_to_host and flow.port in self.opened:
+            return True
+        return flow.is_from_host and flow.answer_port in self.opened
 
     def is_over(self, flow: Flow) -> bool:
         """Whether *flow* has to find another backend.

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 from ipaddress import IPv4Address
+from typing import Any
 
 import pytest
 
-from overlay.retirement import Flow, survivors
+from overlay.retirement import Datagrams, Flow, Survivors, survivors
 from overlay.topology import Protocol, PublishedPort, Topology, VirtualIp
 from tests.overlay.clusters import INGRESS, SUBNETS, VTEPS, address_on, cluster
 
@@ -140,3 +141,21 @@ def test_who_forgets_late_leaves_an_address_that_is_another_services_by_then() -
     assert keep is not None
     assert keep.is_over(datagrams(SECOND))
     assert not keep.is_over(datagrams(HERE))
+
+
+@pytest.mark.parametrize(
+    ("flow", "is_astray"),
+    [
+        ({"port": 53, "is_to_host": True}, True),
+        ({"answer_port": 53, "is_from_host": True}, True),
+        ({"port": 53, "is_from_host": True}, False),  # the host asks another name server
+        ({"port": 53, "answer_port": 53}, False),  # it routes for others
+        ({"answer_port": 53, "is_hidden": True}, False),  # and hides them
+        ({"port": 54, "is_to_host": True}, False),
+    ],
+)
+def test_only_flows_at_the_hosts_own_port_end_when_that_is_published(flow, is_astray) -> None:
+    nothing: frozenset[Any] = frozenset()
+    keep = Survivors(nothing, nothing, nothing, nothing, opened=frozenset({53}))
+    usual = {"sender": IPv4Address("192.0.2.1"), "port": 40_000, "answer_port": 40_001}
+    assert keep.is_astray(Datagrams(**usual | flow)) is is_astray
