@@ -15,6 +15,7 @@ import re
 import stat
 from collections.abc import Iterator
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 from swarmlet.agent.standalone.errors import LocalError
@@ -33,7 +34,7 @@ from swarmlet.agent.standalone.tarin import extract
 from swarmlet.agent.standalone.users import find_user
 from swarmlet.build.errors import BuildError
 from swarmlet.build.modes import apply_mode
-from swarmlet.build.patterns import WILD, Ignored, translate
+from swarmlet.build.patterns import WILD, Excluded, Ignored, translate
 from swarmlet.images.compression import CHUNK_BYTES, Pushback, decompress
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import keeps_xattr
@@ -81,13 +82,13 @@ class Transfer:
 class Piece:
     """A file or a folder that a source means; *below* are its parents that come with it.
 
-    *is_named*: the source has no wildcard.
+    *named* is the source up to its first wildcard, without a slash at either end.
     """
 
     path: str
     below: str
     found: os.stat_result
-    is_named: bool
+    named: str
 
     @property
     def is_folder(self) -> bool:
@@ -117,7 +118,9 @@ def _find(root: int, source: str, parents: bool) -> Iterator[Piece]:
     # `./a/./b` with --parents keeps what stands behind the last dot alone.
     pivot, _, rest = source.rpartition("/./") if parents else ("", "", source)
     base = posixpath.normpath("/" + pivot)
-    for path in _expand(root, base, [part for part in rest.split("/") if part not in ("", ".")]):
+    parts = [part for part in rest.split("/") if part not in ("", ".")]
+    named = posixpath.normpath(posixpath.join(base, *takewhile(WILD.isdisjoint, parts))).strip("/")
+    for path in _expand(root, base, parts):
         try:
             file = open_in(root, path, os.O_PATH | os.O_CLOEXEC)
         except OSError as failure:
@@ -131,7 +134,7 @@ def _find(root: int, source: str, parents: bool) -> Iterator[Piece]:
         below = posixpath.relpath(path, base) if parents else ""
         if parents and not stat.S_ISDIR(found.st_mode):
             below = posixpath.dirname(below)
-        yield Piece(path, "" if below == "." else below, found, not set(source) & WILD)
+        yield Piece(path, "" if below == "." else below, found, named)
 
 
 def _expand(root: int, path: str, parts: list[str]) -> Iterator[str]:
@@ -182,7 +185,7 @@ def digest_of(root: int, transfer: Transfer) -> str:
         if piece.is_folder:
             # The name of the folder itself does not come along.
             tell(piece.below, piece.found, "")
-            ignored = _ignored_in(piece.path, transfer)
+            ignored = _ignored_in(piece, transfer)
             with opened_in(root, piece.path, READ_DIRECTORY) as folder:
                 for path, inner, own, found in _walk(folder, piece.below, ignored):
                     tell(path, found, _content_of(inner, own, found) + _xattrs_of(inner, own))
@@ -252,28 +255,23 @@ def _has_spared(folder: int, name: str, path: str, ignored: Ignored) -> bool:
         os.close(inner)
 
 
-def _ignored_in(folder: str, transfer: Transfer) -> Ignored:
-    """Return what `--exclude` leaves out of the source *folder*.
-
-    As with BuildKit, patterns are for paths as they get into the target. One may also begin with
-    the folder's own path, as a source does.
-    """
-    start = "" if transfer.parents else f"{folder.strip('/')}/"
-    return Ignored(
-        f"!{text}" if rule.is_exception else text
-        for rule in Ignored(transfer.exclude).rules
-        for text in (rule.text, rule.text.removeprefix(start))
-    )
+def _ignored_in(piece: Piece, transfer: Transfer) -> Ignored:
+    """Return what `--exclude` leaves out of the folder *piece*."""
+    start = piece.path.strip("/").removesuffix(piece.below)
+    return Excluded(transfer.exclude, start, piece.named)
 
 
 def _is_excluded(transfer: Transfer, piece: Piece) -> bool:
     """Whether all of *piece* is left out. Of a folder that is named only the content can be."""
-    folder, name = posixpath.split(piece.path)
-    ignored = _ignored_in(folder, transfer)
+    whole = piece.path.strip("/")
+    folder, name = posixpath.split(whole)
+    is_named = whole == piece.named
+    path = (piece.below or name) if piece.is_folder else posixpath.join(piece.below, name)
+    named = folder if is_named else piece.named
+    ignored = Excluded(transfer.exclude, whole.removesuffix(path), named)
     if not piece.is_folder:
-        return ignored.leaves_out(posixpath.join(piece.below, name))
-    path = piece.below or name
-    return not piece.is_named and ignored.leaves_out(path) and not ignored.may_spare_below(path)
+        return ignored.leaves_out(path)
+    return not is_named and ignored.leaves_out(path) and not ignored.may_spare_below(path)
 
 
 def _followed(root: int, path: str) -> str:
@@ -327,7 +325,7 @@ class Copier:
                     opened_in(self._root, place, READ_DIRECTORY) as into,
                     opened_in(self._source, piece.path, READ_DIRECTORY) as folder,
                 ):
-                    ignored = _ignored_in(piece.path, transfer)
+                    ignored = _ignored_in(piece, transfer)
                     self._copy_content(folder, into, piece.below, ignored, place)
                 continue
             name = posixpath.basename(piece.path)

@@ -109,6 +109,38 @@ class Ignored:
         return any(set(text) & WILD or text.startswith(f"{folder}/") for text in self._exceptions)
 
 
+class Excluded(Ignored):
+    """What `COPY --exclude` leaves out, by the paths that files get in the target, as in BuildKit.
+
+    A pattern also counts from the root that they are taken from, where *start* stands before those
+    paths: Dockerfiles keep secrets out that way. Not so one that would leave nothing: of stars
+    alone, or for the folder that the source has *named*.
+    """
+
+    def __init__(self, patterns: Iterable[str], start: str, named: str) -> None:
+        super().__init__(patterns)
+        self._start = start
+        self._from_root = [
+            rule
+            for rule in self.rules
+            if rule.is_exception or (rule.text.strip("*/") and not rule.matches.fullmatch(named))
+        ]
+
+    def leaves_out(self, path: str) -> bool:
+        if super().leaves_out(path):
+            return True
+        for rule in reversed(self._from_root):
+            if rule.is_exception and rule.matches.fullmatch(path):
+                return False
+            if rule.matches.fullmatch(posixpath.join(self._start, path)):
+                return not rule.is_exception
+        return False
+
+    def may_spare_below(self, folder: str) -> bool:
+        whole = posixpath.join(self._start, folder)
+        return super().may_spare_below(folder) or super().may_spare_below(whole)
+
+
 def _rule(pattern: str) -> Rule:
     is_exception = pattern.startswith("!")
     text = _plain(pattern).removeprefix("!")
