@@ -18,6 +18,7 @@ import os
 import secrets
 import threading
 import time
+from bisect import bisect_left
 from contextlib import suppress
 from pathlib import Path
 
@@ -68,7 +69,7 @@ class Contexts:
             remove_tree(place)
             (place / "files").mkdir(parents=True)
             before = {}
-        _remove_changed(place / "files", _with_folders(before), _with_folders(now))
+        _remove_changed(place / "files", before, now)
         (place / "listing").write_bytes(listing)
         os.utime(place)
         self._keys[token] = key
@@ -149,27 +150,32 @@ def _read(listing: bytes) -> dict[bytes, bytes]:
     return dict(zip(fields[:-1:2], fields[1::2], strict=True))
 
 
-def _with_folders(listed: dict[bytes, bytes]) -> dict[bytes, bytes]:
-    """Add folders that are left out and so not listed, but came with files spared in them."""
-    found = dict(listed)
-    for path in listed:
-        while (path := path.rpartition(b"/")[0]) and path not in found:
-            found[path] = FOLDER
-    return found
-
-
 def _remove_changed(files: Path, before: dict[bytes, bytes], now: dict[bytes, bytes]) -> None:
-    """Remove what is gone or another file now; a folder that stays one keeps what is in it."""
+    """Remove what is gone or another file now; a folder that stays one keeps what is in it.
+
+    A folder that is left out is not listed: it comes and goes with the files that are spared in it.
+    """
+    paths = sorted(now)
+
+    def stays(folder: bytes) -> bool:
+        at = bisect_left(paths, folder + b"/")
+        has_files = at < len(paths) and paths[at].startswith(folder + b"/")
+        return has_files or now.get(folder, b"").startswith(FOLDER)
+
     root = os.open(files, PATH_DIRECTORY)
     try:
-        for path in sorted(before, reverse=True):  # what is in a folder comes before it
-            was, is_now = before[path], now.get(path, b"")
-            if was == is_now or (was.startswith(FOLDER) and is_now.startswith(FOLDER)):
+        for path, was in before.items():
+            if was == now.get(path):
                 continue
-            with suppress(FileNotFoundError), parent_of(root, os.fsdecode(path)) as (folder, name):
-                if was.startswith(FOLDER):
-                    os.rmdir(name, dir_fd=folder)
-                else:
-                    os.unlink(name, dir_fd=folder)
+            with suppress(FileNotFoundError):  # it went with its folder
+                if not was.startswith(FOLDER):
+                    with parent_of(root, os.fsdecode(path)) as (folder, name):
+                        os.unlink(name, dir_fd=folder)
+                    path = path.rpartition(b"/")[0]
+                while path and not stays(path):
+                    # Older daemons left empty folders in it that no listing has.
+                    with parent_of(root, os.fsdecode(path)) as (folder, name):
+                        remove_tree(f"/proc/self/fd/{folder}/{name}")
+                    path = path.rpartition(b"/")[0]
     finally:
         os.close(root)

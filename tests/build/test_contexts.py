@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -107,6 +108,29 @@ def test_folder_that_only_came_with_its_files_goes_with_them(
     shutil.rmtree(root / "old")
     for patterns in (ignored, (), ignored):
         assert seen(contexts, root, *patterns) == ["new", "new/build", "new/build/a.go"]
+
+
+@pytest.mark.parametrize("ignored", [(), ("*", "!**/*.go")])
+def test_folder_goes_with_the_empty_ones_that_an_older_daemon_left_in_it(
+    tmp_path: Path, ignored: tuple[str, ...]
+) -> None:
+    contexts, root = Contexts(tmp_path / "kept"), tmp_path / "shop"
+    write(root, "a.go", "old/b.go", "old/in/c.go")
+    seen(contexts, root, *ignored)
+    (kept,) = (tmp_path / "kept").iterdir()
+    (kept / "files/old/stale/too").mkdir(parents=True)
+    shutil.rmtree(root / "old")
+    assert seen(contexts, root, *ignored) == ["a.go"]
+
+
+def test_deep_paths_take_no_more_memory_than_others(tmp_path: Path) -> None:
+    listing = b"".join(b"%d/%sf\x00100644 1\0" % (n, b"a/" * 1000) for n in range(20))
+    tracemalloc.start()
+    try:
+        Contexts(tmp_path).stage("shop", listing)
+        assert tracemalloc.get_traced_memory()[1] < 10 * len(listing)
+    finally:
+        tracemalloc.stop()
 
 
 def test_named_dockerfile_comes_from_a_folder_that_is_left_out(tmp_path: Path) -> None:
