@@ -8,7 +8,7 @@ instructions.py.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import field, replace
 
 from swarmlet.build.errors import DOCKERFILE, DockerfileError
@@ -154,6 +154,7 @@ def read_instructions(
 ) -> Iterator[Instruction]:
     """Yield the instructions in *lines*, of which the first has the number *first* in *file*."""
     goes_on = re.compile(rf"(?:^|[^{re.escape(escape)}]){re.escape(escape)}[ \t]*$")
+    last_at: dict[str, int] = {}  # where each line stands last; few Dockerfiles need it
     at = 0
     while at < len(lines):
         if _is_idle(lines[at]):
@@ -174,7 +175,8 @@ def read_instructions(
             continue  # an escape alone, with nothing to go on with
         instruction = _read_one(parts, first + begin, first + at - 1, escape, file)
         if _may_have_heredocs(instruction):
-            instruction = replace(instruction, rest=_close_up(instruction.rest, lines[at:]))
+            last_at = last_at or {line.strip(): number for number, line in enumerate(lines)}
+            instruction = replace(instruction, rest=_close_up(instruction.rest, last_at, at))
         heredocs = []
         for name, chomps, expands in _heredocs(instruction):
             content, at = _read_heredoc(lines, at, name, chomps, instruction)
@@ -283,11 +285,14 @@ def _may_have_heredocs(instruction: Instruction) -> bool:
     return word in WITH_HEREDOCS and "<<" in text
 
 
-def _close_up(text: str, following: Sequence[str]) -> str:
-    """Make `<<NAME` of `<< NAME` if a line ends it; else it may be a shift, as in $((1 << 2))."""
+def _close_up(text: str, last_at: Mapping[str, int], at: int) -> str:
+    """Make `<<NAME` of `<< NAME` if a line from *at* on ends it.
+
+    Else it may be a shift, as in $((1 << 2)).
+    """
 
     def close(match: re.Match[str]) -> str:
-        if match[1] and _unquoted(match[2]) in map(str.strip, following):
+        if match[1] and last_at.get(_unquoted(match[2]), -1) >= at:
             return match[1] + match[2]
         return match[0]
 
@@ -314,7 +319,8 @@ def _read_heredoc(
     lines: Sequence[str], at: int, name: str, chomps: bool, instruction: Instruction
 ) -> tuple[str, int]:
     content: list[str] = []
-    for line in lines[at:]:
+    while at < len(lines):
+        line = lines[at]
         at += 1
         shown = line.lstrip("\t") if chomps else line
         if shown == name:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from typing import Any
+
 import pytest
 
 from swarmlet.build.errors import DockerfileError
-from swarmlet.build.reading import Heredoc, read_dockerfile
+from swarmlet.build.reading import Heredoc, read_dockerfile, read_instructions
 
 
 def words(text: str) -> list[tuple[str, str]]:
@@ -41,6 +44,24 @@ def test_heredocs_are_the_lines_up_to_their_names() -> None:
     assert run.heredocs == (Heredoc("E", "hi\n"),)
     assert (run.line, run.last) == (7, 9)
     assert last.heredocs == ()
+
+
+def test_lines_are_not_gone_through_for_each_shift() -> None:
+    class Lines(list[str]):
+        looks = 0
+
+        def __getitem__(self, at: Any) -> Any:
+            found = super().__getitem__(at)
+            self.looks += len(found) if isinstance(at, slice) else 1
+            return found
+
+        def __iter__(self) -> Iterator[str]:
+            self.looks += len(self)
+            return super().__iter__()
+
+    lines = Lines(["RUN << a", "a"] * 50 + ["RUN true << a << b"] * 50)
+    assert [len(one.heredocs) for one in read_instructions(lines, "\\")] == [1] * 50 + [0] * 50
+    assert lines.looks < 5 * len(lines)
 
 
 def test_flags_stand_before_the_rest() -> None:
