@@ -142,37 +142,43 @@ class Builds:
         return found | {done.chain for done in self._steps.values() if done.chain}
 
     def size(self, besides: Collection[Digest] = ()) -> int:
-        """Bytes of the layers that steps have, but for blobs that *besides* names."""
+        """Bytes of the layers that steps have, but for blobs and chains that *besides* names."""
         return sum(size for _, size in self.uses(besides))
 
     def uses(self, besides: Collection[Digest]) -> list[tuple[float, int]]:
         """When each layer that size() counts was used last, and its bytes."""
-        steps = sorted(self._steps.values(), key=lambda done: done.used_at)
-        found = {done.layer.digest: done for done in steps if done.layer}
-        return [(d.used_at, self._size_of(d)) for key, d in found.items() if key not in besides]
+        return [(done.used_at, size) for _, done, size in self._costs(besides) if size]
 
-    def _size_of(self, done: Done) -> int:
-        unpacked = self._layers.find(done.chain) if done.chain else None
-        return (done.layer.size if done.layer else 0) + (unpacked.size if unpacked else 0)
+    def _costs(self, besides: Collection[Digest]) -> Iterator[tuple[str, Done, int]]:
+        """Yield the steps by their keys, the latest first, with the bytes that each one adds.
+
+        A blob is on the disk once, and unpacked once for each chain that it ends.
+        """
+        blobs, chains = set(besides), set(besides)
+        for key, done in sorted(self._steps.items(), key=lambda one: one[1].used_at, reverse=True):
+            size = 0
+            if done.layer and done.layer.digest not in blobs:
+                blobs.add(done.layer.digest)
+                size += done.layer.size
+            if done.layer and done.chain and done.chain not in chains:
+                chains.add(done.chain)
+                size += tree.size if (tree := self._layers.find(done.chain)) else 0
+            yield key, done, size
 
     def forget(
         self, *, older_than: float = AGE_MAX, besides: Collection[Digest] = ()
     ) -> set[Digest]:
         """Forget steps that are old, too many or too large; return their blobs.
 
-        *besides* are blobs that images have anyway, so that they cost nothing here.
+        *besides* are blobs and chains that images have anyway, so that they cost nothing here.
         """
         disk = os.statvfs(self._path.parent)
         room = disk.f_blocks * disk.f_frsize // SHARE
         now = time.time()
         kept: dict[str, Done] = {}
         gone: set[Digest] = set()
-        counted = set(besides)  # a layer has several keys, and is on the disk once
-        latest = sorted(self._steps.items(), key=lambda item: item[1].used_at, reverse=True)
-        for key, done in latest:
-            if done.layer and done.layer.digest not in counted:
-                counted.add(done.layer.digest)
-                room -= self._size_of(done)
+        for key, done, size in self._costs(besides):
+            room -= size
             if now - done.used_at < older_than and len(kept) < STEPS_MAX and room >= 0:
                 kept[key] = done
             elif done.layer:

@@ -264,6 +264,10 @@ class Catalog:
     def chains(self) -> set[Digest]:
         return {chain_id for image in self for chain_id in image.chain}
 
+    def parts(self) -> set[Digest]:
+        """All that its images have on the disk, packed and unpacked."""
+        return self.blobs() | self.chains()
+
 
 def is_pinned(image: ImageRecord, pins: Collection[Digest]) -> bool:
     return image.digest in pins or image.manifest_digest in pins or image.id in pins

@@ -521,16 +521,16 @@ class ImageStore:
     @property
     def steps_size(self) -> int:
         """Bytes that are kept for the steps of builds alone."""
-        return self.builds.size(self._catalog.blobs())
+        return self.builds.size(self._catalog.parts())
 
     @property
     def step_uses(self) -> list[tuple[float, int]]:
         """When each part of those was used last, and its bytes."""
-        return self.builds.uses(self._catalog.blobs())
+        return self.builds.uses(self._catalog.parts())
 
     async def forget_steps(self, *, older_than: float) -> int:
         """Forget what builds did that long ago, in seconds; return the bytes that came free."""
-        gone = self.builds.forget(older_than=older_than, besides=self._catalog.blobs())
+        gone = self.builds.forget(older_than=older_than, besides=self._catalog.parts())
         freed = await self._discard(gone)  # first, for a full disk has no room for the new list
         async with self._ledger.changing:
             await self.workers.run(self.builds.save)

@@ -69,6 +69,21 @@ def test_steps_may_take_a_tenth_of_the_disk_however_many_keys_they_have(tmp_path
     assert (len(builds), builds.size()) == (6, 3 * size)
 
 
+@pytest.mark.parametrize("besides", [(), ("sha256:blob", "chain 4")])
+def test_layer_on_several_bases_is_unpacked_and_counted_for_each(
+    tmp_path: Path, besides: tuple[Digest, ...]
+) -> None:
+    size = shutil.disk_usage(tmp_path).total * 3 // 100
+    builds = Builds(tmp_path, Mock(), Mock(find=lambda _: Mock(size=size)))
+    blob = Descriptor(Digest("sha256:blob"), 7, "")
+    for number in range(5):
+        for key in ("key", "recipe"):
+            builds.remember(f"{key} {number}", Done(blob, None, Digest(f"chain {number}"), ""))
+    builds.forget(besides=besides)
+    assert len(builds.chains() - set(besides)) == 3
+    assert builds.size(besides) == 3 * size + (0 if besides else blob.size)
+
+
 @pytest.mark.level5
 @needs_buildx
 async def test_each_client_is_heard() -> None:
