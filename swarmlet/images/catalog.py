@@ -174,15 +174,16 @@ class Catalog:
             " `image import` or `image pull`"
         )
 
-    def nameless_twin(self, image: ImageRecord, text: str) -> ImageRecord:
+    def to_remove(self, image: ImageRecord, text: str, *, force: bool) -> list[ImageRecord]:
         """Return what `image rm` means by *text*, which resolves to *image*.
 
-        An index and its manifest, or two manifests, may have one id. Of those it means one without
-        a tag: scripts remove dangling images by their ids.
+        An index and its manifest, or two manifests, may have one id. With *force* it means all of
+        them. Else it means one without a tag: scripts remove dangling images by their ids.
         """
         if image.name_in(text) or not image.has_id(text):
-            return image
-        return next((one for one in self if one.id == image.id and not one.references), image)
+            return [image]
+        twins = [one for one in self if one.id == image.id]
+        return (twins if force else [one for one in twins if not one.references][:1]) or [image]
 
     def named(self, text: str) -> list[tuple[ImageRecord, Reference | None]]:
         """Return what `docker save` means by *text*, each image with the name that it was asked by.

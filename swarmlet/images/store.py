@@ -433,8 +433,7 @@ class ImageStore:
         """
         async with self._ledger.changing:
             image, pins = self.resolve(text), {*pins, *self.in_use()}
-            if not platforms:
-                image = self._catalog.nameless_twin(image, text)
+            meant = [image] if platforms else self._catalog.to_remove(image, text, force=force)
             parts, others = plan_partial_removal(image, platforms, self._catalog, pins)
             if parts:
                 rest = await self._intake.without(image, parts)
@@ -442,8 +441,9 @@ class ImageStore:
                     self._catalog.without(others).with_image(rest), removes=True
                 )
             else:
-                gone, is_deleted = plan_removal(image, text, pins, running, force=force)
-                deleted = (image,) if is_deleted else ()
+                plans = [plan_removal(one, text, pins, running, force=force) for one in meant]
+                gone = [name for names, _ in plans for name in names]
+                deleted = [one for one, (_, goes) in zip(meant, plans, strict=True) if goes]
                 catalog = self._catalog.without_names(gone).without([one.digest for one in deleted])
                 await self._ledger.commit(catalog, removes=True)
         if parts:

@@ -50,7 +50,7 @@ class Removal:
     @classmethod
     def of(cls, images: Sequence[ImageRecord], owners: dict[str, Digest], freed: int) -> Removal:
         labels = {image.id: image.config.labels for image in images}
-        return cls(tuple(owners), tuple(image.id for image in images), freed, owners, labels)
+        return cls(tuple(owners), tuple(labels), freed, owners, labels)
 
 
 @dataclass(frozen=True, slots=True)

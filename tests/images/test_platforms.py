@@ -187,6 +187,18 @@ async def test_of_two_images_with_one_id_the_nameless_goes_first(
 ) -> None:
     await store.load(stream(ARCHIVE))
     await store.load(store.save(["x:1"]))  # this host's part takes the name from the index
-    assert (await store.remove(id_, force=True)).untagged == ()
+    assert (await store.remove(id_)).untagged == ()
     assert store.is_complete(store.resolve("x:1").digest)
     assert (await store.remove(id_)).untagged == ("x:1",)
+
+
+async def test_force_leaves_no_image_of_an_id_unless_one_of_them_runs(store: ImageStore) -> None:
+    await store.load(stream(ARCHIVE))
+    index = store.resolve("x:1")
+    await store.load(store.save(["x:1"]))
+    with pytest.raises(ImageInUse, match="cannot be forced"):
+        await store.remove(index.id, force=True, running=[index.digest])
+    assert len(store.images()) == 2
+    removal = await store.remove(index.id, force=True)
+    assert (removal.untagged, removal.deleted, store.images()) == (("x:1",), (index.id,), ())
+    assert store.disk_usage().blob_bytes == 0
