@@ -111,7 +111,8 @@ class Bases:
         login = await self._request.find_login(reference.registry)
         credentials = decode_credentials_untrusted(login)
         if is_own:
-            return await pull(self._images, reference, credentials=credentials)
+            by_hand = not reference.digest  # it gets its tag; without one nobody asked to keep it
+            return await pull(self._images, reference, credentials=credentials, by_hand=by_hand)
         check_registry(reference)
         policy = self._images.registries
         async with open_sources(reference, policy, credentials=credentials) as sources:

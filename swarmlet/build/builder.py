@@ -278,7 +278,9 @@ class Builder:
                 await write_caches(site, recipes, offers)
             if len(made) == 1:
                 return made[0]
-            return await self._images.join(made, request.names, request.index_annotations)
+            return await self._images.join(
+                made, request.names, request.index_annotations, by_hand=request.is_kept
+            )
 
     async def usage(self) -> list[Usage]:
         return await measure(self._folder.parent, self._images)

@@ -95,6 +95,7 @@ class BuildRequest:
         text: The Dockerfile itself, where it is not in the context.
         shown_as: What the user calls the Dockerfile, if not by that path.
         names: What the image shall be called.
+        is_kept: Whether the user wants it in the store even without a name.
         staged: The token of a context of which the client sends what has changed (contexts.py).
         remote: Where the context is that the client does not send: a Git repository, a tar, or a
             Dockerfile alone.
@@ -117,6 +118,7 @@ class BuildRequest:
     text: bytes | None = None
     shown_as: str = ""
     names: tuple[Reference, ...] = ()
+    is_kept: bool = True
     staged: str = ""
     remote: str = ""
     question: str = ""

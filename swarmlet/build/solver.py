@@ -127,9 +127,11 @@ class Solver:
         extras = {}
         if any(place.is_inline for place in self._request.cache_to):
             extras[INLINE] = write_inline(self.recipes.records(whole=False))
-        names = self._request.names if len(self._request.platforms) < 2 else ()
+        is_result = len(self._request.platforms) < 2
+        names = self._request.names if is_result else ()
+        is_kept = is_result and self._request.is_kept
         return await self._images.make(
-            config, snapshot.layers, names, extras, self._request.annotations
+            config, snapshot.layers, names, extras, self._request.annotations, by_hand=is_kept
         )
 
     @property

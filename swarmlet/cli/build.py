@@ -20,7 +20,7 @@ from swarmlet.cli.buildcontext import (
     send_folder,
 )
 from swarmlet.cli.buildlines import Tree, tell_failure
-from swarmlet.cli.buildoutput import Output, parse_output, write_output
+from swarmlet.cli.buildoutput import Output, is_for_store, parse_output, write_outputs
 from swarmlet.cli.declare import (
     Choice,
     argument,
@@ -207,7 +207,8 @@ def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
     document = _read_options(given)
     body = _find_context(app, context, dockerfile, document)
     line = json.dumps({key: value for key, value in document.items() if value}).encode() + b"\n"
-    built = _follow(app, _body(line, body), given["quiet"], given["look"])
+    events = _events(app, _body(line, body), keep=is_for_store(outputs))
+    built = _follow(events, given["quiet"], given["look"])
     if given["question"]:
         emit(json.dumps(built["answered"], indent=2) if as_json else built["text"].rstrip("\n"))
         if built["status"]:
@@ -415,13 +416,13 @@ def _body(line: bytes, context: Iterable[bytes]) -> Iterator[bytes]:
     yield from (piece for piece in context if piece)
 
 
-def _follow(app: App, body: Iterable[bytes], quiet: bool, look: str) -> dict[str, Any]:
+def _follow(events: Iterable[dict[str, Any]], quiet: bool, look: str) -> dict[str, Any]:
     """Show the build while it goes on; return what was built. Raises Failure."""
     tree, began = Tree(), time.monotonic()
     is_quiet = quiet or look == "quiet"
     draws = not is_quiet and (look == "tty" or (look == "auto" and can_redraw(sys.stderr)))
     with _Drawn(tree, began, draws):
-        for event in _events(app, body):
+        for event in events:
             if "answered" in event:
                 return event
             if "built" in event:
@@ -439,9 +440,9 @@ def _follow(app: App, body: Iterable[bytes], quiet: bool, look: str) -> dict[str
     raise Failure(str(event["error"]))
 
 
-def _events(app: App, body: Iterable[bytes]) -> Iterator[dict[str, Any]]:
-    rest = b""
-    for piece in app.client.stream("POST", "/swarmlet/build", pieces=body):
+def _events(app: App, body: Iterable[bytes], *, keep: bool) -> Iterator[dict[str, Any]]:
+    rest, query = b"", {} if keep else {"keep": "0"}
+    for piece in app.client.stream("POST", "/swarmlet/build", pieces=body, query=query):
         *lines, rest = (rest + piece).split(b"\n")
         yield from (json.loads(line) for line in lines)
 
@@ -485,8 +486,7 @@ def write_results(
     app: App, built: dict[str, Any], outputs: list[Output], given: dict[str, Any]
 ) -> None:
     """Write what was asked for beside the image in the store. Raises Failure."""
-    for output in outputs:
-        write_output(app, built, output)
+    write_outputs(app, built, outputs)
     metadata = {
         "containerimage.digest": built["digest"],
         "containerimage.config.digest": built["id"],

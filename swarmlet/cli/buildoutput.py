@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import tarfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import IO, Any, cast
 
 from swarmlet.cli.app import App, Failure, Misuse
@@ -35,8 +35,21 @@ def parse_output(text: str) -> Output:
     return output
 
 
-def write_output(app: App, built: dict[str, Any], output: Output) -> None:
+def is_for_store(outputs: Sequence[Output]) -> bool:
+    """Whether the image is wanted in the store, and not only elsewhere."""
+    return not outputs or not all(output.target for output in outputs)
+
+
+def write_outputs(app: App, built: dict[str, Any], outputs: Sequence[Output]) -> None:
     """Raises Failure."""
+    for output in outputs:
+        _write_output(app, built, output)
+    is_wanted = built["names"] or built.get("kept") or is_for_store(outputs)
+    if not is_wanted and any(output.kind in ("tar", "local") for output in outputs):
+        _remove_nameless(app, built["digest"])  # another image may have its id
+
+
+def _write_output(app: App, built: dict[str, Any], output: Output) -> None:
     if not output.target:
         return  # it is in the store
     if output.kind in ("docker", "oci"):
@@ -54,8 +67,6 @@ def write_output(app: App, built: dict[str, Any], output: Output) -> None:
         write_archive(output.target, ask)
     else:
         _unpack(ask(), output.target)
-    if not built["names"]:
-        _remove_nameless(app, built["id"])
 
 
 def _remove_nameless(app: App, image: str) -> None:

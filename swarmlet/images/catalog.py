@@ -217,9 +217,8 @@ class Catalog:
         others = self._without_names(image.names)
         kept_at = max(image.kept_at, known.kept_at if known else 0.0)
         if names and all(name.tag for name in names):
-            kept_at = (
-                0.0  # its tags keep it now, or each rebuild under one tag would leave an image
-            )
+            # Its tags keep it now, or each rebuild under one tag would leave an image.
+            kept_at = 0.0
         merged = replace(image, names=names, tagged_at=tagged_at, kept_at=kept_at)
         return Catalog({**others, image.digest: merged})
 
@@ -249,6 +248,10 @@ class Catalog:
             for image in self
             if not is_pinned(image, pins) and (tagged_too or not image.references)
         }
+
+    def kept(self) -> set[Digest]:
+        """Return the images that only a user removes."""
+        return {image.digest for image in self if image.kept_at}
 
     def lost_in(self, later: Catalog) -> Catalog:
         """Return the images that this host could run, and of which *later* lacks what it ran."""

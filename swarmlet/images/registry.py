@@ -534,10 +534,12 @@ async def pull(
     credentials: Credentials | None = None,
     rng: random.Random | None = None,
     platform: Platform | None = None,
+    by_hand: bool = True,
 ) -> ImageRecord:
     """Bring *reference* from its registry, or from a mirror of that, and give it its name.
 
     It is for this host, or for those with *platform*. With a digest it moves no tag, as in Docker.
+    Unless it is *by_hand*, it gets no tag and goes when nothing needs it.
 
     Raises:
         ImageNotFound, RegistryDenied, RegistryUnavailable, RegistryError: As the registry says.
@@ -549,7 +551,7 @@ async def pull(
     ) as sources:
         pinned = await resolve_by_first(sources)
         return await store.fetch(
-            pinned.digest, *sources, reference=str(reference), platform=platform, by_hand=True
+            pinned.digest, *sources, reference=str(reference), platform=platform, by_hand=by_hand
         )
 
 

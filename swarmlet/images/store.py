@@ -240,14 +240,16 @@ class ImageStore:
         names: Sequence[Reference] = (),
         extras: Mapping[str, str] | None = None,
         annotations: Mapping[str, str] | None = None,
+        by_hand: bool = True,
     ) -> ImageRecord:
         """Make an image of *layers* that are here, bottom first. Raises NoSpace.
 
         *extras* are further members of its configuration, *annotations* are its manifest's.
+        One that a user asked for *by_hand* stays without a tag.
         """
         async with self._incoming() as hold:
             image = await self._intake.make(config, layers, names, hold, extras, annotations)
-            (image,) = await self._add([image])
+            (image,) = await self._add([image], by_hand=by_hand)
         return image
 
     async def load(self, tar: Tar, platforms: Sequence[Platform] = ()) -> tuple[str, ...]:
@@ -320,14 +322,19 @@ class ImageStore:
             return await intake.fetch(digest, sources, (), hold, digest)
 
     async def join(
-        self, images: Sequence[ImageRecord], names: Sequence[Reference], notes: Mapping[str, str]
+        self,
+        images: Sequence[ImageRecord],
+        names: Sequence[Reference],
+        notes: Mapping[str, str],
+        by_hand: bool = True,
     ) -> ImageRecord:
         """Make one image of those for several platforms; *notes* are its annotations."""
         async with self._incoming() as hold:
             joined = await self._intake.join(images, names, hold, notes)
-            await self._add([joined])
+            await self._add([joined], by_hand=by_hand)
         async with self._ledger.changing:
-            gone = {image.digest for image in images} & self._catalog.unwanted(self.in_use())
+            unwanted = self._catalog.unwanted(self.in_use()) - self._catalog.kept()
+            gone = {image.digest for image in images} & unwanted
             await self._ledger.commit(self._catalog.without(gone))
         return self.find(joined.digest)
 
@@ -465,7 +472,7 @@ class ImageStore:
         async with self._ledger.changing:
             while True:
                 kept = {*pins, *self.in_use(), *self.builds.spared()}
-                kept |= {image.digest for image in self._catalog if image.kept_at and not by_hand}
+                kept |= set() if by_hand else self._catalog.kept()
                 unwanted = self._catalog.unwanted(kept, tagged_too=tagged_too)
                 images = [image for image in self._catalog if image.digest in unwanted]
                 with suppress(ImageInUse):

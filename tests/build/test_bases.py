@@ -14,8 +14,11 @@ from swarmlet.build.plan import platform_arguments
 from swarmlet.images.manifest import Descriptor, Platform, read_platform
 from swarmlet.images.reference import parse_reference
 from tests.build.yard import Yard
+from tests.images.test_naming import OLD, Outside
+from tests.images.test_naming import outside as outside
 
 HERE, ARM = Platform("linux", "amd64"), Platform("linux", "arm64")
+SAME_TIME = {"SOURCE_DATE_EPOCH": "1"}
 
 
 @pytest.mark.level4
@@ -87,6 +90,23 @@ async def test_images_for_other_platforms_are_copied_together(yard: Yard) -> Non
     # The local image is for one platform only; what is made of it is for the one that is asked for.
     image = await yard.build("FROM busybox\nCOPY a /a\n", {"a": ""}, platforms=(ARM,))
     assert image.config.platform == ARM
+
+
+@pytest.mark.level4
+async def test_only_the_result_that_was_asked_for_is_kept_without_a_tag(
+    yard: Yard, outside: Outside
+) -> None:
+    text = f"FROM base:1@{OLD.digest} AS amd64\nFROM scratch AS arm64\nCOPY a /\nFROM $TARGETARCH\n"
+    text += "LABEL a=1\n"
+    with pytest.raises(BuildError, match="a: not found"):
+        await yard.build(text, platforms=(HERE, ARM))
+    assert len((await yard.images.collect((), by_hand=False)).deleted) == 2  # base and platform
+    one = await yard.build(text, platforms=(HERE,), arguments=SAME_TIME)
+    both = await yard.build(text, {"a": ""}, platforms=(HERE, ARM), arguments=SAME_TIME)
+    assert both.manifest_digest == one.digest
+    await yard.images.collect((), by_hand=False)
+    nameless = {image.digest for image in yard.images.images() if not image.references}
+    assert nameless == {one.digest, both.digest}
 
 
 def test_platforms_as_people_write_them() -> None:

@@ -86,6 +86,14 @@ async def test_our_client_builds_and_gives_files_out(yard: tuple[Box, Path]) -> 
     # Only made for its files: it does not stay.
     assert len(json.loads((await b.swarmlet("image", "inspect", "shop:1")).stdout)) == 1
     assert await b.out("images", "-q", "--filter", "dangling=true") == ""
+    kitchen = ("build", "--target", "kitchen", str(folder))
+    archive, files = ("-o", f"type=oci,dest={folder}.oci"), ("-o", f"{folder}.again")
+    await b.swarmlet(*kitchen, *archive)
+    await b.swarmlet(*kitchen, *files, *archive)  # nobody has asked to keep it
+    assert await b.out("images", "-q", "--filter", "dangling=true") == ""
+    kept = (await b.swarmlet(*kitchen, "-q")).stdout.strip()
+    await b.swarmlet(*kitchen, "-o", f"type=tar,dest={folder}.tar")
+    await b.swarmlet("image", "rm", kept)
     text = "FROM busybox\nRUN --mount=type=secret,id=t cat /run/secrets/t\nRUN exit 7\n"
     (folder / "other").write_text(text)
     words = ("build", "-f", str(folder / "other"), "--secret", f"id=t,src={folder}/a", str(folder))

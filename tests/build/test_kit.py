@@ -302,7 +302,10 @@ async def test_docker_builds_with_buildx_and_compose() -> None:
         seen = await b.host.run("curl", "-s", "localhost:5000/v2/shop/tags/list")
         assert '"tags": ["2"]' in seen.stdout
         out = f"{folder}/out"
+        await b.docker("rmi", "shop:1", "localhost:5000/shop:2")
+        kept = await b.host.run("env", home, "docker", "build", "-q", str(folder))
         await b.host.run("env", home, "docker", "build", "-o", out, str(folder))
+        await b.docker("rmi", kept.stdout.strip())  # the same image, and still here
         assert (folder / "out" / "a").read_text() == "hello\n"
         assert (folder / "out" / "bin" / "sh").exists()
         both = ("--platform", "linux/amd64,linux/arm64", "-o", f"type=tar,dest={out}.tar")
@@ -319,8 +322,6 @@ async def test_docker_builds_with_buildx_and_compose() -> None:
         cached = ["env", home, "docker", "build", "--progress=plain", "--cache-from"]
         cached += [f"type=local,src={out}-cache", "--cache-to", f"type=local,dest={out}-cache"]
         await b.host.run(*cached, str(folder))
-        for image in ("shop:1", "localhost:5000/shop:2"):
-            await b.docker("rmi", image)
         await b.docker("image", "prune", "-f")
         await b.docker("builder", "prune", "-f")
         done = await b.host.run(*cached, "-t", "shop:4", str(folder))

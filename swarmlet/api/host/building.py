@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import time
 from contextlib import aclosing, suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -92,6 +93,8 @@ async def build(call: Call) -> Answer:
 
     head, rest = await _read_line(call)
     request = read_build(head, call.node.images.platform)
+    # Not in the document, of which older daemons refuse what they do not know.
+    request = replace(request, is_kept=call.request.query.flag("keep", default=True))
 
     async def produce(send: Send) -> None:
         async def say(line: dict[str, Any]) -> None:
@@ -113,7 +116,8 @@ async def build(call: Call) -> Answer:
         else:
             tell_built(call, image.id, request.names)
             names = [name.familiar for name in request.names]
-            await say({"built": {"id": image.id, "digest": image.digest, "names": names}})
+            built = {"id": image.id, "digest": image.digest, "names": names}
+            await say({"built": {**built, "kept": bool(image.kept_at)}})
 
     return Streamed(200, produce, JSON_STREAM, reads_body=True)
 

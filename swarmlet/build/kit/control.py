@@ -305,10 +305,11 @@ class Control:
         return done.digest
 
     async def _forget(self, solving: Solving) -> None:
-        """An image that was only made for its files need not stay, unless it has a name."""
+        """An image that was only made for its files need not stay, unless it is wanted besides."""
         for digest in solving.images.values():
             with suppress(ImageError):  # removed already, or in use by now
-                if not self._images.find(digest).references:
+                image = self._images.find(digest)
+                if not image.references and not image.kept_at:
                     await self._images.remove(digest)
 
     async def _finish(self, solving: Solving, built: Built) -> Any:
@@ -397,8 +398,10 @@ class Control:
             ):
                 solving.tell(message)
 
+        is_named = any(one.names for one in solving.exporters if one.kind in TO_STORE)
         request = replace(
             request,
+            is_kept=solving.stays and not is_named,
             allowed=solving.entitlements,
             cache_to=solving.caches,
             annotations=annotations_of(solving.exporters, "manifest"),
