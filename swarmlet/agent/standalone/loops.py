@@ -270,7 +270,7 @@ class Loops:
                 ended_before=before.ended_before,
                 started_at=before.started_at,
             )
-            self._own.sandboxes.disconnect(container)
+            await self._own.sandboxes.disconnect(container)
             await self._own.starter.store(container.record)
 
     # The loop.
@@ -409,7 +409,7 @@ class Loops:
 
     async def rest(self, container: Container) -> None:
         """Let it rest, until a user starts it. The caller has the lock."""
-        self._own.sandboxes.disconnect(container)
+        await self._own.sandboxes.disconnect(container)
         await self._own.overlays.leave(container)
         container.record = container.record.changed(wanted=False)
         await self._own.starter.store(container.record)
@@ -492,7 +492,7 @@ class Loops:
             await container.wait_until(lambda: not container.visitors)
             await self._own.starter.store(container.record)
             await self._own.remove_from_runtime(record.id)
-            self._own.sandboxes.disconnect(container)
+            await self._own.sandboxes.disconnect(container)
             await self._own.overlays.leave(container)
             await self._own.remove_files(record, volumes=volumes)
         self._own.table.pop(record.id, None)

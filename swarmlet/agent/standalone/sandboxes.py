@@ -10,6 +10,8 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 
+import trio
+
 from overlay.drafts import Drafts
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.netadmin import manages_network
@@ -48,6 +50,7 @@ class Sandboxes:
         self._host = host
         self._supervisor = supervisor
         self._drafts = Drafts()
+        self._is_shown = True
 
     def adopt(self) -> None:
         """Find out which networks are in use by what outlived the last daemon."""
@@ -134,7 +137,7 @@ class Sandboxes:
                 raise Invalid(str(exc)) from exc
         return record
 
-    def disconnect(self, container: Container) -> None:
+    async def disconnect(self, container: Container) -> None:
         """The container has ended: take its network away, unless another one is in it."""
         owner = self._owner_of(container)
         if owner is None and not container.is_up:
@@ -152,7 +155,11 @@ class Sandboxes:
                 one.is_up = one in in_use
                 if not one.is_up:
                     one.record = nets.detach(one.record)
-        self.show()
+        # Of many that end together, one shows the host what is left.
+        self._is_shown = False
+        await trio.lowlevel.cancel_shielded_checkpoint()
+        if not self._is_shown:
+            self.show()
 
     def _owner_of(self, container: Container) -> Container | None:
         """The container whose network it shares, also indirectly; None if it has its own."""
@@ -171,6 +178,7 @@ class Sandboxes:
 
     def show(self) -> None:
         """Have the host's network be what the containers need now."""
+        self._is_shown = True
         containers = [container for container in self._table.values() if container.is_up]
         up = [container.record for container in containers]
         managed = {owner.id for owner in map(self._managed_by, containers) if owner is not None}
