@@ -16,6 +16,7 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import NANO, merge_healthcheck
 from swarmlet.agent.hostfiles import HostFiles, own_lines, resolv_conf
 from swarmlet.agent.logoptions import log_config, tag_words
+from swarmlet.agent.standalone.ports import single_ports
 from swarmlet.agent.standalone.records import (
     HOST_NETWORK,
     OF_CONTAINER,
@@ -91,17 +92,15 @@ def merge(config: ContainerConfig, image: ImageConfig) -> ContainerConfig:
     """
     entrypoint, command = config.entrypoint, config.command
     if not entrypoint:
-        # `--entrypoint ""` takes the image's away, and its command with it only if none is given.
-        reset = entrypoint is not None and entrypoint == ("",)
-        if not command and not reset:
-            command = image.cmd
-        entrypoint = None if reset else image.entrypoint
-    elif entrypoint == ("",):
+        command = command or image.cmd
+        if entrypoint is None:  # an empty list takes the image's away, and leaves its command
+            entrypoint = image.entrypoint or None
+    elif entrypoint == ("",):  # `--entrypoint ""` takes both away
         entrypoint = None
     env = merge_env((DEFAULT_PATH, *image.env, *config.env))
     merged = replace(
         config,
-        entrypoint=entrypoint or None,
+        entrypoint=entrypoint,
         command=command or None,
         env=env,
         labels={**image.labels, **config.labels},
@@ -109,7 +108,7 @@ def merge(config: ContainerConfig, image: ImageConfig) -> ContainerConfig:
         directory=config.directory or image.working_dir,
         stop_signal=config.stop_signal or image.stop_signal,
         healthcheck=merge_healthcheck(config.healthcheck, image),
-        exposed=tuple(dict.fromkeys((*image.exposed_ports, *config.exposed))),
+        exposed=single_ports((*image.exposed_ports, *config.exposed)),
         volumes=tuple(dict.fromkeys((*image.volumes, *config.volumes))),
     )
     if not merged.argv:

@@ -292,7 +292,7 @@ _KINDS = {
     MountType.VOLUME: MountKind.VOLUME,
     MountType.TMPFS: MountKind.TMPFS,
 }
-_VOLUME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}")
+_VOLUME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 
 
 def _mount_points(task: TaskAssignment) -> Iterator[MountPoint]:

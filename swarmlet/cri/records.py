@@ -54,7 +54,7 @@ LOG = {"Type": "local", "Config": {"max-size": "20m", "max-file": "10"}}
 START_FAILED = 128
 #: As containerd: killing a pod's own container frees no memory, and ends the whole pod.
 SANDBOX_OOM_SCORE = -998
-#: Of a name that the daemon takes, and of the hash that stands for the end of a longer one.
+#: Of a name that any daemon takes, and of the hash that stands for the end of a longer one.
 NAME_CHARACTERS_MAX, HASH_CHARACTERS = 128, 16
 
 

@@ -549,7 +549,7 @@ class Engine(Holdings):
         swarm = await self.overlays.find(self.networks.strangers([network]))
         async with self.loops.hold(container):
             before = container.record
-            record = self.networks.connected(before, network, asked, swarm)
+            record = self.networks.connected(before, network, asked, swarm, is_up=container.is_up)
             try:
                 await self._reconnect(container, record)
             except NetworkFailed:
@@ -562,7 +562,8 @@ class Engine(Holdings):
     async def disconnect(self, container: Container, network: str) -> None:
         async with self.loops.hold(container):
             before = container.record
-            await self._reconnect(container, self.networks.disconnected(before, network))
+            record = self.networks.disconnected(before, network, is_up=container.is_up)
+            await self._reconnect(container, record)
             await self.overlays.leave(container)
         if container.runs:
             self.networks.tell("disconnect", network, before)

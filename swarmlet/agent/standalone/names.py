@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 #: Docker's rule (daemon/names/names.go); volumes have the same.
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+\Z")
-NAME_CHARACTERS_MAX = 128
+NAME_CHARACTERS_MAX = 255
 #: Tries before a number is added.
 TRIES_MAX = 20
 

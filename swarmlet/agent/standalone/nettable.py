@@ -382,10 +382,10 @@ class NetworkTable:
             if config.ports and mode not in BUILT_IN:
                 raise Invalid("conflicting options: port publishing and the container type network")
             return (Attachment(network=mode),) if mode in BUILT_IN else ()
-        asked = {a.network: a for a in config.attachments}
-        first = asked.pop(mode, Attachment(network=mode))
+        # As with Docker, the mode's network is joined only where no other is asked for.
+        asked = {a.network: a for a in config.attachments} or {mode: Attachment(network=mode)}
         resolved: dict[str, Attachment] = {}
-        for attachment in (first, *asked.values()):
+        for attachment in sorted(asked.values(), key=lambda a: a.network != mode):
             found = self._resolved(attachment, swarm)
             if found.network in resolved:
                 raise Invalid(f"network {attachment.network} is named twice")
@@ -432,8 +432,10 @@ class NetworkTable:
         reference: str,
         asked: Attachment,
         swarm: Mapping[str, Attachment],
+        *,
+        is_up: bool = True,
     ) -> ContainerRecord:
-        """Return *record* with one network more."""
+        """Return *record* with one network more; unless it *is_up*, that may be one that it has."""
         mode = record.config.network
         if mode == NO_NETWORK and record.config.attachments:
             raise Forbidden(
@@ -446,21 +448,28 @@ class NetworkTable:
                 "another one"
             )
         found = self._resolved(replace(asked, network=reference), swarm)
-        if any(a.network == found.network for a in record.config.attachments):
+        attachments, links = record.config.attachments, record.config.links
+        if all(a.network != found.network for a in attachments):
+            attachments = (*attachments, found)
+        elif is_up:
             text = f"endpoint with name {record.name} already exists in network {reference}"
             raise Forbidden(text)
-        attachments, links = (*record.config.attachments, found), record.config.links
+        else:
+            attachments = tuple(found if a.network == found.network else a for a in attachments)
         if found.network == DEFAULT_NETWORK:
-            links = (*links, *found.links)
+            links = tuple(dict.fromkeys((*links, *found.links)))
         mode = found.network if mode == NO_NETWORK else mode
         config = replace(record.config, network=mode, attachments=attachments, links=links)
         return record.changed(config=config)
 
-    def disconnected(self, record: ContainerRecord, reference: str) -> ContainerRecord:
+    def disconnected(
+        self, record: ContainerRecord, reference: str, *, is_up: bool = True
+    ) -> ContainerRecord:
         id_ = self._id_of(reference, record)
         left = tuple(a for a in record.config.attachments if a.network != id_)
         if len(left) == len(record.config.attachments):
-            raise Forbidden(f"container {record.name} is not connected to network {reference}")
+            network = "network" if is_up else "the network"  # Docker's words: Terraform reads them
+            raise Forbidden(f"container {record.name} is not connected to {network} {reference}")
         if id_ == HOST_NETWORK:
             raise Forbidden(f"container cannot be disconnected from {reference} network")
         return record.changed(config=replace(record.config, attachments=left))

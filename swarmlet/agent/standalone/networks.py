@@ -153,7 +153,7 @@ def _topology_of(
             for port in drafts.make((r.id, "ports"), r.ports, partial(host_ports, r))
         ),
         openings=tuple(one for record in attached for one in openings_of(record, networks)),
-        names=tuple(_names(attached, networks)),
+        names=tuple(_names(attached, networks, drafts)),
     )
 
 
@@ -234,26 +234,38 @@ def _aliases(attached: Iterable[Attachment]) -> Iterator[Alias]:
 
 
 def _names(
-    records: Iterable[ContainerRecord], networks: Mapping[str, LocalNetwork]
+    records: Iterable[ContainerRecord], networks: Mapping[str, LocalNetwork], drafts: Drafts
 ) -> Iterator[Name]:
-    meanings: dict[tuple[str, str], list[IPAddress]] = {}
-    own: set[tuple[str, str]] = set()
+    """A name that several containers have is there once, with the addresses of all."""
+    found: dict[tuple[str, str], list[Name]] = {}
     for record in records:
-        for a in record.config.attachments:
-            if a.network not in networks or not a.address:
-                continue
-            own.add((a.network, record.name))
-            for name in names_of(record, a):
-                addresses = meanings.setdefault((a.network, name), [])
-                addresses += map(ipaddress.ip_address, filter(None, (a.address, a.address_ipv6)))
-    for (network, name), found in meanings.items():
-        if is_name(name):
-            yield Name(
-                network=NetworkId(network),
-                name=name,
-                addresses=tuple(sorted(set(found), key=lambda one: (one.version, int(one)))),
-                canonical=(network, name) in own and len(name) <= NAME_LENGTH_MAX,
+        basis, make = (record.name, record.config, networks), partial(_own_names, record, networks)
+        for one in drafts.make((record.id, "names"), basis, make):
+            found.setdefault((one.network, one.name), []).append(one)
+    for first, *others in found.values():
+        if others:
+            addresses = {address for one in (first, *others) for address in one.addresses}
+            yield replace(
+                first,
+                addresses=tuple(sorted(addresses, key=lambda one: (one.version, int(one)))),
+                canonical=any(one.canonical for one in (first, *others)),
             )
+        else:
+            yield first
+
+
+def _own_names(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> list[Name]:
+    return [
+        Name(
+            network=NetworkId(a.network),
+            name=name,
+            addresses=tuple(map(ipaddress.ip_address, filter(None, (a.address, a.address_ipv6)))),
+            canonical=name == record.name and len(name) <= NAME_LENGTH_MAX,
+        )
+        for a in record.config.attachments
+        if a.network in networks and a.address
+        for name in filter(is_name, names_of(record, a))
+    ]
 
 
 def _in_dns(network: LocalNetwork) -> str:
@@ -292,7 +304,7 @@ def attach(
         for a in other.config.attachments:
             theirs = (a.address, a.address_ipv6, a.mac)
             taken.setdefault(a.network, set()).update(filter(None, theirs))
-            promised.setdefault(a.network, set()).update((a.asked_address, a.asked_ipv6))
+            promised.setdefault(a.network, set()).update(_wishes_of(a))
     named = [a.interface or a.options.get(NAME_OPTION) for a in record.config.attachments]
     for a, name in zip(record.config.attachments, named, strict=True):
         on = networks.get(a.network)
@@ -324,7 +336,7 @@ def attach(
         if network.id != a.network:  # the new one may have another subnet
             for asked in filter(None, (a.asked_address, a.asked_ipv6)):
                 check_address(network, asked)
-        others_asked = promised.get(network.id, set()) - {a.asked_address, a.asked_ipv6, ""}
+        others_asked = promised.get(network.id, set()) - {*_wishes_of(a), ""}
         used = taken.get(network.id, set()) | others_asked
         asked = a.asked_address if network.has_ipv4 else a.asked_ipv6
         address = a.address or _first_address(network, used, asked)
@@ -342,6 +354,10 @@ def attach(
     if has_sandbox(record) and (fault := fault_of(record, networks)):
         raise Invalid(fault)
     return record
+
+
+def _wishes_of(attachment: Attachment) -> tuple[str, ...]:
+    return attachment.asked_address, attachment.asked_ipv6, attachment.asked_mac
 
 
 def _named(networks: Mapping[str, LocalNetwork], name: str) -> LocalNetwork | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from overlay.topology import HostPort, IPNetwork, Opening, Protocol, SandboxId
@@ -177,6 +178,15 @@ def expand_exposed(text: str) -> Iterator[tuple[int, str]]:
         raise ValueError(f"{text!r} is not a port; write for example 80/tcp")
     for port in range(low, high + 1):
         yield port, (match[3] or "tcp").lower()
+
+
+def single_ports(exposed: Iterable[str]) -> tuple[str, ...]:
+    """Each port once, as `80/tcp`. An image may name ranges, or what is not a port at all."""
+    found: dict[str, None] = {}
+    for text in dict.fromkeys(exposed):
+        with suppress(ValueError):
+            found |= dict.fromkeys(f"{port}/{protocol}" for port, protocol in expand_exposed(text))
+    return tuple(found)
 
 
 def openings_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> Iterable[Opening]:

@@ -38,7 +38,7 @@ from swarmlet.files.trees import size_of
 from swarmlet.runtime import quota
 
 RECORD, DATA = "volume", "_data"
-NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}\Z")
+NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}\Z")
 #: Added to the name of a volume that is being removed.
 GOING = ".going"
 
@@ -272,6 +272,6 @@ def _holds_something(folder: Path) -> bool:
 def check_name(name: str) -> None:
     if not NAME.match(name) or name.endswith(GOING):
         raise BadVolume(
-            f"{name!r} is not a name for a volume: letters, digits, '_', '.' and '-', at most 128; "
+            f"{name!r} is not a name for a volume: letters, digits, '_', '.' and '-', at most 200; "
             "a folder of the host is given by its whole path"
         )

@@ -11,7 +11,7 @@ from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.health import Health
 from swarmlet.agent.standalone.container import Phase
 from swarmlet.agent.standalone.networks import has_own_network, names_of
-from swarmlet.agent.standalone.ports import shown_ports
+from swarmlet.agent.standalone.ports import shown_ports, single_ports
 from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,
@@ -408,7 +408,7 @@ def _write_endpoint(
     network: LocalNetwork | None,
     around: Around,
 ) -> dict[str, Any]:
-    own, gateway, prefix, mac = "", "", 0, ""
+    own, gateway, prefix, mac = "", "", 0, attachment.asked_mac
     if network is not None and attachment.address:
         own, pool = attachment.address, network.pool_of(attachment.address)
         gateway, prefix = pool.gateway, ip_network(pool.subnet).prefixlen
@@ -493,7 +493,7 @@ def write_ports_row(container: Found, around: Around) -> list[dict[str, Any]]:
                 "Type": port.protocol,
             }
         )
-    for text in record.config.exposed:
+    for text in single_ports(record.config.exposed):  # an older daemon kept them as they came
         target, _, protocol = text.partition("/")
         if (int(target), protocol) not in published:
             rows.append({"PrivatePort": int(target), "Type": protocol})

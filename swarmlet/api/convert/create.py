@@ -42,6 +42,7 @@ from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs
 from swarmlet.api.convert.network import read_driver_options
 from swarmlet.api.convert.options import read_options
 from swarmlet.api.convert.security import read_security
+from swarmlet.api.convert.standalone_network import name_of_built_in
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model import HOST_GATEWAY, Healthcheck, Ulimit
@@ -87,6 +88,8 @@ def read_create(body: Any) -> ContainerConfig:
     # They have a meaning in an image only, whose configuration some clients send along.
     fields.ignore("OnBuild", "Shell", "ArgsEscaped")
     config = _read_host_config(config, host)
+    written = _as_written(Fields(body).child("HostConfig") or Fields({}))
+    config = replace(config, as_written={**config.as_written, **written})
     if fields.flag("NetworkDisabled"):
         config = replace(config, network=NO_NETWORK)
     if runtime := fields.text("Runtime"):  # docker-py's older calls write it here
@@ -199,6 +202,15 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
     return replace(config, as_written={**config.as_written, **shown})
 
 
+def _as_written(host: Fields) -> dict[str, str]:
+    """What we would show in other words: Terraform would make the container again each time."""
+    words = "PathOnHost", "PathInContainer", "CgroupPermissions"
+    devices = [{word: one.text(word) for word in words} for one in host.children("Devices")]
+    has_defaults = not all(all(device.values()) for device in devices)
+    shown = {"StorageOpt": host.text_map("StorageOpt"), "Devices": has_defaults and devices}
+    return {name: json.dumps(value) for name, value in shown.items() if value}
+
+
 def _read_umask(host: Fields) -> int | None:
     if not host.has("Umask"):
         return None
@@ -287,7 +299,7 @@ def _network_mode(host: Fields) -> str:
         raise SpecError(host.at("NetworkMode"), "names no container")
     if mode.startswith(OF_PATH) and not path_in(mode).startswith("/"):
         raise SpecError(host.at("NetworkMode"), f"{mode!r} is not ns: with an absolute path")
-    return mode
+    return name_of_built_in(mode)
 
 
 def _mode(host: Fields, name: str, allowed: tuple[str, ...], *, containers: bool = False) -> str:
@@ -416,14 +428,23 @@ def _read_networks(config: ContainerConfig, fields: Fields | None, mac: str) -> 
                 continue
             # Programs in Go put in the name of their setting, also where that is empty.
             network = DEFAULT_NETWORK if name == "default" else name or config.network
+            network = name_of_built_in(network)
             attachments.append(read_endpoint(network, Fields(value.value, value.path)))
     attachments = [a for a in attachments if a.network not in (HOST_NETWORK, NO_NETWORK)]
+    config = replace(config, attachments=tuple(attachments))
     if mac:  # of clients before API 1.44
-        own = next((a for a in attachments if a.network == config.network), None)
-        rest = [a for a in attachments if a is not own]
-        own = replace(own or Attachment(network=config.network), asked_mac=_mac(mac, "MacAddress"))
-        attachments = [own, *rest]
-    return _place_links(replace(config, attachments=tuple(attachments)))
+        own, rest = _main_network(config)
+        own = replace(own, asked_mac=_mac(mac, "MacAddress"))
+        config = replace(config, attachments=(own, *rest))
+    return _place_links(config)
+
+
+def _main_network(config: ContainerConfig) -> tuple[Attachment, list[Attachment]]:
+    """Return what is asked of the mode's network, or else of the first; and of the others."""
+    asked = sorted(config.attachments, key=lambda a: a.network != config.network)
+    if not (asked and has_own_network(config.network)):
+        return Attachment(network=config.network), asked
+    return asked[0], asked[1:]
 
 
 def _place_links(config: ContainerConfig) -> ContainerConfig:
@@ -431,14 +452,12 @@ def _place_links(config: ContainerConfig) -> ContainerConfig:
 
     Docker's client writes them in HostConfig and at the network, others in one of these places.
     """
-    main = config.network
-    own = next((a for a in config.attachments if a.network == main), Attachment(network=main))
+    own, rest = _main_network(config)
     links = tuple(dict.fromkeys((*config.links, *own.links)))
-    if main == DEFAULT_NETWORK or not has_own_network(main):
+    if own.network == DEFAULT_NETWORK or not has_own_network(own.network):
         own, config = replace(own, links=()), replace(config, links=links)
     elif links:
         own, config = replace(own, links=links), replace(config, links=())
-    rest = tuple(a for a in config.attachments if a.network != main)
     return replace(config, attachments=(own, *rest)) if links else config
 
 

@@ -16,6 +16,8 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model.devices import ALL, REQUEST
 
+#: Capabilities by which a request is known to be for GPUs; all but the first are NVIDIA's.
+OF_GPUS = ("gpu", "nvidia", "compute", "compat32", "graphics", "utility", "video", "display")
 #: What --gpus may name as driver, and whose devices these are.
 DRIVERS = {"": "", "nvidia": "nvidia.com/", "amd": "amd.com/", "intel": "intel.com/"}
 BY_NAME = "cdi"
@@ -51,7 +53,7 @@ def _read_request(fields: Fields) -> list[str]:
     words = {word for group in fields.take("Capabilities") or () for word in group}
     fields.take("Options")
     if driver != BY_NAME:
-        if driver not in DRIVERS or (words and "gpu" not in words):
+        if driver not in DRIVERS or (words and words.isdisjoint(OF_GPUS)):
             raise SpecError(
                 fields.path, "only GPUs are known so; name others by --device VENDOR/CLASS=NAME"
             )

@@ -220,7 +220,8 @@ def _security(node: LocalNode) -> list[str]:
         found.append("name=apparmor")
     if supervisor.host.landlock:
         found.append("name=landlock")
-    return found + ([] if supervisor.user_namespaces_refused else ["name=userns"])
+    # Not name=userns, by which tools know a dockerd that remaps the users of all containers.
+    return found
 
 
 def file_system_of(folder: str) -> str:

@@ -1,0 +1,98 @@
+"""What Watchtower, Terraform, act and testcontainers send, and read back."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from tests.images.making import make_image, oci_archive, tar_of
+from tests.standalone.box import Box, box
+
+pytestmark = pytest.mark.level5
+
+
+async def post(b: Box, path: str, **body: Any) -> tuple[int, str]:
+    answer = await b.host.api("POST", path, json.dumps(body).encode())
+    return answer.status, answer.body.decode()
+
+
+async def create(b: Box, name: str, mode: str = "", on: Any = None, **body: Any) -> Any:
+    """Return what `inspect` shows of the new container."""
+    host = {"NetworkMode": mode, **body.pop("HostConfig", {})}
+    body = {"Image": "busybox", "Cmd": ["top"], "HostConfig": host, **body}
+    networking = {"EndpointsConfig": on or {}}
+    status, said = await post(
+        b, f"/containers/create?name={name}", **body, NetworkingConfig=networking
+    )
+    assert status == 201, said
+    return await shown(b, name)
+
+
+async def shown(b: Box, name: str) -> Any:
+    return json.loads((await b.host.api("GET", f"/containers/{name}/json")).body)
+
+
+def networks(container: Any) -> Any:
+    return container["NetworkSettings"]["Networks"]
+
+
+async def test_a_container_is_on_the_networks_that_its_endpoints_name() -> None:
+    async with box() as b:
+        front = await b.out("network", "create", "front")
+        await b.docker("network", "create", "--internal", "back")
+        bridge = await b.out("network", "inspect", "-f", "{{.Id}}", "bridge")
+        assert list(networks(await create(b, "plain", bridge))) == ["bridge"]
+        assert list(networks(await create(b, "by-id", front, {"front": {}}))) == ["front"]
+        assert list(networks(await create(b, "cell", "", {"back": {}}))) == ["back"]
+        await b.docker("start", "cell")
+        assert "default" not in await b.out("exec", "cell", "ip", "route")
+
+        # Watchtower creates it on any one of its networks, and then connects it to all.
+        await create(b, "web", "front", {"back": {}})
+        assert (await post(b, "/networks/back/disconnect", Container="web"))[0] == 200
+        for name in ("front", "back"):
+            assert (await post(b, f"/networks/{name}/connect", Container="web"))[0] == 200
+        # Terraform takes it off the bridge, and connects it again with its settings.
+        _, said = await post(b, "/networks/bridge/disconnect", Container="web")
+        assert "is not connected to the network bridge" in said
+        again = {"Container": "web", "EndpointConfig": {"Aliases": ["www"]}}
+        assert (await post(b, "/networks/front/connect", **again))[0] == 200
+        await b.docker("start", "web")
+        assert networks(await shown(b, "web"))["front"]["Aliases"] == ["www"]
+        assert (await post(b, "/networks/front/connect", **again))[0] == 403
+
+        # The MAC that it had is asked for, and another container gets its address first.
+        mac = networks(await shown(b, "web"))["front"]["MacAddress"]
+        await b.docker("rm", "-f", "web")
+        made = await create(b, "web", "front", {"front": {"MacAddress": mac}})
+        assert networks(made)["front"]["MacAddress"] == mac
+        await b.docker("start", "by-id")
+        await b.docker("start", "web")
+
+
+async def test_images_and_settings_are_taken_as_docker_takes_them() -> None:
+    words = {
+        "Entrypoint": ["/ep"],
+        "Cmd": ["x"],
+        "ExposedPorts": {"80": {}, "90-91/udp": {}, "?": {}},
+    }
+    image = make_image(tar_of(("a", b"a")), config=words)
+    async with box() as b:
+        await b.host.api("POST", "/images/load", oci_archive(image, "odd:1"))
+        made = await create(b, "odd", Image="odd:1", Entrypoint=[], Cmd=None)
+        assert (made["Path"], made["Config"]["Entrypoint"]) == ("x", [])
+        assert list(made["Config"]["ExposedPorts"]) == ["80/tcp", "90/udp", "91/udp"]
+
+        name = f"act-{'a' * 59}-{'b' * 64}"
+        device = {"PathOnHost": "/dev/null", "PathInContainer": "", "CgroupPermissions": ""}
+        host = {"Binds": [f"{name}-env:/env"], "Devices": [device]}
+        made = await create(b, f"{name}-wait-for-service", HostConfig=host)
+        assert made["HostConfig"]["Devices"] == [device]
+        await b.docker("start", made["Id"])
+        await b.docker("rm", "-f", made["Id"])
+        await b.docker("volume", "rm", f"{name}-env")
+        sized = await create(b, "sized", HostConfig={"StorageOpt": {"size": "0G"}})
+        assert sized["HostConfig"]["StorageOpt"] == {"size": "0G"}
+        assert "name=userns" not in await b.out("info", "-f", "{{.SecurityOptions}}")
