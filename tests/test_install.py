@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 from swarmlet.cli.entry import run
+from swarmlet.runtime import syscalls
 from swarmlet.setup import install
 from swarmlet.setup.install import Places
-from swarmlet.setup.uninstall import unescaped
+from swarmlet.setup.uninstall import mounts_below, remove_folder, unescaped
 from tests.lab import Host, Lab, eventually, kernel, residue, systemd
 from tests.lab.rootfs import write_rootfs
 from tests.test_trees import make_chain
@@ -383,3 +384,18 @@ async def test_a_hardened_unit_runs_containers_or_says_what_keeps_it(
         last = log.read_text().splitlines()[-1]
         assert "the daemon cannot run here: its unit forbids" in last
         assert setting.partition("=")[0] in last
+
+
+@pytest.mark.level4
+def test_a_mount_is_seen_though_a_link_leads_to_the_state(tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(tmp_path)
+    places = Places(state_dir=tmp_path / "link" / "state", run_dir=tmp_path / "run")
+    served = tmp_path / "state" / "served"
+    served.mkdir(parents=True)
+    syscalls.mount("tmpfs", str(served), "tmpfs", 0, "")
+    try:
+        (served / "precious").touch()
+        assert remove_folder(places.state_dir, mounts_below(places), print)
+        assert (served / "precious").exists()
+    finally:
+        syscalls.umount(str(served), syscalls.MNT_DETACH)

@@ -153,7 +153,7 @@ def refusal(host: Host, state_dir: str) -> str:
     if not host.user_namespaces:
         return "the kernel has no user namespaces with idmapped layers (5.19 or newer)"
     mountinfo = Path("/proc/self/mountinfo").read_text()
-    fstype = file_system_of(state_dir, mountinfo)
+    fstype = file_system_of(os.path.realpath(state_dir), mountinfo)
     if host.kernel < MAPPED_SINCE.get(fstype, (999, 0)):
         release = ".".join(map(str, host.kernel))
         return f"{state_dir} is on {fstype}, whose owners kernel {release} cannot map"

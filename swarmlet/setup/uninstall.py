@@ -98,7 +98,7 @@ def remove_folder(folder: Path, mounts: list[str], report: Report) -> list[str]:
     """Remove a folder with its contents; not one with a mount in it, whose files are not ours."""
     if not folder.exists():
         return []
-    if not any(mount.startswith(f"{folder}/") for mount in mounts):
+    if not any(mount.startswith(beginnings(folder)) for mount in mounts):
         try:
             shutil.rmtree(folder, ignore_errors=True)
         except RecursionError:  # a container has made a tree of a thousand levels
@@ -111,6 +111,11 @@ def remove_folder(folder: Path, mounts: list[str], report: Report) -> list[str]:
         return [f"folder {folder}"]
     report(f"removed {folder}")
     return []
+
+
+def beginnings(*folders: Path) -> tuple[str, ...]:
+    """How paths below *folders* begin. The kernel names mounts and open files without links."""
+    return tuple(f"{path}/" for folder in folders for path in (folder, os.path.realpath(folder)))
 
 
 def stop_unit(report: Report) -> None:
@@ -158,7 +163,7 @@ def holders(places: Places) -> list[int]:
 
     A shell or an editor of the user's that has a file of ours open is not ours.
     """
-    below = tuple(f"{folder}/" for folder in (places.state_dir, places.run_dir))
+    below = beginnings(places.state_dir, places.run_dir)
     sockets = sockets_below(below)
     found = []
     for pid in programs():
@@ -334,10 +339,10 @@ def mounts_below(places: Places) -> list[str]:
 
     Not the folders themselves: a disk that the user mounted there is the user's.
     """
-    found = []
+    found, below = [], beginnings(places.state_dir, places.run_dir)
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
         point = unescaped(line.split(" ")[4])
-        if point.startswith((f"{places.state_dir}/", f"{places.run_dir}/")):
+        if point.startswith(below):
             found.append(point)
     return found[::-1]
 

@@ -133,9 +133,37 @@ async def test_what_is_mounted_is_never_removed(tmp_path: Path, kernel: Kernel) 
     kernel.mounted.add(volumes.data("nas"))
     (volumes.data("nas") / "precious").touch()
     volumes.condemn("nas")
-    with pytest.raises(OSError, match="volume nas is mounted"):
+    with pytest.raises(OSError, match="something is mounted at"):
         volumes.remove("nas")
     assert (volumes.data("nas") / "precious").exists()
+
+
+@pytest.mark.level4
+async def test_no_mounted_file_is_removed_though_a_link_leads_to_the_volumes(
+    tmp_path: Path,
+) -> None:
+    served = tmp_path / "served"
+    served.mkdir()
+    (served / "precious").touch()
+    (tmp_path / "link").symlink_to(tmp_path)
+    volumes = Volumes(tmp_path / "link" / "volumes")
+    volumes.create("nas", labels={}, options={"type": "none", "o": "bind", "device": str(served)})
+    volumes.create("plain", labels={}, options={})
+    inner = volumes.data("plain") / "nas" / "_data"
+    inner.mkdir(parents=True)
+    try:
+        await mount_volumes(volumes, ["nas"], "one")
+        volumes.leave("one")
+        mounter.mount(str(inner), "", str(served), linux.MS_BIND, ())
+        assert volumes.is_mounted("nas")
+        await remove_volume(volumes, "nas")
+        assert not volumes.is_mounted("nas")
+        with pytest.raises(Conflict, match=f"something is mounted at {inner}"):
+            await remove_volume(volumes, "plain")
+        assert (served / "precious").exists()
+    finally:
+        for place in volumemounts.mounted_below(tmp_path):
+            mounter.unmount(str(place))
 
 
 def test_who_asks_for_a_volume_that_is_being_removed_gets_one_that_stays(tmp_path: Path) -> None:

@@ -178,6 +178,11 @@ def test_file_systems_that_cannot_be_mapped_are_named() -> None:
     assert "on proc, whose owners kernel 6.1 cannot map" in refusal(Host(), "/proc/self")
 
 
+def test_the_file_system_of_the_state_is_where_its_link_leads(tmp_path: Path) -> None:
+    (tmp_path / "state").symlink_to("/proc/self")
+    assert "is on proc" in refusal(Host(), str(tmp_path / "state"))
+
+
 def test_a_mount_is_shared_if_its_own_line_says_so() -> None:
     mountinfo = (
         "1 0 8:1 / / rw,relatime shared:1 - ext4 /dev/sda rw\n"

@@ -6,6 +6,7 @@ containers that need its volume.
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
 from collections.abc import (
@@ -111,6 +112,10 @@ async def remove_volume(
                 size = await run_long(partial(volumes.remove, name))
             except FileNotFoundError:
                 raise NoSuch("volume", name) from None
+            except OSError as exc:
+                if exc.errno != errno.EBUSY:
+                    raise
+                raise Conflict(f"remove {name}: volume is in use - {exc.strerror}") from exc
     return size
 
 

@@ -75,7 +75,7 @@ class Volumes:
         if self.folder.is_dir():
             self.note_mounts()
             for path in self.folder.glob(f"*{GOING}"):
-                if path.name not in self._mounted:
+                if not volumemounts.mounted_below(path):
                     with contextlib.suppress(OSError):
                         remove_all(path)
 
@@ -193,7 +193,7 @@ class Volumes:
     def note_mounts(self) -> None:
         """Look at what is mounted."""
         found = volumemounts.mounted_below(self.folder)
-        self._mounted = {place.parent.name for place in found if place.name == DATA}
+        self._mounted = {one.parent.name for one in found if one == self.data(one.parent.name)}
 
     def leave(self, user: str) -> None:
         """*user* has a container now, by which its volumes are in use, or will have none.
@@ -230,7 +230,7 @@ class Volumes:
     def remove(self, name: str) -> int:
         """Remove the volume that was condemned, and return the size of its files.
 
-        Raises OSError, also while it is mounted.
+        Raises OSError, also while it or something in it is mounted: those files are not its own.
         """
         with self._making:
             try:
@@ -247,8 +247,8 @@ class Volumes:
     def _set_aside(self, name: str) -> None:
         """Take the name away at once and for good; what is inside may take its time."""
         place = self.folder / name
-        if self.data(name) in volumemounts.mounted_below(place):
-            raise OSError(errno.EBUSY, f"volume {name} is mounted")
+        if mounted := volumemounts.mounted_below(place):
+            raise OSError(errno.EBUSY, f"something is mounted at {min(mounted)}: unmount it first")
         if self._read(name).options.get("size"):
             quota.lift(str(self.data(name)))
         place.rename(self.folder / f"{name}{GOING}")

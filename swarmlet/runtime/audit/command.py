@@ -326,7 +326,7 @@ def look_at(pid: int, driver: cgroups.Driver, spec: ContainerSpec, state_dir: Pa
         mounted=[changed(one, sockets=sockets_in(one.path)) for one in mounted],
         rules=device_rules(spec.devices, spec.device_rules),
         disks=disks(),
-        state_dir=str(state_dir),
+        state_dir=os.path.realpath(state_dir),  # as the table of mounts has it
     )
 
 
