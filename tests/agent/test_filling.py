@@ -5,13 +5,15 @@ from __future__ import annotations
 import multiprocessing
 import os
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.agent.filling import fill_volumes
+from swarmlet.agent.filling import clear_volumes, fill_volumes
 from swarmlet.agent.standalone import rootfs
+from swarmlet.agent.standalone.mounting import volume_in_place
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.model import ACCESS, ALL, Mount, MountType
 from swarmlet.runtime import spec as runtime
@@ -121,3 +123,13 @@ def test_a_power_cut_leaves_no_volume_half_filled(tmp_path: Path, cut_at: str) -
     (data / "b").unlink()
     fill(image, data)
     assert sorted(os.listdir(data)) == ["a", "c"]
+
+
+async def test_a_tasks_own_volume_is_not_removed_under_a_backup(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    supervisor: Any = SimpleNamespace(containers={})
+    for name in ("t1-0", "t1-1"):
+        volumes.create(name, labels={}, options={}, anonymous=True)
+    async with volume_in_place(volumes, "t1-0", "backup"):
+        await clear_volumes(volumes, supervisor, "t1")
+    assert list(volumes.all()) == ["t1-0"]

@@ -183,14 +183,14 @@ async def test_a_user_who_comes_while_a_removal_waits_keeps_the_volume(tmp_path:
 
     async def remove() -> None:
         with pytest.raises(Conflict, match=r"in use - \[backup\]"):
-            await remove_volume(volumes, "data", lambda: volumes.users("data"))
+            await remove_volume(volumes, "data")
 
     async with trio.open_nursery() as nursery, volumes.turn("data"):
         nursery.start_soon(remove)
         await trio.testing.wait_all_tasks_blocked()
         await mount_volumes(volumes, ["data"], "backup")
     volumes.leave("backup")
-    await remove_volume(volumes, "data", lambda: volumes.users("data"))
+    await remove_volume(volumes, "data")
     with pytest.raises(NoSuch):
         await remove_volume(volumes, "data")
 
@@ -243,6 +243,7 @@ async def test_a_server_that_does_not_answer_holds_nobody_up(
         await trio.testing.wait_all_tasks_blocked()
         await mount_volumes(volumes, ["near"], "two")
         nursery.cancel_scope.cancel()
+    volumes.leave("one")
     await remove_volume(volumes, "far")
 
 

@@ -191,8 +191,7 @@ class Holdings:
         )
 
     def users_of_volume(self, name: str) -> list[str]:
-        """Its containers, those that are being made, and backups that read it."""
-        return sorted({*self.volumes_in_use().get(name, ()), *self.volumes.users(name)})
+        return self.volumes_in_use().get(name, [])
 
     def new(self, record: ContainerRecord, stage: Stage) -> Container:
         return Container(record, self.supervisor.state_of, stage)

@@ -94,11 +94,12 @@ async def remove_volume(
 ) -> int:
     """Remove the volume and return its size. Raises Conflict if it has *users*, NoSuch, OSError.
 
-    What is mounted there stays as it is: only the folder goes.
+    Whoever holds it, as a backup does, is a user too. What is mounted there stays as it is: only
+    the folder goes.
     """
 
     def check() -> None:
-        if found := users():
+        if found := sorted({*users(), *volumes.users(name)}):
             raise Conflict(f"remove {name}: volume is in use - [{', '.join(found)}]")
 
     check()  # without waiting for a server that does not answer
