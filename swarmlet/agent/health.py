@@ -1,7 +1,8 @@
 """Health checks: a command in the container, or a connection to it, again and again.
 
 A shell. Docker's rules: failures within the start period do not count, one success ends it; so
-many failures in a row are unhealthy; a check that takes too long has failed.
+many failures in a row are unhealthy; a check that takes too long has failed; a container that is
+paused is not asked.
 
 Where Docker takes a line for the container's shell, a line that is a URL is asked instead
 (urlchecks.py). Without a host it is the container's own loopback.
@@ -30,6 +31,7 @@ from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import ContainerSpec, Process
+from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import Supervisor
 
 #: Bytes of a check's output that are kept for the error.
@@ -108,13 +110,31 @@ async def watch_health(
         in_start_period = starting and trio.current_time() - started < check.start_period
         await trio.sleep(check.start_interval if in_start_period else check.interval)
         asked_at = time.time()
-        code, output = await ask(supervisor, container, spec, check)
+        if (answer := await ask_unless_paused(supervisor, container, spec, check)) is None:
+            continue
+        code, output = answer
         if code == 0:
             health, starting, failures = Health.HEALTHY, False, 0
         elif not starting or trio.current_time() - started >= check.start_period:
             failures += 1
             health = Health.UNHEALTHY if failures >= check.retries else health
         yield Verdict(health, output, code, failures, asked_at)
+
+
+async def ask_unless_paused(
+    supervisor: Supervisor, container: str, spec: ContainerSpec, check: Healthcheck
+) -> tuple[int, str] | None:
+    """As ask(); None if the container is paused, or a pause may have made the check fail."""
+    before = supervisor.state_of(container)
+    if before is not None and before.status is Status.PAUSED:
+        return None
+    code, output = await ask(supervisor, container, spec, check)
+    after = supervisor.state_of(container)
+    if code == 0 or before is None or after is None:
+        return code, output
+    # A pause that is over again leaves no other trace than a new state that equals the old one.
+    was_paused = after.status is Status.PAUSED or (after is not before and after == before)
+    return None if was_paused else (code, output)
 
 
 async def ask(

@@ -3,6 +3,9 @@
 A shell around health.py. The start check comes before the others and is asked until it has passed;
 a container that has not passed it in time is unhealthy. The ready check is asked for ever and only
 decides whether the task gets connections. Neither is asked within its start period.
+
+A pause does not count against the start check. It does fail the ready check, which sends clients to
+the tasks that can answer.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from dataclasses import dataclass
 
 import trio
 
-from swarmlet.agent.health import Health, HealthLog, ask, watch_health
+from swarmlet.agent.health import Health, HealthLog, ask, ask_unless_paused, watch_health
 from swarmlet.agent.healthcheck import as_asked
 from swarmlet.model import ContainerTemplate, Healthcheck
 from swarmlet.runtime.state import ContainerState
@@ -95,7 +98,7 @@ class Probes:
         if gate.has_started or (self._is_late(check) and not gate.is_closed):
             return ""  # if it is late and still runs, an earlier daemon has seen it pass
         pause = FIRST_PAUSE
-        while reason := await self._ask(check):
+        while reason := await self._ask_started(check):
             if self._is_late(check):
                 return f"its start check has not passed: {reason}"
             self._set(True, "")
@@ -122,8 +125,19 @@ class Probes:
         """Return why the check has failed; "" if it has passed."""
         await trio.sleep_until(self._started_at + check.start_period)
         container = self._container
-        code, output = await ask(self._supervisor, container.id, container.spec, check)
-        return (output or f"exit code {code}") if code else ""
+        return _reason(*await ask(self._supervisor, container.id, container.spec, check))
+
+    async def _ask_started(self, check: Healthcheck) -> str:
+        """As _ask(), once the container is not paused. The time of the pause is given back."""
+        container = self._container
+        while True:
+            await trio.sleep_until(self._started_at + check.start_period)
+            asked_at = trio.current_time()
+            answer = await ask_unless_paused(self._supervisor, container.id, container.spec, check)
+            if answer is not None:
+                return _reason(*answer)
+            await trio.sleep(FIRST_PAUSE)
+            self._started_at += trio.current_time() - asked_at
 
     def _is_late(self, check: Healthcheck) -> bool:
         """Whether the container has had the time for all tries of *check*."""
@@ -135,3 +149,7 @@ class Probes:
         if (gate.is_closed, gate.error) != (is_closed, error):
             gate.is_closed, gate.error = is_closed, error
             self._tell()
+
+
+def _reason(code: int, output: str) -> str:
+    return (output or f"exit code {code}") if code else ""

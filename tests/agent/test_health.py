@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import time
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
@@ -12,11 +13,14 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
+from swarmlet.agent import health
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import Health, Verdict, watch_health
 from swarmlet.agent.healthcheck import address_of
-from swarmlet.model import Healthcheck
+from swarmlet.agent.probes import Gate, Probes
+from swarmlet.model import ContainerTemplate, Healthcheck
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status
@@ -200,3 +204,60 @@ async def test_the_start_period_counts_from_the_containers_start(tmp_path: Path)
             await supervisor.remove("c", force=True)
     finally:
         lab.clean()
+
+
+class Pausing:
+    """A supervisor of one container, whose checks take ten seconds and give *codes*."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *codes: int) -> None:
+        spec = ContainerSpec(process=Process(args=("web",)), root=Root(layers=("/nowhere",)))
+        now = int(time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK"))
+        self.state = ContainerState(
+            id="c", spec=spec, status=Status.RUNNING, created_at=0, start_ticks=now
+        )
+        self.codes = iter(codes)
+        monkeypatch.setattr(health, "run_inside", self.run_inside)
+
+    def state_of(self, _: str) -> ContainerState:
+        return self.state
+
+    async def run_inside(self, *_: object) -> tuple[int, str]:
+        before = self.state
+        await trio.sleep(10)
+        stood_still = self.state is not before or before.status is Status.PAUSED
+        return (-1 if stood_still else next(self.codes)), "said"
+
+    async def pause(self, at: float, seconds: float) -> None:
+        await trio.sleep(at)
+        self.state = self.state.changed(status=Status.PAUSED)
+        await trio.sleep(seconds)
+        self.state = self.state.changed(status=Status.RUNNING)
+
+
+@pytest.mark.parametrize(("at", "seconds"), [(1, 600), (35, 600), (35, 1)])
+async def test_a_pause_fails_no_health_check(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, at: float, seconds: float
+) -> None:
+    supervisor: Any = Pausing(monkeypatch, 0, 1)
+    check = Healthcheck(test=("CMD", "true"), interval=30, timeout=10, retries=1)
+    watching = watch_health(supervisor, "c", supervisor.state.spec, check)
+    async with trio.open_nursery() as nursery, aclosing(watching):
+        nursery.start_soon(supervisor.pause, at, seconds)
+        found = [(await anext(watching)).health for _ in range(2)]
+    assert found == [Health.HEALTHY, Health.UNHEALTHY]
+
+
+async def test_a_pause_takes_no_time_from_the_start_check(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    supervisor: Any = Pausing(monkeypatch, 1, 0)
+    check = Healthcheck(test=("CMD", "true"), interval=30, timeout=10, retries=3)
+
+    async def follow_health() -> str:
+        return "it has started"
+
+    probes = Probes(supervisor, supervisor.state, Gate(is_closed=True), lambda: None)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(supervisor.pause, 1, 600)
+        said = await probes.follow(ContainerTemplate(image="web", start_check=check), follow_health)
+    assert said == "it has started"
