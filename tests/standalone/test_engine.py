@@ -17,7 +17,15 @@ from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.errors import NoSuch
-from swarmlet.agent.standalone.records import Attachment, ContainerConfig, ContainerRecord, Limits
+from swarmlet.agent.standalone.lifecycle import Stage
+from swarmlet.agent.standalone.records import (
+    Attachment,
+    ContainerConfig,
+    ContainerRecord,
+    Limits,
+    Restart,
+    RestartPolicy,
+)
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import run_stoppable
@@ -253,3 +261,21 @@ async def test_whoever_hears_an_event_finds_the_container_so(tmp_path: Path) -> 
         await engine.restart(container, grace=0)
         await engine.stop(container, grace=0)
         assert [phase for _, phase in heard] == ["running", "restarting", "running", "exited"]
+
+
+async def test_what_was_stopped_and_came_back_at_a_boot_is_restarted_again(engine: Engine) -> None:
+    always = RestartPolicy(Restart.ALWAYS)
+    config = ContainerConfig(
+        image="busybox", command=("sleep", "1000"), network="none", restart=always
+    )
+    container = await engine.create(config, name="db")
+    await engine.start(container)
+    await engine.stop(container, grace=0)
+    container.stage = Stage.FOUND  # as the next daemon has it
+    container.bell.ring()
+    await container.wait_until(lambda: container.stage is Stage.RUNNING)
+    exits = container.exits
+    await engine.supervisor.kill(container.id, "SIGKILL")
+    await container.wait_until(lambda: container.exits > exits)
+    assert not container.rests
+    await engine.remove(container, force=True)

@@ -337,6 +337,8 @@ class Loops:
                 wanted=False, ended=Ended(code=code, at=at), started_at=record.started_at or at
             )
             container.record = record
+        if isinstance(follows, Again):  # the stop was of an earlier run: its policy holds again
+            container.record = record.changed(stopped=False)
         await self._follow(container, follows)
 
     async def _watch(self, container: Container, rung: int) -> None:
