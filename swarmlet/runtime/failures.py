@@ -11,6 +11,7 @@ from swarmlet.runtime.modulesteps import LoadModule, RunModule
 from swarmlet.runtime.steps import (
     AllowDevices,
     AttachTree,
+    BecomeUser,
     CloneTree,
     Execute,
     HoldTree,
@@ -24,9 +25,15 @@ from swarmlet.runtime.steps import (
     SetRlimit,
     Step,
     WriteDocument,
+    WriteSecret,
     wire_name,
 )
 
+#: The kernel refuses an id that the user namespace does not map.
+UNMAPPED = (
+    "the container's user namespace has no such user or group (ids end at 65535 by default): "
+    "use a lower id, or --userns host"
+)
 #: step (None is any), errno: what to do. The first that fits is said.
 ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
     (
@@ -57,6 +64,8 @@ ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
         errno.EOPNOTSUPP,
         "mount it with prjquota (xfs, or ext4 with the feature project), or give no size",
     ),
+    (BecomeUser, errno.EINVAL, UNMAPPED),
+    (WriteSecret, errno.EINVAL, UNMAPPED),
     (SetOomScore, errno.EACCES, "only a daemon with CAP_SYS_RESOURCE may lower it"),
     (SetLimit, errno.EINVAL, "the kernel does not take this value: see the path and the limit"),
     (

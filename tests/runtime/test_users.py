@@ -41,6 +41,7 @@ from swarmlet.runtime.spec import (
     Root,
     User,
 )
+from swarmlet.runtime.values import changed
 from tests.runtime.lab import Lab, host_picture, own_descriptors, run, wait_for_output
 from tests.runtime.recorder import HYBRID, kinds, make, spec_of
 
@@ -332,6 +333,19 @@ async def test_secrets_users_and_exec(lab: Lab) -> None:
         assert text == "/dev/pts/0\r\n0\r\n"
         await supervisor.remove("c", force=True)
     assert own_descriptors() == before
+
+
+@pytest.mark.level4
+async def test_an_id_beyond_the_namespace_is_explained(lab: Lab) -> None:
+    high = str(RANGE_SIZE)
+    users = (User(user=high), User(user="1", group=high), User(additional_groups=(high,)))
+    spec = lab.spec("true", namespaces=PRIVATE)
+    specs = [changed(spec, process=changed(spec.process, user=user)) for user in users]
+    specs.append(changed(spec, files=(File(path="/run/secret", content=b"s", uid=RANGE_SIZE),)))
+    async with lab.supervisor() as supervisor:
+        for one in specs:
+            with pytest.raises(RuntimeFailure, match="use a lower id, or --userns host"):
+                await supervisor.create("c", one, start=True)
 
 
 @pytest.mark.level4
