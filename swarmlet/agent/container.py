@@ -282,9 +282,13 @@ def healthcheck_of(container: ContainerTemplate, image: ImageConfig) -> Healthch
 
 def mounts_of(task: TaskAssignment, host: Host) -> tuple[runtime.Mount, ...]:
     """Return what all containers of the task have of its host. Raises UnusableTemplate."""
+    return tuple(building.mount_of(point, host.volumes) for point in points_of(task))
+
+
+def points_of(task: TaskAssignment) -> list[MountPoint]:
+    """Return the mounts that the task's containers ask for. Raises UnusableTemplate."""
     parts = [part_of(task, companion, "host") for companion in task.template.companions]
-    points = (point for part in (task, *parts) for point in _mount_points(part))
-    return tuple(building.mount_of(point, host.volumes) for point in points)
+    return [point for part in (task, *parts) for point in _mount_points(part)]
 
 
 _KINDS = {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -12,16 +13,18 @@ import trio
 from swarmlet.agent import container as containers
 from swarmlet.agent import filling, templates
 from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.entry import Entry
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.hostfiles import read_host_files
 from swarmlet.agent.imaging import Images, UnpackedImage
+from swarmlet.agent.lifecycle import Phase
 from swarmlet.agent.protocols import check_protocols
 from swarmlet.agent.standalone.devices import handed_to
 from swarmlet.agent.standalone.errors import Invalid
-from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.agent.standalone.records import ContainerConfig, MountKind
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
-from swarmlet.model import HOST_NETWORK, PortConfig
+from swarmlet.model import HOST_NETWORK, Desired, PortConfig
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
@@ -55,6 +58,21 @@ class Making:
         on_host = task.template.network_mode == HOST_NETWORK
         address = self._place.address() if on_host else self._address_of(task)
         return templates.fill_in(task, self._place, address=address, lenient=True)
+
+    def claim_volumes(self, entry: Entry) -> None:
+        """Keep the task's volumes from being removed for as long as it is meant to run."""
+        self._volumes.claims.pop(entry.id, None)
+        task = entry.task
+        if task is None or task.desired > Desired.RUNNING or entry.progress.phase is Phase.ENDED:
+            return
+        # Those that an image asks for are known only once a container was made.
+        configs = [entry.config, *(part.config for part in entry.parts.values())]
+        points = [point for config in configs if config for point in config.mounts]
+        if any(container.mounts for container in task.template.containers):
+            with suppress(UnusableTemplate):  # its start will say so
+                points += containers.points_of(self.fill_in(task))
+        if names := {point.source for point in points if point.kind is MountKind.VOLUME}:
+            self._volumes.claims[entry.id] = names
 
     async def image_of(self, task: TaskAssignment, tell: Callable[[str], None]) -> UnpackedImage:
         """*tell* hears how far it is. Raises ImageError."""

@@ -148,7 +148,10 @@ class Worker:
                 except Exception as exc:
                     logger.warning("tasks not started reason=%s", self._why("assignment", exc))
                 await trio.sleep(LOOK_AGAIN)
-            await trio.sleep_forever()
+            try:
+                await trio.sleep_forever()
+            finally:
+                self._volumes.claims.clear()  # the volumes outlive this node's time in a swarm
 
     def assign(self, assignment: Assignment) -> None:
         """Converge to *assignment*."""
@@ -268,6 +271,7 @@ class Worker:
     async def _look(self, entry: Entry) -> None:
         """Do what is next for the task."""
         rung, task = entry.bell.rung, entry.task
+        self._making.claim_volumes(entry)
         if not entry.is_told:
             self._tell(entry)
         if task is None:

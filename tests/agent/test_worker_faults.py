@@ -53,6 +53,7 @@ class Host:
     def __init__(self, folder: Path) -> None:
         self.runtime, self.images, self.network = Runtime(), Images(), Network()
         self.boundary = Boundary(folder)
+        self.volumes = Volumes(Path("/nowhere"))
         self.is_connected = True
         self.told: dict[TaskId, list[Observation]] = {}
 
@@ -66,7 +67,7 @@ class Host:
             images=self.images,  # type: ignore[arg-type]
             network=self.network,  # type: ignore[arg-type]
             place=Place("n1", "n1", "x86_64"),
-            volumes=Volumes(Path("/nowhere")),
+            volumes=self.volumes,
             connected=lambda: self.is_connected,
             report=self.hear,
             boundary=self.boundary,

@@ -16,7 +16,7 @@ from swarmlet.agent.network import ATTACH_AT_ONCE, HostNetwork
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
-from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.agent.standalone.records import (
     Attachment,
@@ -279,3 +279,10 @@ async def test_what_was_stopped_and_came_back_at_a_boot_is_restarted_again(engin
     await container.wait_until(lambda: container.exits > exits)
     assert not container.rests
     await engine.remove(container, force=True)
+
+
+async def test_a_volume_that_a_task_has_claimed_is_in_use(engine: Engine) -> None:
+    await engine.create_volume("data", labels={}, options={})
+    engine.volumes.claims["task"] = {"data"}
+    with pytest.raises(Conflict, match=r"in use - \[task\]"):
+        await engine.remove_volume("data")

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from overlay.topology import IPNetwork
 from swarmlet.agent.building import MARK
+from swarmlet.agent.entry import task_of
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.container import Container
@@ -185,10 +186,19 @@ class Holdings:
             logger.warning("container not removed id=%s reason=%s", id_, exc)
 
     def volumes_in_use(self, *, besides: str = "") -> dict[str, list[str]]:
-        """Containers of each volume that is in use, tasks' ones included, by its name."""
-        return volumes_in_use(
+        """Containers of each volume that is in use, tasks' ones included, by its name.
+
+        A task that waits for its container stands in for it.
+        """
+        used = volumes_in_use(
             self.table, self.supervisor.containers.values(), self.volumes.folder, besides
         )
+        made = {(name, task_of(id_)) for name, ids in used.items() for id_ in ids}
+        for task, names in self.volumes.claims.items():
+            for name in names:
+                if (name, task) not in made:
+                    used.setdefault(name, []).append(task)
+        return used
 
     def users_of_volume(self, name: str) -> list[str]:
         return self.volumes_in_use().get(name, [])

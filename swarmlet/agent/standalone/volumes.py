@@ -53,6 +53,9 @@ class Volumes:
         self._condemned: set[str] = set()
         # What follows is the event loop's.
         self._users: dict[str, set[str]] = defaultdict(set)  # by volume
+        #: By task: the volumes that it will use again, though it may have no container just now.
+        #: That keeps them from being removed, not from being unmounted.
+        self.claims: dict[str, set[str]] = {}
         self._uses: dict[str, int] = defaultdict(int)  # how often it was asked for
         self._mounted: set[str] = set()
         self._turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
