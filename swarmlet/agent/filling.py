@@ -21,7 +21,8 @@ from swarmlet.agent.standalone.mounting import (
     touching,
     wait_for_servers,
 )
-from swarmlet.agent.standalone.rootfs import Stored, fill_volume, refusing_to_be_filled
+from swarmlet.agent.standalone.rootfs import Stored
+from swarmlet.agent.standalone.volumefill import fill_volume, refusing_to_be_filled
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.volumeoptions import read_options
 from swarmlet.model import ACCESS, ALL, Mount, MountType

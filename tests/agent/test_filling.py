@@ -12,7 +12,7 @@ import pytest
 
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.filling import clear_volumes, fill_volumes
-from swarmlet.agent.standalone import rootfs
+from swarmlet.agent.standalone import rootfs, volumefill
 from swarmlet.agent.standalone.mounting import volume_in_place
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.model import ACCESS, ALL, Mount, MountType
@@ -42,12 +42,12 @@ def fill(image: Path, data: Path, *, cut_at: str = "") -> None:
         return call
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(rootfs, "look", look)
+        patch.setattr(volumefill, "look", look)
         if cut_at == "copy":
-            patch.setattr(rootfs, "_copy_file", cut(rootfs._copy_file))
+            patch.setattr(volumefill, "_copy_file", cut(volumefill._copy_file))
         elif cut_at == "move":
             patch.setattr(os.path, "lexists", cut(os.path.lexists))
-        rootfs.fill_volume(rootfs.Stored(layers=(), place=""), "/srv", data)
+        volumefill.fill_volume(rootfs.Stored(layers=(), place=""), "/srv", data)
 
 
 def test_a_file_with_several_names_is_one_file_in_the_volume_too(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ The life of one container:
 1. The API turns Docker's JSON into a `ContainerConfig` (records.py) or refuses it by the field's
    name. `Engine.create` (engine.py) merges it with the image's own words, gives it an id and a
    name, makes its anonymous volumes, and leaves a `ContainerRecord` on the disk. No process yet.
-2. `start` (starting.py) unpacks the image, fills new volumes from it (volumes.py, rootfs.py), gives
+2. `start` (starting.py) unpacks the image, fills new volumes from it (volumefill.py), gives
    it ports and a sandbox of the host's network (networks.py), builds the spec (agent/building.py)
    and has the supervisor make it. Clients that attached before the start get the streams first.
 3. Its one loop (loops.py) waits for the end, and lifecycle.py, which is pure, says what follows:

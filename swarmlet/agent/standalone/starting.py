@@ -70,10 +70,9 @@ from swarmlet.agent.standalone.rootfs import (
     Live,
     Stored,
     Subject,
-    fill_volume,
-    refusing_to_be_filled,
 )
 from swarmlet.agent.standalone.store import remove_all
+from swarmlet.agent.standalone.volumefill import fill_volume, refusing_to_be_filled
 from swarmlet.agent.standalone.volumes import Volumes, check_name
 from swarmlet.images.errors import BlobNotFound, ImageError
 from swarmlet.images.reference import Digest

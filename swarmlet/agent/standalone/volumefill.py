@@ -1,0 +1,198 @@
+"""A new volume begins with what its image has at its place.
+
+Sync: call it in a worker thread.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import stat
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, READ_DIRECTORY, View, look, open_in
+from swarmlet.images.files import sync_file_system
+from swarmlet.images.placing import keeps_xattr
+
+COPY_BYTES = 1 << 20
+#: In a new volume, what its image has for it: half copied, and whole.
+COPYING, COPIED = ".swarmlet-copying", ".swarmlet-copied"
+#: Volumes that are filled just now: containers that start together may share one.
+_filling: set[Path] = set()
+_filled = threading.Condition()
+
+
+@contextmanager
+def refusing_to_be_filled() -> Iterator[None]:
+    """Leave a file system as it is that is read-only, or that refuses us."""
+    try:
+        yield
+    except OSError as failure:
+        if failure.errno not in (errno.EROFS, errno.EACCES, errno.EPERM, errno.EOPNOTSUPP):
+            raise
+
+
+def fill_volume(
+    view: View, path: str, data: Path, go_on: Callable[[], None] = lambda: None
+) -> None:
+    """Copy what is at *path* of *view* into the empty folder *data*, with owners and modes.
+
+    Nothing is done when *data* has something in it, or *path* is not a folder. A power cut leaves
+    all of it or nothing: what was half copied is copied again, what was whole is moved in.
+    Raises OSError, and what *go_on* does, which is called before each piece.
+    """
+    copying, copied = data / COPYING, data / COPIED
+
+    def copy(root: int) -> None:
+        try:
+            source = open_in(root, path, READ_DIRECTORY)
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        try:
+            copying.mkdir(mode=0o700)
+            target = os.open(copying, READ_DIRECTORY)
+            try:
+                _copy_tree(source, target, go_on, _Links(target))
+            finally:
+                os.close(target)
+            if any(copying.iterdir()):
+                sync_file_system(copying)
+            copying.rename(copied)
+        except BaseException:
+            shutil.rmtree(copying, ignore_errors=True)  # the next start tries again
+            raise
+        finally:
+            os.close(source)
+
+    if set(os.listdir(data)) - {COPYING, COPIED} and not copied.exists():
+        return
+    with _turn_of(data):
+        names = set(os.listdir(data))
+        if COPYING in names:
+            shutil.rmtree(copying)
+        if not names - {COPYING}:
+            look(view, copy)
+        if copied.exists():
+            _move_in(copied, data)
+
+
+@contextmanager
+def _turn_of(data: Path) -> Iterator[None]:
+    with _filled:
+        _filled.wait_for(lambda: data not in _filling)
+        _filling.add(data)
+    try:
+        yield
+    finally:
+        with _filled:
+            _filling.discard(data)
+            _filled.notify_all()
+
+
+def _move_in(copied: Path, data: Path) -> None:
+    for entry in list(copied.iterdir()):
+        if not os.path.lexists(data / entry.name):
+            entry.rename(data / entry.name)
+    found = copied.stat()
+    os.chown(data, found.st_uid, found.st_gid)
+    data.chmod(stat.S_IMODE(found.st_mode))
+    shutil.rmtree(copied)
+    os.utime(data, ns=(found.st_atime_ns, found.st_mtime_ns))
+
+
+class _Links:
+    """Files with several names that were copied below the folder *top*."""
+
+    def __init__(self, top: int) -> None:
+        self._top = top
+        self._first: dict[tuple[int, int], tuple[str, str]] = {}
+
+    def link(self, found: os.stat_result, target: int, path: str, name: str) -> bool:
+        """Make *name* in *target*, which is at *path*, a link to an earlier copy of *found*.
+
+        False if it has to be copied: there is none, or the volume's file system has no links.
+        """
+        if found.st_nlink == 1:
+            return False
+        first = self._first.setdefault((found.st_dev, found.st_ino), (path, name))
+        if first == (path, name):
+            return False
+        try:
+            # Not by its path: a container that has the volume may put a link in a folder's place.
+            folder = open_in(self._top, first[0], PATH_DIRECTORY)
+            try:
+                os.link(first[1], name, src_dir_fd=folder, dst_dir_fd=target, follow_symlinks=False)
+            finally:
+                os.close(folder)
+        except OSError:
+            return False
+        return True
+
+
+def _copy_tree(
+    source: int, target: int, go_on: Callable[[], None], links: _Links, path: str = "/"
+) -> None:
+    for entry in os.scandir(source):
+        found = entry.stat(follow_symlinks=False)
+        name, mode = entry.name, found.st_mode
+        if stat.S_ISDIR(mode):
+            os.mkdir(name, 0o700, dir_fd=target)
+            inner = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=source)
+            try:
+                outer = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=target)
+                try:
+                    _copy_tree(inner, outer, go_on, links, f"{path}{name}/")
+                finally:
+                    os.close(outer)
+            finally:
+                os.close(inner)
+        elif stat.S_ISREG(mode):
+            if not links.link(found, target, path, name):
+                _copy_file(source, target, name, go_on)
+        elif stat.S_ISLNK(mode):
+            os.symlink(os.readlink(name, dir_fd=source), name, dir_fd=target)
+        elif stat.S_ISFIFO(mode):
+            os.mkfifo(name, 0o600, dir_fd=target)
+        else:
+            continue  # sockets and devices are nothing that a volume begins with
+        _dress(target, name, found)
+    found = os.fstat(source)
+    os.fchown(target, found.st_uid, found.st_gid)
+    os.fchmod(target, stat.S_IMODE(found.st_mode))
+    os.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))
+
+
+def _copy_file(source: int, target: int, name: str, go_on: Callable[[], None]) -> None:
+    reader = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=source)
+    try:
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+        writer = os.open(name, flags, 0o600, dir_fd=target)
+        try:
+            while os.sendfile(writer, reader, None, COPY_BYTES):
+                go_on()
+            found = os.fstat(reader)
+            os.fchown(writer, found.st_uid, found.st_gid)
+            os.fchmod(writer, stat.S_IMODE(found.st_mode))
+            # Last: a change of owner takes file capabilities away.
+            for key in os.listxattr(reader):
+                if keeps_xattr(key):
+                    os.setxattr(writer, key, os.getxattr(reader, key))
+        finally:
+            os.close(writer)
+    finally:
+        os.close(reader)
+
+
+def _dress(folder: int, name: str, found: os.stat_result) -> None:
+    if stat.S_ISDIR(found.st_mode):
+        return  # its own copying did
+    if not stat.S_ISREG(found.st_mode):
+        os.chown(name, found.st_uid, found.st_gid, dir_fd=folder, follow_symlinks=False)
+    if stat.S_ISFIFO(found.st_mode):
+        os.chmod(name, stat.S_IMODE(found.st_mode), dir_fd=folder)
+    times = (found.st_atime_ns, found.st_mtime_ns)
+    os.utime(name, ns=times, dir_fd=folder, follow_symlinks=False)
