@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import multiprocessing
 import os
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -133,3 +134,43 @@ async def test_a_tasks_own_volume_is_not_removed_under_a_backup(tmp_path: Path) 
     async with volume_in_place(volumes, "t1-0", "backup"):
         await clear_volumes(volumes, supervisor, "t1")
     assert list(volumes.all()) == ["t1-0"]
+
+
+@pytest.mark.parametrize(
+    ("owner", "step"),
+    [(volumefill, "_copy_file"), (volumefill, "sync_file_system"), (os.path, "lexists")],
+)
+def test_two_nodes_fill_one_volume_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: object, step: str
+) -> None:
+    """The second node does all its work while the first is at *step*."""
+    image, data = tmp_path / "image", tmp_path / "data"
+    data.mkdir()
+    for name in "abc":
+        (image / "srv" / name).mkdir(parents=True)
+        (image / "srv" / name / "file").write_text(name)
+    monkeypatch.setattr(volumefill, "_turn_of", nullcontext)  # nodes share no lock
+    monkeypatch.setattr(volumefill, "sync_file_system", lambda _: None)
+    act = getattr(owner, step)
+
+    def meet(*arguments: object) -> object:
+        monkeypatch.setattr(owner, step, act)
+        result = act(*arguments)
+        fill(image, data)
+        return result
+
+    monkeypatch.setattr(owner, step, meet)
+    fill(image, data)
+    assert {path.name: (path / "file").read_text() for path in data.iterdir()} == {
+        name: name for name in "abc"
+    }
+
+
+def test_a_link_in_a_volume_is_not_taken_for_a_copy(tmp_path: Path) -> None:
+    data, outside = tmp_path / "data", tmp_path / "outside"
+    data.mkdir()
+    outside.mkdir()
+    (outside / "file").touch()
+    (data / volumefill.COPIED).symlink_to(outside)
+    fill(tmp_path, data)
+    assert os.listdir(outside) == ["file"]

@@ -1,27 +1,35 @@
 """A new volume begins with what its image has at its place.
 
-Sync: call it in a worker thread.
+Sync: call it in a worker thread. A power cut leaves all of it or nothing: what was half copied is
+copied again, what was whole is moved in.
+
+Several nodes may fill one volume of a server at once, and no lock holds on every such file system.
+So each copies into a folder of its own in COPYING. The first that is whole renames it to COPIED,
+which only one can; all move that one in, and the other copies are removed.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-import shutil
 import stat
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, READ_DIRECTORY, View, look, open_in
+from swarmlet.agent.standalone.store import remove_all
 from swarmlet.images.files import sync_file_system
 from swarmlet.images.placing import keeps_xattr
 
 COPY_BYTES = 1 << 20
 #: In a new volume, what its image has for it: half copied, and whole.
 COPYING, COPIED = ".swarmlet-copying", ".swarmlet-copied"
-#: Volumes that are filled just now: containers that start together may share one.
+#: What a node is told when another one has removed a folder, or was first to take a name.
+TAKEN_AWAY = (errno.ENOENT, errno.ESTALE, errno.ENOTEMPTY, errno.EEXIST)
+TRIES_MAX = 10
+#: Volumes that are filled just now: containers that start together need only one copy.
 _filling: set[Path] = set()
 _filled = threading.Condition()
 
@@ -41,11 +49,9 @@ def fill_volume(
 ) -> None:
     """Copy what is at *path* of *view* into the empty folder *data*, with owners and modes.
 
-    Nothing is done when *data* has something in it, or *path* is not a folder. A power cut leaves
-    all of it or nothing: what was half copied is copied again, what was whole is moved in.
+    Nothing is done when *data* has something in it, or *path* is not a folder.
     Raises OSError, and what *go_on* does, which is called before each piece.
     """
-    copying, copied = data / COPYING, data / COPIED
 
     def copy(root: int) -> None:
         try:
@@ -53,31 +59,107 @@ def fill_volume(
         except (FileNotFoundError, NotADirectoryError):
             return
         try:
-            copying.mkdir(mode=0o700)
-            target = os.open(copying, READ_DIRECTORY)
-            try:
-                _copy_tree(source, target, go_on, _Links(target))
-            finally:
-                os.close(target)
-            if any(copying.iterdir()):
-                sync_file_system(copying)
-            copying.rename(copied)
-        except BaseException:
-            shutil.rmtree(copying, ignore_errors=True)  # the next start tries again
-            raise
+            make_copy(data, lambda target: _copy_tree(source, target, go_on, _Links(target)))
         finally:
             os.close(source)
 
-    if set(os.listdir(data)) - {COPYING, COPIED} and not copied.exists():
+    names = set(os.listdir(data))
+    if names - {COPYING} and COPIED not in names:
         return
     with _turn_of(data):
-        names = set(os.listdir(data))
-        if COPYING in names:
-            shutil.rmtree(copying)
-        if not names - {COPYING}:
-            look(view, copy)
-        if copied.exists():
-            _move_in(copied, data)
+        for left in reversed(range(TRIES_MAX)):
+            try:
+                if is_empty(data):
+                    look(view, copy)
+                return move_in(data)
+            except OSError as failure:
+                if failure.errno not in TAKEN_AWAY or not left:
+                    raise
+
+
+def is_empty(data: Path) -> bool:
+    """Whether the volume holds nothing but copies that are not whole."""
+    return not set(os.listdir(data)) - {COPYING}
+
+
+def make_copy(data: Path, write: Callable[[int], None], *, alone: bool = False) -> bool:
+    """Have *write* fill a folder, by its descriptor, for `move_in` to make the volume of.
+
+    False if another copy was whole first, or, if it is to be *alone*, anything else has come into
+    the volume. Nothing is left of it then, nor after a failure. Raises what *write* does, OSError.
+    """
+    own = os.urandom(8).hex()
+    (data / COPYING).mkdir(mode=0o700, exist_ok=True)
+    try:
+        with _opened(data / COPYING) as copying:
+            place = Path(f"/proc/self/fd/{copying}/{own}")
+            place.mkdir(mode=0o700)
+            try:
+                return _write_copy(data, place, write, alone)
+            finally:
+                with suppress(OSError):
+                    remove_all(place)
+    except OSError as failure:
+        if failure.errno not in TAKEN_AWAY or is_empty(data):
+            raise
+        return False
+    finally:
+        with suppress(OSError):  # another copy is in it
+            (data / COPYING).rmdir()
+
+
+def _write_copy(data: Path, place: Path, write: Callable[[int], None], alone: bool) -> bool:
+    with _opened(place) as target:
+        _dress_like(target, data.stat())
+        write(target)
+        found, has_files = os.fstat(target), bool(os.listdir(target))
+    if has_files:
+        sync_file_system(data)
+    if alone and not is_empty(data):
+        return False
+    if has_files:
+        place.rename(data / COPIED)
+    else:  # an empty COPIED would keep no other copy from taking its place
+        _dress_like(data, found)
+    return True
+
+
+def move_in(data: Path) -> None:
+    """Make the volume of the copy that is whole, if there is one. Several may do so at once."""
+    with ExitStack() as stack:
+        try:
+            copied = stack.enter_context(_opened(data / COPIED))
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        found = os.fstat(copied)
+        # First: while COPIED has files, a copy that is half removed cannot take its place.
+        remove_all(data / COPYING)
+        for name in os.listdir(copied):
+            if not os.path.lexists(data / name):
+                with suppress(FileNotFoundError):
+                    os.rename(name, data / name, src_dir_fd=copied)
+    _dress_like(data, found)
+    remove_all(data / COPIED)
+    with suppress(PermissionError):
+        os.utime(data, ns=(found.st_atime_ns, found.st_mtime_ns))
+
+
+def _dress_like(folder: Path | int, found: os.stat_result) -> None:
+    """Give it that owner and mode, as far as its server allows."""
+    with suppress(PermissionError):
+        os.chown(folder, found.st_uid, found.st_gid)
+    with suppress(PermissionError):
+        os.chmod(folder, stat.S_IMODE(found.st_mode))
+
+
+@contextmanager
+def _opened(path: Path) -> Iterator[int]:
+    """Not through a link: a container that has the volume may have made one of that name."""
+    folder = os.open(path, READ_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        yield folder
+    finally:
+        os.close(folder)
 
 
 @contextmanager
@@ -91,17 +173,6 @@ def _turn_of(data: Path) -> Iterator[None]:
         with _filled:
             _filling.discard(data)
             _filled.notify_all()
-
-
-def _move_in(copied: Path, data: Path) -> None:
-    for entry in list(copied.iterdir()):
-        if not os.path.lexists(data / entry.name):
-            entry.rename(data / entry.name)
-    found = copied.stat()
-    os.chown(data, found.st_uid, found.st_gid)
-    data.chmod(stat.S_IMODE(found.st_mode))
-    shutil.rmtree(copied)
-    os.utime(data, ns=(found.st_atime_ns, found.st_mtime_ns))
 
 
 class _Links:
@@ -136,7 +207,7 @@ class _Links:
 def _copy_tree(
     source: int, target: int, go_on: Callable[[], None], links: _Links, path: str = "/"
 ) -> None:
-    for entry in os.scandir(source):
+    for entry in list(os.scandir(source)):
         found = entry.stat(follow_symlinks=False)
         name, mode = entry.name, found.st_mode
         if stat.S_ISDIR(mode):
