@@ -77,6 +77,7 @@ class Entry:
     mtime_ns: int
     link: bytes = b""
     xattrs: Mapping[str, bytes] = field(default_factory=dict)
+    is_whiteout: bool = False  # the character device 0:0, which is overlayfs's mark and no device
 
     @property
     def name(self) -> str:
@@ -135,6 +136,7 @@ class TarReader:
         self._entries_left = self._entries_max = entries_max
         self._content_left = 0
         self._padding = 0
+        self.has_end = False  # a block of zeros was read; not every client writes one
 
     def __iter__(self) -> Iterator[Entry]:
         while (header := self._next_header()) is not None:
@@ -163,6 +165,7 @@ class TarReader:
         if header == _ZERO:
             if self._blocks.take(BLOCK) not in (_ZERO, b""):
                 raise BadLayer("the archive goes on behind its end")
+            self.has_end = True
             return None
         if len(header) not in (0, BLOCK):
             raise BadLayer("the archive ends in the middle of a header")
@@ -208,7 +211,8 @@ def parse_header(
 ) -> tuple[Entry, int]:
     """Return the entry of a plain header under what its extended headers said, and the padding."""
     _check_sum(header)
-    name, mode, uid, gid, size, mtime, _, flag, link, magic, *_, prefix = _HEADER.unpack(header)
+    name, mode, uid, gid, size, mtime, _, flag, link, magic, *rest = _HEADER.unpack(header)
+    *_, major, minor, prefix = rest
     kind = _KINDS.get(flag)
     if flag == b"S" or (pax and any(key.startswith(b"GNU.sparse") for key in pax)):
         raise BadLayer("the archive has sparse files; make it without --sparse")
@@ -233,6 +237,7 @@ def parse_header(
         _mtime_ns(pax[b"mtime"]) if b"mtime" in pax else _number(mtime, "mtime") * 10**9,
         target,
         _xattrs(pax) if pax else {},
+        flag == b"3" and not (major + minor).strip(b"0 \0"),
     )
     return entry, -length % BLOCK
 

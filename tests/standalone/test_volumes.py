@@ -97,11 +97,12 @@ async def test_what_cannot_be_is_said() -> None:
 async def test_a_volume_is_saved_and_made_again() -> None:
     async with box() as b:
         script = "mkdir /d/a; echo one > /d/a/f; chown 7:8 /d/a/f; ln -s a/f /d/l; mkfifo /d/p"
+        script += "; chown 5:6 /d"
         await b.docker("run", "--name", "one", "-v", "data:/d", "busybox", "sh", "-c", script)
         run = b.host.run
         await run("sh", "-c", "swarmlet volume backup data -o $HOME/data.tar --pause")
         await run("sh", "-c", "swarmlet volume restore copy $HOME/data.tar")
-        look = "ls -ln /d /d/a; cat /d/l"
+        look = "stat -c %u:%g /d; ls -ln /d /d/a; cat /d/l"
         was, made = [
             await b.out("run", "--rm", "-v", f"{name}:/d", "busybox", "sh", "-c", look)
             for name in ("data", "copy")
@@ -114,6 +115,10 @@ async def test_a_volume_is_saved_and_made_again() -> None:
         cut = "head -c 700 $HOME/data.tar | swarmlet volume restore half -"
         assert (await run("sh", "-c", cut, check=False)).code == 1
         assert "half" not in await b.out("volume", "ls", "-q")
+        devices = "tar -C /dev -c null | swarmlet volume restore devices -"
+        assert (
+            "device nodes are not restored: 1 left out" in (await run("sh", "-c", devices)).stderr
+        )
 
 
 async def test_volumes_have_the_files_of_the_image_before_the_first_start() -> None:

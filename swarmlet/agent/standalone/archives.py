@@ -1,4 +1,4 @@
-"""Files in and out of containers: cp, export, diff.
+"""Files in and out of containers: cp, export, diff; and the backups of volumes.
 
 A Trio shell around tarout.py, tarin.py, changes.py and rootfs.py: the work is done in a few threads
 of its own, and a pipe lies between them and the client, so a slow client costs a thread that waits
@@ -16,6 +16,7 @@ import stat
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from functools import partial
+from pathlib import Path
 from posixpath import basename, dirname, join, normpath, relpath
 from typing import TypeVar
 
@@ -25,6 +26,7 @@ from swarmlet.agent.standalone.changes import Changed, changes_of
 from swarmlet.agent.standalone.errors import Conflict, Invalid, NoSuch
 from swarmlet.agent.standalone.rootfs import (
     READ_DIRECTORY,
+    Folder,
     Live,
     Subject,
     View,
@@ -33,9 +35,11 @@ from swarmlet.agent.standalone.rootfs import (
     parent_of,
     stat_in,
 )
-from swarmlet.agent.standalone.tarin import extract
+from swarmlet.agent.standalone.tarin import extract, restore
 from swarmlet.agent.standalone.tarout import TarOut, unread_in, write_all
 from swarmlet.agent.standalone.users import find_user
+from swarmlet.agent.standalone.volumefill import make_copy, move_in
+from swarmlet.files.durable import sync_folder
 from swarmlet.quickclass import dataclass
 
 T = TypeVar("T")
@@ -223,6 +227,18 @@ async def send_root(view: View, send: Send, *, below: str = "", is_last: bool = 
     await _send(view, work, send)
 
 
+async def send_volume(data: Path, send: Send) -> None:
+    """Send the volume's folder *data* with all that is in it, or raise OSError."""
+
+    def work(root: int, write: Callable[[bytes], None]) -> None:
+        out = TarOut(write, complete=True)
+        out.add_top(root)
+        out.add_children(root)
+        out.finish()
+
+    await _send(Folder(str(data)), work, send)
+
+
 async def _send(
     view: View, work: Callable[[int, Callable[[bytes], None]], None], send: Send
 ) -> None:
@@ -275,18 +291,52 @@ async def receive_path(
     Raises:
         NoSuch, Invalid, Forbidden: it cannot go there.
     """
+
+    def work(take: Callable[[int], bytes], root: int) -> None:
+        owner = find_user(root, user) if user else None
+        extract(root, path, take, keep_kinds=keep_kinds, owner=owner, owners=view.owners)
+
+    try:
+        await _receive(lambda take: look(view, partial(work, take), writes=True), receive)
+    except ProcessLookupError as exc:
+        raise Conflict("the container has just stopped: copy it again") from exc
+    except OSError as exc:
+        if exc.errno in NOWHERE:
+            raise NoSuch("path", path) from exc
+        raise
+
+
+async def receive_volume(data: Path, receive: Callable[[], Awaitable[bytes]]) -> int:
+    """Fill the empty volume at *data* with all of the archive, for good, or with nothing of it.
+
+    Returns how many device nodes were left out. Raises Conflict, Invalid, Forbidden, OSError.
+    """
+    devices = 0
+
+    def write(take: Callable[[int], bytes], root: int) -> None:
+        nonlocal devices
+        devices = restore(root, take)
+
+    def work(take: Callable[[int], bytes]) -> None:
+        if not make_copy(data, partial(write, take), alone=True):
+            raise Conflict("something else has written to the volume meanwhile: stop what uses it")
+        move_in(data)
+        sync_folder(data)
+
+    await _receive(work, receive)
+    return devices
+
+
+async def _receive(
+    work: Callable[[Callable[[int], bytes]], None], receive: Callable[[], Awaitable[bytes]]
+) -> None:
+    """Have *work* read from a pipe in a thread, and put into it what *receive* gives."""
     reader, writer = os.pipe2(os.O_CLOEXEC)
     failures: list[Exception] = []
 
     def read() -> None:
-        def work(root: int) -> None:
-            owner = find_user(root, user) if user else None
-            owners = view.owners
-            take = partial(os.read, reader)
-            extract(root, path, take, keep_kinds=keep_kinds, owner=owner, owners=owners)
-
         try:
-            look(view, work, writes=True)
+            work(partial(os.read, reader))
         except Exception as exc:
             failures.append(exc)
 
@@ -299,12 +349,7 @@ async def receive_path(
                 except trio.BrokenResourceError:
                     break  # the thread has given up: it raises the reason
     if failures:
-        failure = failures[0]
-        if isinstance(failure, ProcessLookupError):
-            raise Conflict("the container has just stopped: copy it again") from failure
-        if isinstance(failure, OSError) and failure.errno in NOWHERE:
-            raise NoSuch("path", path) from failure
-        raise failure
+        raise failures[0]
 
 
 # What changed.

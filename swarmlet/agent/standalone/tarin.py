@@ -1,4 +1,4 @@
-"""A tar stream into a folder of a container: `cp` from outside.
+"""A tar stream into a folder of a container: `cp` from outside. And into a volume: its restore.
 
 Sync: call it in a worker thread. The archive is a stranger's, and so is the container that it goes
 into: names climb nowhere (tarstream.py), and folders on the way are opened by the kernel below the
@@ -29,6 +29,8 @@ from swarmlet.images.tarstream import Blocks, Entry, Kind, TarReader, split_path
 
 #: Members of one archive.
 ENTRIES_MAX = 2_000_000
+#: Of a volume's backup: as many files as ext4 can have.
+VOLUME_ENTRIES_MAX = 2**32
 #: Folders whose times are remembered until all is in them; those of more are the copy's own.
 FOLDERS_MAX = 20_000
 #: For one entry, whose name others may take in the moment between its removal and its making.
@@ -63,9 +65,23 @@ def extract(
     except NotADirectoryError:
         raise Invalid("extraction point is not a directory") from None
     os.close(folder)
+    _run(_Extractor(root, path.rstrip("/"), keep_kinds, owner, owners), read)
+
+
+def restore(root: int, read: Callable[[int], bytes]) -> int:
+    """Put the backup of a volume into the folder *root*; return how many devices were left out.
+
+    Raises as extract(); Invalid also if the archive lacks its end.
+    """
+    restorer = _Restorer(root)
+    _run(restorer, read)
+    return restorer.devices
+
+
+def _run(extractor: _Extractor, read: Callable[[int], bytes]) -> None:
     chunks = decompress(read)
     try:
-        _Extractor(root, path.rstrip("/"), keep_kinds, owner, owners).run(chunks)
+        extractor.run(chunks)
     except BadLayer as exc:
         raise Invalid(f"the archive cannot be read: {exc}") from exc
     except OSError as exc:
@@ -99,16 +115,19 @@ class _Extractor:
         self._folders: list[tuple[str, Entry]] = []
 
     def run(self, chunks: Iterator[bytes]) -> None:
-        reader = TarReader(Blocks(lambda: next(chunks, b"")), entries_max=ENTRIES_MAX)
-        for entry in reader:
-            if entry.path:
-                self._place(entry, reader)
+        self._read(Blocks(lambda: next(chunks, b"")))
         for path, entry in reversed(self._folders):
             with suppress(OSError), parent_of(self._root, path) as (folder, name):
                 times = (entry.mtime_ns, entry.mtime_ns)
                 os.utime(name, ns=times, dir_fd=folder, follow_symlinks=False)
         for _ in chunks:
             pass  # padding behind the archive's end
+
+    def _read(self, blocks: Blocks) -> None:
+        reader = TarReader(blocks, entries_max=ENTRIES_MAX)
+        for entry in reader:
+            if entry.path:
+                self._place(entry, reader)
 
     def _place(self, entry: Entry, reader: TarReader) -> None:
         path = f"{self._base}/{_text(entry.path)}"
@@ -139,7 +158,10 @@ class _Extractor:
                     os.mkfifo(name, 0o600, dir_fd=folder)
                     self._dress(folder, name, entry)
                 case Kind.DEVICE:
-                    raise Invalid(f"{entry.name}: device nodes are given with --device, not copied")
+                    self._make_device(folder, name, entry)
+
+    def _make_device(self, folder: int, name: str, entry: Entry) -> None:
+        raise Invalid(f"{entry.name}: device nodes are given with --device, not copied")
 
     def _make_folder(self, folder: int, name: str, path: str, entry: Entry) -> None:
         try:
@@ -212,6 +234,31 @@ class _Extractor:
                 os.close(file)
         times = (entry.mtime_ns, entry.mtime_ns)
         os.utime(name, ns=times, dir_fd=folder, follow_symlinks=False)
+
+
+class _Restorer(_Extractor):
+    def __init__(self, root: int) -> None:
+        super().__init__(root, "", False, None, HOST_OWNERS)
+        self.devices = 0
+
+    def _read(self, blocks: Blocks) -> None:
+        reader = TarReader(blocks, entries_max=VOLUME_ENTRIES_MAX)
+        for entry in reader:
+            if entry.path:
+                self._place(entry, reader)
+            elif entry.kind is Kind.DIRECTORY:  # the volume's own folder; older backups lack it
+                with suppress(PermissionError):  # a server's, which stays as it is
+                    self._place(entry, reader)
+        if not reader.has_end:
+            raise BadLayer("it is cut off before its end")
+
+    def _make_device(self, folder: int, name: str, entry: Entry) -> None:
+        """Only overlayfs's mark of a deleted file: any other would be a device of this host."""
+        if entry.is_whiteout:
+            os.mknod(name, stat.S_IFCHR, os.makedev(0, 0), dir_fd=folder)
+            self._dress(folder, name, entry)
+        else:
+            self.devices += 1
 
 
 def _text(parts: tuple[bytes, ...]) -> str:

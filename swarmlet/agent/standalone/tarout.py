@@ -24,8 +24,13 @@ from swarmlet.images.placing import keeps_xattr
 from swarmlet.images.tarstream import DEPTH_MAX
 
 COPY_BYTES = 256 * 1024
-#: Failures of the disk or the host. An archive without the file would look whole, and not be.
-BROKEN = (errno.EIO, errno.EUCLEAN, errno.EBADMSG, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+#: Failures of the disk, the host or a server. An archive without the file would look whole.
+BROKEN = (
+    *(errno.EIO, errno.EUCLEAN, errno.EBADMSG, errno.EMFILE, errno.ENFILE, errno.ENOMEM),
+    *(errno.ESTALE, errno.ETIMEDOUT, errno.ENOTCONN, errno.EHOSTDOWN),
+)
+#: What is said of a file that has gone, or become one of another kind, since it was looked at.
+CHANGED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO, errno.EINVAL)
 #: File systems without files: their sizes are wrong, some refuse to be read, some never end.
 MADE_UP = {"proc", "sysfs", "cgroup", "cgroup2", "devtmpfs", "debugfs", "tracefs"}
 
@@ -43,6 +48,7 @@ class TarOut:
     owners: Owners = HOST_OWNERS
     unread: frozenset[int] = frozenset()
     latest: int | None = None  # seconds since 1970: what is newer is said to be of then
+    complete: bool = False  # what is not ours to read is a failure, and not left out
     _links: dict[tuple[int, int], str] = field(default_factory=dict)
 
     def add(self, folder: int, name: str, shown: str) -> None:
@@ -58,6 +64,12 @@ class TarOut:
         for name in sorted(os.listdir(folder)):
             self.add(folder, name, name)
 
+    def add_top(self, folder: int) -> None:
+        """Add the root *folder* itself, for its owner and mode."""
+        entry = header_of("./", os.fstat(folder), self.owners)
+        entry.type = tarfile.DIRTYPE
+        self._head(entry)
+
     def finish(self) -> None:
         self.write(bytes(2 * tarfile.BLOCKSIZE))
 
@@ -69,10 +81,7 @@ class TarOut:
         elif stat.S_ISREG(mode):
             self._add_file(folder, name, shown, entry, found)
         elif stat.S_ISLNK(mode):
-            with suppress(OSError):
-                entry.linkname = os.readlink(name, dir_fd=folder)
-                entry.type = tarfile.SYMTYPE
-                self._head(entry)
+            self._add_link(folder, name, entry)
         elif stat.S_ISFIFO(mode):
             entry.type = tarfile.FIFOTYPE
             self._head(entry)
@@ -82,11 +91,22 @@ class TarOut:
             self._head(entry)
         # A socket means nothing in an archive.
 
+    def _add_link(self, folder: int, name: str, entry: tarfile.TarInfo) -> None:
+        try:
+            entry.type, entry.linkname = tarfile.SYMTYPE, os.readlink(name, dir_fd=folder)
+        except OSError as exc:
+            _check_left_out(exc, entry.name, self.complete)
+        else:
+            self._head(entry)
+
+    def _open(self, folder: int, name: str, shown: str, flags: int) -> int | None:
+        return open_entry(folder, name, flags, shown=shown, complete=self.complete)
+
     def _add_folder(
         self, folder: int, name: str, shown: str, entry: tarfile.TarInfo, depth: int
     ) -> None:
         entry.type, entry.name = tarfile.DIRTYPE, f"{shown.rstrip('/')}/"
-        if (inner := open_entry(folder, name, READ_DIRECTORY)) is None:
+        if (inner := self._open(folder, name, shown, READ_DIRECTORY)) is None:
             return
         try:
             self._head(entry, inner)
@@ -111,7 +131,8 @@ class TarOut:
             return
         if found.st_dev in self.unread:
             return
-        if (file := open_entry(folder, name, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)) is None:
+        flags = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
+        if (file := self._open(folder, name, shown, flags)) is None:
             return
         try:
             if not stat.S_ISREG(os.fstat(file).st_mode):
@@ -142,14 +163,21 @@ class TarOut:
         self.write(entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape"))
 
 
-def open_entry(folder: int, name: str, flags: int) -> int | None:
+def open_entry(
+    folder: int, name: str, flags: int, *, shown: str = "", complete: bool = False
+) -> int | None:
     """Open *name* in *folder*; None if it has become something else, or is not ours to read."""
     try:
         return os.open(name, flags | os.O_NOFOLLOW, dir_fd=folder)
     except OSError as exc:
-        if exc.errno in BROKEN:
-            raise
+        _check_left_out(exc, shown or name, complete)
         return None
+
+
+def _check_left_out(failure: OSError, shown: str, complete: bool) -> None:
+    """Raises OSError unless the archive may lack the file *shown* for this *failure*."""
+    if failure.errno in BROKEN or (complete and failure.errno not in CHANGED):
+        raise OSError(failure.errno, failure.strerror, shown) from failure
 
 
 def check_depth(path: str, depth: int) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
@@ -11,7 +10,7 @@ import trio
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.mounting import at_rest, volume_in_place
 from swarmlet.agent.standalone.records import VolumeRecord
-from swarmlet.agent.standalone.rootfs import Folder
+from swarmlet.agent.standalone.volumefill import is_empty
 from swarmlet.agent.volumeoptions import DRIVER, check_driver
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
@@ -124,7 +123,10 @@ async def send_volume(call: Call) -> Answer:
                 await stack.enter_async_context(still)
             place = volume_in_place(engine.volumes, name, f"backup of {name}")
             folder = await stack.enter_async_context(place)
-            await archives.send_root(Folder(str(folder)), send)
+            try:
+                await archives.send_volume(folder, send)
+            except OSError as exc:
+                raise ApiError(500, f"volume {name} cannot be saved: {exc}") from exc
 
     return Streamed(200, produce, (("Content-Type", "application/x-tar"),))
 
@@ -139,19 +141,23 @@ async def receive_volume(call: Call) -> Answer:
         await engine.create_volume(name, labels={}, options={})
     try:
         async with volume_in_place(engine.volumes, name, f"restore of {name}") as folder:
-            if await trio.to_thread.run_sync(os.listdir, folder):
+            if not await trio.to_thread.run_sync(is_empty, folder):
                 raise ApiError(
                     409,
                     f"volume {name} holds files already: remove it with `swarmlet volume rm`, or "
                     "restore to another name",
                 )
-            receive = call.request.body.receive
-            await archives.receive_path(Folder(str(folder)), "/", receive, keep_kinds=False)
+            devices = await archives.receive_volume(folder, call.request.body.receive)
     except BaseException:
         if is_new:
-            with trio.CancelScope(shield=True), suppress(Conflict, NoSuch):
-                await engine.remove_volume(name)
+            with trio.CancelScope(shield=True), suppress(Conflict, NoSuch, FileNotFoundError):
+                # If it holds files, another client has taken the name meanwhile.
+                if await trio.to_thread.run_sync(is_empty, engine.volumes.data(name)):
+                    await engine.remove_volume(name)
         raise
+    if devices:
+        warning = f"device nodes are not restored: {devices} left out"
+        return Response(201, headers=(("Warning", f'199 swarmlet "{warning}"'),))
     return Response(201)
 
 

@@ -1,0 +1,134 @@
+"""The backup of a volume and its restore, without a daemon: all of it, or a failure."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarmlet.agent.standalone import archives, tarin, volumefill
+from swarmlet.agent.standalone.errors import Conflict, Invalid
+from tests.standalone.test_archives import put, tree
+
+pytestmark = pytest.mark.level4  # owners are set, which takes the host's root
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Path:
+    (tmp_path / "source" / "db").mkdir(parents=True)
+    for name in ("a", "db/table"):
+        (tmp_path / "source" / name).write_text(name)
+    (tmp_path / "source" / "link").symlink_to("a")
+    return tmp_path / "source"
+
+
+@pytest.fixture
+def target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(volumefill, "sync_file_system", lambda _: None)  # it can take seconds
+    (tmp_path / "target").mkdir()
+    return tmp_path / "target"
+
+
+async def backup(data: Path) -> bytes:
+    parts: list[bytes] = []
+
+    async def send(part: bytes) -> None:
+        parts.append(part)
+
+    await archives.send_volume(data, send)
+    return b"".join(parts)
+
+
+async def restore(data: Path, archive: bytes, meanwhile: Callable[[], None] = lambda: None) -> int:
+    parts = iter([archive])
+
+    async def receive() -> bytes:
+        meanwhile()
+        return next(parts, b"")
+
+    return await archives.receive_volume(data, receive)
+
+
+def top_of(data: Path) -> tuple[int, int, int]:
+    found = data.stat()
+    return found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)
+
+
+async def test_the_volumes_own_folder_keeps_its_owner_and_mode(source: Path, target: Path) -> None:
+    os.chown(source, 472, 473)
+    os.chmod(source, 0o2750)
+    await restore(target, await backup(source))
+    assert (top_of(target), tree(target)) == ((472, 473, 0o2750), tree(source))
+
+
+async def test_an_older_backup_leaves_that_folder_as_it_is(source: Path, target: Path) -> None:
+    os.chown(target, 5, 6)
+    os.chmod(target, 0o775)
+    await restore(target, put(source))
+    assert (top_of(target), tree(target)) == ((5, 6, 0o775), tree(source))
+
+
+async def test_whiteouts_come_back_and_devices_do_not(source: Path, target: Path) -> None:
+    os.mknod(source / "deleted", stat.S_IFCHR, 0)
+    wanted = tree(source)
+    os.mknod(source / "null", stat.S_IFCHR | 0o600, os.makedev(1, 3))
+    os.mknod(source / "block", stat.S_IFBLK | 0o600, 0)
+    assert await restore(target, await backup(source)) == 2
+    assert tree(target) == wanted
+
+
+async def test_a_volume_may_have_more_files_than_a_copy(
+    source: Path, target: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tarin, "ENTRIES_MAX", 2)
+    await restore(target, await backup(source))
+    assert tree(target) == tree(source)
+
+
+async def test_nothing_is_left_of_an_archive_that_is_cut_off(source: Path, target: Path) -> None:
+    archive = await backup(source)
+    for size in range(0, len(archive) - 512, 512):
+        with pytest.raises(Invalid, match="the archive cannot be read"):
+            await restore(target, archive[:size])
+        assert not tree(target)
+
+
+async def test_a_restore_is_on_the_disk_when_it_ends(
+    source: Path, target: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    synced: list[Path] = []
+    monkeypatch.setattr(volumefill, "sync_file_system", synced.append)
+    monkeypatch.setattr(archives, "sync_folder", synced.append)
+    await restore(target, await backup(source))
+    assert synced == [target, target]
+
+
+async def test_a_restore_is_not_mixed_with_other_files(source: Path, target: Path) -> None:
+    with pytest.raises(Conflict, match="meanwhile"):
+        await restore(target, await backup(source), (target / "a").touch)
+    assert os.listdir(target) == ["a"]
+
+
+@pytest.mark.parametrize("code", [errno.EACCES, errno.ESTALE, errno.ETIMEDOUT])
+@pytest.mark.parametrize(
+    ("call", "path"), [("open", "db"), ("open", "db/table"), ("readlink", "link")]
+)
+async def test_a_backup_fails_of_what_it_cannot_read(
+    source: Path, monkeypatch: pytest.MonkeyPatch, code: int, call: str, path: str
+) -> None:
+    act = getattr(os, call)
+
+    def fail(name: str, *more: Any, **named: Any) -> Any:
+        if name == Path(path).name:
+            raise OSError(code, os.strerror(code))
+        return act(name, *more, **named)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, call, fail)
+        with pytest.raises(OSError, match=f"{os.strerror(code)}: '{path}'"):
+            await backup(source)
