@@ -77,12 +77,13 @@ async def unmount(place: Path) -> None:
 
 def mounted_below(folder: Path) -> set[Path]:
     """The places below *folder* where something is mounted, with *folder* written as it is."""
-    found, real = set(), Path(os.path.realpath(folder))  # the kernel's paths have no links
+    found, real = set(), os.path.realpath(folder) + "/"  # the kernel's paths have no links
+    # As text: there is a line for each container, and a Path costs ten times as much.
     for line in Path("/proc/self/mountinfo").read_text(errors="replace").splitlines():
         # proc_pid_mountinfo(5): a space is written as \\040.
-        place = Path(re.sub(r"\\([0-7]{3})", lambda m: chr(int(m[1], 8)), line.split()[4]))
-        if real in place.parents:
-            found.add(folder / place.relative_to(real))
+        place = re.sub(r"\\([0-7]{3})", lambda m: chr(int(m[1], 8)), line.split(" ", 5)[4])
+        if place.startswith(real):
+            found.add(folder / place.removeprefix(real))
     return found
 
 
