@@ -16,7 +16,7 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import NANO, merge_healthcheck
 from swarmlet.agent.hostfiles import HostFiles, own_lines, resolv_conf
 from swarmlet.agent.logoptions import log_config, tag_words
-from swarmlet.agent.standalone.ports import single_ports
+from swarmlet.agent.standalone.ports import is_exposed
 from swarmlet.agent.standalone.records import (
     HOST_NETWORK,
     OF_CONTAINER,
@@ -108,7 +108,7 @@ def merge(config: ContainerConfig, image: ImageConfig) -> ContainerConfig:
         directory=config.directory or image.working_dir,
         stop_signal=config.stop_signal or image.stop_signal,
         healthcheck=merge_healthcheck(config.healthcheck, image),
-        exposed=single_ports((*image.exposed_ports, *config.exposed)),
+        exposed=tuple(dict.fromkeys((*filter(is_exposed, image.exposed_ports), *config.exposed))),
         volumes=tuple(dict.fromkeys((*image.volumes, *config.volumes))),
     )
     if not merged.argv:

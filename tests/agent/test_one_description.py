@@ -15,10 +15,15 @@ import pytest
 from swarmlet.agent import building, container
 from swarmlet.agent.hostfiles import HostFiles
 from swarmlet.agent.standalone.container import Phase
-from swarmlet.agent.standalone.records import ContainerConfig, ContainerRecord
+from swarmlet.agent.standalone.records import Attachment, ContainerConfig, ContainerRecord
 from swarmlet.api import client
 from swarmlet.api.containers.found import Found
-from swarmlet.api.convert.containers import Around, write_container
+from swarmlet.api.convert.containers import (
+    ROWS_OF_A_RANGE,
+    Around,
+    write_container,
+    write_ports_row,
+)
 from swarmlet.api.convert.create import read_create
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.cli.entry import run
@@ -207,3 +212,18 @@ def test_inspect_shows_an_option_alike(
     made = difference(own(""), own(by_hand))
     assert made, "the option is not shown"
     assert difference(task(""), task(in_service or by_hand)) == made
+
+
+def test_whatever_an_image_exposes_its_container_can_be_listed() -> None:
+    exposed = "80", "90-91/udp", "?", "1000-65535/tcp"
+    config = ContainerConfig(image="box", exposed=exposed, attachments=(Attachment(network="n"),))
+    record = ContainerRecord(id="0", name="web", created_at=0, config=config, image="", image_id="")
+    found = Found(
+        record=record, phase=Phase.RUNNING, runs=True, state=None, is_up=True, address="192.0.2.2"
+    )
+    around = Around(
+        networks={}, gateway=ip_network("192.0.2.0/24"), volumes=VOLUMES, now=0, image_of=str
+    )
+    rows = [(row["PrivatePort"], row["Type"]) for row in write_ports_row(found, around)]
+    assert rows[:4] == [(80, "tcp"), (90, "udp"), (91, "udp"), (1000, "tcp")]
+    assert len(rows) == 3 + ROWS_OF_A_RANGE

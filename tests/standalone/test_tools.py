@@ -83,7 +83,7 @@ async def test_images_and_settings_are_taken_as_docker_takes_them() -> None:
         await b.host.api("POST", "/images/load", oci_archive(image, "odd:1"))
         made = await create(b, "odd", Image="odd:1", Entrypoint=[], Cmd=None)
         assert (made["Path"], made["Config"]["Entrypoint"]) == ("x", [])
-        assert list(made["Config"]["ExposedPorts"]) == ["80/tcp", "90/udp", "91/udp"]
+        assert list(made["Config"]["ExposedPorts"]) == ["80", "90-91/udp"]
 
         name = f"act-{'a' * 59}-{'b' * 64}"
         device = {"PathOnHost": "/dev/null", "PathInContainer": "", "CgroupPermissions": ""}

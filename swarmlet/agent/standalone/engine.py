@@ -136,7 +136,7 @@ class Engine(Holdings):
         if not is_name(name):
             raise Invalid(
                 f"Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed, "
-                "two to 128 characters"
+                "two to 255 characters"
             )
         for other in self.table.values():
             if other.name == name:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
 from overlay.topology import HostPort, IPNetwork, Opening, Protocol, SandboxId
@@ -180,13 +179,13 @@ def expand_exposed(text: str) -> Iterator[tuple[int, str]]:
         yield port, (match[3] or "tcp").lower()
 
 
-def single_ports(exposed: Iterable[str]) -> tuple[str, ...]:
-    """Each port once, as `80/tcp`. An image may name ranges, or what is not a port at all."""
-    found: dict[str, None] = {}
-    for text in dict.fromkeys(exposed):
-        with suppress(ValueError):
-            found |= dict.fromkeys(f"{port}/{protocol}" for port, protocol in expand_exposed(text))
-    return tuple(found)
+def is_exposed(text: str) -> bool:
+    """Whether expand_exposed() takes it: an image may name what is not a port at all."""
+    try:
+        next(expand_exposed(text))
+    except ValueError:
+        return False
+    return True
 
 
 def openings_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> Iterable[Opening]:

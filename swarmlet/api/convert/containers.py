@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from itertools import islice
 from typing import Any
 
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.health import Health
 from swarmlet.agent.standalone.container import Phase
 from swarmlet.agent.standalone.networks import has_own_network, names_of
-from swarmlet.agent.standalone.ports import shown_ports, single_ports
+from swarmlet.agent.standalone.ports import expand_exposed, shown_ports
 from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,
@@ -477,6 +479,10 @@ def write_ports(container: Found, around: Around) -> dict[str, Any]:
     return found
 
 
+#: Ports that a list shows of a range that an image exposes: it may have all there are.
+ROWS_OF_A_RANGE = 100
+
+
 def write_ports_row(container: Found, around: Around) -> list[dict[str, Any]]:
     record = container.record
     if not (container.address or record.ports) or _has_left_all_networks(container):
@@ -493,8 +499,9 @@ def write_ports_row(container: Found, around: Around) -> list[dict[str, Any]]:
                 "Type": port.protocol,
             }
         )
-    for text in single_ports(record.config.exposed):  # an older daemon kept them as they came
-        target, _, protocol = text.partition("/")
-        if (int(target), protocol) not in published:
-            rows.append({"PrivatePort": int(target), "Type": protocol})
+    for text in record.config.exposed:
+        with suppress(ValueError):  # an older daemon kept whatever the image said
+            for target, protocol in islice(expand_exposed(text), ROWS_OF_A_RANGE):
+                if (target, protocol) not in published:
+                    rows.append({"PrivatePort": target, "Type": protocol})
     return rows
