@@ -26,6 +26,7 @@ from swarmlet.cli.stackplan import (
     service_update,
     stack_of,
 )
+from swarmlet.cli.watching import Watcher
 from swarmlet.fields.errors import SpecError
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack, in_order
@@ -184,8 +185,7 @@ class Deployment:
         self._stack = stack
         self._changes = {(change.kind, change.name): change for change in changes}
         self._options = options
-        self._watched: dict[str, tuple[str, bool]] = {}  # name -> id, and whether it is new
-        self._awaited: set[str] = set()  # by depends_on
+        self._watcher = Watcher(app.client, quiet=options["quiet"])
         self._has_changed = False
         self._warned: set[str] = set()
 
@@ -199,6 +199,7 @@ class Deployment:
         if not self._options["no_build"]:
             for document in self._stack.builds.values():
                 self._build(document)
+        awaited = {other for name in self._stack.waits for other in self._awaited_by(name)}
         for name in in_order(self._stack.waits):
             try:
                 self._wait_for_others(name)
@@ -210,6 +211,10 @@ class Deployment:
             except Refused as exc:  # for what only the swarm knows, such as a port that is taken
                 later = "; what came before it is deployed" if self._has_changed else ""
                 raise Failure(f"service {name}: {exc}{later}") from None
+            if name in awaited and name not in self._watcher.names:
+                # It has not changed: all failures count, and a rollback has led to what is wanted.
+                id_ = self._app.client.get(f"/services/{name}")["ID"]
+                self._add_fresh(id_, name, wants_rollback=True)
         gone = [change for change in self._changes.values() if change.verb == REMOVE]
         for change in gone:
             if change.kind == "service":
@@ -319,7 +324,7 @@ class Deployment:
         query: dict[str, Any] = {"queryRegistry": "false" if is_ours else None}
         if change.verb == CREATE:
             answer = client.call("POST", "/services/create", spec, query=query, headers=headers)
-            self._watched[name] = (answer["ID"], True)
+            self._add_fresh(answer["ID"], name)
             self._tell(change)
         elif change.verb == UPDATE or resolves or built:
             current = client.get(f"/services/{name}")
@@ -331,7 +336,7 @@ class Deployment:
             answer = client.call("POST", path, body, query=query, headers=headers) or {}
             after = client.get(f"/services/{name}")
             if after["Spec"] != current["Spec"]:
-                self._watched[name] = (current["ID"], False)
+                self._watcher.add(current["ID"], name, fresh=False)
                 self._tell(Change("service", name, UPDATE))
         else:
             return
@@ -355,43 +360,43 @@ class Deployment:
             container["Image"] += f"@{found['Descriptor']['digest']}"
         return True
 
-    def _wait_for_others(self, name: str) -> None:
+    def _add_fresh(self, id_: str, name: str, *, wants_rollback: bool = False) -> None:
+        """Have a service watched with all its failures, if it has tasks to wait for."""
+        if self._stack.services[name]["Mode"] != {"Replicated": {"Replicas": 0}}:
+            self._watcher.add(id_, name, wants_rollback=wants_rollback)
+
+    def _awaited_by(self, name: str) -> list[str]:
         """By depends_on, before a service starts for the first time."""
         if self._changes["service", name].verb != CREATE or self._options["detach"]:
-            return
-        for other, condition in self._stack.waits[name].items():
-            if condition in WAITED and other not in self._awaited:
-                self._awaited.add(other)
+            return []
+        return [other for other, how in self._stack.waits[name].items() if how in WAITED]
+
+    def _wait_for_others(self, name: str) -> None:
+        for other in self._awaited_by(name):
+            if other in self._watcher.names:
                 self._watch(other)
 
     def _watch_all(self, *, is_last: bool) -> None:
         """If nothing is left to do, ctrl-c only ends the watching; failures until then count."""
+        is_ended = False
 
         def watch(name: str) -> None:
+            nonlocal is_ended
             try:
-                if name in self._watched:
+                if not is_ended:
                     self._watch(name)
             except KeyboardInterrupt:
                 if not is_last:
                     progress(IN_PART)
                     raise
-                self._watched.clear()
+                is_ended = True
 
-        for_each(tuple(self._watched), watch)
+        for_each(self._watcher.names, watch)
 
     def _watch(self, name: str) -> None:
-        from swarmlet.cli.watching import watch_service
-
-        client, quiet = self._app.client, self._options["quiet"]
-        # Of one that has not changed all failures count, and a rollback has led to what is wanted.
-        is_kept = name not in self._watched
-        id_, fresh = self._watched.pop(name, None) or (client.get(f"/services/{name}")["ID"], True)
-        mode = self._stack.services[name]["Mode"]
-        if fresh and mode == {"Replicated": {"Replicas": 0}}:
-            return  # it has no tasks to wait for
-        if not quiet:
+        if not self._options["quiet"]:
             print(f"Service {name}:", flush=True)
-        watch_service(client, id_, name, quiet=quiet, fresh=fresh, wants_rollback=is_kept)
+        self._watcher.wait(name)
 
     def _remove(self, change: Change) -> None:
         try:

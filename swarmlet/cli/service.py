@@ -110,7 +110,7 @@ def create(
     id_ = _create(app, spec, _resolution(options), _auth_header(spec, options))
     print(id_, flush=True)
     if not detach:
-        _watch(app, id_, options["name"], quiet=quiet)
+        _watch(app, {id_: options["name"]}, quiet=quiet)
 
 
 def _words(flag: str, text: str) -> list[str]:
@@ -210,7 +210,7 @@ def update(app: App, service_: str, detach: bool, quiet: bool, **options: Any) -
     print(service_, flush=True)
     if not detach:
         wanted = options["rollback"]
-        _watch(app, current["ID"], spec["Name"], quiet=quiet, wants_rollback=wanted)
+        _watch(app, {current["ID"]: spec["Name"]}, quiet=quiet, wants_rollback=wanted)
 
 
 def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> None:
@@ -287,22 +287,21 @@ def scale(app: App, targets: tuple[str, ...], detach: bool, quiet: bool) -> None
     swarmlet service scale web=5
     """
     wanted = [_parse_target(target) for target in targets]
-    scaled: list[tuple[str, str]] = []
+    scaled: dict[str, str] = {}
 
     def scale_one(name: str) -> None:
         replicas = dict(wanted)[name]
         current = app.client.get(f"/services/{name}")
         _scale_spec(current["Spec"], replicas)
         _update(app, current, current["Spec"])
-        scaled.append((current["ID"], current["Spec"]["Name"]))
+        scaled[current["ID"]] = current["Spec"]["Name"]
         print(f"{name} scaled to {replicas}", flush=True)
 
     try:
         for_each(tuple(name for name, _ in wanted), scale_one)
     finally:
         if not detach:
-            for id_, name in scaled:
-                _watch(app, id_, name, quiet=quiet, fresh=False)
+            _watch(app, scaled, quiet=quiet, fresh=False)
 
 
 def _parse_target(text: str) -> tuple[str, int]:
@@ -326,7 +325,7 @@ def rollback(app: App, service_: str, detach: bool, quiet: bool) -> None:
     _update(app, current, current["Spec"], rollback=True)
     print(service_, flush=True)
     if not detach:
-        _watch(app, current["ID"], current["Spec"]["Name"], quiet=quiet, wants_rollback=True)
+        _watch(app, {current["ID"]: current["Spec"]["Name"]}, quiet=quiet, wants_rollback=True)
 
 
 @command()
@@ -353,13 +352,20 @@ def rm(app: App, services: tuple[str, ...], detach: bool, quiet: bool) -> None:
 
 
 def _watch(
-    app: App, id_: str, name: str, *, quiet: bool, fresh: bool = True, wants_rollback: bool = False
+    app: App,
+    names: Mapping[str, str],
+    *,
+    quiet: bool,
+    fresh: bool = True,
+    wants_rollback: bool = False,
 ) -> None:
-    from swarmlet.cli.watching import watch_service
+    """*names* of services by their ids; "" for one that the daemon has chosen."""
+    from swarmlet.cli.watching import Watcher
 
-    if not name:
-        name = app.client.get(f"/services/{id_}")["Spec"]["Name"]
+    watcher = Watcher(app.client, quiet=quiet)
+    for id_, given in names.items():
+        name = given or app.client.get(f"/services/{id_}")["Spec"]["Name"]
+        watcher.add(id_, name, fresh=fresh, wants_rollback=wants_rollback)
     with suppress(KeyboardInterrupt):  # the change is made
-        watch_service(
-            app.client, id_, name, quiet=quiet, fresh=fresh, wants_rollback=wants_rollback
-        )
+        for name in watcher.names:
+            watcher.wait(name)

@@ -7,6 +7,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
 
+#: Ids in the filter of one question: half of what a daemon takes.
+FILTER_IDS_MAX = 500
+
 
 def place_of(task: Mapping[str, Any]) -> str:
     """What stands behind the service's name in a task's: its slot, or its node."""

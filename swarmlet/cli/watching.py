@@ -7,17 +7,20 @@ from __future__ import annotations
 
 import time
 from contextlib import AbstractContextManager, nullcontext, suppress
+from itertools import islice
 
 from swarmlet.api.client import Client, ClientError, Refused, Unreachable
 from swarmlet.cli.app import Failure
 from swarmlet.cli.progress import (
     Convergence,
     Line,
+    Look,
     awaited_nodes,
     count_failures,
     rotation_lines,
     waiting_places,
 )
+from swarmlet.cli.tasks import FILTER_IDS_MAX
 from swarmlet.cli.terminal import can_redraw
 
 TYPE_CHECKING = False
@@ -99,51 +102,92 @@ def last_wait(is_last: bool) -> AbstractContextManager[None]:
     return suppress(KeyboardInterrupt) if is_last else nullcontext()
 
 
-def watch_service(
-    client: Client,
-    id_: str,
-    name: str,
-    *,
-    quiet: bool,
-    fresh: bool = True,
-    wants_rollback: bool = False,
-) -> None:
-    """Wait until the service has converged. Raises Failure if it will not.
+class Watcher:
+    """Waits for services one after the other, and meanwhile looks at all that are still to come.
 
-    *fresh*: its tasks are new, so every failure counts; else those of before are forgiven.
+    So their times of verification overlap. A service is judged only when it is waited for: until
+    then it may fail because one before it does not run yet.
     """
-    patience = _Patience()
-    convergence = Convergence(name, wants_rollback=wants_rollback) if fresh else None
-    advice = f"Use `swarmlet service ps {name}` to check progress."
-    with Screen(quiet=quiet, advice=advice) as screen:
-        while True:
-            looked = patience.ask(lambda: _look(client, id_))
-            if looked is None:
-                screen.show([Line("overall progress", "waiting for the leader to answer")])
-            else:
-                service, tasks, nodes, waiting = looked
-                if convergence is None:
-                    convergence = Convergence(name, old_failures=count_failures(tasks))
-                look = convergence.step(service, tasks, nodes, time.monotonic(), waiting)
-                screen.show(look.lines)
-                if look.error:
-                    raise Failure(look.error)
-                if look.done:
-                    return
-            patience.pause()
+
+    def __init__(self, client: Client, *, quiet: bool) -> None:
+        self._client = client
+        self._quiet = quiet
+        self._patience = _Patience()
+        self._ids: dict[str, str] = {}  # this and the next two by the names of the services
+        self._convergences: dict[str, Convergence] = {}
+        self._looks: dict[str, Look] = {}
+        self._looked_at = 0.0
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """Of the services that are still to be waited for."""
+        return tuple(self._ids)
+
+    def add(self, id_: str, name: str, *, fresh: bool = True, wants_rollback: bool = False) -> None:
+        """*fresh*: its tasks are new, so every failure counts; else earlier ones are forgiven."""
+        self._ids[name] = id_
+        if fresh:
+            self._convergences[name] = Convergence(name, wants_rollback=wants_rollback)
+
+    def wait(self, name: str) -> None:
+        """Wait until the service has converged, and forget it. Raises Failure if it will not."""
+        is_recent = time.monotonic() - self._looked_at < POLL_SECONDS_MAX
+        advice = f"Use `swarmlet service ps {name}` to check progress."
+        try:
+            with Screen(quiet=self._quiet, advice=advice) as screen:
+                look = (self._looks.get(name) if is_recent else None) or self._look(name)
+                while True:
+                    screen.show(look.lines)
+                    if look.error:
+                        raise Failure(look.error)
+                    if look.done:
+                        return
+                    self._patience.pause()
+                    look = self._look(name)
+        finally:
+            del self._ids[name]
+            self._convergences.pop(name, None)
+
+    def _look(self, first: str) -> Look:
+        """Look at the service *first*, and at as many others as one question takes."""
+        ids = dict(islice(({first: self._ids[first]} | self._ids).items(), FILTER_IDS_MAX))
+        self._looks = {}
+        answer = self._patience.ask(lambda: _ask_about(self._client, list(ids.values())))
+        if answer is None:
+            return Look((Line("overall progress", "waiting for the leader to answer"),))
+        found, nodes = answer
+        now = self._looked_at = time.monotonic()
+        for name, id_ in ids.items():
+            if id_ not in found:
+                self._looks[name] = Look((), error=f"service {id_} not found")
+                continue
+            service, tasks, waiting = found[id_]
+            if name not in self._convergences:
+                self._convergences[name] = Convergence(name, old_failures=count_failures(tasks))
+            self._looks[name] = self._convergences[name].step(service, tasks, nodes, now, waiting)
+        return self._looks[first]
 
 
-def _look(client: Client, id_: str) -> tuple[Any, Any, Any, set[str]]:
-    service = client.get(f"/services/{id_}", insertDefaults=False)
-    filters = {"service": {id_: True}, "_up-to-date": {"true": True}}
-    rows = client.get("/tasks", filters=filters)
-    # A task tells itself how often it was started again.
-    tasks = [row for row in rows if "ContainerOf" not in row]
-    nodes, wanted = client.get("/nodes"), []
-    if awaited := awaited_nodes(service, nodes):
-        filters = {"service": {id_: True}, "desired-state": {"running": True, "ready": True}}
-        wanted = client.get("/tasks", filters=filters)
-    return service, tasks, nodes, waiting_places(wanted, awaited)
+def _ask_about(client: Client, ids: list[str]) -> tuple[dict[str, tuple[Any, Any, set[str]]], Any]:
+    """Each service with its tasks and the places that wait for their nodes; and the nodes."""
+    services = {row["ID"]: row for row in client.get("/services", filters={"id": ids})}
+    tasks = _tasks_of(client, ids, {"_up-to-date": ["true"]})
+    nodes = client.get("/nodes")
+    awaited = {id_: away for id_, row in services.items() if (away := awaited_nodes(row, nodes))}
+    wanted = _tasks_of(client, list(awaited), {"desired-state": ["running", "ready"]})
+    found = {
+        id_: (row, tasks[id_], waiting_places(wanted.get(id_, ()), awaited.get(id_, ())))
+        for id_, row in services.items()
+    }
+    return found, nodes
+
+
+def _tasks_of(client: Client, ids: list[str], filters: dict[str, Any]) -> dict[str, list[Any]]:
+    tasks: dict[str, list[Any]] = {id_: [] for id_ in ids}
+    for row in client.get("/tasks", filters={"service": ids, **filters}) if ids else ():
+        if "ContainerOf" not in row:  # a task tells itself how often it was started again
+            tasks[row["ServiceID"]].append(row)
+    return tasks
 
 
 def watch_removal(client: Client, id_: str, name: str, *, quiet: bool) -> None:

@@ -1,12 +1,64 @@
-"""How often the command line asks a daemon that it watches."""
+"""How often the command line asks a daemon that it watches, and for how long."""
 
 from __future__ import annotations
 
+import dataclasses
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
+from swarmlet.api.client import Client
 from swarmlet.cli import watching
+from swarmlet.model import TaskState
+from swarmlet.state import Draft
+from tests.cli.world import Shell, open_shell
+
+NAMES = [f"s{number}" for number in range(6)]
+
+
+class Clock:
+    """Goes on by a second whenever the command line sleeps; *events* happen at their seconds."""
+
+    def __init__(self) -> None:
+        self.now = 0
+        self.events: dict[int, Callable[[], object]] = {}
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, _: float) -> None:
+        self.now += 1
+        self.events.get(self.now, lambda: None)()
+
+
+@pytest.fixture
+def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
+    with open_shell(tmp_path, monkeypatch) as opened:
+        yield opened
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    monkeypatch.setattr(watching, "time", clock := Clock())
+    return clock
+
+
+def deploy(shell: Shell, words: str = "", **others: str) -> tuple[int, str, str]:
+    services = dict.fromkeys(NAMES, "image: a") | others
+    text = ", ".join(f"{name}: {{{settings}}}" for name, settings in services.items())
+    Path("compose.yaml").write_text(f"services: {{{text}}}")
+    return shell.type(f"swarmlet stack deploy {words} k")
+
+
+def observe(shell: Shell, name: str, **changes: Any) -> None:
+    """Have its node tell something new of the task of a service."""
+    cluster = shell.fake.cluster
+    for id_, task in cluster.state.tasks.items():
+        if cluster.state.services[task.service].spec.name == name:
+            cluster.observations[id_] = dataclasses.replace(cluster.observations[id_], **changes)
 
 
 @pytest.mark.parametrize(("took", "pause"), [(0.001, 0.2), (0.25, 1.25), (10.0, 2.0)])
@@ -21,3 +73,74 @@ def test_a_slow_answer_makes_a_longer_pause(
     patience.ask(lambda: now.append(100.0 + took))
     patience.pause()
     assert slept == [pause]
+
+
+def test_the_services_of_a_stack_are_verified_together(
+    shell: Shell, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked, get = list[tuple[int, str]](), Client.get
+
+    def note(client: Client, path: str, **query: Any) -> Any:
+        asked.append((clock.now, path))
+        return get(client, path, **query)
+
+    monkeypatch.setattr(Client, "get", note)
+    code, out, _ = deploy(shell)
+    assert (code, clock.now) == (0, 5)
+    assert [path for now, path in asked if now == 5] == ["/services", "/tasks", "/nodes"]
+    assert [line for line in out.splitlines() if "Service" in line] == [
+        line
+        for name in NAMES
+        for line in (f"Service k_{name}:", f"verify: Service k_{name} converged")
+    ]
+
+
+def test_more_services_than_one_question_takes_are_verified_in_turns(
+    shell: Shell, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watching, "FILTER_IDS_MAX", 4)
+    assert (deploy(shell)[1].count("converged"), clock.now) == (6, 10)
+
+
+def test_a_failure_before_the_turn_of_its_service_is_noticed(shell: Shell, clock: Clock) -> None:
+    clock.events[3] = lambda: observe(shell, "k_s4", attempt=1)  # and it runs again at once
+    assert (deploy(shell)[0], clock.now) == (0, 9)
+
+
+def test_each_service_that_fails_is_named(shell: Shell, clock: Clock) -> None:
+    cluster = shell.fake.cluster
+
+    def remove() -> None:
+        draft = Draft(cluster.state)
+        draft.delete(next(s for s in cluster.state.services.values() if s.spec.name == "k_s2"))
+        cluster.commit(draft)
+
+    clock.events[2] = lambda: observe(shell, "k_s4", attempt=3, state=TaskState.READY)
+    clock.events[3] = remove
+    code, out, said = deploy(shell)
+    assert (code, out.count("converged")) == (1, 4)
+    assert " not found\nk_s4.1 failed 3 times" in said
+
+
+def test_a_service_may_fail_until_those_before_it_run(shell: Shell, clock: Clock) -> None:
+    clock.events[1] = lambda: observe(shell, "k_s1", attempt=3, state=TaskState.READY)
+    clock.events[4] = lambda: observe(shell, "k_s1", state=TaskState.RUNNING)
+    assert (deploy(shell)[0], clock.now) == (0, 9)
+
+
+@pytest.mark.parametrize("are_there", [False, True])
+def test_services_that_others_depend_on_are_verified_together(
+    shell: Shell, clock: Clock, are_there: bool
+) -> None:
+    if are_there:
+        deploy(shell, "-d")
+    waits = "image: a, depends_on: {%s: {condition: service_healthy}}"
+    code, out, _ = deploy(shell, a=waits % "s0", b=waits % "s1")
+    assert (code, clock.now) == (0, 10)
+    assert out.index("k_s1 converged") < out.index("Created service k_b")
+
+
+def test_scaled_services_are_verified_together(shell: Shell, clock: Clock) -> None:
+    deploy(shell, "-d")
+    code, out, _ = shell.type("swarmlet service scale k_s0=2 k_s1=3 k_s2=0 k_s0=2")
+    assert (code, out.count("converged"), clock.now) == (0, 3, 5)

@@ -66,7 +66,7 @@ def matches_prefix(filters: Filters, name: str, *texts: str) -> bool:
     """Whether one of *texts* begins as the filter says; True without such a filter."""
     if name not in filters:
         return True
-    return any(text.startswith(value) for value in filters[name] for text in texts)
+    return any(text.startswith(filters[name]) for text in texts)
 
 
 def matches_pattern(filters: Filters, name: str, *texts: str) -> bool:
