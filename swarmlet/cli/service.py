@@ -338,17 +338,31 @@ def rm(app: App, services: tuple[str, ...], detach: bool, quiet: bool) -> None:
 
     swarmlet service rm web
     """
-    from swarmlet.cli.watching import last_wait, watch_removal
+    from swarmlet.api.client import ClientError
+    from swarmlet.cli.watching import watch_removal
+
+    removed: dict[str, str] = {}
+    failed: list[str] = []
 
     def remove(name: str) -> None:
         id_ = app.client.get(f"/services/{name}")["ID"]
         app.client.delete(f"/services/{id_}")
         print(name, flush=True)
-        if not detach:
-            with last_wait(services.index(name) == len(services) - 1):
-                watch_removal(app.client, id_, name, quiet=quiet)
+        removed[id_] = name
 
-    for_each(services, remove)
+    # All are removed first, so that their tasks stop at the same time.
+    try:
+        for_each(services, remove)
+    except Failure as exc:
+        failed.append(str(exc))
+    with suppress(KeyboardInterrupt):  # the change is made
+        for id_, name in () if detach else removed.items():
+            try:
+                watch_removal(app.client, id_, name, quiet=quiet)
+            except (ClientError, Failure) as exc:
+                failed.append(str(exc))
+    if failed:
+        raise Failure("\n".join(failed))
 
 
 def _watch(

@@ -93,7 +93,6 @@ def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.Monk
     code, _, said = deploy(shell, WAITING, "--prune shop")
     assert (code, "deploy it again" in said) == (130, True)
     assert names(shell, "service") == ["other_old", "shop_db", "shop_old"]
-    assert shell.type("swarmlet service rm shop_db other_old")[0] == 130
     assert shell.type("swarmlet stack rm shop other")[0] == 130
     assert names(shell, "service") == ["other_old"]
     assert deploy(shell, "{services: {a: {image: a, networks: [n]}}, networks: {n: {}}}")[0] == 0
@@ -108,7 +107,8 @@ def test_ctrl_c_in_the_last_wait_ends_with_0(shell: Shell, monkeypatch: pytest.M
     monkeypatch.setattr("swarmlet.cli.watching._Patience.ask", interrupt)
     code, out, _ = deploy(shell, "services: {a: {image: a}, b: {image: a}, c: {image: a}}", "shop")
     assert (code, out.count("continuing in background")) == (0, 1)
-    assert shell.type("swarmlet service rm shop_a")[0] == 0
+    code, out, _ = shell.type("swarmlet service rm shop_a shop_c")
+    assert (code, out.count("continuing in background")) == (0, 1)
     assert shell.type("swarmlet service rm none shop_b")[0] == 1
     assert shell.type("swarmlet stack rm shop")[0] == 0
 

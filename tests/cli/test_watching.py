@@ -12,6 +12,7 @@ import pytest
 
 from swarmlet.api.client import Client
 from swarmlet.cli import watching
+from swarmlet.cli.app import Failure
 from swarmlet.model import TaskState
 from swarmlet.state import Draft
 from tests.cli.world import Shell, open_shell
@@ -144,3 +145,19 @@ def test_scaled_services_are_verified_together(shell: Shell, clock: Clock) -> No
     deploy(shell, "-d")
     code, out, _ = shell.type("swarmlet service scale k_s0=2 k_s1=3 k_s2=0 k_s0=2")
     assert (code, out.count("converged"), clock.now) == (0, 3, 5)
+
+
+def test_rm_removes_all_services_before_it_waits(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    left = []
+
+    def wait(_: Client, __: str, name: str, *, quiet: bool) -> None:
+        left.append(len(shell.fake.cluster.state.services))
+        raise Failure(f"{name} still runs")
+
+    deploy(shell, "-d")
+    monkeypatch.setattr(watching, "watch_removal", wait)
+    code, out, said = shell.type("swarmlet service rm k_s0 none k_s1")
+    assert (code, out, left) == (1, "k_s0\nk_s1\n", [4, 4])
+    assert said == "swarmlet: service none not found\nk_s0 still runs\nk_s1 still runs\n"
