@@ -30,7 +30,7 @@ from swarmlet.cli.watching import Watcher
 from swarmlet.fields.errors import SpecError
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack, in_order
-from swarmlet.stack.naming import latest, next_name, tagged
+from swarmlet.stack.naming import first_name, latest, next_name, tagged
 from swarmlet.stack.payloads import Earlier, read_earlier
 
 if TYPE_CHECKING:
@@ -98,23 +98,31 @@ def survey(app: App, stack: Stack, prune: bool) -> tuple[Stack, list[Change]]:
                 f"`swarmlet {kind} create {missing[0]}`"
             )
     for kind in ("secret", "config"):
-        for name, document in getattr(stack, f"{kind}s").items():
-            rows = getattr(present, kind)
-            row = latest(present.of_stack(kind, stack.name), name) or rows.get(name)
-            if row is None:
-                continue
-            is_same = _has_content(app, kind, row, document)
-            if is_same and stack_of(row) != stack.name:
-                progress(
-                    f"{kind} {name} is not of stack {stack.name}; it is used, and left as it is"
-                )
-            new = row["Spec"]["Name"] if is_same else next_name(row, name, rows)
-            if new != name:
-                stack = renamed(stack, kind, name, new)
+        if others := _other_names(app, stack, present, kind):
+            stack = renamed(stack, kind, others)
     try:
         return stack, find_changes(stack, present, prune=prune)
     except SpecError as exc:
         raise Failure(str(exc)) from None
+
+
+def _other_names(app: App, stack: Stack, present: Present, kind: str) -> dict[str, str]:
+    """The swarm's names of secrets or configs by those in the file, where they differ."""
+    rows, names = getattr(present, kind), {}
+    versions: dict[str, dict[str, Any]] = {}
+    for name, own in present.of_stack(kind, stack.name).items():
+        versions.setdefault(first_name(own), {})[name] = own
+    for name, document in getattr(stack, f"{kind}s").items():
+        row = latest(versions.get(name, {}), name) or rows.get(name)
+        if row is None:
+            continue
+        is_same = _has_content(app, kind, row, document)
+        if is_same and stack_of(row) != stack.name:
+            progress(f"{kind} {name} is not of stack {stack.name}; it is used, and left as it is")
+        new = row["Spec"]["Name"] if is_same else next_name(row, name, rows)
+        if new != name:
+            names[name] = new
+    return names
 
 
 def _kept_here(app: App, stack: Stack) -> Stack:

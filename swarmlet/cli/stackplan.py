@@ -59,17 +59,19 @@ def stack_of(row: Mapping[str, Any]) -> str:
     return str(labels.get(NAMESPACE, ""))
 
 
-def renamed(stack: Stack, kind: str, old: str, new: str) -> Stack:
-    """The stack with another name for a secret or config, also where services name it."""
-    files = dict(getattr(stack, f"{kind}s"))
-    document = files.pop(old)
-    files[new] = {**document, "Name": new, "Labels": {**document["Labels"], FIRST_NAME: old}}
+def renamed(stack: Stack, kind: str, names: Mapping[str, str]) -> Stack:
+    """The stack with other names for secrets or configs, also where services name them."""
+    before: Mapping[str, Document] = getattr(stack, f"{kind}s")
+    files = {name: document for name, document in before.items() if name not in names}
+    for old, new in names.items():
+        labels = {**before[old]["Labels"], FIRST_NAME: old}
+        files[new] = {**before[old], "Name": new, "Labels": labels}
     services = copy.deepcopy(dict(stack.services))
     field_ = f"{kind.capitalize()}Name"
     for spec in services.values():
         for one, reference in references(spec):
-            if one.lower() == kind and reference[field_] == old:
-                reference[field_] = new
+            if one.lower() == kind and reference[field_] in names:
+                reference[field_] = names[reference[field_]]
     if kind == "secret":
         return replace(stack, services=services, secrets=files)
     return replace(stack, services=services, configs=files)

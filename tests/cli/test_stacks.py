@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import copy
 import json
 import random
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -51,6 +53,25 @@ def test_a_file_of_somebody_else_is_not_taken_over(shell: Shell, kind: str) -> N
             Path("pw").write_text(stack)
             assert deploy(shell, text, f"-d --prune {stack}")[0] == 0
     assert names(shell, kind) == ["pw", "pw.2", "pw.3", "pw.4"]
+
+
+def test_changed_secrets_do_not_each_copy_all_services(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def copies(count: int) -> int:
+        services = {f"w{n}": {"image": "a", "secrets": [f"s{n}"]} for n in range(count)}
+        files = {f"s{n}": {"file": "pw"} for n in range(count)}
+        text = json.dumps({"services": services, "secrets": files})
+        Path("pw").write_text("one")
+        deploy(shell, text, f"-d k{count}")
+        Path("pw").write_text("two")
+        spy = Mock(wraps=copy)
+        monkeypatch.setattr("swarmlet.cli.stackplan.copy", spy)
+        out = deploy(shell, text, f"--plan k{count}")[1]
+        assert all(f"SecretName=k{count}_s{n}.2" in out for n in range(count))
+        return str(spy.deepcopy.call_args_list).count("ContainerSpec")
+
+    assert copies(6) <= 3 * copies(2)
 
 
 def test_rm_goes_on_after_a_refusal(shell: Shell) -> None:
