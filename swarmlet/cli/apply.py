@@ -76,7 +76,7 @@ def apply(
             documents += read_documents(read_content(path), path)
         except Unreadable as exc:
             findings.add(exc.finding)
-    present = look_around(app)
+    present = look_around(app, filters={"label": [CONFIG_MAP]})
     stacks = read_manifests(documents, findings, namespace, earlier_of(present))
     if findings.refusals:
         raise Failure("\n".join(map(str, findings.refusals)))

@@ -61,7 +61,8 @@ deploy_options = add_options(
 )
 
 
-def look_around(app: App) -> Present:
+def look_around(app: App, **configs: Any) -> Present:
+    """*configs* is the query for those: with their contents they may be many megabytes."""
     get = app.client.get
     return Present(
         # Of the networks of this node, those that services may name as well.
@@ -71,7 +72,7 @@ def look_around(app: App) -> Present:
             if row["Scope"] == "swarm" or row["Name"] in ("host", "none")
         },
         secret={row["Spec"]["Name"]: row for row in get("/secrets")},
-        config={row["Spec"]["Name"]: row for row in get("/configs")},
+        config={row["Spec"]["Name"]: row for row in get("/configs", **configs)},
         service={row["Spec"]["Name"]: row for row in get("/services")},
     )
 
@@ -87,7 +88,7 @@ def earlier_of(present: Present) -> Earlier:
 
 def survey(app: App, stack: Stack, prune: bool) -> tuple[Stack, list[Change]]:
     """The changes, and the stack with the names that secrets and configs have in the swarm."""
-    present = look_around(app)
+    present = look_around(app, brief=True)
     if stack.bound:
         stack = _kept_here(app, stack)
     for kind, names in stack.external.items():

@@ -28,7 +28,7 @@ from swarmlet.cli.output import (
     short_image,
     show,
 )
-from swarmlet.cli.tasks import place_of, remark_on
+from swarmlet.cli.tasks import FILTER_IDS_MAX, place_of, remark_on
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -150,8 +150,10 @@ def task_rows(
     """Rows of tasks, by service and slot; the past of a slot hangs below its present."""
     names: dict[str, str] = {}
     nodes: dict[str, str] = {}
-    if not no_resolve:
-        names = {s["ID"]: s["Spec"]["Name"] for s in app.client.get("/services")}
+    if tasks and not no_resolve:
+        ids = sorted({task["ServiceID"] for task in tasks})
+        filters = {"id": ids} if len(ids) <= FILTER_IDS_MAX else None
+        names = {s["ID"]: s["Spec"]["Name"] for s in app.client.get("/services", filters=filters)}
         nodes = {n["ID"]: n["Description"]["Hostname"] for n in app.client.get("/nodes")}
     # The younger of two tasks in a slot comes first.
     ordered = sorted(tasks, key=lambda task: str(task["CreatedAt"]), reverse=True)

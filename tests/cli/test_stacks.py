@@ -314,3 +314,27 @@ def test_what_the_files_give_to_another_workload_is_not_kept(shell: Shell) -> No
     _, said = apply(shell, DEPLOYMENT, *(one.replace("web", "green") for one in green))
     assert "keeps" not in said
     assert apply(shell, DEPLOYMENT, words="--plan") == ("Nothing would change.\n", "")
+
+
+def test_commands_fetch_only_the_contents_and_services_that_they_need(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deploy(shell, "{services: {web: {image: a}}, configs: {page: {content: a}}}", "-d other")
+    fetched, get = list[Any](), Client.get
+
+    def note(client: Client, path: str, **query: Any) -> Any:
+        answer = get(client, path, **query)
+        if path in ("/configs", "/services"):
+            fetched.extend(row["Spec"] for row in answer)
+        return answer
+
+    monkeypatch.setattr(Client, "get", note)
+    deploy(shell, "services: {web: {image: a}}")
+    apply(shell, DEPLOYMENT, PAGE)
+    assert not any("Data" in spec for spec in fetched)
+    for words in ("service ps shop_web", "stack ps shop", "node ps -f name=shop h1"):
+        fetched.clear()
+        assert "shop_web.1" in shell.type(f"swarmlet {words}")[1]
+        assert {spec["Name"] for spec in fetched} == {"shop_web"}
+    monkeypatch.setattr("swarmlet.cli.service_show.FILTER_IDS_MAX", 1)
+    assert shell.type("swarmlet node ps h1")[1].count("_web.1") == 3
