@@ -7,6 +7,9 @@ import dataclasses
 from typing import Any
 from unittest.mock import Mock
 
+import pytest
+import trio
+
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.host.system import file_system_of
 from swarmlet.api.raftstate import RaftPeer
@@ -378,3 +381,26 @@ async def test_info_names_the_file_system_below(api: Api) -> None:
     assert status["Supports d_type"] == "true"
     assert file_system_of("/proc") == "proc"
     assert file_system_of("/nosuch") == "unknown"
+
+
+@pytest.mark.parametrize("kind", ["service", "config"])
+async def test_other_work_has_its_turn_while_a_list_is_written(
+    api: Api, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    turns, others = [], list[None]()
+
+    def note(*_: object) -> dict[str, str]:
+        turns.append(len(others))
+        trio.lowlevel.current_trio_token().run_sync_soon(others.append, None)
+        return {}
+
+    assert (await api.call("GET", f"/{kind}s")).json == []
+    for name in "abcdef":
+        body = {**SPEC, "Name": name} if kind == "service" else {"Name": name, "Data": "eHh4"}
+        await api.call("POST", f"/{kind}s/create", body)
+    whole = (await api.call("GET", f"/{kind}s")).json
+    monkeypatch.setattr("swarmlet.api.calls.exchange.LIST_BYTES_AT_ONCE", 1)
+    for module in ("services", "payloads"):
+        monkeypatch.setattr(f"swarmlet.api.cluster.{module}.error_of", note)
+    assert (await api.call("GET", f"/{kind}s")).json == whole
+    assert len(set(turns)) > 1

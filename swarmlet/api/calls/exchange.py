@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 import math
 import select
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from functools import cached_property
 from typing import Any, TypeAlias
 from urllib.parse import parse_qsl
@@ -32,6 +32,8 @@ from swarmlet.streams.hangups import wait_hung_up
 REQUEST_HEADER = "swarmlet-request"
 #: A body that is read into memory: the largest spec is far below.
 JSON_BYTES_MAX = 4 << 20
+#: Of a list, written before other work has its turn: some milliseconds.
+LIST_BYTES_AT_ONCE = 64 * 1024
 #: `docker save` has one for each image.
 QUERY_FIELDS_MAX = 1100
 #: The longest text of a refusal.
@@ -340,6 +342,19 @@ def maybe_old(answer: Response, manager: str, reason: str) -> Response:
 def json_response(document: Any, status: int = 200) -> Response:
     body = json.dumps(document, separators=(",", ":")).encode() + b"\n"
     return Response(status, body, (("Content-Type", "application/json"),))
+
+
+async def json_list_response(documents: Iterable[Any]) -> Response:
+    """For a list that may be long: other work has its turn while *documents* are made."""
+    encode = json.JSONEncoder(separators=(",", ":")).encode
+    parts, written = [b"["], 0
+    for number, document in enumerate(documents):
+        parts.append((b"," if number else b"") + encode(document).encode())
+        written += len(parts[-1])
+        if written >= LIST_BYTES_AT_ONCE:
+            written = 0
+            await trio.lowlevel.checkpoint()
+    return Response(200, b"".join([*parts, b"]\n"]), (("Content-Type", "application/json"),))
 
 
 def error_response(status: int, message: str) -> Response:

@@ -10,7 +10,7 @@ from typing import Any, Generic
 
 from swarmlet.agent.templates import check_content
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_response
+from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.calls.filters import matches_labels, matches_prefix, parse_filters
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
@@ -47,7 +47,7 @@ class Payloads(Generic[P]):
         rows.sort(key=lambda row: row.name)
         # Ours: the contents of many are long, and not always asked for.
         brief = call.request.query.flag("brief")
-        return json_response([self._write(call, row, view, brief=brief) for row in rows])
+        return await json_list_response(self._write(call, row, view, brief=brief) for row in rows)
 
     async def create(self, call: Call) -> None:
         fields = Fields(await call.request.body.json())

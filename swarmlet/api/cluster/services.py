@@ -10,7 +10,7 @@ from typing import Any
 from swarmlet.agent.checking import check_asked
 from swarmlet.agent.standalone.names import generate
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_response
+from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.calls.filters import (
     Filters,
     matches_exactly,
@@ -60,13 +60,14 @@ async def list_services(call: Call) -> Answer:
     services.sort(key=lambda service: service.spec.name)
     with_status = call.request.query.flag("status")
     tasks = by_service(view.state.tasks.values()) if with_status else {}
-    documents = []
-    for service in services:
+
+    def write(service: Service) -> dict[str, Any]:
         document = _write(service, view, masked=call.masked)
         if with_status:
             document["ServiceStatus"] = service_status(service, tasks.get(service.id, ()), view)
-        documents.append(document)
-    return json_response(documents)
+        return document
+
+    return await json_list_response(map(write, services))
 
 
 async def create_service(call: Call) -> Sequence[str]:
