@@ -6,9 +6,10 @@ then puts in the place of the old.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import field, replace
+from functools import cached_property
 
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import (
@@ -111,13 +112,10 @@ class ImageRecord:
     def has_id(self, text: str) -> bool:
         """Whether *text* is its id, or the beginning of that."""
         prefix = text.removeprefix("sha256:")
-        return _is_prefix(prefix) and self.id.startswith(f"sha256:{prefix}")
-
-    def answers_to(self, digest: str) -> bool:
-        return digest in (self.digest, self.manifest_digest, self.id)
+        return self.id.startswith(f"sha256:{prefix}") and _is_prefix(prefix)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Catalog:
     """Images by the digest of their target, in the order in which they came.
 
@@ -130,12 +128,17 @@ class Catalog:
         return iter(self.images.values())
 
     # Finding.
+    @cached_property
+    def _by_name(self) -> Mapping[Reference, Digest]:
+        return {name: key for key, image in self.images.items() for name in image.names}
+
+    @cached_property
+    def _by_manifest_or_id(self) -> Mapping[Digest, ImageRecord]:
+        return {key: image for image in self for key in (image.manifest_digest, image.id)}
+
     def by_digest(self, digest: Digest) -> ImageRecord | None:
         """Return the image with this target, manifest or id; the newest where an id has several."""
-        if digest in self.images:
-            return self.images[digest]
-        found = [image for image in self if image.answers_to(digest)]
-        return found[-1] if found else None
+        return self.images.get(digest) or self._by_manifest_or_id.get(digest)
 
     def resolve(self, text: str) -> ImageRecord:
         """Return the image that *text* means: a name, a digest, or an id or its beginning.
@@ -163,7 +166,8 @@ class Catalog:
             found = self.by_digest(reference.digest) if reference.digest else self._named(reference)
             if found is not None:
                 return found
-        matches = {image.id: image for image in self if image.has_id(prefix)}
+        candidates = self if _is_prefix(prefix) else ()
+        matches = {image.id: image for image in candidates if image.has_id(prefix)}
         if len(matches) > 1:
             ids = ", ".join(sorted(digest[7 : 7 + SHORT_ID] for digest in matches))
             raise AmbiguousImage(f"{text} begins the ids of {len(matches)} images: {ids}")
@@ -201,41 +205,37 @@ class Catalog:
         return [(self.resolve(text), None)]
 
     def _tags(self, name: Reference) -> list[Reference]:
-        names = (other for image in self for other in image.names)
-        return [other for other in names if other.tag and other.name == name.name]
+        return [other for other in self._by_name if other.tag and other.name == name.name]
 
     def _named(self, reference: Reference) -> ImageRecord | None:
-        return next((image for image in self if reference in image.names), None)
+        key = self._by_name.get(reference)
+        return self.images[key] if key else None
 
     # Changing.
     def with_image(self, image: ImageRecord) -> Catalog:
         """Add *image*; its names move here from other images, and it keeps those it had."""
-        known = self.images.get(image.digest)
-        kept = known.names if known else ()
-        names = tuple(dict.fromkeys((*kept, *image.names)))
-        tagged_at = max(image.tagged_at, known.tagged_at if known else 0.0)
-        others = self._without_names(image.names)
-        kept_at = max(image.kept_at, known.kept_at if known else 0.0)
-        if names and all(name.tag for name in names):
-            # Its tags keep it now, or each rebuild under one tag would leave an image.
-            kept_at = 0.0
-        merged = replace(image, names=names, tagged_at=tagged_at, kept_at=kept_at)
-        return Catalog({**others, image.digest: merged})
+        return self.with_images([image])
+
+    def with_images(self, added: Iterable[ImageRecord]) -> Catalog:
+        """As with_image() for each in turn."""
+        images, owners = dict(self.images), dict(self._by_name)
+        for image in added:
+            known = images.get(image.digest)
+            _take_names(images, owners, image.names)
+            images[image.digest] = _merged(image, known)
+            owners.update(dict.fromkeys(image.names, image.digest))
+        return Catalog(images)
 
     def with_name(self, digest: Digest, name: Reference, at: float) -> Catalog:
         return self.with_image(replace(self.images[digest], names=(name,), tagged_at=at))
 
     def without_names(self, names: Collection[Reference]) -> Catalog:
-        return Catalog(self._without_names(names))
+        images = dict(self.images)
+        _take_names(images, self._by_name, names)
+        return Catalog(images)
 
     def without(self, digests: Collection[Digest]) -> Catalog:
         return Catalog({key: image for key, image in self.images.items() if key not in digests})
-
-    def _without_names(self, names: Collection[Reference]) -> dict[Digest, ImageRecord]:
-        return {
-            key: replace(image, names=tuple(n for n in image.names if n not in names))
-            for key, image in self.images.items()
-        }
 
     # Keeping.
     def unwanted(self, pins: Collection[Digest], *, tagged_too: bool = False) -> set[Digest]:
@@ -277,6 +277,28 @@ def is_pinned(image: ImageRecord, pins: Collection[Digest]) -> bool:
     return image.digest in pins or image.manifest_digest in pins or image.id in pins
 
 
+def _merged(image: ImageRecord, known: ImageRecord | None) -> ImageRecord:
+    names = tuple(dict.fromkeys((*(known.names if known else ()), *image.names)))
+    tagged_at = max(image.tagged_at, known.tagged_at if known else 0.0)
+    kept_at = max(image.kept_at, known.kept_at if known else 0.0)
+    if names and all(name.tag for name in names):
+        # Its tags keep it now, or each rebuild under one tag would leave an image.
+        kept_at = 0.0
+    return replace(image, names=names, tagged_at=tagged_at, kept_at=kept_at)
+
+
+def _take_names(
+    images: dict[Digest, ImageRecord],
+    owners: Mapping[Reference, Digest],
+    names: Iterable[Reference],
+) -> None:
+    """Take *names* from those *images* that have them. The others stay the very same records."""
+    gone = set(names)
+    for key in {owners[name] for name in gone if name in owners}:
+        left = tuple(name for name in images[key].names if name not in gone)
+        images[key] = replace(images[key], names=left)
+
+
 def _has_own_of(now: ImageRecord, before: ImageRecord) -> bool:
     own = before.manifest_digest
     was_whole = not before.variants or any(one.digest == own for one in before.variants)
@@ -302,7 +324,7 @@ def plan_removal(
     """
     name = image.name_in(text)
     gone = (name,) if name else image.names
-    stays = any(kept.tag and kept not in gone for kept in image.names)
+    stays = name is not None and any(kept.tag and kept != name for kept in image.names)
     if name is None and len(image.references) > 1 and not force:
         raise ImageInUse(
             f"conflict: unable to delete {text} (must be forced) - image is referenced"

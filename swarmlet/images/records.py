@@ -160,19 +160,18 @@ def read_catalog(root: Path, blobs: Blobs, host: Platform) -> Catalog:
     """Return the images that the table on the disk names and that can be read."""
     if not (root / "oci-layout").exists():
         write_atomically(root / "oci-layout", LAYOUT)
-    catalog = Catalog()
+    images = []
     for digest, row in _read_table(root / "index.json", blobs).items():
         try:
             image = read_image(blobs, digest, row.names, host)
-            image = replace(image, tagged_at=row.tagged_at, kept_at=row.kept_at)
-            catalog = catalog.with_image(image)
+            images.append(replace(image, tagged_at=row.tagged_at, kept_at=row.kept_at))
         except ImageError as error:
             logger.warning("image dropped digest=%s reason=%s", digest, error)
         except OSError:
             raise  # the disk's matter: what is there must not be forgotten for it
         except Exception as error:
             logger.error("image dropped digest=%s reason=%r", digest, error, exc_info=error)
-    return catalog
+    return Catalog().with_images(images)
 
 
 def write_catalog(root: Path, blobs: Blobs, catalog: Catalog) -> None:

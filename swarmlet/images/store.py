@@ -578,12 +578,13 @@ class ImageStore:
         self, images: Sequence[ImageRecord], *, by_hand: bool = True
     ) -> list[ImageRecord]:
         async with self._ledger.changing:
-            catalog = self._catalog
+            stamped = []
             for image in images:
                 self.builds.note_image(image.digest)
                 tagged_at = time.time() if image.references else 0.0
                 kept_at = time.time() if by_hand and not image.references else 0.0
-                catalog = catalog.with_image(replace(image, tagged_at=tagged_at, kept_at=kept_at))
+                stamped.append(replace(image, tagged_at=tagged_at, kept_at=kept_at))
+            catalog = self._catalog.with_images(stamped)
             await self._ledger.commit(catalog)
         for image in images:
             logger.info("image added digest=%s names=%s", image.digest, ",".join(image.references))

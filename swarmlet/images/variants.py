@@ -46,10 +46,10 @@ def choose_saved(
                 name = parse_reference(written)
             if name and not (name in owners and name in owners[name].names):
                 owners[name] = image
-    return [
-        (image, [name for name, owner in owners.items() if owner.digest == digest])
-        for digest, image in images.items()
-    ]
+    names: dict[Digest, list[Reference]] = {digest: [] for digest in images}
+    for name, owner in owners.items():
+        names[owner.digest].append(name)
+    return [(image, names[digest]) for digest, image in images.items()]
 
 
 def choose_loaded(

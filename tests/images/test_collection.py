@@ -73,6 +73,13 @@ def test_a_name_belongs_to_the_last_image_that_took_it(
         assert after.resolve(name.familiar).digest == catalog.resolve(name.familiar).digest
 
 
+@given(catalogs, st.lists(records, max_size=6))
+def test_images_that_come_together_are_as_if_they_came_in_turn(
+    catalog: Catalog, images: list[ImageRecord]
+) -> None:
+    assert list(catalog.with_images(images)) == list(_catalog([*catalog, *images]))
+
+
 @given(catalogs, st.sets(stacks), st.booleans())
 def test_no_pin_and_no_tag_is_ever_unwanted(
     catalog: Catalog, pinned: set[str], tagged_too: bool

@@ -1,0 +1,93 @@
+"""What a store does for one image does not grow with the others that it has."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from swarmlet.images import catalog
+from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal
+from swarmlet.images.errors import ImageNotFound
+from swarmlet.images.reference import Reference
+from swarmlet.images.store import ImageStore
+from swarmlet.images.variants import choose_saved
+from tests.images.making import make_image, oci_archive, stream, tar_of
+from tests.images.test_collection import record
+
+MANY = 12
+
+
+def count(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str) -> Mock:
+    """Return what counts the uses of a function or a property from now on."""
+    real, calls = getattr(owner, name), Mock()
+    function = getattr(real, "fget", real)
+
+    def counted(*args: Any, **more: Any) -> Any:
+        calls()
+        return function(*args, **more)
+
+    monkeypatch.setattr(owner, name, property(counted) if isinstance(real, property) else counted)
+    return calls
+
+
+@pytest.fixture
+async def store(tmp_path: Path) -> ImageStore:
+    store = ImageStore(tmp_path)
+    await store.open()
+    for number in range(MANY):
+        image = make_image(tar_of(("a", b"1")), config={"Cmd": [str(number)]})
+        await store.load(stream(oci_archive(image, f"app:{number}")))
+    return store
+
+
+async def test_opening_handles_each_image_once(
+    store: ImageStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copies, catalogs = (
+        count(monkeypatch, catalog, "replace"),
+        count(monkeypatch, catalog, "Catalog"),
+    )
+    again = ImageStore(tmp_path)
+    await again.open()
+    assert copies.call_count <= MANY
+    assert catalogs.call_count <= 1
+    assert again.images() == store.images()
+
+
+def _find_each(images: Catalog) -> None:
+    for image in images:
+        images.resolve(image.references[0])
+        images.resolve(image.id)
+        with suppress(ImageNotFound):
+            images.resolve("gone:1")
+
+
+def _save_all_tags(images: Catalog) -> None:
+    assert len(choose_saved(images, ["app"], (), whole=False)) == len(images.images)
+
+
+@pytest.mark.parametrize("work", [_find_each, _save_all_tags])
+def test_finding_an_image_does_not_look_at_the_others(
+    work: Callable[[Catalog], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    records = [record(str(number), f"app:{number}") for number in range(100)]
+    images = Catalog({image.digest: image for image in records})
+    looks = [count(monkeypatch, ImageRecord, name) for name in ("id", "digest", "has_id")]
+    looks.append(count(monkeypatch, Reference, "__eq__"))
+    work(images)
+    assert sum(one.call_count for one in looks) < 10 * len(records)
+
+
+def test_removing_all_tags_does_not_compare_each_with_each(monkeypatch: pytest.MonkeyPatch) -> None:
+    image = record("a", *(f"app:{number}" for number in range(100)))
+    images = Catalog().with_image(image)
+    compared = count(monkeypatch, Reference, "__eq__")
+    names, goes = plan_removal(image, image.id, (), (), force=True)
+    assert goes
+    assert images.without_names(names).resolve(image.id).names == ()
+    assert compared.call_count < 10 * len(names)
