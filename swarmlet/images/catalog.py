@@ -1,7 +1,8 @@
 """Which images there are, what they are called, and what each of them needs.
 
 Pure. A Catalog is frozen: a change gives a new one, which the store writes to the disk and only
-then puts in the place of the old.
+then puts in the place of the old. The two share the records that did not change, and with them what
+was worked out for those.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from swarmlet.images.errors import (
 )
 from swarmlet.images.manifest import Descriptor, Manifest, Platform, chain_ids, rank
 from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
+from swarmlet.images.table import Row, encode_entries
 from swarmlet.quickclass import dataclass
 
 #: Hex digits of an id that are shown, as Docker does, and the shortest that is taken for one.
@@ -30,7 +32,7 @@ PREFIX_MIN = 4
 NO_SUCH = "No such image"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class ImageRecord:
     """An image of this node.
 
@@ -77,10 +79,15 @@ class ImageRecord:
         """Bytes of its blobs: what it costs to store and to send."""
         return sum(blob.size for blob in self.content)
 
-    @property
+    @cached_property
     def chain(self) -> tuple[Digest, ...]:
         """The chain ids of its layers, bottom first."""
         return chain_ids(self.config.diff_ids)
+
+    @cached_property
+    def table_entries(self) -> tuple[bytes, ...]:
+        """Its part of the table on the disk, all of which is written at each change."""
+        return encode_entries(self.target, Row(self.names, self.tagged_at, self.kept_at))
 
     @property
     def platform(self) -> Platform:

@@ -29,7 +29,7 @@ from swarmlet.images.manifest import (
     rank,
 )
 from swarmlet.images.reference import Digest, Reference
-from swarmlet.images.table import LAYOUT, Row, decode_table, encode_table
+from swarmlet.images.table import LAYOUT, Row, decode_table, join_entries
 
 logger = logging.getLogger(__name__)
 
@@ -177,9 +177,7 @@ def read_catalog(root: Path, blobs: Blobs, host: Platform) -> Catalog:
 def write_catalog(root: Path, blobs: Blobs, catalog: Catalog) -> None:
     """Make the table durable, after the names of the blobs that it speaks of."""
     blobs.sync_names()
-    times = {image.digest: image.tagged_at for image in catalog}
-    kept = {image.digest: image.kept_at for image in catalog}
-    data = encode_table(((image.target, image.names) for image in catalog), times, kept)
+    data = join_entries([entry for image in catalog for entry in image.table_entries])
     write_atomically(root / "index.json", data)
 
 

@@ -8,7 +8,7 @@ came from.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -38,27 +38,29 @@ class Row:
     kept_at: float = 0.0
 
 
-def encode_table(
-    entries: Iterable[tuple[Descriptor, Sequence[Reference]]],
-    tagged_at: Mapping[Digest, float] | None = None,
-    kept_at: Mapping[Digest, float] | None = None,
-) -> bytes:
+def encode_table(images: Iterable[tuple[Descriptor, Sequence[Reference]]]) -> bytes:
     """Return the document for images (each with its names), in the given order."""
+    each = (encode_entries(descriptor, Row(tuple(names))) for descriptor, names in images)
+    return join_entries([entry for entries in each for entry in entries])
+
+
+def encode_entries(descriptor: Descriptor, row: Row) -> tuple[bytes, ...]:
+    """Return what stands in the document for one image."""
+    notes = {KEPT_AT: str(row.kept_at)} if row.kept_at else {}
     listed = []
-    times, kept = tagged_at or {}, kept_at or {}
-    for descriptor, names in entries:
-        notes = {KEPT_AT: str(at)} if (at := kept.get(descriptor.digest)) else {}
-        plain = replace(descriptor, annotations=notes, platform=None)
-        if not names:
-            listed.append(plain)
-        for name in names:
-            annotations = {FULL_NAME: str(name), SHORT_NAME: name.familiar, **notes}
-            if name.tag and (at := times.get(descriptor.digest)):
-                annotations[TAGGED_AT] = str(at)
-            listed.append(replace(plain, annotations=annotations))
-    assert len(listed) <= ENTRIES_MAX, len(listed)
-    document = {"schemaVersion": 2, "manifests": [describe(entry) for entry in listed]}
-    return write_document(document)
+    for name in row.names:
+        annotations = {FULL_NAME: str(name), SHORT_NAME: name.familiar, **notes}
+        if name.tag and row.tagged_at:
+            annotations[TAGGED_AT] = str(row.tagged_at)
+        listed.append(annotations)
+    entries = (replace(descriptor, annotations=one, platform=None) for one in listed or [notes])
+    return tuple(write_document(describe(entry)) for entry in entries)
+
+
+def join_entries(entries: Sequence[bytes]) -> bytes:
+    """Return the document of *entries* from encode_entries()."""
+    assert len(entries) <= ENTRIES_MAX, len(entries)
+    return b'{"schemaVersion":2,"manifests":[%b]}' % b",".join(entries)
 
 
 def decode_table(data: bytes) -> dict[Digest, Row]:

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.images import catalog
+from swarmlet.images import catalog, table
 from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.reference import Reference
@@ -57,6 +57,22 @@ async def test_opening_handles_each_image_once(
     assert copies.call_count <= MANY
     assert catalogs.call_count <= 1
     assert again.images() == store.images()
+
+
+async def test_a_change_works_nothing_out_again_for_other_images(
+    store: ImageStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hashed, encoded = (
+        count(monkeypatch, catalog, "chain_ids"),
+        count(monkeypatch, table, "describe"),
+    )
+    await store.remove("app:0")
+    assert (hashed.call_count, encoded.call_count) == (0, 0)
+    await store.tag("app:1", "app:2")
+    assert encoded.call_count == 3  # two names, and an image without one
+    again = ImageStore(tmp_path)
+    await again.open()
+    assert [one.references for one in again.images()] == [one.references for one in store.images()]
 
 
 def _find_each(images: Catalog) -> None:
