@@ -15,6 +15,7 @@ import trio
 
 from swarmlet.agent.assignment import Assignment, Receiver
 from swarmlet.agent.copies import keep_copies
+from swarmlet.agent.heldimages import HeldImages
 from swarmlet.agent.imaging import Images
 from swarmlet.agent.journal import Journal
 from swarmlet.agent.link import Link, ReachNode
@@ -31,7 +32,6 @@ from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import (
     Assign,
     ClusterView,
-    HeldImage,
     ImageView,
     Kind,
     ManagerView,
@@ -102,7 +102,7 @@ class Agent:
             facts=facts,
             position=lambda: (self.assignment.epoch, self.assignment.index),
             observations=lambda: self.worker.observations,
-            images=self._whole_images,
+            images=HeldImages(images).current,
             host=lambda: self.network.surroundings.view,
             applied=lambda: self.network.applied,
             assign=self.assign,
@@ -158,22 +158,6 @@ class Agent:
             rung = changed.rung
             self.link.poke()
             await changed.wait_beyond(rung)
-
-    def _whole_images(self) -> tuple[HeldImage, ...]:
-        store = self._image_store
-        images = [
-            HeldImage(image.digest, image.references, image.tagged_at)
-            for image in sorted(store.images(), key=lambda image: image.digest)
-            if store.is_complete(image.digest)
-        ]
-        pushed = sorted(store.shelf.entries().items())
-        return (
-            *images,
-            *(
-                HeldImage(entry.target.digest, store.shelf.names(*key), entry.at)
-                for key, entry in pushed
-            ),
-        )
 
     async def assign(self, piece: Assign) -> int | None:
         """Take a piece of an assignment; return the index that is on disk once it is whole."""

@@ -55,6 +55,8 @@ class Blobs:
         self._free_bytes_min = free_bytes_min
         self._lock = threading.Lock()
         self._sizes: dict[Digest, int] = {}
+        #: Counts up after blobs came or went.
+        self.changes = 0
         self._held: Counter[Digest] = Counter()
         self._proven: dict[Digest, float] = {}  # when a blob was known to be what its name says
         self._names = itertools.count()
@@ -73,6 +75,7 @@ class Blobs:
                 for entry in found
                 if is_digest(f"sha256:{entry.name}")
             }
+            self.changes += 1
 
     # Reading.
     def size(self, digest: Digest) -> int | None:
@@ -91,7 +94,8 @@ class Blobs:
         if digest in self._sizes:
             with contextlib.suppress(FileNotFoundError):
                 return open(self._path(digest), "rb", buffering=0)
-            self._sizes.pop(digest, None)  # another program removed it
+            with self._lock:
+                self._forget(digest)  # another program removed it
         raise BlobNotFound(f"{digest} is not on this node")
 
     def open_coming(self, digest: Digest) -> BinaryIO | None:
@@ -182,9 +186,14 @@ class Blobs:
         """Take a rotten blob out of use, so that it is fetched again."""
         logger.warning("image blob damaged digest=%s action=removed", digest)
         with self._lock:
-            self._sizes.pop(digest, None)
-            self._proven.pop(digest, None)
+            self._forget(digest)
             self._path(digest).unlink(missing_ok=True)
+
+    def _forget(self, digest: Digest) -> None:
+        """The caller has the lock."""
+        self._sizes.pop(digest, None)
+        self._proven.pop(digest, None)
+        self.changes += 1
 
     # Writing.
     def partial_size(self, digest: Digest) -> int:
@@ -245,6 +254,7 @@ class Blobs:
         with self._lock:
             os.replace(temporary, self._path(digest))
             self._sizes[digest] = size
+            self.changes += 1
             self._proven[digest] = time.monotonic()
 
     # Keeping and removing.
@@ -269,8 +279,8 @@ class Blobs:
             for digest in unwanted:
                 if digest in self._held or digest not in self._sizes:
                     continue
-                freed += self._sizes.pop(digest)
-                self._proven.pop(digest, None)
+                freed += self._sizes[digest]
+                self._forget(digest)
                 path = self._ingest / self._name("old")
                 with contextlib.suppress(FileNotFoundError):
                     os.rename(self._path(digest), path)

@@ -133,15 +133,20 @@ class ImageStore:
         self._ledger.load(self.platform)
         self.builds.load()
         self.shelf.load()
-        logger.info("image store opened images=%d", len(self._catalog.images))
+        logger.info("image store opened images=%d", len(self.catalog.images))
 
     # Asking.
     @property
-    def _catalog(self) -> Catalog:
+    def catalog(self) -> Catalog:
         return self._ledger.catalog
 
+    @property
+    def revision(self) -> int:
+        """Grows whenever an image, a name or a blob comes or goes."""
+        return self.changed.rung + self._blobs.changes
+
     def images(self) -> tuple[ImageSummary, ...]:
-        return tuple(self.summary(image) for image in self._catalog)
+        return tuple(self.summary(image) for image in self.catalog)
 
     def summary(self, image: ImageRecord) -> ImageSummary:
         return self._sizes.summary(image)
@@ -152,15 +157,15 @@ class ImageStore:
         Raises:
             ImageNotFound, AmbiguousImage, BadReference: With what to do.
         """
-        return self.builds.find_draft(text) or self._catalog.resolve(text)
+        return self.builds.find_draft(text) or self.catalog.resolve(text)
 
     def named(self, text: str) -> list[ImageRecord]:
         """As resolve(), but a name without a tag means all of its tags."""
-        return [image for image, _ in self._catalog.named(text)]
+        return [image for image, _ in self.catalog.named(text)]
 
     def find(self, digest: Digest) -> ImageRecord:
         """Return the image with this target, manifest or id. Raises ImageNotFound."""
-        image = self._catalog.by_digest(digest) or self.builds.find_draft(digest)
+        image = self.catalog.by_digest(digest) or self.builds.find_draft(digest)
         if image is None:
             raise ImageNotFound(f"{digest} is not on this node; fetch it from a node that has it")
         return image
@@ -182,7 +187,7 @@ class ImageStore:
 
     def is_complete(self, digest: Digest) -> bool:
         """Whether the image *digest* is here whole, for this host or for others."""
-        image = self._catalog.by_digest(digest)
+        image = self.catalog.by_digest(digest)
         return image is not None and not missing_blobs(self._blobs, image)
 
     def is_ready(self, digest: Digest) -> bool:
@@ -191,7 +196,7 @@ class ImageStore:
 
     def is_unpacked(self, digest: Digest) -> bool:
         """Whether this host can run the image *digest*, with or without its blobs."""
-        image = self._catalog.by_digest(digest)
+        image = self.catalog.by_digest(digest)
         return (
             image is not None and not image.lacks_own and all(map(self._layers.find, image.chain))
         )
@@ -264,7 +269,7 @@ class ImageStore:
         async with self._incoming() as hold:
             images = await self._intake.load(tar, hold)
             if platforms:
-                chosen = choose_loaded(images, platforms, self._catalog)
+                chosen = choose_loaded(images, platforms, self.catalog)
                 images = [await self._intake.without(*one) for one in chosen]
             await self._add(images)
         return tuple(text for image in images for text in (image.references or (image.id,)))
@@ -333,9 +338,9 @@ class ImageStore:
             joined = await self._intake.join(images, names, hold, notes)
             await self._add([joined], by_hand=by_hand)
         async with self._ledger.changing:
-            unwanted = self._catalog.unwanted(self.in_use()) - self._catalog.kept()
+            unwanted = self.catalog.unwanted(self.in_use()) - self.catalog.kept()
             gone = {image.digest for image in images} & unwanted
-            await self._ledger.commit(self._catalog.without(gone))
+            await self._ledger.commit(self.catalog.without(gone))
         return self.find(joined.digest)
 
     async def fetch_blob(self, blob: Descriptor, sources: Sequence[BlobSource]) -> None:
@@ -395,7 +400,7 @@ class ImageStore:
         Raises:
             ImageNotFound, NoPlatform: At once, before the first byte.
         """
-        chosen = choose_saved(self._catalog, texts, platforms, whole=whole)
+        chosen = choose_saved(self.catalog, texts, platforms, whole=whole)
         is_whole = whole or len(platforms) > 1
         return self._outlet.archive(
             [saved_of(one, [*dict.fromkeys((*names, *own))], whole=is_whole) for one, own in chosen]
@@ -416,7 +421,7 @@ class ImageStore:
         name = read_new_name(target)
         async with self._ledger.changing:
             image = self.resolve(source)
-            await self._ledger.commit(self._catalog.with_name(image.digest, name, time.time()))
+            await self._ledger.commit(self.catalog.with_name(image.digest, name, time.time()))
         logger.info("image tagged reference=%s digest=%s", name.familiar, image.digest)
 
     async def remove(
@@ -440,18 +445,18 @@ class ImageStore:
         """
         async with self._ledger.changing:
             image, pins = self.resolve(text), {*pins, *self.in_use()}
-            meant = [image] if platforms else self._catalog.to_remove(image, text, force=force)
-            parts, others = plan_partial_removal(image, platforms, self._catalog, pins)
+            meant = [image] if platforms else self.catalog.to_remove(image, text, force=force)
+            parts, others = plan_partial_removal(image, platforms, self.catalog, pins)
             if parts:
                 rest = await self._intake.without(image, parts)
                 await self._ledger.commit(
-                    self._catalog.without(others).with_image(rest), removes=True
+                    self.catalog.without(others).with_image(rest), removes=True
                 )
             else:
                 plans = [plan_removal(one, text, pins, running, force=force) for one in meant]
                 gone = [name for names, _ in plans for name in names]
                 deleted = [one for one, (_, goes) in zip(meant, plans, strict=True) if goes]
-                catalog = self._catalog.without_names(gone).without([one.digest for one in deleted])
+                catalog = self.catalog.without_names(gone).without([one.digest for one in deleted])
                 await self._ledger.commit(catalog, removes=True)
         if parts:
             freed = await self._discard({blob.digest for blob in image.content})
@@ -472,12 +477,12 @@ class ImageStore:
         async with self._ledger.changing:
             while True:
                 kept = {*pins, *self.in_use(), *self.builds.spared()}
-                kept |= set() if by_hand else self._catalog.kept()
-                unwanted = self._catalog.unwanted(kept, tagged_too=tagged_too)
-                images = [image for image in self._catalog if image.digest in unwanted]
+                kept |= set() if by_hand else self.catalog.kept()
+                unwanted = self.catalog.unwanted(kept, tagged_too=tagged_too)
+                images = [image for image in self.catalog if image.digest in unwanted]
                 with suppress(ImageInUse):
                     if images:
-                        await self._ledger.commit(self._catalog.without(unwanted), removes=True)
+                        await self._ledger.commit(self.catalog.without(unwanted), removes=True)
                     break
         freed = await self.sweep({blob.digest for image in images for blob in image.content})
         owners = {text: image.id for image in images for text in image.references}
@@ -498,16 +503,16 @@ class ImageStore:
 
     def idle_bytes(self, pins: Collection[Digest]) -> int:
         """Return what collect() would free with *tagged_too*, without what broke off."""
-        left = self._catalog.without(self._catalog.unwanted(pins, tagged_too=True))
-        blobs = self._catalog.blobs() - left.blobs() - self.builds.blobs() - self.shelf.blobs()
-        chains = self._catalog.chains() - left.chains() - self.builds.chains()
+        left = self.catalog.without(self.catalog.unwanted(pins, tagged_too=True))
+        blobs = self.catalog.blobs() - left.blobs() - self.builds.blobs() - self.shelf.blobs()
+        chains = self.catalog.chains() - left.chains() - self.builds.chains()
         return self._sizes.total(blobs, chains)
 
     async def _discard(self, candidates: Collection[Digest]) -> int:
         """Drop those blobs, and all layers, that no image needs. Slow, so not under the lock."""
         needed = self._needed()
         files, blob_bytes = self._blobs.discard([d for d in candidates if d not in needed])
-        chains = self._catalog.chains() | self.builds.chains() | self._unpacking.held_chains
+        chains = self.catalog.chains() | self.builds.chains() | self._unpacking.held_chains
         folders, layer_bytes = self._layers.discard(chains)
 
         def remove() -> None:
@@ -522,22 +527,22 @@ class ImageStore:
         return blob_bytes + layer_bytes
 
     def _needed(self) -> set[Digest]:
-        return self._catalog.blobs() | self.builds.blobs() | self.shelf.blobs()
+        return self.catalog.blobs() | self.builds.blobs() | self.shelf.blobs()
 
     # Builds.
     @property
     def steps_size(self) -> int:
         """Bytes that are kept for the steps of builds alone."""
-        return self.builds.size(self._catalog.parts())
+        return self.builds.size(self.catalog.parts())
 
     @property
     def step_uses(self) -> list[tuple[float, int]]:
         """When each part of those was used last, and its bytes."""
-        return self.builds.uses(self._catalog.parts())
+        return self.builds.uses(self.catalog.parts())
 
     async def forget_steps(self, *, older_than: float) -> int:
         """Forget what builds did that long ago, in seconds; return the bytes that came free."""
-        gone = self.builds.forget(older_than=older_than, besides=self._catalog.parts())
+        gone = self.builds.forget(older_than=older_than, besides=self.catalog.parts())
         freed = await self._discard(gone)  # first, for a full disk has no room for the new list
         async with self._ledger.changing:
             await self.workers.run(self.builds.save)
@@ -584,7 +589,7 @@ class ImageStore:
                 tagged_at = time.time() if image.references else 0.0
                 kept_at = time.time() if by_hand and not image.references else 0.0
                 stamped.append(replace(image, tagged_at=tagged_at, kept_at=kept_at))
-            catalog = self._catalog.with_images(stamped)
+            catalog = self.catalog.with_images(stamped)
             await self._ledger.commit(catalog)
         for image in images:
             logger.info("image added digest=%s names=%s", image.digest, ",".join(image.references))

@@ -196,7 +196,7 @@ async def info(call: Call) -> Answer:
     faults += [here.registry_fault] if here.registry_fault else []
     document["Warnings"] = [f"WARNING: {text}" for text in faults] or None
     document |= container_counts(node)
-    document["Images"] = len(node.images.images())
+    document["Images"] = len(node.images.catalog.images)
     document["Swarm"] = await _swarm_info(node)
     return json_response(document)
 

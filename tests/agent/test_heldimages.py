@@ -1,0 +1,60 @@
+"""The list of images that a node tells the leader of."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from swarmlet.agent.heldimages import HeldImages
+from swarmlet.images.errors import ImageError
+from swarmlet.images.manifest import OCI_MANIFEST
+from swarmlet.images.store import ImageStore
+from tests.images.making import make_image, oci_archive, stream, tar_of
+
+IMAGE = make_image(tar_of(("a", b"1")))
+
+
+@pytest.fixture
+async def store(tmp_path: Path) -> ImageStore:
+    store = ImageStore(tmp_path)
+    store.shelf.port = 5000
+    await store.open()
+    await store.load(stream(oci_archive(IMAGE, "x:1")))
+    return store
+
+
+def names_in(held: HeldImages) -> list[tuple[str, ...]]:
+    return [image.references for image in held.current()]
+
+
+async def test_the_list_is_kept_until_the_store_changes(store: ImageStore) -> None:
+    held = HeldImages(store)
+    assert names_in(held) == [("x:1",)]
+    assert held.current() is held.current()
+    await store.tag("x:1", "x:2")
+    assert names_in(held) == [("x:1", "x:2")]
+    await store.shelf.put("shop", "1", IMAGE.manifest, OCI_MANIFEST)
+    assert names_in(held) == [("x:1", "x:2"), ("localhost:5000/shop:1",)]
+    await store.shelf.remove("shop", ["1"])
+    await store.remove(IMAGE.id, force=True)
+    assert names_in(held) == []
+
+
+@pytest.mark.parametrize("harm", ["removed", "damaged"])
+async def test_an_image_is_left_out_while_it_lacks_a_blob(
+    store: ImageStore, tmp_path: Path, harm: str
+) -> None:
+    held = HeldImages(store)
+    assert names_in(held) == [("x:1",)]
+    (layer,) = store.find(IMAGE.digest).manifest.layers
+    file = tmp_path / "blobs" / layer.digest.replace(":", "/")
+    if harm == "removed":
+        file.unlink()
+    else:
+        file.write_bytes(bytes(layer.size))
+    with pytest.raises(ImageError):
+        await store.read_document(layer.digest)
+    assert names_in(held) == []
+    await store.ingest(layer.digest, layer.size, stream(IMAGE.blobs[layer.digest]))
+    assert names_in(held) == [("x:1",)]
