@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import tarfile
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import IO, Any, cast
 
 from swarmlet.cli.app import App, Failure, Misuse
@@ -99,6 +100,17 @@ def _unpack(pieces: Iterable[bytes], folder: str) -> None:
                 if entry.isdev():
                     continue
                 entry.uid, entry.gid, entry.uname, entry.gname = os.getuid(), os.getgid(), "", ""
+                if not entry.isdir():
+                    _make_room(folder, entry.name)
                 tar.extract(entry, folder, filter="tar")
     except (OSError, tarfile.TarError) as exc:
         raise Failure(f"{folder}: {getattr(exc, 'strerror', None) or exc}") from None
+
+
+def _make_room(folder: str, name: str) -> None:
+    """Remove what an earlier build left as *name*: tarfile would follow a link there."""
+    above, own = os.path.split(name.lstrip("/"))
+    root, parent = os.path.realpath(folder), os.path.realpath(os.path.join(folder, above))
+    if os.path.commonpath([root, parent]) == root:
+        with suppress(OSError):  # if it is in the way, the extraction says so
+            os.unlink(os.path.join(parent, own))
