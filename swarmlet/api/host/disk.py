@@ -20,8 +20,10 @@ from swarmlet.api.convert.disk import Usage, write_lists, write_sums
 from swarmlet.api.convert.images import write_image_row
 from swarmlet.api.host.images import write_removal
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
+from swarmlet.api.host.turns import in_turns
 from swarmlet.api.host.volumes import measured_volumes
 from swarmlet.docker.times import timestamp
+from swarmlet.images.summaries import ImageSummary
 
 KINDS = ("container", "image", "volume", "build-cache")
 ACTIVE = ("running", "paused", "restarting")
@@ -42,7 +44,8 @@ async def disk_usage(call: Call) -> Answer:
 
 
 async def _of_images(node: LocalNode) -> Usage:
-    used, rows = node.images.disk_usage(), _images(node)
+    rows = await _images(node)
+    used = node.images.disk_usage()
     size = used.blob_bytes + used.layer_bytes - node.images.steps_size  # those are builds'
     idle = node.images.idle_bytes(node.needed_images())
     return Usage(rows, sum(row["Containers"] > 0 for row in rows), size, idle)
@@ -51,7 +54,7 @@ async def _of_images(node: LocalNode) -> Usage:
 async def _of_containers(node: LocalNode) -> Usage:
     found, around = all_containers(node), around_of(node)
     sizes = await sizes_of(node, found)
-    rows = [write_row(container, around) | sizes[container.id] for container in found]
+    rows = await in_turns(lambda one: write_row(one, around) | sizes[one.id], found)
     return Usage.of(rows, lambda row: row["State"] in ACTIVE, lambda row: row["SizeRw"])
 
 
@@ -70,19 +73,21 @@ async def _of_builds(node: LocalNode) -> Usage:
 MEASURES = dict(zip(KINDS, (_of_containers, _of_images, _of_volumes, _of_builds), strict=True))
 
 
-def _images(node: LocalNode) -> list[dict[str, Any]]:
+async def _images(node: LocalNode) -> list[dict[str, Any]]:
     """With all that each has on the disk: clients take what is in use from the LayersSize."""
-    users, images = users_of_images(node), node.images.images()
+    users = users_of_images(node)
+    images = await in_turns(node.images.summary, node.images.catalog)
     having = Counter(digest for image in images for digest in image.parts)
-    return [
-        {
+
+    def write(image: ImageSummary) -> dict[str, Any]:
+        return {
             **write_image_row(image, len(users.get(image.digest, ()))),
             "Size": (size := sum(image.parts.values())),
             "SharedSize": sum(size for id_, size in image.parts.items() if having[id_] > 1),
             "VirtualSize": size,  # by which clients before API 1.44 count
         }
-        for image in images
-    ]
+
+    return await in_turns(write, images)
 
 
 async def _steps(node: LocalNode) -> list[dict[str, Any]]:
@@ -132,8 +137,8 @@ async def prune_images(call: Call) -> Answer:
     pins = set(call.node.needed_images())
     pins |= {
         image.digest
-        for image in images.images()
-        if not may_prune(filters, image.labels, image.created_at)
+        for image in images.catalog
+        if not may_prune(filters, image.config.labels, image.config.created_at)
     }
     removal = await images.collect(pins, tagged_too=every)
     rows = write_removal(call, removal)

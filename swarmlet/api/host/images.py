@@ -26,6 +26,7 @@ from swarmlet.api.convert.images import (
 )
 from swarmlet.api.host.imagefilters import IMAGE_FILTERS, choose
 from swarmlet.api.host.progress import progress
+from swarmlet.api.host.turns import in_turns
 from swarmlet.api.sharing import write_shared
 from swarmlet.fields.reader import Fields
 from swarmlet.images.catalog import SHORT_ID, ImageRecord
@@ -48,7 +49,7 @@ from swarmlet.images.reference import (
     with_tag,
 )
 from swarmlet.images.store import ImageStore
-from swarmlet.images.summaries import Removal
+from swarmlet.images.summaries import ImageSummary, Removal
 from swarmlet.images.tags import REGISTRY_PATIENCE
 from swarmlet.images.whole import complete_image
 
@@ -68,18 +69,20 @@ async def list_images(call: Call) -> Answer:
     def created_at(text: str) -> float:
         return store.resolve(text).config.created_at
 
-    every, users = store.images(), users_of_images(call.node)
+    catalog = store.catalog  # images may go while the rows are written
+    every, users = await in_turns(store.summary, catalog), users_of_images(call.node)
     shares, manifests = query.flag("shared-size"), query.flag("manifests") or query.flag("identity")
     having = Counter(layer for image in every for layer in image.layers) if shares else Counter()
     ids = _ids_of(users) if manifests else {}
-    rows, needed = [], call.node.needed_images()
-    for image in choose(every, filters, created_at, time.time()):
+    needed = call.node.needed_images()
+
+    def write(image: ImageSummary) -> dict[str, Any]:
         names = [found.short_name for found in users.get(image.digest, ())]
         more: dict[str, Any] = {
             "UsedBy": names,
             "NeededByService": image.digest in needed and not names,
         }
-        record = store.find(image.digest)
+        record = catalog.images[image.digest]
         row = write_image_row(image, len(names)) | {"Descriptor": write_descriptor(record.target)}
         if shares:
             row["SharedSize"] = sum(size for id_, size in image.layers.items() if having[id_] > 1)
@@ -87,8 +90,9 @@ async def list_images(call: Call) -> Answer:
             row["Manifests"] = write_manifests(record, store.summary, ids)
             # Its platforms may share layers, which the sum of their rows would count twice.
             more |= {"ContentSize": record.size, "DiskUsage": disk_usage_of(record, store.summary)}
-        rows.append(row | {"Swarmlet": more})
-    return json_response(rows)
+        return row | {"Swarmlet": more}
+
+    return json_response(await in_turns(write, choose(every, filters, created_at, time.time())))
 
 
 def _ids_of(users: Mapping[Digest, Sequence[Found]]) -> dict[Digest, list[str]]:

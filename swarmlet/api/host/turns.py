@@ -1,0 +1,23 @@
+"""Long lists, made so that other work goes on meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TypeVar
+
+import trio
+
+from swarmlet.api.containers.queries import ROWS_AT_ONCE
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+async def in_turns(make: Callable[[T], R], items: Iterable[T]) -> list[R]:
+    """Return what *make* gives for each of *items*, which must not change meanwhile."""
+    made = []
+    for number, item in enumerate(items):
+        if number % ROWS_AT_ONCE == 0:
+            await trio.lowlevel.checkpoint()
+        made.append(make(item))
+    return made
