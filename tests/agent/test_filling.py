@@ -174,3 +174,20 @@ def test_a_link_in_a_volume_is_not_taken_for_a_copy(tmp_path: Path) -> None:
     (data / volumefill.COPIED).symlink_to(outside)
     fill(tmp_path, data)
     assert os.listdir(outside) == ["file"]
+
+
+def test_no_mode_is_set_through_a_link_in_a_fifos_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    image, data, outside = tmp_path / "image", tmp_path / "data", tmp_path / "outside"
+    (image / "srv").mkdir(parents=True)
+    data.mkdir()
+    os.mkfifo(image / "srv/pipe", 0o700)
+    outside.touch(0o600)
+    monkeypatch.setattr(volumefill, "sync_file_system", lambda _: None)
+    monkeypatch.setattr(
+        os, "mkfifo", lambda name, _, dir_fd: os.symlink(outside, name, dir_fd=dir_fd)
+    )
+    with volumefill.refusing_to_be_filled():  # newer kernels refuse a mode for a link
+        fill(image, data)
+    assert outside.stat().st_mode & 0o777 == 0o600

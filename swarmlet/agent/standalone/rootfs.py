@@ -358,6 +358,15 @@ def is_mounted(folder: int, name: str) -> bool:
     return False
 
 
+def set_mode(folder: int, name: str, mode: int) -> None:
+    """As chmod(2), but not through a link that has taken the name meanwhile."""
+    file = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+    try:
+        os.chmod(f"/proc/self/fd/{file}", mode)
+    finally:
+        os.close(file)
+
+
 @contextmanager
 def parent_of(root: int, path: str) -> Iterator[tuple[int, str]]:
     """Give the folder that *path* is in, its links followed, and the last name as it stands."""

@@ -21,6 +21,7 @@ from swarmlet.agent.standalone.rootfs import (
     make_folders,
     open_in,
     parent_of,
+    set_mode,
 )
 from swarmlet.images.compression import decompress
 from swarmlet.images.errors import BadLayer
@@ -226,12 +227,7 @@ class _Extractor:
     def _dress(self, folder: int, name: str, entry: Entry) -> None:
         os.chown(name, *self._owner_of(entry), dir_fd=folder, follow_symlinks=False)
         if entry.kind is not Kind.SYMLINK:
-            # Not through a link that took the name meanwhile: fchmodat(2) follows.
-            file = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
-            try:
-                os.chmod(f"/proc/self/fd/{file}", entry.mode & 0o7777)
-            finally:
-                os.close(file)
+            set_mode(folder, name, entry.mode & 0o7777)
         times = (entry.mtime_ns, entry.mtime_ns)
         os.utime(name, ns=times, dir_fd=folder, follow_symlinks=False)
 

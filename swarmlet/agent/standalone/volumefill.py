@@ -18,7 +18,14 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, READ_DIRECTORY, View, look, open_in
+from swarmlet.agent.standalone.rootfs import (
+    PATH_DIRECTORY,
+    READ_DIRECTORY,
+    View,
+    look,
+    open_in,
+    set_mode,
+)
 from swarmlet.agent.standalone.store import remove_all
 from swarmlet.images.files import sync_file_system
 from swarmlet.images.placing import keeps_xattr
@@ -264,6 +271,6 @@ def _dress(folder: int, name: str, found: os.stat_result) -> None:
     if not stat.S_ISREG(found.st_mode):
         os.chown(name, found.st_uid, found.st_gid, dir_fd=folder, follow_symlinks=False)
     if stat.S_ISFIFO(found.st_mode):
-        os.chmod(name, stat.S_IMODE(found.st_mode), dir_fd=folder)
+        set_mode(folder, name, stat.S_IMODE(found.st_mode))
     times = (found.st_atime_ns, found.st_mtime_ns)
     os.utime(name, ns=times, dir_fd=folder, follow_symlinks=False)
