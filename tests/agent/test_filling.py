@@ -191,3 +191,15 @@ def test_no_mode_is_set_through_a_link_in_a_fifos_place(
     with volumefill.refusing_to_be_filled():  # newer kernels refuse a mode for a link
         fill(image, data)
     assert outside.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_late_node_leaves_a_volume_alone_that_is_in_use_by_now(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    image, data = tmp_path / "image", tmp_path / "data"
+    (image / "srv").mkdir(parents=True)
+    (image / "srv/sample").touch()
+    data.mkdir(0o700)
+    monkeypatch.setattr(volumefill, "sync_file_system", lambda _: (data / "table").touch())
+    fill(image, data)
+    assert (os.listdir(data), data.stat().st_mode & 0o777) == (["table"], 0o700)

@@ -318,7 +318,7 @@ async def receive_volume(data: Path, receive: Callable[[], Awaitable[bytes]]) ->
         devices = restore(root, take)
 
     def work(take: Callable[[int], bytes]) -> None:
-        if not make_copy(data, partial(write, take), alone=True):
+        if not make_copy(data, partial(write, take)):
             raise Conflict("something else has written to the volume meanwhile: stop what uses it")
         move_in(data)
         sync_folder(data)

@@ -89,11 +89,11 @@ def is_empty(data: Path) -> bool:
     return not set(os.listdir(data)) - {COPYING}
 
 
-def make_copy(data: Path, write: Callable[[int], None], *, alone: bool = False) -> bool:
+def make_copy(data: Path, write: Callable[[int], None]) -> bool:
     """Have *write* fill a folder, by its descriptor, for `move_in` to make the volume of.
 
-    False if another copy was whole first, or, if it is to be *alone*, anything else has come into
-    the volume. Nothing is left of it then, nor after a failure. Raises what *write* does, OSError.
+    False if another copy was whole first, or anything else has come into the volume. Nothing is
+    left of it then, nor after a failure. Raises what *write* does, OSError.
     """
     own = os.urandom(8).hex()
     (data / COPYING).mkdir(mode=0o700, exist_ok=True)
@@ -102,7 +102,7 @@ def make_copy(data: Path, write: Callable[[int], None], *, alone: bool = False) 
             place = Path(f"/proc/self/fd/{copying}/{own}")
             place.mkdir(mode=0o700)
             try:
-                return _write_copy(data, place, write, alone)
+                return _write_copy(data, place, write)
             finally:
                 with suppress(OSError):
                     remove_all(place)
@@ -115,14 +115,14 @@ def make_copy(data: Path, write: Callable[[int], None], *, alone: bool = False) 
             (data / COPYING).rmdir()
 
 
-def _write_copy(data: Path, place: Path, write: Callable[[int], None], alone: bool) -> bool:
+def _write_copy(data: Path, place: Path, write: Callable[[int], None]) -> bool:
     with _opened(place) as target:
         _dress_like(target, data.stat())
         write(target)
         found, has_files = os.fstat(target), bool(os.listdir(target))
     if has_files:
         sync_file_system(data)
-    if alone and not is_empty(data):
+    if not is_empty(data):
         return False
     if has_files:
         place.rename(data / COPIED)
