@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import multiprocessing
 import os
+import shutil
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
@@ -203,3 +204,53 @@ def test_a_late_node_leaves_a_volume_alone_that_is_in_use_by_now(
     monkeypatch.setattr(volumefill, "sync_file_system", lambda _: (data / "table").touch())
     fill(image, data)
     assert (os.listdir(data), data.stat().st_mode & 0o777) == (["table"], 0o700)
+
+
+def leave_half_copy(data: Path, host: str) -> None:
+    """Do to *data* what a daemon on *host* does that is killed while it copies."""
+
+    def write(folder: int) -> None:
+        os.mkdir("half", dir_fd=folder)
+        shutil.copytree(data, data.with_name("left"))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "uname", lambda: SimpleNamespace(nodename=host))
+        patch.setattr(volumefill, "sync_file_system", lambda _: None)
+        volumefill.make_copy(data, write)
+    shutil.rmtree(data)
+    data.with_name("left").rename(data)
+
+
+@pytest.mark.parametrize(("is_shared", "left"), [(False, 0), (True, 1)])
+def test_half_copies_do_not_pile_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_shared: bool, left: int
+) -> None:
+    """On a server another host's may be in the making."""
+    data = tmp_path / "data"
+    data.mkdir()
+    monkeypatch.setattr(os.path, "ismount", lambda _: is_shared)
+    for host in ("another", *[os.uname().nodename] * 3):
+        leave_half_copy(data, host)
+    assert len(list(data.rglob("half"))) == left + 1
+    fill(tmp_path, data)
+    assert len(list(data.rglob("half"))) == left
+
+
+@pytest.mark.parametrize("files", [[], ["table"]])
+def test_a_half_copy_goes_though_there_is_nothing_to_copy(tmp_path: Path, files: list[str]) -> None:
+    data = tmp_path / "data"
+    (data / volumefill.COPYING).mkdir(parents=True)
+    (tmp_path / "srv").mkdir()
+    for name in (f"{volumefill.COPYING}/of-an-older-release", *files):
+        (data / name).touch()
+    fill(tmp_path, data)
+    assert os.listdir(data) == files
+
+
+def test_a_copy_in_the_making_is_not_taken_for_one_that_was_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data = tmp_path / "data"
+    data.mkdir()
+    monkeypatch.setattr(volumefill, "sync_file_system", lambda _: fill(tmp_path, data))
+    assert volumefill.make_copy(data, lambda folder: os.mkdir("restored", dir_fd=folder))

@@ -6,6 +6,8 @@ copied again, what was whole is moved in.
 Several nodes may fill one volume of a server at once, and no lock holds on every such file system.
 So each copies into a folder of its own in COPYING. The first that is whole renames it to COPIED,
 which only one can; all move that one in, and the other copies are removed.
+
+A copy's name begins with a mark of its host, so that each host knows what it has left behind.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ import errno
 import os
 import stat
 import threading
+import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -39,6 +42,9 @@ TRIES_MAX = 10
 #: Volumes that are filled just now: containers that start together need only one copy.
 _filling: set[Path] = set()
 _filled = threading.Condition()
+#: Names of the copies that this daemon writes just now. A restore has no turn for that: its client
+#: would decide how long containers wait.
+_writing: set[str] = set()
 
 
 @contextmanager
@@ -71,9 +77,10 @@ def fill_volume(
             os.close(source)
 
     names = set(os.listdir(data))
-    if names - {COPYING} and COPIED not in names:
+    if names and not names & {COPYING, COPIED}:
         return
     with _turn_of(data):
+        _remove_left(data)
         for left in reversed(range(TRIES_MAX)):
             try:
                 if is_empty(data):
@@ -95,8 +102,10 @@ def make_copy(data: Path, write: Callable[[int], None]) -> bool:
     False if another copy was whole first, or anything else has come into the volume. Nothing is
     left of it then, nor after a failure. Raises what *write* does, OSError.
     """
-    own = os.urandom(8).hex()
+    _remove_left(data)
+    own = _new_name()
     (data / COPYING).mkdir(mode=0o700, exist_ok=True)
+    _writing.add(own)
     try:
         with _opened(data / COPYING) as copying:
             place = Path(f"/proc/self/fd/{copying}/{own}")
@@ -111,8 +120,31 @@ def make_copy(data: Path, write: Callable[[int], None]) -> bool:
             raise
         return False
     finally:
+        _writing.discard(own)
         with suppress(OSError):  # another copy is in it
             (data / COPYING).rmdir()
+
+
+def _host_mark() -> str:
+    return f"{zlib.crc32(os.fsencode(os.uname().nodename)):08x}-"
+
+
+def _new_name() -> str:
+    return _host_mark() + os.urandom(8).hex()
+
+
+def _remove_left(data: Path) -> None:
+    """Remove the half copies that nobody writes any more; on a mount only those of this host."""
+    with suppress(OSError), _opened(data / COPYING) as copying:
+        mark = _host_mark() if os.path.ismount(data) else ""
+        for name in os.listdir(copying):
+            if name.startswith(mark) and name not in _writing:
+                # Hosts may have one name: the other must not rename a copy that is half removed.
+                aside = _new_name()
+                with suppress(OSError):
+                    os.rename(name, aside, src_dir_fd=copying, dst_dir_fd=copying)
+                    remove_all(Path(f"/proc/self/fd/{copying}/{aside}"))
+        (data / COPYING).rmdir()
 
 
 def _write_copy(data: Path, place: Path, write: Callable[[int], None]) -> bool:
@@ -127,6 +159,7 @@ def _write_copy(data: Path, place: Path, write: Callable[[int], None]) -> bool:
     if has_files:
         place.rename(data / COPIED)
     else:  # an empty COPIED would keep no other copy from taking its place
+        place.rmdir()  # fails if it is empty because another node has removed it
         _dress_like(data, found)
     return True
 
