@@ -22,7 +22,7 @@ from swarmlet.agent.standalone.mounting import (
     wait_for_servers,
 )
 from swarmlet.agent.standalone.rootfs import Stored
-from swarmlet.agent.standalone.volumefill import fill_volume, refusing_to_be_filled
+from swarmlet.agent.standalone.volumefill import fill_volume, refusing_to_be_filled, settle
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.volumeoptions import read_options
 from swarmlet.model import ACCESS, ALL, Mount, MountType
@@ -118,6 +118,8 @@ def _fill(
         if mount.type != "volume":
             continue
         data = Path(mount.source)
+        if wish.no_copy or wish.subpath:
+            settle(data)
         if access := wish.labels.get(ACCESS, ""):
             _open_to(data, access)
             if wish.subpath:

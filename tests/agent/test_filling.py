@@ -254,3 +254,18 @@ def test_a_copy_in_the_making_is_not_taken_for_one_that_was_left(
     data.mkdir()
     monkeypatch.setattr(volumefill, "sync_file_system", lambda _: fill(tmp_path, data))
     assert volumefill.make_copy(data, lambda folder: os.mkdir("restored", dir_fd=folder))
+
+
+async def test_a_move_that_was_cut_off_is_finished_for_a_mount_without_copy(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    volumes.create("files", labels={}, options={})
+    data = volumes.data("files")
+    (data / volumefill.COPIED / "restored").mkdir(parents=True)
+    spec = ContainerSpec(
+        process=Process(args=("true",)),
+        root=Root(layers=("/",)),
+        mounts=(runtime.Mount(target="/x", source=str(data), type="volume"),),
+    )
+    asked = [Mount(type=MountType.VOLUME, target="/x", source="files", no_copy=True)]
+    await fill_volumes(asked, spec, volumes, "t1.0")
+    assert os.listdir(data) == ["restored"]

@@ -132,3 +132,32 @@ async def test_a_backup_fails_of_what_it_cannot_read(
         patch.setattr(os, call, fail)
         with pytest.raises(OSError, match=f"{os.strerror(code)}: '{path}'"):
             await backup(source)
+
+
+def cut_off_move(data: Path) -> None:
+    """Leave *data* as a daemon does that is killed when it has moved in one file of a copy."""
+    (data / volumefill.COPIED).mkdir()
+    for name in ("db", "link"):
+        (data / name).rename(data / volumefill.COPIED / name)
+
+
+async def test_a_backup_finishes_a_move_that_was_cut_off(source: Path, target: Path) -> None:
+    wanted = tree(source)
+    cut_off_move(source)
+    await restore(target, await backup(source))
+    assert tree(source) == tree(target) == wanted
+
+
+async def test_an_older_backup_of_such_a_volume_is_restored(source: Path, target: Path) -> None:
+    wanted = tree(source)
+    cut_off_move(source)
+    await restore(target, put(source))
+    assert tree(target) == wanted
+
+
+async def test_a_backup_lacks_the_half_copy_of_another_node(
+    source: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os.path, "ismount", lambda _: True)
+    (source / volumefill.COPYING / "half").mkdir(parents=True)
+    assert volumefill.COPYING.encode() not in await backup(source)

@@ -38,7 +38,7 @@ from swarmlet.agent.standalone.rootfs import (
 from swarmlet.agent.standalone.tarin import extract, restore
 from swarmlet.agent.standalone.tarout import TarOut, unread_in, write_all
 from swarmlet.agent.standalone.users import find_user
-from swarmlet.agent.standalone.volumefill import make_copy, move_in
+from swarmlet.agent.standalone.volumefill import COPYING, make_copy, move_in, settle
 from swarmlet.files.durable import sync_folder
 from swarmlet.quickclass import dataclass
 
@@ -231,9 +231,10 @@ async def send_volume(data: Path, send: Send) -> None:
     """Send the volume's folder *data* with all that is in it, or raise OSError."""
 
     def work(root: int, write: Callable[[bytes], None]) -> None:
+        settle(data)
         out = TarOut(write, complete=True)
         out.add_top(root)
-        out.add_children(root)
+        out.add_children(root, but=COPYING)
         out.finish()
 
     await _send(Folder(str(data)), work, send)
@@ -316,6 +317,7 @@ async def receive_volume(data: Path, receive: Callable[[], Awaitable[bytes]]) ->
     def write(take: Callable[[int], bytes], root: int) -> None:
         nonlocal devices
         devices = restore(root, take)
+        move_in(Path(f"/proc/self/fd/{root}"))  # the volume may have been saved before its move
 
     def work(take: Callable[[int], bytes]) -> None:
         if not make_copy(data, partial(write, take)):

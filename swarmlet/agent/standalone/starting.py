@@ -72,7 +72,7 @@ from swarmlet.agent.standalone.rootfs import (
     Subject,
 )
 from swarmlet.agent.standalone.store import remove_all
-from swarmlet.agent.standalone.volumefill import fill_volume, refusing_to_be_filled
+from swarmlet.agent.standalone.volumefill import fill_volume, refusing_to_be_filled, settle
 from swarmlet.agent.standalone.volumes import Volumes, check_name
 from swarmlet.images.errors import BlobNotFound, ImageError
 from swarmlet.images.reference import Digest
@@ -200,6 +200,8 @@ class Starter:
         for point in record.config.mounts:
             if point.kind is MountKind.VOLUME and not point.no_copy:
                 self._fill_volume(record, point, layers, go_on)
+            elif point.kind is MountKind.VOLUME:
+                settle(self._volumes.data(point.source))
             elif point.kind is MountKind.BIND:
                 check_source(point)
 

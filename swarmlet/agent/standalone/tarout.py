@@ -59,9 +59,9 @@ class TarOut:
             return
         self._add(folder, name, shown, found, 0)
 
-    def add_children(self, folder: int) -> None:
-        """Add everything in *folder*, which is the root."""
-        for name in sorted(os.listdir(folder)):
+    def add_children(self, folder: int, *, but: str = "") -> None:
+        """Add everything in *folder*, which is the root, *but* what has that name."""
+        for name in sorted(set(os.listdir(folder)) - {but}):
             self.add(folder, name, name)
 
     def add_top(self, folder: int) -> None:

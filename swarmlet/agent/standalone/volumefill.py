@@ -76,15 +76,29 @@ def fill_volume(
         finally:
             os.close(source)
 
+    def begin() -> None:
+        if is_empty(data):
+            look(view, copy)
+
     names = set(os.listdir(data))
-    if names and not names & {COPYING, COPIED}:
-        return
+    if not names or names & {COPYING, COPIED}:
+        _complete(data, begin)
+
+
+def settle(data: Path) -> None:
+    """Finish what was cut off in a volume, if it can be written to. Raises OSError."""
+    if any(os.path.lexists(data / name) for name in (COPYING, COPIED)):
+        with refusing_to_be_filled():
+            _complete(data, lambda: None)
+
+
+def _complete(data: Path, begin: Callable[[], None]) -> None:
+    """Remove what is half copied, let *begin* make a copy, and move in the one that is whole."""
     with _turn_of(data):
         _remove_left(data)
         for left in reversed(range(TRIES_MAX)):
             try:
-                if is_empty(data):
-                    look(view, copy)
+                begin()
                 return move_in(data)
             except OSError as failure:
                 if failure.errno not in TAKEN_AWAY or not left:

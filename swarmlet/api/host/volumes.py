@@ -10,7 +10,7 @@ import trio
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.mounting import at_rest, volume_in_place
 from swarmlet.agent.standalone.records import VolumeRecord
-from swarmlet.agent.standalone.volumefill import is_empty
+from swarmlet.agent.standalone.volumefill import is_empty, settle
 from swarmlet.agent.volumeoptions import DRIVER, check_driver
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
@@ -141,6 +141,7 @@ async def receive_volume(call: Call) -> Answer:
         await engine.create_volume(name, labels={}, options={})
     try:
         async with volume_in_place(engine.volumes, name, f"restore of {name}") as folder:
+            await trio.to_thread.run_sync(settle, folder)
             if not await trio.to_thread.run_sync(is_empty, folder):
                 raise ApiError(
                     409,
