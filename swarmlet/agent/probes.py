@@ -19,12 +19,14 @@ import trio
 from swarmlet.agent.health import Health, HealthLog, ask, ask_unless_paused, watch_health
 from swarmlet.agent.healthcheck import as_asked
 from swarmlet.model import ContainerTemplate, Healthcheck
-from swarmlet.runtime.state import ContainerState
+from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import wait_any
 
 #: Seconds after the first try of a check that has not passed yet. They double up to its interval.
 FIRST_PAUSE = 0.25
+#: Seconds between two looks whether a container that has not passed its start check is paused.
+LOOK_SECONDS = 0.25
 
 
 @dataclass(slots=True)
@@ -36,6 +38,7 @@ class Gate:
     has_started: bool = False
     was_ready: bool = False
     failures: int = 0  # of the ready check, in a row
+    seconds_paused: float = 0.0  # before the start check had passed
 
 
 def gate_of(template: ContainerTemplate) -> Gate:
@@ -57,7 +60,12 @@ class Probes:
         self._container = container
         self._gate = gate
         self._tell = tell
-        self._started_at = trio.current_time() - container.seconds_up
+        self._made_at = trio.current_time() - container.seconds_up
+
+    @property
+    def _started_at(self) -> float:
+        """When the container would have started to be as far without a pause."""
+        return self._made_at + self._gate.seconds_paused
 
     async def follow(
         self, template: ContainerTemplate, follow_health: Callable[[], Awaitable[str]]
@@ -97,6 +105,25 @@ class Probes:
         gate = self._gate
         if gate.has_started or (self._is_late(check) and not gate.is_closed):
             return ""  # if it is late and still runs, an earlier daemon has seen it pass
+        reasons: list[str] = []
+
+        async def note_start() -> None:
+            reasons.append(await self._follow_start(check))
+
+        await wait_any([self._count_pauses, note_start])
+        return reasons[0]
+
+    async def _count_pauses(self) -> None:
+        while True:
+            looked_at = trio.current_time()
+            state = self._supervisor.state_of(self._container.id)
+            try:
+                await trio.sleep(LOOK_SECONDS)
+            finally:
+                if state is not None and state.status is Status.PAUSED:
+                    self._gate.seconds_paused += trio.current_time() - looked_at
+
+    async def _follow_start(self, check: Healthcheck) -> str:
         pause = FIRST_PAUSE
         while reason := await self._ask_started(check):
             if self._is_late(check):
@@ -104,7 +131,7 @@ class Probes:
             self._set(True, "")
             await trio.sleep(min(pause, check.interval))
             pause = min(2 * pause, check.interval)
-        gate.has_started = True
+        self._gate.has_started = True
         return ""
 
     async def _follow_ready(self, check: Healthcheck) -> None:
@@ -128,16 +155,15 @@ class Probes:
         return _reason(*await ask(self._supervisor, container.id, container.spec, check))
 
     async def _ask_started(self, check: Healthcheck) -> str:
-        """As _ask(), once the container is not paused. The time of the pause is given back."""
+        """As _ask(), once the container is not paused."""
         container = self._container
         while True:
-            await trio.sleep_until(self._started_at + check.start_period)
-            asked_at = trio.current_time()
+            while (left := self._started_at + check.start_period - trio.current_time()) > 0:
+                await trio.sleep(max(left, LOOK_SECONDS))  # a pause puts the end off
             answer = await ask_unless_paused(self._supervisor, container.id, container.spec, check)
             if answer is not None:
                 return _reason(*answer)
-            await trio.sleep(FIRST_PAUSE)
-            self._started_at += trio.current_time() - asked_at
+            await trio.sleep(LOOK_SECONDS)
 
     def _is_late(self, check: Healthcheck) -> bool:
         """Whether the container has had the time for all tries of *check*."""

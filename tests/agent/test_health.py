@@ -261,3 +261,30 @@ async def test_a_pause_takes_no_time_from_the_start_check(
         nursery.start_soon(supervisor.pause, 1, 600)
         said = await probes.follow(ContainerTemplate(image="web", start_check=check), follow_health)
     assert said == "it has started"
+
+
+@pytest.mark.parametrize(("start_period", "changed_at"), [(60, 0), (0, 300), (60, 300)])
+async def test_a_pause_counts_neither_in_the_start_period_nor_after_a_change(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, start_period: int, changed_at: int
+) -> None:
+    supervisor: Any = Pausing(monkeypatch, 1, 0)
+    monkeypatch.setattr(ContainerState, "seconds_up", property(lambda _: trio.current_time()))
+    check = Healthcheck(
+        test=("CMD", "true"), interval=30, timeout=10, retries=1, start_period=start_period
+    )
+    template, gate = ContainerTemplate(image="web", start_check=check), Gate(is_closed=True)
+
+    async def follow_health() -> str:
+        return "it has started"
+
+    async def follow() -> str:
+        probes = Probes(supervisor, supervisor.state, gate, lambda: None)
+        return await probes.follow(template, follow_health)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(supervisor.pause, 1, 320)
+        with trio.move_on_after(changed_at):
+            await follow()
+        said = await follow()
+    assert said == "it has started"
+    assert trio.current_time() > 320 + start_period
