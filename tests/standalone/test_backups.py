@@ -161,3 +161,19 @@ async def test_a_backup_lacks_the_half_copy_of_another_node(
     monkeypatch.setattr(os.path, "ismount", lambda _: True)
     (source / volumefill.COPYING / "half").mkdir(parents=True)
     assert volumefill.COPYING.encode() not in await backup(source)
+
+
+async def test_extended_attributes_come_back_but_for_overlayfss_redirects(
+    source: Path, target: Path
+) -> None:
+    wanted = {
+        "db": ["trusted.overlay.opaque", "user.mark", "user.overlay.opaque"],
+        "a": ["user.mark", "user.overlay.origin"],
+    }
+    for name, keys in wanted.items():
+        for key in (*keys, "trusted.overlay.redirect"):
+            os.setxattr(source / name, key, b"y")
+    await restore(target, await backup(source))
+    for name, keys in wanted.items():
+        assert [os.getxattr(target / name, key) for key in keys] == [b"y"] * len(keys)
+        assert "trusted.overlay.redirect" not in os.listxattr(target / name)

@@ -36,7 +36,7 @@ from swarmlet.agent.standalone.rootfs import (
     stat_in,
 )
 from swarmlet.agent.standalone.tarin import extract, restore
-from swarmlet.agent.standalone.tarout import TarOut, unread_in, write_all
+from swarmlet.agent.standalone.tarout import TarOut, unread_in, volume_keeps_xattr, write_all
 from swarmlet.agent.standalone.users import find_user
 from swarmlet.agent.standalone.volumefill import COPYING, make_copy, move_in, settle
 from swarmlet.files.durable import sync_folder
@@ -232,7 +232,7 @@ async def send_volume(data: Path, send: Send) -> None:
 
     def work(root: int, write: Callable[[bytes], None]) -> None:
         settle(data)
-        out = TarOut(write, complete=True)
+        out = TarOut(write, complete=True, keeps=volume_keeps_xattr)
         out.add_top(root)
         out.add_children(root, but=COPYING)
         out.finish()

@@ -17,12 +17,14 @@ from swarmlet.agent.standalone.errors import Forbidden, Invalid
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.rootfs import (
     PATH_DIRECTORY,
+    READ_DIRECTORY,
     is_mounted,
     make_folders,
     open_in,
     parent_of,
     set_mode,
 )
+from swarmlet.agent.standalone.tarout import volume_keeps_xattr
 from swarmlet.images.compression import decompress
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import keeps_xattr, write_part
@@ -99,6 +101,8 @@ def _run(extractor: _Extractor, read: Callable[[int], bytes]) -> None:
 
 
 class _Extractor:
+    _keeps = staticmethod(keeps_xattr)
+
     def __init__(
         self,
         root: int,
@@ -206,13 +210,16 @@ class _Extractor:
             os.ftruncate(file, entry.size)
             os.fchown(file, *self._owner_of(entry))
             os.fchmod(file, entry.mode & 0o7777)
-            for key, value in entry.xattrs.items():
-                if keeps_xattr(key):
-                    with suppress(OSError):
-                        os.setxattr(file, key, value)
+            self._set_xattrs(file, entry)
             os.utime(file, ns=(entry.mtime_ns, entry.mtime_ns))
         finally:
             os.close(file)
+
+    def _set_xattrs(self, file: int, entry: Entry) -> None:
+        for key, value in entry.xattrs.items():
+            if self._keeps(key):
+                with suppress(OSError):
+                    os.setxattr(file, key, value)
 
     def _make_link(self, folder: int, name: str, entry: Entry) -> None:
         target = f"{self._base}/{_text(split_path(entry.link))}"
@@ -233,6 +240,8 @@ class _Extractor:
 
 
 class _Restorer(_Extractor):
+    _keeps = staticmethod(volume_keeps_xattr)
+
     def __init__(self, root: int) -> None:
         super().__init__(root, "", False, None, HOST_OWNERS)
         self.devices = 0
@@ -247,6 +256,15 @@ class _Restorer(_Extractor):
                     self._place(entry, reader)
         if not reader.has_end:
             raise BadLayer("it is cut off before its end")
+
+    def _make_folder(self, folder: int, name: str, path: str, entry: Entry) -> None:
+        super()._make_folder(folder, name, path, entry)
+        if entry.xattrs:
+            made = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
+            try:
+                self._set_xattrs(made, entry)
+            finally:
+                os.close(made)
 
     def _make_device(self, folder: int, name: str, entry: Entry) -> None:
         """Only overlayfs's mark of a deleted file: any other would be a device of this host."""

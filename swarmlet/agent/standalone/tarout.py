@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY
-from swarmlet.images.placing import keeps_xattr
+from swarmlet.images.placing import OPAQUE_XATTRS, keeps_xattr
 from swarmlet.images.tarstream import DEPTH_MAX
 
 COPY_BYTES = 256 * 1024
@@ -49,6 +49,7 @@ class TarOut:
     unread: frozenset[int] = frozenset()
     latest: int | None = None  # seconds since 1970: what is newer is said to be of then
     complete: bool = False  # what is not ours to read is a failure, and not left out
+    keeps: Callable[[str], bool] = keeps_xattr  # which xattrs
     _links: dict[tuple[int, int], str] = field(default_factory=dict)
 
     def add(self, folder: int, name: str, shown: str) -> None:
@@ -157,7 +158,7 @@ class TarOut:
 
     def _head(self, entry: tarfile.TarInfo, file: int = -1) -> None:
         if file >= 0:
-            entry.pax_headers = _xattrs(file, self.owners)
+            entry.pax_headers = _xattrs(file, self.owners, self.keeps)
         if self.latest is not None:
             entry.mtime = min(entry.mtime, self.latest)
         self.write(entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape"))
@@ -195,11 +196,16 @@ def header_of(shown: str, found: os.stat_result, owners: Owners = HOST_OWNERS) -
     return entry
 
 
-def _xattrs(file: int, owners: Owners) -> dict[str, str]:
+def volume_keeps_xattr(key: str) -> bool:
+    """A volume is no layer of ours, but may hold those of an engine that runs in a container."""
+    return keeps_xattr(key) or key.startswith("user.") or key in OPAQUE_XATTRS
+
+
+def _xattrs(file: int, owners: Owners, keeps: Callable[[str], bool]) -> dict[str, str]:
     found = {}
     with suppress(OSError):
         for key in os.listxattr(file):
-            if keeps_xattr(key):
+            if keeps(key):
                 value = os.getxattr(file, key)
                 if key == "security.capability":
                     value = capability_inside(value, owners)
