@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
+import signal
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from swarmlet.agent.standalone import archives, tarin, volumefill
+from swarmlet.agent.standalone import archives, tarin, tarout, volumefill
 from swarmlet.agent.standalone.errors import Conflict, Invalid
 from tests.standalone.test_archives import put, tree
 
@@ -177,3 +180,32 @@ async def test_extended_attributes_come_back_but_for_overlayfss_redirects(
     for name, keys in wanted.items():
         assert [os.getxattr(target / name, key) for key in keys] == [b"y"] * len(keys)
         assert "trusted.overlay.redirect" not in os.listxattr(target / name)
+
+
+@pytest.fixture
+def leased(source: Path) -> Iterator[int]:
+    """The file "a", open and with a lease as Samba takes them."""
+    with open(source / "a", "ab") as file:
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # which is ignored; SIGIO would end us
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        yield file.fileno()
+
+
+async def test_a_backup_waits_for_a_lease_and_has_what_its_holder_wrote(
+    source: Path, target: Path, leased: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def give_up(_: float) -> None:
+        os.write(leased, b" and what was cached")
+        fcntl.fcntl(leased, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+
+    monkeypatch.setattr(tarout, "time", SimpleNamespace(sleep=give_up))
+    await restore(target, await backup(source))
+    assert (target / "a").read_text() == "a and what was cached"
+
+
+async def test_a_backup_does_not_wait_for_ever(
+    source: Path, leased: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tarout, "LEASES_SECONDS_MAX", 0.02)
+    with pytest.raises(BlockingIOError, match="'a'"):
+        await backup(source)

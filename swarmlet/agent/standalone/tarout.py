@@ -13,6 +13,7 @@ import os
 import stat
 import struct
 import tarfile
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -24,6 +25,10 @@ from swarmlet.images.placing import OPAQUE_XATTRS, keeps_xattr
 from swarmlet.images.tarstream import DEPTH_MAX
 
 COPY_BYTES = 256 * 1024
+#: How long one archive waits in all for programs to give up their leases on files (fcntl(2)), as
+#: Samba and NFS servers have them. The kernel takes one away after 45 seconds.
+LEASES_SECONDS_MAX = 100.0
+LEASE_LOOK_SECONDS = 0.01
 #: Failures of the disk, the host or a server. An archive without the file would look whole.
 BROKEN = (
     *(errno.EIO, errno.EUCLEAN, errno.EBADMSG, errno.EMFILE, errno.ENFILE, errno.ENOMEM),
@@ -51,6 +56,7 @@ class TarOut:
     complete: bool = False  # what is not ours to read is a failure, and not left out
     keeps: Callable[[str], bool] = keeps_xattr  # which xattrs
     _links: dict[tuple[int, int], str] = field(default_factory=dict)
+    _seconds_waited: float = 0.0
 
     def add(self, folder: int, name: str, shown: str) -> None:
         """Add *name* in *folder*, and all below it, as *shown*."""
@@ -101,7 +107,16 @@ class TarOut:
             self._head(entry)
 
     def _open(self, folder: int, name: str, shown: str, flags: int) -> int | None:
-        return open_entry(folder, name, flags, shown=shown, complete=self.complete)
+        """As open_entry(). A try tells the holder of a lease to give it up."""
+        while True:
+            try:
+                return os.open(name, flags | os.O_NOFOLLOW, dir_fd=folder)
+            except OSError as exc:
+                if exc.errno != errno.EAGAIN or self._seconds_waited >= LEASES_SECONDS_MAX:
+                    _check_left_out(exc, shown, self.complete)
+                    return None
+            time.sleep(LEASE_LOOK_SECONDS)
+            self._seconds_waited += LEASE_LOOK_SECONDS
 
     def _add_folder(
         self, folder: int, name: str, shown: str, entry: tarfile.TarInfo, depth: int
@@ -136,11 +151,12 @@ class TarOut:
         if (file := self._open(folder, name, shown, flags)) is None:
             return
         try:
-            if not stat.S_ISREG(os.fstat(file).st_mode):
+            opened = os.fstat(file)  # the holder of a lease may have written to it just now
+            if not stat.S_ISREG(opened.st_mode):
                 return  # swapped meanwhile
-            entry.size = found.st_size
+            entry.size, entry.mtime = opened.st_size, opened.st_mtime_ns // 1_000_000_000
             self._head(entry, file)
-            self._copy(file, found.st_size)
+            self._copy(file, opened.st_size)
         finally:
             os.close(file)
         if found.st_nlink > 1:
@@ -164,14 +180,12 @@ class TarOut:
         self.write(entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape"))
 
 
-def open_entry(
-    folder: int, name: str, flags: int, *, shown: str = "", complete: bool = False
-) -> int | None:
+def open_entry(folder: int, name: str, flags: int) -> int | None:
     """Open *name* in *folder*; None if it has become something else, or is not ours to read."""
     try:
         return os.open(name, flags | os.O_NOFOLLOW, dir_fd=folder)
     except OSError as exc:
-        _check_left_out(exc, shown or name, complete)
+        _check_left_out(exc, name, complete=False)
         return None
 
 
