@@ -216,7 +216,8 @@ def leave_half_copy(data: Path, host: str) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "uname", lambda: SimpleNamespace(nodename=host))
         patch.setattr(volumefill, "sync_file_system", lambda _: None)
-        volumefill.make_copy(data, write)
+        patch.setattr(volumefill, "_copy_tree", lambda _, target, *__: write(target))
+        fill(data.parent, data)
     shutil.rmtree(data)
     data.with_name("left").rename(data)
 
@@ -228,6 +229,7 @@ def test_half_copies_do_not_pile_up(
     """On a server another host's may be in the making."""
     data = tmp_path / "data"
     data.mkdir()
+    (tmp_path / "srv").mkdir()
     monkeypatch.setattr(os.path, "ismount", lambda _: is_shared)
     for host in ("another", *[os.uname().nodename] * 3):
         leave_half_copy(data, host)

@@ -95,7 +95,7 @@ def settle(data: Path) -> None:
 def _complete(data: Path, begin: Callable[[], None]) -> None:
     """Remove what is half copied, let *begin* make a copy, and move in the one that is whole."""
     with _turn_of(data):
-        _remove_left(data)
+        _remove_left(data)  # only once, or two hosts of one name would undo each other's tries
         for left in reversed(range(TRIES_MAX)):
             try:
                 begin()
@@ -116,7 +116,6 @@ def make_copy(data: Path, write: Callable[[int], None]) -> bool:
     False if another copy was whole first, or anything else has come into the volume. Nothing is
     left of it then, nor after a failure. Raises what *write* does, OSError.
     """
-    _remove_left(data)
     own = _new_name()
     (data / COPYING).mkdir(mode=0o700, exist_ok=True)
     _writing.add(own)
