@@ -109,8 +109,16 @@ async def test_a_volume_is_saved_and_made_again() -> None:
         ]
         assert made == was
         assert made.endswith("one")
+        # What a restore leaves that is killed at its end is moved in by whoever comes next.
+        cut_off = "ls -A /d; mkdir /d/.swarmlet-copied; mv /d/a /d/.swarmlet-copied"
+        for _ in range(2):
+            seen = await b.out(
+                "run", "--rm", "-v", "copy:/d:nocopy", "busybox", "sh", "-c", cut_off
+            )
+            assert seen.split() == ["a", "l", "p"]
         refused = await run("sh", "-c", "swarmlet volume restore copy $HOME/data.tar", check=False)
         assert "holds files already" in refused.stderr
+        await run("test", "-d", f"{b.host.state_dir}/volumes/copy/_data/a")
         # Of an archive that breaks off nothing is left.
         cut = "head -c 700 $HOME/data.tar | swarmlet volume restore half -"
         assert (await run("sh", "-c", cut, check=False)).code == 1
