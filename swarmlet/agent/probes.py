@@ -158,8 +158,9 @@ class Probes:
         """As _ask(), once the container is not paused."""
         container = self._container
         while True:
-            while (left := self._started_at + check.start_period - trio.current_time()) > 0:
-                await trio.sleep(max(left, LOOK_SECONDS))  # a pause puts the end off
+            if (left := self._started_at + check.start_period - trio.current_time()) > 0:
+                await trio.sleep(max(left, LOOK_SECONDS))
+                continue  # a pause may have made the start period longer
             answer = await ask_unless_paused(self._supervisor, container.id, container.spec, check)
             if answer is not None:
                 return _reason(*answer)

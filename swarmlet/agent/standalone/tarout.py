@@ -115,7 +115,7 @@ class TarOut:
                 if exc.errno != errno.EAGAIN or self._seconds_waited >= LEASES_SECONDS_MAX:
                     _check_left_out(exc, shown, self.complete)
                     return None
-            time.sleep(LEASE_LOOK_SECONDS)
+            time.sleep(LEASE_LOOK_SECONDS)  # noqa: TID251 (in a worker thread)
             self._seconds_waited += LEASE_LOOK_SECONDS
 
     def _add_folder(
@@ -211,7 +211,7 @@ def header_of(shown: str, found: os.stat_result, owners: Owners = HOST_OWNERS) -
 
 
 def volume_keeps_xattr(key: str) -> bool:
-    """A volume is no layer of ours, but may hold those of an engine that runs in a container."""
+    """A volume is never our layer, but may hold the layers of an engine in a container."""
     return keeps_xattr(key) or key.startswith("user.") or key in OPAQUE_XATTRS
 
 
