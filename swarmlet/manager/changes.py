@@ -268,7 +268,7 @@ def put_spec(
         run_version=version if is_forced else service.run_version,
         virtual_addresses=allocator.virtual_addresses(spec, service),
         ports=ports,
-        update=update if replaces else _continued(service.update, update),
+        update=update if replaces else _in_place(service, spec, update),
         spec_version_at=now if replaces else service.spec_version_at,
         image_at=service.image_at if _image(spec) == _image(service.spec) else now,
         # Another schedule, or the end of a pause, makes up for nothing.
@@ -346,6 +346,23 @@ def _before(service: Service, spec: ServiceSpec) -> ServiceSpec:
     if previous is None or status is None or status.phase not in {*UNDER_WAY, *RESUMED}:
         return service.spec
     return dataclasses.replace(spec, task=previous.task, endpoint=previous.endpoint)
+
+
+def _in_place(
+    service: Service, spec: ServiceSpec, update: UpdateStatus | None
+) -> UpdateStatus | None:
+    """The status after *spec*, which replaces no task.
+
+    Other limits are an update to Docker's clients, which wait for its end. It is over at once,
+    unless the number of tasks changes, too.
+    """
+    status = _continued(service.update, update)
+    if status is not None or update is None or spec.task.limits == service.spec.task.limits:
+        return status
+    if spec.mode != service.spec.mode:
+        return update
+    over, at = UpdatePhase.COMPLETED, update.started_at
+    return dataclasses.replace(update, phase=over, completed_at=at, message="update completed")
 
 
 def _continued(status: UpdateStatus | None, update: UpdateStatus | None) -> UpdateStatus | None:

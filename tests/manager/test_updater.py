@@ -240,7 +240,15 @@ def test_limits_change_under_the_running_tasks_but_less_memory_is_an_update() ->
         world.tick(60)
         now = {task.id for task in world.running(web)}
         assert (now != before) is replaces, limits
+        assert world.phase(web) is UpdatePhase.COMPLETED
         before = now
+    # Docker's client stops waiting when it reads `completed`: not before the new tasks run.
+    limits = dataclasses.replace(limits, nano_cpus=10**9)
+    world.update(web, with_task(service_spec(replicas=4), limits=limits))
+    assert world.phase(web) is UpdatePhase.UPDATING
+    world.tick(60)
+    assert world.phase(web) is UpdatePhase.COMPLETED
+    assert before < {task.id for task in world.running(web)}
 
 
 def test_force_update_replaces_every_task() -> None:
