@@ -41,7 +41,7 @@ from swarmlet.manager import (
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.changes import delete_service, new_id, put_size, put_spec
 from swarmlet.manager.encrypting import NEW, may_yet_encrypt
-from swarmlet.manager.errors import BadRequest, Conflicting, TooLarge
+from swarmlet.manager.errors import BadRequest, Conflicting, NoPreviousSpec, TooLarge
 from swarmlet.manager.gossipkeys import revoked, rotated
 from swarmlet.manager.hosts import port_faults, usable_host
 from swarmlet.manager.leadership import Leadership, new_gossip_key
@@ -205,9 +205,7 @@ class Control:
             now = self._leadership.now()
             if rollback:
                 if current.previous_spec is None:
-                    raise BadRequest(
-                        f"service {current.spec.name} has no previous spec to go back to"
-                    )
+                    raise NoPreviousSpec(current.spec.name)
                 wanted: ServiceSpec = current.previous_spec
                 phase, message = UpdatePhase.ROLLBACK_STARTED, "manually requested rollback"
             else:

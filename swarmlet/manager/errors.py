@@ -10,6 +10,7 @@ __all__ = [
     "Conflicting",
     "ControlError",
     "Denied",
+    "NoPreviousSpec",
     "NotFound",
     "OutOfSequence",
     "SpecError",
@@ -33,6 +34,12 @@ class BadRequest(ControlError):
 
 class Denied(ControlError):
     status = 403
+
+
+class NoPreviousSpec(BadRequest):
+    def __init__(self, service: str) -> None:
+        # Docker's words, which clients look for.
+        super().__init__(f"service {service} does not have a previous spec to go back to")
 
 
 class NotFound(ControlError):

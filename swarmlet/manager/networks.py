@@ -12,7 +12,7 @@ from swarmlet.manager import containerendpoints, levels
 from swarmlet.manager.allocator import INGRESS_NAME, Allocator, first_of
 from swarmlet.manager.changes import new_id
 from swarmlet.manager.encrypting import refuse_plain_nodes
-from swarmlet.manager.errors import Conflicting
+from swarmlet.manager.errors import Ambiguous, Conflicting
 from swarmlet.manager.lans import check_lan, check_wire
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.rows import cluster_of, find_row, is_away, refuse_taken_name
@@ -150,7 +150,7 @@ def _has_tasks(state: ClusterState, network: NetworkId) -> bool:
 
 
 def with_ids(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:
-    """Return *spec* with each network's name or id replaced by its id. Raises SpecError."""
+    """Return *spec* with each network's name or short id replaced by its id. Raises SpecError."""
     if spec.task.network_mode:
         return spec
     by_name = {network.spec.name: network.id for network in state.networks.values()}
@@ -159,6 +159,11 @@ def with_ids(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:
         path = f"task_template.networks[{position}].target"
         target = attachment.target
         id_ = target if target in state.networks else by_name.get(target)
+        if id_ is None and target:
+            begun = [one for one in state.networks if one.startswith(target)]
+            if len(begun) > 1:
+                raise SpecError(path, str(Ambiguous("network", target, len(begun))))
+            id_ = next(iter(begun), None)
         if id_ is None:
             raise SpecError(
                 path,

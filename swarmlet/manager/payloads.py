@@ -22,6 +22,8 @@ P = TypeVar("P", Secret, Config)
 
 #: The largest content, as with Docker; a change of the state holds little more (STEP_BYTES_MAX).
 DATA_BYTES_MAX = {Secret: 500 * 1024, Config: 1000 * 1024}
+#: As with Docker: one more than the names that DNS has to take.
+NAME_CHARACTERS_MAX = 64
 #: The languages in which their content may be a template.
 TEMPLATINGS = ("golang",)
 
@@ -40,7 +42,7 @@ def create(
 ) -> P:
     """Raises SpecError, Conflicting."""
     kind = cls.table.value
-    check_name(name, "Name", kind)
+    check_name(name, "Name", kind, NAME_CHARACTERS_MAX)
     check_labels(labels, "Labels")
     most = DATA_BYTES_MAX[cls]
     if not 0 < len(data) <= most:

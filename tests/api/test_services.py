@@ -118,7 +118,7 @@ async def test_rollback_needs_a_previous_spec(api: Api) -> None:
     reply = await api.call("POST", target, SPEC)
     assert (reply.status, reply.message) == (
         400,
-        "service web has no earlier spec to go back to",
+        "service web does not have a previous spec to go back to",
     )
 
 
@@ -190,6 +190,10 @@ async def test_tasks_are_filtered_by_service_node_state_and_version(api: Api) ->
     assert len(await slots('{"_up-to-date":["true"]}')) == 3
     assert len(await slots('{"desired-state":["running"]}')) == 3
     assert len(await slots('{"desired-state":["shutdown"]}')) == 3
+    assert len(await slots('{"desired-state":["Running","failed"]}')) == 3
+    assert await slots('{"desired-state":["failed"]}') == []
+    nodes = '/nodes?filters={"role":["Manager","WORKER"],"membership":["Accepted"]}'
+    assert len((await api.call("GET", nodes)).json) == 3
     reply = await api.call("GET", '/tasks?filters={"desired-state":["x"]}')
     assert reply.status == 400
     # Last tasks of a service that is gone are still found by its id.

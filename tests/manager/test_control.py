@@ -20,6 +20,7 @@ from swarmlet.model import (
     ClusterSpec,
     ContainerTemplate,
     JoinToken,
+    NetworkAttachment,
     NetworkSpec,
     NodeFacts,
     NodeId,
@@ -115,6 +116,19 @@ async def test_any_change_counts_where_an_older_release_did_not_keep_that_of_the
     with pytest.raises(OutOfSequence):
         await control.update_node(stored.id, stored.spec, version=latest - 1)
     await control.update_node(stored.id, stored.spec, version=latest)
+
+
+async def test_a_service_names_a_network_by_the_beginning_of_its_id() -> None:
+    control = control_of(lead(World(1)))
+    shop = await control.create_network(NetworkSpec(name="shop"))
+    named = await control.create_network(NetworkSpec(name=shop.id[:11]))
+
+    async def found(target: str) -> str:
+        spec = with_task(service_spec(f"on{target}"), networks=(NetworkAttachment(target=target),))
+        return (await control.create_service(spec)).spec.task.networks[0].target
+
+    assert await found(shop.id[:12]) == shop.id
+    assert await found(shop.id[:11]) == named.id  # a name comes first
 
 
 async def test_a_full_network_is_a_conflict_and_says_what_to_do() -> None:

@@ -54,6 +54,14 @@ def _values(name: str, values: object) -> tuple[str, ...]:
     return tuple(chosen)
 
 
+def in_lower_case(filters: Filters, *names: str) -> Filters:
+    """Return *filters* with the values of *names* in lower case: Docker takes any."""
+    return {
+        name: tuple(value.lower() for value in values) if name in names else values
+        for name, values in filters.items()
+    }
+
+
 def check_values(filters: Filters, patterns: Mapping[str, str]) -> None:
     """Raise ApiError for a value that nothing can have. *patterns* are regular expressions."""
     for name, pattern in patterns.items():

@@ -10,6 +10,7 @@ from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.filters import (
     Filters,
     check_values,
+    in_lower_case,
     matches_exactly,
     matches_labels,
     matches_prefix,
@@ -27,7 +28,7 @@ VALUES = {"membership": "accepted|pending", "role": "manager|worker"}
 
 
 async def list_nodes(call: Call) -> Answer:
-    filters = parse_filters(call.request.query, FILTERS)
+    filters = in_lower_case(parse_filters(call.request.query, FILTERS), *VALUES)
     check_values(filters, VALUES)
     view, leader = call.view, _leader(call)
     peers = _peers(call)

@@ -26,7 +26,7 @@ from swarmlet.api.convert.resources import discarded_of_service
 from swarmlet.api.convert.service import read_service_spec, write_service
 from swarmlet.api.convert.task import state_of
 from swarmlet.docker.placement import spread_faults
-from swarmlet.manager.errors import SpecError
+from swarmlet.manager.errors import NoPreviousSpec, SpecError
 from swarmlet.manager.hosts import port_faults
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -110,10 +110,7 @@ async def update_service(call: Call) -> Sequence[str]:
     is_rollback = rollback == "previous"
     if is_rollback:
         if service.previous_spec is None:
-            raise ApiError(
-                400,
-                f"service {service.spec.name} has no earlier spec to go back to",
-            )
+            raise NoPreviousSpec(service.spec.name)
         spec = service.previous_spec
     else:
         spec = read_service_spec(body, service.spec)

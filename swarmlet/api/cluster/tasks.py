@@ -11,6 +11,7 @@ from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.filters import (
     Filters,
+    in_lower_case,
     matches_exactly,
     matches_labels,
     matches_prefix,
@@ -22,21 +23,22 @@ from swarmlet.api.cluster.history import Row, recent, rows_of
 from swarmlet.api.cluster.lookup import find_node, find_row, find_service
 from swarmlet.api.cluster.masking import mask_template
 from swarmlet.api.convert.service import write_task_template
-from swarmlet.api.convert.task import desired_of, task_name, write_task
+from swarmlet.api.convert.task import desired_of, state_name, task_name, write_task
 from swarmlet.manager.errors import NotFound
 from swarmlet.manager.hosts import faults_by_task
 from swarmlet.manager.view import View
-from swarmlet.model import Task
+from swarmlet.model import Task, TaskState
 from swarmlet.state import ClusterState
 
 FILTERS = ("_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service")
 #: Rows written before other work has its turn: some milliseconds.
 ROWS_AT_ONCE = 100
-DESIRED_STATES = ("accepted", "complete", "ready", "remove", "running", "shutdown")
+#: As with Docker, also those that are wanted of no task.
+DESIRED_STATES = tuple(map(state_name, TaskState))
 
 
 async def list_tasks(call: Call) -> Answer:
-    filters = parse_filters(call.request.query, FILTERS)
+    filters = in_lower_case(parse_filters(call.request.query, FILTERS), "desired-state")
     for state in filters.get("desired-state", ()):
         if state not in DESIRED_STATES:
             known = ", ".join(DESIRED_STATES)
