@@ -38,13 +38,20 @@ def between(before: ClusterState, after: ClusterState) -> Iterator[Happening]:
         if old is new:
             continue
         for id_ in sorted(old.keys() | new.keys()):
-            was, now = old.get(id_), new.get(id_)
+            was, now = _seen(old.get(id_)), _seen(new.get(id_))
+            if was is now:
+                continue
             if was is None:
                 yield Happening(kind, "create", id_, {"name": _name(now)})
             elif now is None:
                 yield Happening(kind, "remove", id_, {"name": _name(was)})
             elif was.version != now.version:
                 yield Happening(kind, "update", id_, {"name": _name(now), **_changes(was, now)})
+
+
+def _seen(row: Any) -> Any:
+    """None for a secret or config that was removed, and stays for old tasks alone."""
+    return None if getattr(row, "removed", False) else row
 
 
 def _name(row: Any) -> str:

@@ -345,7 +345,7 @@ def _before(service: Service, spec: ServiceSpec) -> ServiceSpec:
     previous, status = service.previous_spec, service.update
     if previous is None or status is None or status.phase not in {*UNDER_WAY, *RESUMED}:
         return service.spec
-    return dataclasses.replace(spec, task=previous.task, endpoint=previous.endpoint)
+    return dataclasses.replace(spec.with_task_of(previous), endpoint=previous.endpoint)
 
 
 def _in_place(

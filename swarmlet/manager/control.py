@@ -152,7 +152,7 @@ class Control:
         def write(state: ClusterState, draft: Draft) -> Service:
             levels.check_service(state, spec)
             refuse_taken_name(state, Table.SERVICE, spec.name)
-            wanted = networks.with_ids(state, spec)
+            wanted = networks.with_ids(state, levels.as_kept(state, spec))
             payloads.check_references(state, wanted)
             allocator = self._allocator(state)
             networks.see_to_ingress(state, draft, wanted, allocator, self._leadership)
@@ -212,10 +212,10 @@ class Control:
                 _check_unchangeable(current, spec)
                 if autoscaled:
                     return put_size(draft, current, spec, now)
-                wanted = networks.with_ids(state, spec)
+                wanted = networks.with_ids(state, levels.as_kept(state, spec))
                 phase, message = UpdatePhase.UPDATING, "update in progress"
             levels.check_service(state, wanted)
-            payloads.check_references(state, wanted)
+            payloads.check_references(state, wanted, current)
             allocator = self._allocator(state)
             networks.see_to_ingress(state, draft, wanted, allocator, self._leadership)
             update = UpdateStatus(phase=phase, started_at=now, message=message)

@@ -52,6 +52,11 @@ CHOSEN_IPV6 = 19
 INTERFACE_SYSCTLS = 19
 #: The level of the swarm's own log driver: an older leader would give out tasks without it.
 LOG_DEFAULT = 20
+#: Since when specs keep what is only shown again. Before, it is left out: an older leader would
+#: lose it with its next change.
+AS_WRITTEN = 21
+#: Since when a secret or config may be removed under old tasks: an older leader would list it.
+REMOVED_PAYLOADS = 21
 
 
 def next_step(view: View) -> Step:
@@ -100,6 +105,11 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         require_of_nodes(state, INTERFACE_SYSCTLS, "sysctls of a task's interface")
     if any(":" in port.ip for port in spec.endpoint.ports):
         require_of_nodes(state, PORTS_OF_IPV6, "ports at an IPv6 address")
+
+
+def as_kept(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:
+    """Return *spec* without its wording while a manager is older."""
+    return spec if has(state, AS_WRITTEN) else dataclasses.replace(spec, as_written={})
 
 
 def check_settings(state: ClusterState, spec: ClusterSpec) -> None:

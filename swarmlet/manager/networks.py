@@ -53,6 +53,8 @@ def create(
         levels.require(state, levels.LANS, "networks of the swarm by macvlan and ipvlan")
     if spec.encrypted:
         refuse_plain_nodes(state)
+    if not levels.has(state, levels.AS_WRITTEN):
+        spec = dataclasses.replace(spec, ipam_options={})
     return _new(state, draft, spec, allocator, leadership)
 
 
@@ -159,7 +161,7 @@ def with_ids(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:
         path = f"task_template.networks[{position}].target"
         target = attachment.target
         id_ = target if target in state.networks else by_name.get(target)
-        if id_ is None and target:
+        if id_ is None:
             begun = [one for one in state.networks if one.startswith(target)]
             if len(begun) > 1:
                 raise SpecError(path, str(Ambiguous("network", target, len(begun))))

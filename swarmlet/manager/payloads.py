@@ -10,7 +10,8 @@ from collections.abc import Iterator, Mapping
 from typing import TypeVar
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager.errors import Conflicting
+from swarmlet.manager import levels
+from swarmlet.manager.errors import Conflicting, NotFound
 from swarmlet.manager.rows import check_version, find_row
 from swarmlet.manager.updater import SETTLED, is_current
 from swarmlet.manager.view import is_wanted
@@ -26,6 +27,11 @@ DATA_BYTES_MAX = {Secret: 500 * 1024, Config: 1000 * 1024}
 NAME_CHARACTERS_MAX = 64
 #: The languages in which their content may be a template.
 TEMPLATINGS = ("golang",)
+
+
+def listed(state: ClusterState, cls: type[P]) -> dict[str, P]:
+    """Those that users see, by id."""
+    return {id_: row for id_, row in state.rows(cls.table).items() if not row.removed}
 
 
 def create(
@@ -47,7 +53,7 @@ def create(
     most = DATA_BYTES_MAX[cls]
     if not 0 < len(data) <= most:
         raise SpecError("Data", f"{len(data)} bytes; a {kind} has 1 to {most}")
-    if any(row.name == name for row in state.rows(cls.table).values()):
+    if any(row.name == name for row in listed(state, cls).values()):
         raise Conflicting(f"{kind} {name} already exists; choose another name")
     if templating not in ("", *TEMPLATINGS):
         raise SpecError("Templating.Name", f"{templating[:40]!r} is not {TEMPLATINGS[0]}")
@@ -75,7 +81,7 @@ def relabel(
     now: float,
 ) -> P:
     """Change the labels, not the content: running tasks have it. Raises OutOfSequence, ..."""
-    current: P = find_row(state, cls.table, id_)
+    current = _find(state, cls, id_)
     check_labels(labels, "Labels")
     check_version(current, version)
     if labels == current.labels:  # a stack that is deployed again asks for what there is
@@ -86,19 +92,29 @@ def relabel(
 
 
 def remove(state: ClusterState, draft: Draft, cls: type[P], *, id_: str) -> P:
-    """Raises Conflicting while a service names it, or did before an update that is under way, or
-    has a task that goes on with it."""
-    current: P = find_row(state, cls.table, id_)
+    """Raises Conflicting while a service names it.
+
+    It is hidden, and its name is free, while an update may still be rolled back to it or a task
+    goes on with it; see unneeded(). With an older manager that is refused, too.
+    """
+    current = _find(state, cls, id_)
     kind = cls.table.value
-    users = sorted(s.spec.name for s in state.services.values() if id_ in _ids_of(s, cls))
+    may_hide = levels.has(state, levels.REMOVED_PAYLOADS)
+    users = sorted(
+        service.spec.name
+        for service in state.services.values()
+        if id_ in (_ids_in(service.spec.task, cls) if may_hide else _ids_of(service, cls))
+    )
     if users:
         raise Conflicting(
             f"{kind} {current.name} is in use by service {', '.join(users)}; take it out there "
             f"first, with `service update --{kind}-rm {current.name}`, and let that update end"
         )
+    if may_hide and id_ in _needed(state, cls):
+        draft.put(dataclasses.replace(current, removed=True, labels={}))
+        return current
     for service, task in _older_tasks(state):
-        template = state.template_of(task)
-        if template and any(one.id == id_ for one in _references(template, cls)):
+        if id_ in _ids_in(state.template_of(task), cls):
             node = state.nodes.get(task.node)
             where = f" on {node.facts.hostname}" if node else ""
             raise Conflicting(
@@ -110,20 +126,53 @@ def remove(state: ClusterState, draft: Draft, cls: type[P], *, id_: str) -> P:
     return current
 
 
-def check_references(state: ClusterState, spec: ServiceSpec) -> None:
-    """Raise SpecError if *spec* names a secret or config that is not there."""
+def unneeded(state: ClusterState) -> Iterator[Secret | Config]:
+    """Those that were removed, and that nothing has any more."""
     for cls in (Secret, Config):
+        if removed := [row for row in state.rows(cls.table).values() if row.removed]:
+            needed = _needed(state, cls)
+            yield from (row for row in removed if row.id not in needed)
+
+
+def check_references(state: ClusterState, spec: ServiceSpec, old: Service | None = None) -> None:
+    """Raise SpecError if *spec* names a secret or config that is not there.
+
+    *old* is the service that gets it: what that still has, it may keep though it was removed.
+    """
+    for cls in (Secret, Config):
+        kept = _ids_of(old, cls) if old else set()
         for position, reference in enumerate(_references(spec.task, cls)):
-            if state.find(cls.table, reference.id) is None:
-                kind = cls.table.value
-                raise SpecError(
-                    f"task_template.container_spec.{kind}s[{position}]",
-                    f"{kind} {reference.name} not found; create it with `{kind} create "
-                    f"{reference.name} FILE`",
+            row = state.find(cls.table, reference.id)
+            if row is not None and (not row.removed or row.id in kept):
+                continue
+            kind, name = cls.table.value, reference.name
+            reason = f"{kind} {name} not found; create it with `{kind} create {name} FILE`"
+            if old and spec == old.previous_spec:
+                reason = (
+                    f"{kind} {name} was removed, so there is no way back to the spec that has it; "
+                    f"create it again, and give it with `service update --{kind}-add {name}`"
                 )
+            raise SpecError(f"task_template.container_spec.{kind}s[{position}]", reason)
 
 
-def _ids_of(service: Service, cls: type[P]) -> set[str]:
+def _find(state: ClusterState, cls: type[P], id_: str) -> P:
+    row: P = find_row(state, cls.table, id_)
+    if row.removed:
+        raise NotFound(cls.table.value, id_)
+    return row
+
+
+def _needed(state: ClusterState, cls: type[Secret | Config]) -> set[str]:
+    of_services = (_ids_of(service, cls) for service in state.services.values())
+    of_tasks = (_ids_in(state.template_of(task), cls) for _, task in _older_tasks(state))
+    return set[str]().union(*of_services, *of_tasks)
+
+
+def _ids_in(template: TaskTemplate | None, cls: type[Secret | Config]) -> set[str]:
+    return {reference.id for reference in _references(template, cls)} if template else set()
+
+
+def _ids_of(service: Service, cls: type[Secret | Config]) -> set[str]:
     """What its tasks have now; in an update also what those of the version before have."""
     specs = [service.spec]
     if service.previous_spec and service.update and service.update.phase not in SETTLED:

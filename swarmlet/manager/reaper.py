@@ -18,6 +18,7 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.homes import is_pinned, last_at_home
+from swarmlet.manager.payloads import unneeded
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Desired,
@@ -74,6 +75,7 @@ def reap_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
             home = last_at_home(ended) if is_pinned(service) else None
             decisions.extend(Forget(task) for task in ended[:-kept] if task is not home)
     decisions.add(_revisions(view))
+    decisions.extend(map(Forget, unneeded(state)))
     for token in state.join_tokens.values():
         if view.now - token.expires_at > TOKEN_KEPT:
             decisions.append(Forget(token))

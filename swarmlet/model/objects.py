@@ -392,6 +392,7 @@ class Payload:
     created_at: float = 0.0
     updated_at: float = 0.0
     templating: str = ""  # "golang": the content is a template, which each task's node fills in
+    removed: bool = False  # users see it no more; it stays for tasks that still have it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

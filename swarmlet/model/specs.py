@@ -476,6 +476,15 @@ class ServiceSpec:
     replace_after: float = 0.0  # seconds a node must have been DOWN before its tasks are replaced
     schedule: Schedule | None = None  # of a job; None: it runs at once, and when it is updated
     autoscale: Autoscale | None = None  # of a replicated service
+    #: How its client worded it, by paths in Docker's JSON (api/convert/wording.py); only shown.
+    as_written: Mapping[str, str] = field(default_factory=dict)
+
+    def with_task_of(self, other: ServiceSpec) -> ServiceSpec:
+        """With the task template of *other*, as that was written."""
+        task = "TaskTemplate."
+        words = {path: text for path, text in self.as_written.items() if not path.startswith(task)}
+        words |= {path: text for path, text in other.as_written.items() if path.startswith(task)}
+        return replace(self, task=other.task, as_written=words)
 
     @property
     def is_job(self) -> bool:
@@ -509,6 +518,7 @@ class NetworkSpec:
     more: tuple[Subnet, ...] = ()  # of IPv4, for when the first one is full
     gateway_ipv6: str = ""  # of a LAN; "": the first address of *subnet_ipv6*
     config_from: str = ""  # of a LAN: the configuration network in which a node names its parent
+    ipam_options: Mapping[str, str] = field(default_factory=dict)  # shown, and without effect
 
     @property
     def is_lan(self) -> bool:

@@ -48,9 +48,10 @@ resource "docker_network" "yard" {
   }
 }
 resource "docker_network" "shop" {
-  name       = "shop"
-  driver     = "overlay"
-  attachable = true
+  name         = "shop"
+  driver       = "overlay"
+  attachable   = true
+  ipam_options = { a = "b" }
 }
 resource "docker_volume" "data" { name = "data" }
 resource "docker_volume" "fast" {
@@ -266,6 +267,62 @@ resource "docker_service" "full" {
     delay   = "1s"
     timeout = "1m"
   }
+}
+resource "docker_config" "rotated" {
+  name = "rotated-${var.word}"
+  data = base64encode(var.word)
+  lifecycle { create_before_destroy = true }
+}
+resource "docker_service" "bare" {
+  name = "bare"
+  task_spec {
+    container_spec {
+      image = "${docker_image.built.name}@${docker_registry_image.pushed.sha256_digest}"
+      configs {
+        config_id   = docker_config.rotated.id
+        config_name = docker_config.rotated.name
+        file_name   = "/rotated"
+      }
+    }
+  }
+}
+resource "docker_service" "worded" { # as the daemon would not say it itself
+  name = "worded"
+  task_spec {
+    container_spec {
+      image = "${docker_image.built.name}@${docker_registry_image.pushed.sha256_digest}"
+      privileges {
+        se_linux_context { disable = true }
+      }
+      mounts {
+        type   = "volume"
+        source = "unused"
+        target = "/data/"
+        volume_options { no_copy = false }
+      }
+    }
+    resources {
+      reservation {
+        generic_resources { named_resources_spec = ["gpu=one"] }
+      }
+    }
+    restart_policy {
+      condition = "any"
+      delay     = "0s"
+      window    = "0s"
+    }
+    placement {
+      platforms {
+        architecture = "x86_64"
+        os           = "linux"
+      }
+    }
+  }
+  mode {
+    replicated { replicas = 0 }
+  }
+  update_config {}
+  rollback_config { monitor = "0s" }
 }
 data "docker_network" "yard" { name = docker_network.yard.name }
 data "docker_image" "base" { name = "busybox" }

@@ -15,9 +15,11 @@ t init -plugin-dir "$forge/plugins"
 t apply -auto-approve
 [ "$(t output -raw said)" = done ]
 [ "$(docker exec full cat /etc/mine/greeting)" = hello ]
+docker service update --detach worded # sends back what it was shown
 # All that it reads back is what it asked for; else it would replace that at each run.
 t plan -detailed-exitcode
 t apply -auto-approve -var word=two
 [ "$(docker exec full sh -c 'echo $A')" = two ]
+t plan -detailed-exitcode -var word=two
 t destroy -auto-approve
 [ -z "$(docker service ls -q)$(docker volume ls -q)" ]

@@ -7,18 +7,22 @@ import random
 
 import pytest
 
+from swarmlet.daemon.happenings import between
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager import payloads
+from swarmlet.manager import levels, payloads
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
 from swarmlet.model import (
     Availability,
     Config,
     ContainerTemplate,
+    FailureAction,
     FileReference,
     Global,
+    NodeId,
     ReplicatedJob,
     Secret,
     ServiceSpec,
+    UpdateConfig,
     UpdatePhase,
     UpdateStatus,
 )
@@ -55,8 +59,16 @@ def test_only_the_node_of_a_task_that_needs_it_is_told_a_secret() -> None:
     assert b"s3cret" not in repr(world.state).encode()
 
 
+def older_world(nodes: int) -> World:
+    """With a manager that cannot hide what is removed."""
+    world = World(nodes)
+    assert world.state.cluster is not None
+    world.write(dataclasses.replace(world.state.cluster, level=levels.REMOVED_PAYLOADS - 1))
+    return world
+
+
 def test_what_a_service_uses_stays_until_its_update_has_ended() -> None:
-    world = World(1)
+    world = older_world(1)
     old, new = add(world, "old"), add(world, "new")
     web = world.add_service(using(old))
 
@@ -82,8 +94,59 @@ def remove(world: World, secret: Secret) -> None:
     payloads.remove(world.state, Draft(world.state), Secret, id_=secret.id)
 
 
-def test_what_a_task_of_an_older_version_uses_stays() -> None:
+def remove_for_good(world: World, secret: Secret) -> None:
+    draft = Draft(world.state)
+    payloads.remove(world.state, draft, Secret, id_=secret.id)
+    assert world.commit(draft.change())
+
+
+def test_what_is_removed_under_an_old_task_is_hidden_and_goes_with_that() -> None:
     world = World(2)
+    old = add(world, "old")
+    web = world.add_service(dataclasses.replace(using(old), mode=Global()))
+    world.tick(6)
+    with pytest.raises(Conflicting, match="in use by service web"):
+        remove(world, old)
+    world.drain("n2", Availability.PAUSE)
+    world.update(web, dataclasses.replace(using(), mode=Global()))
+    before = world.state
+    remove_for_good(world, old)
+    assert [one.action for one in between(before, world.state)] == ["remove"]
+    world.tick(30)
+    assert not payloads.listed(world.state, Secret)
+    assert of_kind(told(world, NodeId("n2")), Kind.SECRET)
+    with pytest.raises(NotFound):
+        remove(world, old)
+    with pytest.raises(SpecError, match="secret old not found"):
+        payloads.check_references(world.state, using(old))
+    before = world.state
+    world.drain("n2", Availability.ACTIVE)
+    world.tick(30)
+    assert not world.state.rows(Secret.table)
+    assert "secret" not in {one.kind for one in between(before, world.state)}
+    service = world.state.services[web]
+    assert service.previous_spec is not None
+    with pytest.raises(SpecError, match="secret old was removed, so there is no way back"):
+        payloads.check_references(world.state, service.previous_spec, service)
+
+
+def test_an_update_that_fails_goes_back_to_what_was_removed_meanwhile() -> None:
+    world = World(1)
+    old = add(world, "old")
+    web = world.add_service(using(old))
+    world.tick(6)
+    world.broken.add("busybox:2")
+    back = UpdateConfig(failure_action=FailureAction.ROLLBACK)
+    world.update(web, dataclasses.replace(service_spec(image="busybox:2"), update=back))
+    remove_for_good(world, old)
+    world.tick(60)
+    assert world.phase(web) is UpdatePhase.ROLLBACK_COMPLETED
+    assert of_kind(told(world, NodeId("n1")), Kind.SECRET)
+    payloads.check_references(world.state, using(old), world.state.services[web])  # as to scale it
+
+
+def test_what_a_task_of_an_older_version_uses_stays() -> None:
+    world = older_world(2)
     old = add(world, "old")
     web = world.add_service(dataclasses.replace(using(old), mode=Global()))
     world.tick(6)
@@ -99,7 +162,7 @@ def test_what_a_task_of_an_older_version_uses_stays() -> None:
 
 
 def test_what_tasks_use_stays_over_two_failed_updates_but_not_after_their_service() -> None:
-    world = World(2)
+    world = older_world(2)
     old = add(world, "old")
     web = world.add_service(dataclasses.replace(using(old), mode=service_spec().mode))
     world.tick(6)

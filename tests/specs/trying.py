@@ -6,6 +6,7 @@ Each function returns what is wrong, or "". What was made is removed again.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any, TypeAlias
 
@@ -65,8 +66,12 @@ async def _look_at_service(leader: Leader, id_: str) -> str:
     if status != 200:
         return f"inspect answers {status}: {shown}"
     kept = leader.leadership.store.state.services[id_].spec  # type: ignore[index]
-    if read_service_spec(shown["Spec"]) != kept:
+    meant = replace(kept, as_written={})
+    if read_service_spec(shown["Spec"]) != meant:
         return "inspect shows another spec than the one that is kept"
+    _, written = await leader.ask("GET", f"/services/{id_}?insertDefaults=false")
+    if read_service_spec(written["Spec"], kept) != meant:
+        return "as it was written, it is another spec than the one that is kept"
     for task in await leader.work():
         try:
             build(task)

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from swarmlet.api.cluster.history import Row, rows_of
 from swarmlet.api.convert.task import task_name
 from swarmlet.manager.errors import Ambiguous, NotFound
-from swarmlet.manager.payloads import P
+from swarmlet.manager.payloads import P, listed
 from swarmlet.manager.view import View
 from swarmlet.model import JoinToken, Network, Node, Object, Service, TaskId
 from swarmlet.state import ClusterState
@@ -37,8 +37,7 @@ def find_token(state: ClusterState, reference: str) -> JoinToken:
 
 
 def find_payload(state: ClusterState, cls: type[P], reference: str) -> P:
-    rows: Mapping[str, P] = state.rows(cls.table)
-    return _find(rows, cls.table.value, reference, lambda row: [row.name])
+    return _find(listed(state, cls), cls.table.value, reference, lambda row: [row.name])
 
 
 def find_row(view: View, reference: str, *, masked: bool = False) -> Row:

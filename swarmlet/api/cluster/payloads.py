@@ -18,7 +18,7 @@ from swarmlet.api.cluster.lookup import error_of, find_payload
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.manager.payloads import TEMPLATINGS, P
+from swarmlet.manager.payloads import TEMPLATINGS, P, listed
 from swarmlet.manager.view import View
 from swarmlet.model import CERTIFICATE, Config, Secret
 
@@ -38,7 +38,7 @@ class Payloads(Generic[P]):
         view = call.view
         rows = [
             row
-            for row in view.state.rows(self._cls.table).values()
+            for row in listed(view.state, self._cls).values()
             if matches_prefix(filters, "id", row.id)
             and matches_prefix(filters, "name", row.name)
             and ("names" not in filters or row.name in filters["names"])
@@ -121,9 +121,7 @@ def _read_templating(fields: Fields) -> str:
 
 async def certificates(call: Call) -> Answer:
     """With their keys, the newest first: what an ingress on a manager needs of the secrets."""
-    found = [
-        row for row in call.view.state.rows(Secret.table).values() if CERTIFICATE in row.labels
-    ]
+    found = [row for row in listed(call.view.state, Secret).values() if CERTIFICATE in row.labels]
     found.sort(key=lambda row: row.created_at, reverse=True)
     return json_response(
         [{"Name": row.name, "Data": base64.b64encode(row.data).decode()} for row in found]

@@ -25,6 +25,7 @@ from swarmlet.api.cluster.masking import mask_service
 from swarmlet.api.convert.resources import discarded_of_service
 from swarmlet.api.convert.service import read_service_spec, write_service
 from swarmlet.api.convert.task import state_of
+from swarmlet.api.convert.wording import with_wording, write_as_written
 from swarmlet.docker.placement import spread_faults
 from swarmlet.manager.errors import NoPreviousSpec, SpecError
 from swarmlet.manager.hosts import port_faults
@@ -72,7 +73,7 @@ async def list_services(call: Call) -> Answer:
 
 async def create_service(call: Call) -> Sequence[str]:
     body = await call.request.body.json()
-    spec = read_service_spec(body)
+    spec = with_wording(read_service_spec(body), body)
     if not spec.name:
         taken = {service.spec.name for service in call.view.state.services.values()}
         spec = dataclasses.replace(spec, name=generate(taken, secrets.SystemRandom()))
@@ -94,7 +95,10 @@ async def inspect_service(call: Call) -> Answer:
     service = find_service(view.state, call.params["id"])
     tasks = [task for task in view.state.tasks.values() if task.service == service.id]
     warnings = [fault.advice for fault in port_faults(view, service, tasks)]
-    return json_response(_write(service, view, warnings, masked=call.masked))
+    # Docker fills in defaults only when asked to. Our clients of every release count on them
+    # without asking, and those built on Docker's always say what they want.
+    as_written = not call.request.query.flag("insertDefaults", default=True)
+    return json_response(_write(service, view, warnings, masked=call.masked, as_written=as_written))
 
 
 async def update_service(call: Call) -> Sequence[str]:
@@ -113,7 +117,7 @@ async def update_service(call: Call) -> Sequence[str]:
             raise NoPreviousSpec(service.spec.name)
         spec = service.previous_spec
     else:
-        spec = read_service_spec(body, service.spec)
+        spec = with_wording(read_service_spec(body, service.spec), body, service.spec)
         if spec.name != service.spec.name:
             raise SpecError("Name", "a service cannot be renamed; create one with the new name")
         check_asked(spec)
@@ -189,10 +193,18 @@ def service_status(service: Service, tasks: Iterable[Task], view: View) -> dict[
 
 
 def _write(
-    service: Service, view: View, warnings: Sequence[str] = (), *, masked: bool
+    service: Service,
+    view: View,
+    warnings: Sequence[str] = (),
+    *,
+    masked: bool,
+    as_written: bool = False,
 ) -> dict[str, Any]:
     document = write_service(
-        mask_service(service) if masked else service, view.state.networks, warnings
+        mask_service(service) if masked else service,
+        view.state.networks,
+        warnings,
+        write_as_written if as_written else None,
     )
     return document | error_of(service, view)
 

@@ -6,6 +6,7 @@ What for
 
 One file for each thing that has a form in Docker's API
     service.py      a service's spec, whose containers are containerspec.py
+    wording.py      the same in the words of the client that wrote it
     cluster.py node.py network.py swarm.py task.py     the rest of what managers agree on
     create.py       the body of `docker run`, with limits.py, mounts.py and security.py
     containers.py   every container of this node, as `docker ps` and `docker inspect` show it

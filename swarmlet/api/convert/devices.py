@@ -110,13 +110,15 @@ def write_generic(devices: Iterable[str]) -> dict[str, Any]:
 
 
 def with_generic(
-    devices: Sequence[str], said: Sequence[str], shown: Iterable[str]
+    devices: Sequence[str], said: Sequence[str], shown: Sequence[str]
 ) -> tuple[str, ...]:
     """Return *devices* with what a client has *said* in GenericResources, if it has changed them.
 
     *shown* are the devices of the spec that it has read.
     """
-    if sorted(said) == sorted(_counted(shown)):
+    # Devices by name are shown only as they were written, so they may come back or not.
+    named = set(devices).intersection(shown).difference(_counted(shown))
+    if sorted(one for one in said if one not in named) == sorted(_counted(shown)):
         return tuple(devices)
     counted = _counted(devices)
     if sorted(said) == sorted(counted):

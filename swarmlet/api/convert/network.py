@@ -6,6 +6,7 @@ Pure, but for a look at which sysctls the kernel has.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import field
 from hashlib import sha256
 from ipaddress import IPv6Network, ip_address, ip_interface, ip_network
@@ -65,6 +66,7 @@ def read_network_spec(body: Any) -> NetworkSpec:
         more=ipam.more,
         gateway_ipv6=ipam.ipv6.gateway if ipam.ipv6 and is_lan else "",
         config_from=source.text("Network") if source else "",
+        ipam_options=ipam.options,
     )
     scope = fields.text("Scope", "swarm")
     if scope not in ("", "swarm"):
@@ -114,6 +116,7 @@ class Ipam:
     reserved: Mapping[str, str] = field(default_factory=dict)  # what has an address -> it
     ipv6: Pool | None = None
     more: tuple[Subnet, ...] = ()  # of IPv4, for overlays
+    options: Mapping[str, str] = field(default_factory=dict)
 
 
 def read_ipam(fields: Fields | None, *, has_ipv4: bool = True) -> Ipam:
@@ -123,7 +126,9 @@ def read_ipam(fields: Fields | None, *, has_ipv4: bool = True) -> Ipam:
     driver = fields.text("Driver", "default")
     if driver not in ("", "default"):
         raise SpecError(fields.at("Driver"), f"{driver!r} is not known; leave it out")
-    fields.ignore("Options")  # as Docker's default driver does
+    options: dict[str, str] = {}
+    with suppress(SpecError):  # they have no effect, as with Docker's default driver
+        options = fields.text_map("Options")
     pools: dict[bool, Pool] = {}  # by whether it is of IPv6
     reserved: dict[str, str] = {}
     more: list[Subnet] = []
@@ -141,7 +146,7 @@ def read_ipam(fields: Fields | None, *, has_ipv4: bool = True) -> Ipam:
         raise SpecError(fields.at("Config"), "the network has no IPv4: give addresses of IPv6")
     own = pools.get(not has_ipv4, Pool())
     ipv6 = pools.get(True) if has_ipv4 else None
-    return Ipam(own.subnet, own.gateway, own.ip_range, reserved, ipv6, tuple(more))
+    return Ipam(own.subnet, own.gateway, own.ip_range, reserved, ipv6, tuple(more), options)
 
 
 def _refuse_special(text: str, path: str) -> None:
@@ -157,6 +162,7 @@ def _refuse_special(text: str, path: str) -> None:
 def write_network(network: Network) -> dict[str, Any]:
     """What `GET /networks` and `GET /networks/{id}` show."""
     spec = network.spec
+    options = dict(spec.ipam_options) or None
     return {
         "Name": spec.name,
         "Id": network.id,
@@ -165,7 +171,7 @@ def write_network(network: Network) -> dict[str, Any]:
         "Driver": spec.driver,
         "EnableIPv4": ":" not in network.subnet,
         "EnableIPv6": ":" in f"{network.subnet}{network.subnet_ipv6}",
-        "IPAM": {"Driver": "default", "Options": None, "Config": _write_ipam(network)},
+        "IPAM": {"Driver": "default", "Options": options, "Config": _write_ipam(network)},
         "Internal": spec.internal,
         "Attachable": spec.attachable,
         "Ingress": spec.ingress,

@@ -20,7 +20,7 @@ does not know. So in an update a spec without that object keeps what the service
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK
@@ -394,19 +394,23 @@ def _bind(
 
 
 def write_service(
-    service: Service, networks: Mapping[NetworkId, Network], warnings: Sequence[str] = ()
+    service: Service,
+    networks: Mapping[NetworkId, Network],
+    warnings: Sequence[str] = (),
+    write_spec: Callable[[ServiceSpec], dict[str, Any]] | None = None,
 ) -> dict[str, Any]:
     """The record of *service* as Docker shows it, and beside that what is wrong with it."""
+    write_spec = write_spec or write_service_spec
     document: dict[str, Any] = {
         "ID": service.id,
         "Version": {"Index": service.version},
         "CreatedAt": timestamp(service.created_at),
         "UpdatedAt": timestamp(service.updated_at),
-        "Spec": write_service_spec(service.spec),
+        "Spec": write_spec(service.spec),
         "Endpoint": _write_endpoint_of(service, networks),
     }
     if service.previous_spec is not None:
-        document["PreviousSpec"] = write_service_spec(service.previous_spec)
+        document["PreviousSpec"] = write_spec(service.previous_spec)
     if service.spec.is_job:
         document["JobStatus"] = {
             "JobIteration": {"Index": service.spec_version},

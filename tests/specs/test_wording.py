@@ -1,0 +1,140 @@
+"""A client that compares what it reads with what it sent, as Terraform does, finds no change."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarmlet.api.convert.service import read_service_spec, write_service_spec
+from swarmlet.manager import levels
+from swarmlet.state import Draft
+from tests.specs.leader import Leader, leader
+
+BARE: dict[str, Any] = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "a"}}}
+GENERIC = [
+    {"DiscreteResourceSpec": {"Kind": "ssd", "Value": 3}},
+    {"NamedResourceSpec": {"Kind": "gpu", "Value": "one"}},
+]
+LABEL = {"Disable": True, "User": "", "Role": "", "Type": "t", "Level": ""}
+CONTAINER = {
+    "Image": "a",
+    "Privileges": {"SELinuxContext": LABEL, "NoNewPrivileges": True},
+    "Mounts": [
+        {"Type": "volume", "Source": "v", "Target": "/v/", "VolumeOptions": {}},
+        {"Type": "bind", "Source": "/b", "Target": "/b", "BindOptions": {}},
+    ],
+}
+TASK = {
+    "Resources": {"Reservations": {"GenericResources": GENERIC}, "MemorySwappiness": 60},
+    "RestartPolicy": {"Condition": "any", "MaxAttempts": 0, "Window": 0},
+    "Placement": {
+        "Constraints": ["Node.Role==manager"],
+        "Platforms": [{"Architecture": "x86_64", "OS": "linux"}],
+    },
+}
+UPDATE = {"Parallelism": 1, "Delay": 0, "FailureAction": "pause", "MaxFailureRatio": 0}
+ODD: dict[str, Any] = {
+    "Name": "web",
+    "TaskTemplate": {"ContainerSpec": CONTAINER, **TASK},
+    "UpdateConfig": {**UPDATE, "Order": "stop-first"},
+}
+
+
+@pytest.fixture
+async def node(tmp_path: Path) -> AsyncIterator[Leader]:
+    async with leader(tmp_path) as made:
+        yield made
+
+
+async def create(node: Leader, kind: str, body: Any) -> str:
+    status, answer = await node.ask("POST", f"/{kind}s/create", body)
+    assert status == 201, answer
+    return str(answer.get("ID"))
+
+
+async def shown(node: Leader, query: str = "insertDefaults=false") -> Any:
+    return (await node.ask("GET", f"/services/web?{query}"))[1]
+
+
+async def update(node: Leader, body: Any, query: str = "") -> Any:
+    version = (await shown(node))["Version"]["Index"]
+    status, answer = await node.ask("POST", f"/services/web/update?version={version}&{query}", body)
+    assert status == 200, answer
+    return await shown(node)
+
+
+async def test_defaults_are_left_out_for_who_asks_so(node: Leader) -> None:
+    await create(node, "service", BARE)
+    spec = (await shown(node))["Spec"]
+    assert not {"UpdateConfig", "RollbackConfig"} & set(spec)
+    assert not set(TASK) & set(spec["TaskTemplate"])
+    full = write_service_spec(read_service_spec(BARE))
+    for query in ("", "insertDefaults=true"):
+        assert (await shown(node, query))["Spec"] == full
+    assert (await node.ask("GET", "/services"))[1][0]["Spec"] == full
+    # What is given is shown, though it is the default.
+    given = await update(node, {**BARE, "UpdateConfig": full["UpdateConfig"]})
+    assert given["Spec"] == {**spec, "UpdateConfig": full["UpdateConfig"]}
+    assert given["PreviousSpec"] == spec
+
+
+async def test_values_come_back_as_written_and_mean_the_same_again(node: Leader) -> None:
+    await create(node, "service", BARE)
+    spec = (await update(node, ODD))["Spec"]
+    assert spec["UpdateConfig"] == ODD["UpdateConfig"]
+    assert spec["TaskTemplate"].items() >= TASK.items()
+    assert spec["TaskTemplate"]["ContainerSpec"].items() >= CONTAINER.items()
+    (before,) = node.leadership.store.state.services.values()
+    await update(node, {name: value for name, value in spec.items() if name != "Swarmlet"})
+    (after,) = node.leadership.store.state.services.values()
+    assert (after.spec, after.spec_version) == (before.spec, before.spec_version)
+
+
+async def test_devices_that_only_our_clients_name_stay_among_the_reservations(node: Leader) -> None:
+    await create(node, "service", {**BARE, "Swarmlet": {"Devices": ["gpu:1"]}})
+    assert (await shown(node))["Spec"]["TaskTemplate"]["Resources"]["Reservations"]
+
+
+async def test_the_wording_outlasts_scaling_and_comes_back_with_a_rollback(node: Leader) -> None:
+    await create(node, "service", ODD)
+    first = (await shown(node))["Spec"]
+    for replicas, query in (2, ""), (3, "autoscaled=1"):
+        mode = {"Mode": {"Replicated": {"Replicas": replicas}}}
+        scaled = await update(node, (await shown(node, ""))["Spec"] | mode, query)
+        assert scaled["Spec"] == first | mode
+    await update(node, BARE)
+    await update(node, BARE | {"Labels": {"a": "b"}})  # while that update is under way
+    back = await update(node, BARE, "rollback=previous")
+    assert back["Spec"]["TaskTemplate"] == first["TaskTemplate"]
+
+
+@pytest.mark.parametrize("is_kept", [True, False])
+async def test_with_an_older_manager_it_is_left_out(node: Leader, is_kept: bool) -> None:
+    state = node.leadership.store.state
+    assert state.cluster is not None
+    draft = Draft(state)
+    draft.put(dataclasses.replace(state.cluster, level=levels.AS_WRITTEN - (not is_kept)))
+    await node.leadership.commit(draft)
+    await create(node, "service", BARE)
+    assert ("UpdateConfig" not in (await shown(node))["Spec"]) is is_kept
+    assert ("UpdateConfig" not in (await update(node, BARE))["Spec"]) is is_kept
+    ipam = {"Options": {"a": "b"}}
+    await create(node, "network", {"Name": "shop", "Driver": "overlay", "IPAM": ipam})
+    _, network = await node.ask("GET", "/networks/shop")
+    assert network["IPAM"]["Options"] == (ipam["Options"] if is_kept else None)
+
+
+async def test_a_config_is_replaced_while_the_update_is_under_way(node: Leader) -> None:
+    id_ = await create(node, "config", {"Name": "site", "Data": "eA=="})
+    container = {"Image": "a", "Configs": [{"ConfigID": id_, "File": {"Name": "/site"}}]}
+    await create(node, "service", {**BARE, "TaskTemplate": {"ContainerSpec": container}})
+    await update(node, BARE)
+    assert (await node.ask("DELETE", "/configs/site"))[0] == 204
+    assert (await node.ask("GET", f"/configs/{id_}"))[0] == 404
+    assert await node.ask("GET", "/configs") == (200, [])
+    await create(node, "config", {"Name": "site", "Data": "eQ=="})
+    await update(node, BARE, "rollback=previous")
