@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-import trio
-
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_response
+from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.calls.filters import (
     Filters,
     in_lower_case,
@@ -31,8 +29,6 @@ from swarmlet.model import Task, TaskState
 from swarmlet.state import ClusterState
 
 FILTERS = ("_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service")
-#: Rows written before other work has its turn: some milliseconds.
-ROWS_AT_ONCE = 100
 #: As with Docker, also those that are wanted of no task.
 DESIRED_STATES = tuple(map(state_name, TaskState))
 
@@ -53,12 +49,7 @@ async def list_tasks(call: Call) -> Answer:
     listed = recent(view, list(rows_of(view, candidates, masked=call.masked)))
     rows = [row for row in listed if _matches(row.task, filters, view.state)]
     writer = _Writer(view, [row.task for row in rows], masked=call.masked)
-    documents = []
-    for number, row in enumerate(rows, 1):
-        documents.append(writer.write(row))
-        if number % ROWS_AT_ONCE == 0:
-            await trio.lowlevel.checkpoint()
-    return json_response(documents)
+    return await json_list_response(map(writer.write, rows))
 
 
 async def inspect_task(call: Call) -> Answer:

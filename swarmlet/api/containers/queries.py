@@ -9,8 +9,6 @@ from contextlib import aclosing, suppress
 from functools import cache, partial
 from typing import Any
 
-import trio
-
 from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.entry import attempt_of, companion_of
 from swarmlet.agent.standalone.errors import NoSuch
@@ -18,7 +16,14 @@ from swarmlet.agent.standalone.ports import expand_exposed
 from swarmlet.agent.standalone.records import BUILT_IN_IDS
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed, json_response
+from swarmlet.api.calls.exchange import (
+    Answer,
+    ApiError,
+    Send,
+    Streamed,
+    json_list_response,
+    json_response,
+)
 from swarmlet.api.calls.filters import (
     Filters,
     check_values,
@@ -70,8 +75,6 @@ FILTERS = (
 #: The whole id of a task (manager/changes.py).
 TASK = re.compile("[0-9a-z]{25}")
 STATUSES = ("created", "restarting", "running", "removing", "paused", "exited", "dead")
-#: Rows written before other work has its turn: some milliseconds.
-ROWS_AT_ONCE = 100
 #: What a value of a filter must be; of all others any text will do.
 VALUES = {
     "status": "|".join(STATUSES),
@@ -103,12 +106,11 @@ async def list_containers(call: Call) -> Answer:
     around = around_of(node)
     shown = containers[:limit] if limit > 0 else containers
     sizes = await sizes_of(node, shown) if query.flag("size") else {}
-    rows, aliases = [], _link_names(node)
-    for number, found in enumerate(shown, 1):
-        rows.append(write_row(found, around, aliases.get(found.name, ())) | sizes.get(found.id, {}))
-        if number % ROWS_AT_ONCE == 0:
-            await trio.lowlevel.checkpoint()
-    return json_response(rows)
+    aliases = _link_names(node)
+    return await json_list_response(
+        write_row(found, around, aliases.get(found.name, ())) | sizes.get(found.id, {})
+        for found in shown
+    )
 
 
 def _link_names(node: LocalNode) -> dict[str, list[str]]:

@@ -7,8 +7,8 @@ from typing import TypeVar
 
 import trio
 
-from swarmlet.api.containers.queries import ROWS_AT_ONCE
-
+#: Rows that are made before other work has its turn: some milliseconds.
+ROWS_AT_ONCE = 100
 T = TypeVar("T")
 R = TypeVar("R")
 
