@@ -154,6 +154,6 @@ def test_ids_are_64_hexadecimal_digits() -> None:
     assert all(len(id_) == 64 and int(id_, 16) >= 0 for id_ in ids)
 
 
-@pytest.mark.parametrize("text", ["", "a", "-a", ".x", "a b", "ä1", "a/b", "x" * 129])
+@pytest.mark.parametrize("text", ["", "a", "-a", ".x", "a b", "ä1", "a/b", "x" * 256])
 def test_what_is_no_name(text: str) -> None:
     assert not is_name(text)

@@ -40,7 +40,8 @@ def networks(container: Any) -> Any:
 
 async def test_a_container_is_on_the_networks_that_its_endpoints_name() -> None:
     async with box() as b:
-        front = await b.out("network", "create", "front")
+        front = await b.out("network", "create", "--ipam-opt", "a=b", "front")
+        assert await b.out("network", "inspect", "-f", "{{.IPAM.Options}}", "front") == "map[a:b]"
         await b.docker("network", "create", "--internal", "back")
         bridge = await b.out("network", "inspect", "-f", "{{.Id}}", "bridge")
         assert list(networks(await create(b, "plain", bridge))) == ["bridge"]

@@ -165,6 +165,7 @@ class NetworkTable:
         driver: str = DEFAULT_NETWORK,
         config_from: str = "",
         attachable: bool = False,
+        ipam_options: Mapping[str, str] | None = None,
         more: Sequence[Pool] = (),
     ) -> LocalNetwork:
         """Raises Conflict, Invalid."""
@@ -207,6 +208,7 @@ class NetworkTable:
                 config_from=config_from,
                 vlan=vlan or self._vlan_made_for(options.get(PARENT_OPTION, "") if is_lan else ""),
                 attachable=attachable,
+                ipam_options=dict(ipam_options or {}),
                 more=tuple(map(_pool_in, subnets[1:], more)),
             )
             self._check_wire(network)

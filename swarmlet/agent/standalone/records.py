@@ -371,6 +371,7 @@ class LocalNetwork:
     vlan: int = 0  # of the LAN, where the parent is made for it; 0: the host has the parent
     attachable: bool = False  # as asked, and shown: every network of a host takes containers
     more: tuple[Pool, ...] = ()  # of a LAN: further subnets of IPv4
+    ipam_options: Mapping[str, str] = field(default_factory=dict)  # without effect, and shown
 
     @property
     def parent(self) -> str:

@@ -217,7 +217,7 @@ def write_local_network(network: LocalNetwork) -> dict[str, Any]:
         config |= {"AuxiliaryAddresses": reserved} if reserved else {}
         configs.append(config)
     row = _write(network.name, network.id, network.driver, timestamp(network.created_at), configs)
-    row["IPAM"]["Options"] = {}
+    row["IPAM"]["Options"] = dict(network.ipam_options)
     return {
         **row,
         "EnableIPv4": network.has_ipv4,

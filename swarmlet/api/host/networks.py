@@ -262,6 +262,7 @@ async def create_network(call: Call) -> Answer:
         driver=asked.driver,
         config_from=source,
         attachable=asked.attachable,
+        ipam_options=asked.ipam.options,
         more=[Pool(one.subnet, one.gateway, one.ip_range) for one in asked.ipam.more],
     )
     return json_response({"Id": network.id, "Warning": warning_for(asked)}, 201)
