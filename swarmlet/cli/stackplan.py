@@ -160,6 +160,16 @@ def _compare_services(wanted: Document, current: Document, present: Present) -> 
     old = comparable(named(current["Spec"], present))
     new = comparable(named(service_update(wanted, current, resolves=False), present))
     yield from differences(old, new)
+    yield from _replaced_files(wanted, current["Spec"], present)
+
+
+def _replaced_files(wanted: Document, current: Document, present: Present) -> Iterator[str]:
+    """After a rollback a service may have a removed secret or config, whose name is another's."""
+    ids = {(kind, one[f"{kind}Name"]): one[f"{kind}ID"] for kind, one in references(current)}
+    names = {(kind, one[f"{kind}Name"]) for kind, one in references(wanted)}
+    for kind, name in sorted(names & ids.keys()):
+        if ids[kind, name] != getattr(present, kind.lower()).get(name, {}).get("ID"):
+            yield f"{kind} {name}: one that was removed -> the one that has its name now"
 
 
 def named(spec: Document, present: Present) -> Document:

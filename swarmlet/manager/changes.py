@@ -24,6 +24,7 @@ from swarmlet.manager.decisions import (
     Forget,
     NewTask,
     Place,
+    Relist,
     RollBack,
     Run,
     SetDesired,
@@ -136,7 +137,7 @@ def subject_of(decision: Decision) -> Object:
             return task
         case Connect(node):
             return node
-        case Forget(row):
+        case Relist(row=row) | Forget(row=row):
             return row
 
 
@@ -171,6 +172,8 @@ def _enact(
             assert state.ingress is not None
             endpoint = allocator.endpoint(state.ingress.id)
             draft.put(dataclasses.replace(node, ingress=endpoint, updated_at=now))
+        case Relist(row):
+            draft.put(dataclasses.replace(row, removed=False, updated_at=now))
         case Forget(row):
             draft.delete(row)
 

@@ -8,7 +8,18 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable
 from typing import Protocol, TypeAlias, TypeVar
 
-from swarmlet.model import Desired, Node, NodeId, Object, Outcome, Service, Task, UpdateStatus
+from swarmlet.model import (
+    Config,
+    Desired,
+    Node,
+    NodeId,
+    Object,
+    Outcome,
+    Secret,
+    Service,
+    Task,
+    UpdateStatus,
+)
 from swarmlet.quickclass import dataclass
 
 T = TypeVar("T")
@@ -130,12 +141,29 @@ class Connect:
 
 
 @dataclass(frozen=True, slots=True)
+class Relist:
+    """Let users see a secret or config again that they had removed."""
+
+    row: Secret | Config
+
+
+@dataclass(frozen=True, slots=True)
 class Forget:
     row: Object
 
 
 Decision: TypeAlias = (
-    NewTask | SetDesired | Adopt | Place | End | SetUpdate | RollBack | Run | Connect | Forget
+    NewTask
+    | SetDesired
+    | Adopt
+    | Place
+    | End
+    | SetUpdate
+    | RollBack
+    | Run
+    | Connect
+    | Relist
+    | Forget
 )
 
 

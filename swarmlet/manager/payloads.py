@@ -9,6 +9,7 @@ import dataclasses
 from collections.abc import Iterator, Mapping
 from typing import TypeVar
 
+from swarmlet.codec import pack
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.errors import Conflicting, NotFound
@@ -27,6 +28,9 @@ DATA_BYTES_MAX = {Secret: 500 * 1024, Config: 1000 * 1024}
 NAME_CHARACTERS_MAX = 64
 #: The languages in which their content may be a template.
 TEMPLATINGS = ("golang",)
+#: A hidden one keeps its labels, which say whose it is, if they are no longer: beside the largest
+#: content, longer ones may not fit into the change that hides it or lists it again.
+HIDDEN_LABELS_BYTES_MAX = 8 * 1024
 
 
 def listed(state: ClusterState, cls: type[P]) -> dict[str, P]:
@@ -111,7 +115,8 @@ def remove(state: ClusterState, draft: Draft, cls: type[P], *, id_: str) -> P:
             f"first, with `service update --{kind}-rm {current.name}`, and let that update end"
         )
     if may_hide and id_ in _needed(state, cls):
-        draft.put(dataclasses.replace(current, removed=True, labels={}))
+        labels = current.labels if len(pack(current.labels)) <= HIDDEN_LABELS_BYTES_MAX else {}
+        draft.put(dataclasses.replace(current, removed=True, labels=labels))
         return current
     for service, task in _older_tasks(state):
         if id_ in _ids_in(state.template_of(task), cls):
@@ -132,6 +137,17 @@ def unneeded(state: ClusterState) -> Iterator[Secret | Config]:
         if removed := [row for row in state.rows(cls.table).values() if row.removed]:
             needed = _needed(state, cls)
             yield from (row for row in removed if row.id not in needed)
+
+
+def named_again(state: ClusterState) -> Iterator[Secret | Config]:
+    """Those that were removed, that a rollback has brought back, and whose names are free."""
+    for cls in (Secret, Config):
+        rows = state.rows(cls.table).values()
+        if removed := [row for row in rows if row.removed]:
+            named = {id_ for one in state.services.values() for id_ in _ids_in(one.spec.task, cls)}
+            taken = {row.name for row in rows if not row.removed}
+            found = {row.name: row for row in removed if row.id in named and row.name not in taken}
+            yield from found.values()
 
 
 def check_references(state: ClusterState, spec: ServiceSpec, old: Service | None = None) -> None:

@@ -13,12 +13,13 @@ from swarmlet.manager.decisions import (
     Decisions,
     End,
     Forget,
+    Relist,
     Steps,
     at_once,
     straight,
 )
 from swarmlet.manager.homes import is_pinned, last_at_home
-from swarmlet.manager.payloads import unneeded
+from swarmlet.manager.payloads import named_again, unneeded
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Desired,
@@ -76,6 +77,7 @@ def reap_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
             decisions.extend(Forget(task) for task in ended[:-kept] if task is not home)
     decisions.add(_revisions(view))
     decisions.extend(map(Forget, unneeded(state)))
+    decisions.extend(map(Relist, named_again(state)))
     for token in state.join_tokens.values():
         if view.now - token.expires_at > TOKEN_KEPT:
             decisions.append(Forget(token))

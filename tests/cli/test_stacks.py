@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import dataclasses
 import json
 import random
 from collections.abc import Iterator
@@ -16,8 +17,9 @@ from swarmlet.api.client import Client
 from swarmlet.cli.deploying import Deployment
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
-from swarmlet.model import Service, ServiceId, ServiceSpec
+from swarmlet.model import Config, Service, ServiceId, ServiceSpec
 from swarmlet.stack.naming import OWN_ROUTES
+from swarmlet.state import Draft
 from tests.cli.world import Shell, open_shell
 
 
@@ -53,6 +55,29 @@ def test_a_file_of_somebody_else_is_not_taken_over(shell: Shell, kind: str) -> N
             Path("pw").write_text(stack)
             assert deploy(shell, text, f"-d --prune {stack}")[0] == 0
     assert names(shell, kind) == ["pw", "pw.2", "pw.3", "pw.4"]
+
+
+WITH_CONFIG = "{services: {web: {image: a, configs: [p]}}, configs: {p: {content: %s}}}"
+
+
+@pytest.mark.parametrize("is_there", [False, True])
+def test_a_service_with_a_removed_config_gets_the_one_of_that_name(
+    shell: Shell, is_there: bool
+) -> None:
+    deploy(shell, WITH_CONFIG % "old")
+    cluster = shell.fake.cluster
+    draft = Draft(cluster.state)
+    (old,) = cluster.state.rows(Config.table).values()
+    draft.put(dataclasses.replace(old, removed=True))  # as after a rollback
+    if is_there:
+        draft.put(dataclasses.replace(old, id="other", data=b"new"))
+    cluster.commit(draft)
+    assert (
+        "Updated service" in deploy(shell, WITH_CONFIG % "new", "-d --resolve-image never shop")[1]
+    )
+    (web,) = cluster.state.services.values()
+    assert cluster.state.rows(Config.table)[web.spec.task.container.configs[0].id].data == b"new"
+    assert shell.type("swarmlet stack diff shop")[1] == "Nothing would change.\n"
 
 
 def test_changed_secrets_do_not_each_copy_all_services(

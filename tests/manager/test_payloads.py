@@ -130,19 +130,36 @@ def test_what_is_removed_under_an_old_task_is_hidden_and_goes_with_that() -> Non
         payloads.check_references(world.state, service.previous_spec, service)
 
 
-def test_an_update_that_fails_goes_back_to_what_was_removed_meanwhile() -> None:
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_an_update_that_fails_goes_back_to_what_was_removed_meanwhile(is_taken: bool) -> None:
     world = World(1)
-    old = add(world, "old")
+    old = dataclasses.replace(add(world, "old"), labels={"of": "shop"})
+    world.write(old)
     web = world.add_service(using(old))
     world.tick(6)
     world.broken.add("busybox:2")
     back = UpdateConfig(failure_action=FailureAction.ROLLBACK)
     world.update(web, dataclasses.replace(service_spec(image="busybox:2"), update=back))
     remove_for_good(world, old)
+    other = dataclasses.replace(old, id="other", labels={})
+    if is_taken:
+        world.write(other)
     world.tick(60)
+    (seen,) = payloads.listed(world.state, Secret).values()
+    assert (seen.id, seen.labels) == (("other", {}) if is_taken else (old.id, old.labels))
     assert world.phase(web) is UpdatePhase.ROLLBACK_COMPLETED
     assert of_kind(told(world, NodeId("n1")), Kind.SECRET)
     payloads.check_references(world.state, using(old), world.state.services[web])  # as to scale it
+
+
+def test_long_labels_are_not_kept_with_what_is_hidden() -> None:
+    world = World(1)
+    old = add(world, "old")
+    world.write(dataclasses.replace(old, labels={"a": "x" * payloads.HIDDEN_LABELS_BYTES_MAX}))
+    web = world.add_service(using(old))
+    world.update(web, using())
+    remove_for_good(world, old)
+    assert not world.state.rows(Secret.table)[old.id].labels
 
 
 def test_what_a_task_of_an_older_version_uses_stays() -> None:

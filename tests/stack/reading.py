@@ -55,7 +55,11 @@ def deployed(stack: Stack) -> Present:
             return {name: _shown(one) for name, one in found.items()}
         hidden = "Data" if kind == "secret" else ""
         return {
-            name: {"CreatedAt": "", "Spec": {k: v for k, v in one.items() if k != hidden}}
+            name: {
+                "ID": name,
+                "CreatedAt": "",
+                "Spec": {k: v for k, v in one.items() if k != hidden},
+            }
             for name, one in found.items()
         }
 
