@@ -110,9 +110,10 @@ def remove(state: ClusterState, draft: Draft, cls: type[P], *, id_: str) -> P:
         if id_ in (_ids_in(service.spec.task, cls) if may_hide else _ids_of(service, cls))
     )
     if users:
+        wait = "" if may_hide else ", and let that update end"
         raise Conflicting(
             f"{kind} {current.name} is in use by service {', '.join(users)}; take it out there "
-            f"first, with `service update --{kind}-rm {current.name}`, and let that update end"
+            f"first, with `service update --{kind}-rm {current.name}`{wait}"
         )
     if may_hide and id_ in _needed(state, cls):
         labels = current.labels if len(pack(current.labels)) <= HIDDEN_LABELS_BYTES_MAX else {}

@@ -72,7 +72,9 @@ def test_what_a_service_uses_stays_until_its_update_has_ended() -> None:
     old, new = add(world, "old"), add(world, "new")
     web = world.add_service(using(old))
 
-    with pytest.raises(Conflicting, match=r"in use by service web.*--secret-rm old"):
+    with pytest.raises(
+        Conflicting, match=r"in use by service web.*-rm old`, and let that update end"
+    ):
         remove(world, old)
     remove(world, new)
     row = world.state.services[web]
@@ -105,7 +107,7 @@ def test_what_is_removed_under_an_old_task_is_hidden_and_goes_with_that() -> Non
     old = add(world, "old")
     web = world.add_service(dataclasses.replace(using(old), mode=Global()))
     world.tick(6)
-    with pytest.raises(Conflicting, match="in use by service web"):
+    with pytest.raises(Conflicting, match=r"in use by service web.*--secret-rm old`$"):
         remove(world, old)
     world.drain("n2", Availability.PAUSE)
     world.update(web, dataclasses.replace(using(), mode=Global()))
