@@ -408,8 +408,10 @@ class Deployment:
         self._watcher.wait(name)
 
     def _remove(self, change: Change) -> None:
+        # What an update under way has replaced stays, so that there is a way back after its end.
+        query = {"ifUnused": True} if change.kind in ("secret", "config") else {}
         try:
-            self._app.client.delete(f"/{change.kind}s/{change.name}")
+            self._app.client.delete(f"/{change.kind}s/{change.name}", **query)
         except Refused as exc:
             if change.kind == "service":
                 raise

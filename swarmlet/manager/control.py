@@ -302,8 +302,9 @@ class Control:
         write = partial(payloads.relabel, cls=cls, id_=id_, labels=labels, version=version, now=now)
         return await self._write(write, bytes_max=STEP_BYTES_MAX)
 
-    async def remove_payload(self, cls: type[P], id_: str) -> None:
-        removed = await self._remove(partial(payloads.remove, cls=cls, id_=id_))
+    async def remove_payload(self, cls: type[P], id_: str, *, if_unused: bool = False) -> None:
+        write = partial(payloads.remove, cls=cls, id_=id_, if_unused=if_unused)
+        removed = await self._remove(write)
         logger.info("%s removed id=%s name=%s", cls.table.value, id_, removed.name)
 
     # Tags of the swarm's registry.

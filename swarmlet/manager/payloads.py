@@ -95,15 +95,17 @@ def relabel(
     return changed
 
 
-def remove(state: ClusterState, draft: Draft, cls: type[P], *, id_: str) -> P:
+def remove(
+    state: ClusterState, draft: Draft, cls: type[P], *, id_: str, if_unused: bool = False
+) -> P:
     """Raises Conflicting while a service names it.
 
     It is hidden, and its name is free, while an update may still be rolled back to it or a task
-    goes on with it; see unneeded(). With an older manager that is refused, too.
+    goes on with it; see unneeded(). With an older manager, or *if_unused*, that is refused, too.
     """
     current = _find(state, cls, id_)
     kind = cls.table.value
-    may_hide = levels.has(state, levels.REMOVED_PAYLOADS)
+    may_hide = not if_unused and levels.has(state, levels.REMOVED_PAYLOADS)
     users = sorted(
         service.spec.name
         for service in state.services.values()

@@ -309,9 +309,9 @@ class FakeCluster:
         self.commit(draft)
         return made
 
-    async def remove_payload(self, cls: type[P], id_: str) -> None:
+    async def remove_payload(self, cls: type[P], id_: str, *, if_unused: bool = False) -> None:
         draft = Draft(self.state)
-        payloads.remove(self.state, draft, cls, id_=id_)
+        payloads.remove(self.state, draft, cls, id_=id_, if_unused=if_unused)
         self.commit(draft)
 
     async def put_image_tag(self, tag: ImageTag) -> None:

@@ -17,7 +17,8 @@ from swarmlet.api.client import Client
 from swarmlet.cli.deploying import Deployment
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
-from swarmlet.model import Config, Service, ServiceId, ServiceSpec
+from swarmlet.manager.levels import REMOVED_PAYLOADS
+from swarmlet.model import Config, Service, ServiceId, ServiceSpec, UpdatePhase, UpdateStatus
 from swarmlet.stack.naming import OWN_ROUTES
 from swarmlet.state import Draft
 from tests.cli.world import Shell, open_shell
@@ -78,6 +79,22 @@ def test_a_service_with_a_removed_config_gets_the_one_of_that_name(
     (web,) = cluster.state.services.values()
     assert cluster.state.rows(Config.table)[web.spec.task.container.configs[0].id].data == b"new"
     assert shell.type("swarmlet stack diff shop")[1] == "Nothing would change.\n"
+
+
+def test_prune_leaves_a_config_that_an_update_under_way_replaces(shell: Shell) -> None:
+    deploy(shell, WITH_CONFIG % "old")
+    deploy(shell, WITH_CONFIG % "new")
+    cluster = shell.fake.cluster
+    draft = Draft(cluster.state)
+    (web,) = cluster.state.services.values()
+    draft.put(dataclasses.replace(web, update=UpdateStatus(phase=UpdatePhase.UPDATING)))
+    assert cluster.state.cluster is not None
+    draft.put(dataclasses.replace(cluster.state.cluster, level=REMOVED_PAYLOADS))
+    cluster.commit(draft)
+    code, _, said = deploy(shell, WITH_CONFIG % "new", "-d --prune --resolve-image never shop")
+    assert (code, "config shop_p stays for now" in said) == (0, True)
+    assert names(shell, "config") == ["shop_p", "shop_p.2"]
+    assert shell.type("swarmlet config rm shop_p")[0] == 0
 
 
 def test_changed_secrets_do_not_each_copy_all_services(

@@ -78,7 +78,8 @@ class Payloads(Generic[P]):
         await call.control.relabel_payload(self._cls, current.id, labels, version=version)
 
     async def remove(self, call: Call) -> None:
-        await call.control.remove_payload(self._cls, self._find(call).id)
+        if_unused = call.request.query.flag("ifUnused")  # ours, for a deployment that prunes
+        await call.control.remove_payload(self._cls, self._find(call).id, if_unused=if_unused)
 
     def _find(self, call: Call) -> P:
         return find_payload(call.view.state, self._cls, call.params["id"])
