@@ -72,8 +72,13 @@ class Convergence:
         self._failures = 0
         self._wants_rollback = wants_rollback
         self._old_failures = old_failures or {}
+        self._forgiven = self._old_failures
         self._stable_since: float | None = None
         self._was_stable = False
+
+    def forgive(self, tasks: Sequence[Document]) -> None:
+        """Let the failures so far be no reason to stop waiting while the swarm keeps trying."""
+        self._forgiven = count_failures(tasks)
 
     def step(
         self,
@@ -210,7 +215,10 @@ class Convergence:
             gives_up = policy.get("Condition") == "none" or (
                 0 < policy.get("MaxAttempts", 0) < count
             )
-            if count >= FAILURES_MAX or (gives_up and ends):
+            recent = sum(_failures_of(task) - self._forgiven.get(task["ID"], 0) for task in failed)
+            # The history may be too short to show that all attempts are used up.
+            may_be_last = ends and policy.get("MaxAttempts")
+            if (count if may_be_last else recent) >= FAILURES_MAX or (gives_up and ends):
                 return self._explain(failed, count, ends and gives_up)
         return ""
 

@@ -105,8 +105,8 @@ def last_wait(is_last: bool) -> AbstractContextManager[None]:
 class Watcher:
     """Waits for services one after the other, and meanwhile looks at all that are still to come.
 
-    So their times of verification overlap. A service is judged only when it is waited for: until
-    then it may fail because one before it does not run yet.
+    So their times of verification overlap. Failures of a service before its turn are forgiven,
+    unless the swarm has given it up: it may fail because one before it does not run yet.
     """
 
     def __init__(self, client: Client, *, quiet: bool) -> None:
@@ -117,6 +117,7 @@ class Watcher:
         self._convergences: dict[str, Convergence] = {}
         self._looks: dict[str, Look] = {}
         self._looked_at = 0.0
+        self._queued: set[str] = set()  # those that have had to wait for their turn
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -131,6 +132,7 @@ class Watcher:
 
     def wait(self, name: str) -> None:
         """Wait until the service has converged, and forget it. Raises Failure if it will not."""
+        self._queued |= self._ids.keys() - {name}
         is_recent = time.monotonic() - self._looked_at < POLL_SECONDS_MAX
         advice = f"Use `swarmlet service ps {name}` to check progress."
         try:
@@ -164,7 +166,10 @@ class Watcher:
             service, tasks, waiting = found[id_]
             if name not in self._convergences:
                 self._convergences[name] = Convergence(name, old_failures=count_failures(tasks))
+            if name in self._queued:
+                self._convergences[name].forgive(tasks)
             self._looks[name] = self._convergences[name].step(service, tasks, nodes, now, waiting)
+        self._queued.discard(first)
         return self._looks[first]
 
 

@@ -58,7 +58,8 @@ def observe(shell: Shell, name: str, **changes: Any) -> None:
     """Have its node tell something new of the task of a service."""
     cluster = shell.fake.cluster
     for id_, task in cluster.state.tasks.items():
-        if cluster.state.services[task.service].spec.name == name:
+        service = cluster.state.services.get(task.service)
+        if service and (service.spec.name, service.spec_version) == (name, task.spec_version):
             cluster.observations[id_] = dataclasses.replace(cluster.observations[id_], **changes)
 
 
@@ -118,15 +119,32 @@ def test_each_service_that_fails_is_named(shell: Shell, clock: Clock) -> None:
 
     clock.events[2] = lambda: observe(shell, "k_s4", attempt=3, state=TaskState.READY)
     clock.events[3] = remove
+    clock.events[8] = lambda: observe(shell, "k_s4", attempt=6)
     code, out, said = deploy(shell)
     assert (code, out.count("converged")) == (1, 4)
-    assert " not found\nk_s4.1 failed 3 times" in said
+    assert " not found\nk_s4.1 failed 6 times" in said
 
 
-def test_a_service_may_fail_until_those_before_it_run(shell: Shell, clock: Clock) -> None:
+@pytest.mark.parametrize("is_update", [False, True])
+@pytest.mark.parametrize("runs_at", [4, 8])  # its turn comes at 5
+def test_a_service_may_fail_until_those_before_it_run(
+    shell: Shell, clock: Clock, is_update: bool, runs_at: int
+) -> None:
+    if is_update:
+        deploy(shell, "-d", s0="image: b", s1="image: b")
     clock.events[1] = lambda: observe(shell, "k_s1", attempt=3, state=TaskState.READY)
-    clock.events[4] = lambda: observe(shell, "k_s1", state=TaskState.RUNNING)
-    assert (deploy(shell)[0], clock.now) == (0, 9)
+    clock.events[runs_at] = lambda: observe(shell, "k_s1", state=TaskState.RUNNING)
+    assert (deploy(shell)[0], clock.now) == (0, runs_at + 5)
+
+
+@pytest.mark.parametrize("policy", ["condition: none", "max_attempts: 2", "max_attempts: 9"])
+def test_a_service_that_is_given_up_before_its_turn_has_failed(
+    shell: Shell, clock: Clock, policy: str
+) -> None:
+    clock.events[1] = lambda: observe(shell, "k_s1", attempt=2, state=TaskState.FAILED)
+    clock.events[9] = lambda: pytest.fail("it is still waited for")
+    code, _, said = deploy(shell, s1=f"image: a, deploy: {{restart_policy: {{{policy}}}}}")
+    assert (code, "k_s1.1 failed 3 times" in said) == (1, True)
 
 
 @pytest.mark.parametrize("are_there", [False, True])
