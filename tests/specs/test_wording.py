@@ -99,6 +99,31 @@ async def test_devices_that_only_our_clients_name_stay_among_the_reservations(no
     assert (await shown(node))["Spec"]["TaskTemplate"]["Resources"]["Reservations"]
 
 
+async def test_a_named_device_goes_when_a_client_that_saw_it_leaves_it_out(node: Leader) -> None:
+    def naming(value: str) -> dict[str, Any]:
+        generic = [{"NamedResourceSpec": {"Kind": "gpu", "Value": value}}]
+        resources = {"Resources": {"Reservations": {"GenericResources": generic}}}
+        return BARE | {"TaskTemplate": BARE["TaskTemplate"] | resources}
+
+    async def devices(body: Any) -> list[str]:
+        return list((await update(node, body))["Spec"].get("Swarmlet", {}).get("Devices", ()))
+
+    async def sent_back(own: Any) -> list[str]:
+        return await devices((await shown(node, ""))["Spec"] | {"Swarmlet": own})
+
+    await create(node, "service", naming("one"))
+    assert await devices(naming("two")) == ["gpu=two"]
+    assert await sent_back(None) == ["gpu=two"]  # as Docker's library for Python scales it
+    assert await devices(naming("two") | {"Swarmlet": {"Offline": "pin"}}) == ["gpu=two"]
+    more = ["gpu=two", "nvidia.com/gpu=0", "ssd:1"]
+    assert await sent_back({"Devices": more}) == more  # --device-add
+    assert await sent_back(None) == more
+    assert await devices(BARE) == ["nvidia.com/gpu=0"]
+    await update(node, naming("one"))
+    assert await sent_back({"Devices": []}) == []  # --device-rm
+    assert await sent_back(None) == []
+
+
 async def test_the_wording_outlasts_scaling_and_comes_back_with_a_rollback(node: Leader) -> None:
     await create(node, "service", ODD)
     first = (await shown(node))["Spec"]

@@ -6,6 +6,7 @@ have for itself as GenericResources of its reservations.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from posixpath import normpath
@@ -14,6 +15,7 @@ from typing import Any
 from swarmlet.agent.standalone.records import DeviceRequest
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
+from swarmlet.model import ServiceSpec
 from swarmlet.model.devices import ALL, REQUEST
 
 #: Capabilities by which a request is known to be for GPUs; all but the first are NVIDIA's.
@@ -21,6 +23,8 @@ OF_GPUS = ("gpu", "nvidia", "compute", "compat32", "graphics", "utility", "video
 #: What --gpus may name as driver, and whose devices these are.
 DRIVERS = {"": "", "nvidia": "nvidia.com/", "amd": "amd.com/", "intel": "intel.com/"}
 BY_NAME = "cdi"
+#: The path in ServiceSpec.as_written.
+GENERIC = "TaskTemplate.Resources.Reservations.GenericResources"
 
 
 def read_devices(host: Fields) -> tuple[DeviceRequest, ...]:
@@ -109,21 +113,27 @@ def write_generic(devices: Iterable[str]) -> dict[str, Any]:
     return {"GenericResources": found} if found else {}
 
 
+def written_generic(spec: ServiceSpec) -> dict[str, Any]:
+    """GenericResources as a client wrote them, if it named a device there."""
+    return {"GenericResources": json.loads(text)} if (text := spec.as_written.get(GENERIC)) else {}
+
+
 def with_generic(
-    devices: Sequence[str], said: Sequence[str], shown: Sequence[str]
+    devices: Sequence[str], said: Sequence[str], shown: Sequence[str], written: Sequence[str]
 ) -> tuple[str, ...]:
     """Return *devices* with what a client has *said* in GenericResources, if it has changed them.
 
-    *shown* are the devices of the spec that it has read.
+    *shown* are the devices of the spec that it has read. In GenericResources it saw those with a
+    count and those that were *written* there; it cannot take away others.
     """
-    # Devices by name are shown only as they were written, so they may come back or not.
-    named = set(devices).intersection(shown).difference(_counted(shown))
-    if sorted(one for one in said if one not in named) == sorted(_counted(shown)):
+
+    def seen(some: Sequence[str]) -> list[str]:
+        return sorted(one for one in some if one in written or one in _counted(some))
+
+    if sorted(said) in (seen(shown), seen(devices)):
         return tuple(devices)
-    counted = _counted(devices)
-    if sorted(said) == sorted(counted):
-        return tuple(devices)  # in their order
-    return tuple(dict.fromkeys((*(one for one in devices if one not in counted), *said)))
+    gone = set(seen(devices)).difference(said)
+    return tuple(dict.fromkeys((*(one for one in devices if one not in gone), *said)))
 
 
 def _counted(devices: Iterable[str]) -> list[str]:

@@ -37,7 +37,7 @@ from swarmlet.api.convert.containerspec import (
     write_container,
     write_profile,
 )
-from swarmlet.api.convert.devices import with_generic
+from swarmlet.api.convert.devices import read_generic, with_generic, written_generic
 from swarmlet.api.convert.limits import (
     read_bandwidth,
 )
@@ -117,13 +117,16 @@ def read_service_spec(body: Any, current: ServiceSpec | None = None) -> ServiceS
     )
     extension = fields.child("Swarmlet")
     generic, shown = task.container.devices, current.task.container.devices if current else ()
+    # Spec.Swarmlet without Devices was not read from us, so each name in such a body counts.
+    has_read = extension is None or extension.has("Devices")
+    written = read_generic(Fields(written_generic(current))) if current and has_read else ()
     if extension is not None:
         spec = _read_extension(extension, spec)
     elif current is not None:
         spec = _keep_extension(spec, current, body)
     if extension is not None and not generic:  # our own clients name all devices there
         return spec
-    devices = with_generic(spec.task.container.devices, generic, shown)
+    devices = with_generic(spec.task.container.devices, generic, shown, written)
     container = dataclasses.replace(spec.task.container, devices=devices)
     return dataclasses.replace(spec, task=dataclasses.replace(spec.task, container=container))
 
@@ -424,13 +427,15 @@ def write_service(
 
 
 def write_service_spec(spec: ServiceSpec) -> dict[str, Any]:
-    document = {
+    document: dict[str, Any] = {
         "Name": spec.name,
         "Labels": dict(spec.labels),
         "TaskTemplate": write_task_template(spec.task),
         "Mode": _write_mode(spec.mode),
         "EndpointSpec": _write_endpoint(spec.endpoint),
     }
+    # To every client: one that did not see a named device would take it away with its next update.
+    document["TaskTemplate"]["Resources"]["Reservations"] |= written_generic(spec)
     if not spec.is_job:
         document["UpdateConfig"] = _write_update(spec.update)
         document["RollbackConfig"] = _write_update(spec.rollback)

@@ -1,7 +1,7 @@
 """How a client wrote a service's spec, where we would write the same in other words. Pure.
 
 Terraform compares what it reads back with what it sent, and a default that it never gave is a
-change at each run. So ServiceSpec.as_written keeps the differences, none of which has an effect:
+change at each run. So ServiceSpec.as_written keeps the differences, none of which changes a task:
 
     {"UpdateConfig": "null", "TaskTemplate.RestartPolicy.Window": "0"}
 
@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
+from swarmlet.api.convert.devices import GENERIC, read_generic
 from swarmlet.api.convert.limits import read_swappiness
 from swarmlet.api.convert.service import write_service_spec
 from swarmlet.fields.errors import SpecError
@@ -53,7 +54,12 @@ def with_wording(spec: ServiceSpec, body: Any, current: ServiceSpec | None = Non
         # Whoever scales it has sent back our words, and has none of their own.
         return dataclasses.replace(spec, as_written=current.as_written)
     shown = write_service_spec(spec)
-    found = [*_left_out(body, shown), *_of_task(body, shown), *_of_container(body, shown)]
+    found = [
+        *_left_out(body, shown),
+        *_of_task(body),
+        *_of_devices(body, spec, shown),
+        *_of_container(body, shown),
+    ]
     differences = {path: json.dumps(value) for path, value in found if value != _at(shown, path)}
     return dataclasses.replace(spec, as_written=differences)
 
@@ -81,7 +87,7 @@ def _left_out(body: Any, shown: dict[str, Any]) -> Iterator[tuple[str, None]]:
             yield path, None
 
 
-def _of_task(body: Any, shown: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+def _of_task(body: Any) -> Iterator[tuple[str, Any]]:
     if (restart := _within(body, RESTART)).has("Window"):
         yield f"{RESTART}.Window", restart.integer("Window")
     placement = _within(body, PLACEMENT)
@@ -92,13 +98,19 @@ def _of_task(body: Any, shown: dict[str, Any]) -> Iterator[tuple[str, Any]]:
             yield f"{PLACEMENT}.Platforms.{place}.{name}", platform.text(name) or None
     resources = _within(body, RESOURCES)
     yield f"{RESOURCES}.MemorySwappiness", read_swappiness(resources)
-    generic = [
-        _generic(one) for one in resources.within("Reservations").children("GenericResources")
-    ]
-    path = f"{RESOURCES}.Reservations.GenericResources"
-    is_all = all(one in generic for one in _at(shown, path) or ())  # Spec.Swarmlet may have more
-    if is_all and any("NamedResourceSpec" in one for one in generic):
-        yield path, generic
+
+
+def _of_devices(body: Any, spec: ServiceSpec, shown: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    """What it has of those that *body* names; Spec.Swarmlet may have taken away some, or added."""
+    way = f"{RESOURCES}.Reservations"
+    said = zip(
+        read_generic(_within(body, way)),
+        _within(body, way).children("GenericResources"),
+        strict=True,
+    )
+    generic = [_generic(one) for text, one in said if text in spec.task.container.devices]
+    if any("NamedResourceSpec" in one for one in generic):
+        yield GENERIC, generic + [one for one in _at(shown, GENERIC) or () if one not in generic]
 
 
 def _generic(fields: Fields) -> dict[str, Any]:
