@@ -249,7 +249,8 @@ def test_flags_of_update_change_only_what_they_name(shell: Shell) -> None:
     (after,) = shell.fake.cluster.state.services.values()
     assert after.spec.task.force_update == 1
     task = dataclasses.replace(after.spec.task, force_update=0)
-    assert dataclasses.replace(after.spec, task=task) == before.spec
+    wording = before.spec.as_written  # an update sends back the defaults that it was shown
+    assert dataclasses.replace(after.spec, task=task, as_written=wording) == before.spec
     update = (
         "swarmlet service update -d --label-rm a --label-add b=3 --env-rm A --env-add C=3 "
         "--publish-rm 81 --publish-add 82:82/udp --mount-rm /t --constraint-rm node.role==worker "
