@@ -29,6 +29,7 @@ PACKAGES = ("raft", "overlay", "swarmlet")
 NOT_OURS = (
     "swarmlet.api.asking",
     "swarmlet.api.client",
+    "swarmlet.api.connector",
     "swarmlet.api.plainhttp",
     "swarmlet.cli",
     "swarmlet.cri",
