@@ -7,6 +7,8 @@ from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import TypeAlias
 
+from swarmlet.numerals import is_number
+
 IPNetwork: TypeAlias = IPv4Network | IPv6Network
 
 
@@ -54,3 +56,10 @@ def ipv6_beside(address: str, subnet: str, subnet_ipv6: str) -> IPv6Address:
     """
     place = int(ip_address(address)) - int(ip_network(subnet).network_address)
     return IPv6Network(subnet_ipv6)[place]
+
+
+def size_in(text: str) -> int:
+    """Return the length in `0.0.0.0/24` or `::/56`, which ask for any subnet of that size; or 0."""
+    address, _, length = text.partition("/")
+    least, most = {"0.0.0.0": (8, 32), "::": (48, 128)}.get(address, (1, 0))
+    return int(length) if is_number(length) and least <= int(length) <= most else 0

@@ -543,7 +543,8 @@ def _check_subnet(spec: NetworkSpec, position: int, one: Subnet) -> None:
 
 
 def read_mtu(text: str, path: str) -> int:
-    if not (is_number(text) and MTU_MIN <= int(text) <= MTU_MAX):
+    """0 says nothing, as with Docker."""
+    if text != "0" and not (is_number(text) and MTU_MIN <= int(text) <= MTU_MAX):
         raise SpecError(path, f"{text[:20]!r} is not an MTU from {MTU_MIN} to {MTU_MAX}")
     return int(text)
 

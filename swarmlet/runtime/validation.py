@@ -36,7 +36,7 @@ LOG_BYTES_MIN = 4096
 #: The most files that a log may have, with those that were rotated.
 ROTATED_MAX = 1000
 #: What a tmpfs may be told besides its size in bytes and its mode (tmpfs(5)).
-TMPFS_DATA = r"(?:uid|gid)=[0-9]{1,9}|nr_inodes=[0-9]{1,9}[kmgKMG]?|size=[0-9]{1,3}%"
+TMPFS_DATA = r"(?:uid|gid)=[0-9]{1,9}|nr_(?:inodes|blocks)=[0-9]{1,9}[kmgKMG]?|size=[0-9]{1,3}%"
 
 SYSTEM_FOLDERS = ("/proc", "/dev", "/sys")
 #: Files that only tell how large the machine is; lxcfs has others for them, by the container's

@@ -267,6 +267,12 @@ async def test_network_is_created_used_shown_and_refused_removal(api: Api) -> No
     shown = (await api.call("GET", "/networks/shop?verbose=true")).json
     assert shown["IPAM"]["Config"] == [{"Subnet": "10.7.0.0/24", "Gateway": "10.128.1.1"}]
     assert shown["Services"]["web"]["VIP"] == "10.128.1.2"
+    tasks = (await api.call("GET", "/tasks")).json
+    assert [(one["Name"], one["Info"]) for one in shown["Services"]["web"]["Tasks"]] == [
+        (f"web.{task['Slot']}.{task['ID']}", {"Host IP": "10.0.0.1"}) for task in tasks
+    ]
+    sized = {**body, "Name": "any", "IPAM": {"Config": [{"Subnet": "0.0.0.0/24"}]}}
+    assert "is only a size" in (await api.call("POST", "/networks/create", sized)).message
     assert shown["Peers"] == [{"Name": H1[:12], "IP": "10.0.0.1"}]
     reply = await api.call("DELETE", "/networks/shop")
     assert (reply.status, "in use by service web" in reply.message) == (409, True)

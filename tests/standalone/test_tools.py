@@ -1,8 +1,9 @@
-"""What Watchtower, Terraform, act and testcontainers send, and read back."""
+"""What Watchtower, Terraform, act, testcontainers and Docker's manual send, and read back."""
 
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 import pytest
@@ -97,3 +98,24 @@ async def test_images_and_settings_are_taken_as_docker_takes_them() -> None:
         sized = await create(b, "sized", HostConfig={"StorageOpt": {"size": "0G"}})
         assert sized["HostConfig"]["StorageOpt"] == {"size": "0G"}
         assert "name=userns" not in await b.out("info", "-f", "{{.SecurityOptions}}")
+
+
+async def test_networks_are_made_as_dockers_manual_makes_them() -> None:
+    async with box() as b:
+        subnets = ("network", "inspect", "-f", "{{range .IPAM.Config}}{{.Subnet}} {{end}}")
+        sizes = ("--ipv6", "--subnet", "::/56", "--subnet", "0.0.0.0/24")
+        for name, own in (("one", "172.18.0.0/24"), ("two", "172.18.1.0/24")):
+            await b.docker("network", "create", *sizes, name)
+            assert re.fullmatch(rf"{own} fd[0-9a-f:]+/56", await b.out(*subnets, name))
+        lan = ("-d", "macvlan", "-o", "parent=eth0", "--subnet", "192.0.2.0/24")
+        await b.docker("network", "create", *lan, "--subnet", "2001:db8::/64", "lan")
+        assert await b.out(*subnets, "lan") == "192.0.2.0/24 2001:db8::/64"
+
+        options = {"driver.mtu": "0", "bridge.host_binding_ipv4": "::", "host_ipv4": "192.0.2.7"}
+        options = {f"com.docker.network.{name}": value for name, value in options.items()}
+        _, said = await post(b, "/networks/create", Name="six", Options=options)
+        assert "host_ipv4 has no effect" in json.loads(said)["Warning"]
+        run = ("run", "-d", "--name", "web", "--network", "six", "-p", "8080:80")
+        await b.docker(*run, "--tmpfs", "/d:nr_blocks=1024", "busybox", "top")
+        assert re.fullmatch(r"\[?::]?:8080", await b.out("port", "web", "80"))
+        assert "size=4096k" in await b.out("exec", "web", "grep", " /d ", "/proc/mounts")

@@ -41,7 +41,7 @@ from swarmlet.agent.standalone.records import (
 from swarmlet.agent.standalone.store import read_record, write_record
 from swarmlet.fields.reader import shown
 from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION, card_of
-from swarmlet.model.subnets import hides
+from swarmlet.model.subnets import hides, size_in
 from swarmlet.session import HostView, Kind, NetworkView
 
 #: Networks of one host; each is a namespace with a bridge.
@@ -243,10 +243,12 @@ class NetworkTable:
         taken += [ipaddress.ip_network(s) for v in cluster for s in (v.subnet, *v.more_subnets)]
         surroundings = self._host.surroundings
         await surroundings.look_at_networks()
-        if not asked:
+        size = size_in(asked) if ":" not in asked else 0
+        if not asked or 0 < size <= PREFIX_MAX:
+            sized = [(pool, size or n) for pool, n in self.pools if pool.prefixlen <= (size or n)]
             try:
                 return nets.choose_subnet(
-                    self.pools, [*taken, *(one.subnet for one in surroundings.networks)]
+                    sized, [*taken, *(one.subnet for one in surroundings.networks)]
                 )
             except Taken as exc:
                 raise Conflict(str(exc)) from exc
@@ -280,7 +282,9 @@ class NetworkTable:
         Raises Invalid, Forbidden.
         """
         # Unique local addresses with a global id by chance (RFC 4193).
-        text = asked.subnet or f"fd{id_[:2]}:{id_[2:6]}:{id_[6:10]}::/64"
+        text = asked.subnet
+        if size := size_in(text or "::/64"):
+            text = f"fd{id_[:2]}:{id_[2:6]}:{id_[6:10]}::/{size}"
         try:
             if "%" in text:
                 raise ValueError("it names an interface")

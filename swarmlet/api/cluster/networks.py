@@ -26,7 +26,7 @@ from swarmlet.api.convert.network import (
     with_warnings,
     write_asked,
     write_network,
-    write_network_services,
+    write_network_service,
     write_status,
 )
 from swarmlet.api.host.networks import FILTERS
@@ -35,7 +35,7 @@ from swarmlet.manager.allocator import INGRESS_NAME, Allocator
 from swarmlet.manager.containerendpoints import on_network
 from swarmlet.manager.hosts import address_faults
 from swarmlet.manager.view import View
-from swarmlet.model import Network, NetworkId, NetworkSpec, Table, TaskState
+from swarmlet.model import Network, NetworkId, NetworkSpec, Table, Task, TaskState
 
 
 async def list_networks(call: Call) -> Answer:
@@ -127,13 +127,17 @@ def _services_on(network: Network, view: View) -> dict[str, Any]:
             for vip in service.virtual_addresses
             if vip.network == network.id
         ]
-    running: dict[str, list[str]] = {service.id: [] for service, _ in found}
+    running: dict[str, list[tuple[Task, str, str]]] = {service.id: [] for service, _ in found}
     for task in view.state.tasks.values():
         if task.service in running and view.status_of(task).state is TaskState.RUNNING:
-            running[task.service] += [e.address for e in task.endpoints if e.network == network.id]
-    return write_network_services(
-        [(service.spec.name, vip, running[service.id]) for service, vip in found]
-    )
+            node = view.state.nodes.get(task.node)
+            host = (node.facts.data_address or node.facts.address) if node else ""
+            on = (one for one in task.endpoints if one.network == network.id)
+            running[task.service] += [(task, one.address, host) for one in on]
+    return {
+        service.spec.name: write_network_service(service, vip, running[service.id])
+        for service, vip in found
+    }
 
 
 def _peers_on(network: Network, view: View) -> list[dict[str, str]]:

@@ -35,6 +35,7 @@ TMPFS_VALUES = {
     "uid": "1000",
     "gid": "1000",
     "nr_inodes": "10k",
+    "nr_blocks": "1024",
 }
 
 

@@ -17,11 +17,11 @@ from swarmlet.agent.standalone.records import Pool
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.model import Network, NetworkSpec
+from swarmlet.model import Network, NetworkSpec, PublishMode, Service, Task
 from swarmlet.model.attachments import SYSCTLS_OPTION, endpoint_settings
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.specs import Subnet
-from swarmlet.model.subnets import ipv6_beside, length_of
+from swarmlet.model.subnets import ipv6_beside, length_of, size_in
 from swarmlet.model.validation import MTU_OPTION, SWARM_DRIVERS, VXLAN_OPTION, read_mtu
 from swarmlet.quickclass import dataclass
 
@@ -46,6 +46,10 @@ def read_network_spec(body: Any) -> NetworkSpec:
     ipam = read_ipam(fields.child("IPAM"), has_ipv4=has_ipv4)
     if ipam.ipv6 and ipam.ipv6.ip_range:
         raise SpecError("IPAM.Config[1].IPRange", "is built for bridges alone; leave it out")
+    subnets = ipam.subnet, (ipam.ipv6 or Pool()).subnet, *(one.subnet for one in ipam.more)
+    for subnet in filter(size_in, subnets):
+        reason = f"{subnet} is only a size, which a bridge takes: name a subnet, or leave it out"
+        raise SpecError("IPAM.Config", reason)
     driver = _read_driver(fields)
     is_lan = driver in LAN_MODES
     source = fields.child("ConfigFrom") if is_lan else None
@@ -94,7 +98,7 @@ def read_families(fields: Fields) -> tuple[bool, bool]:
 def read_network_options(fields: Fields, *, has_ipv6: bool) -> dict[str, str]:
     """Raises SpecError."""
     options, path = dict(fields.text_map("Options")), f"Options.{MTU_OPTION}"
-    if has_ipv6 and (mtu := options.get(MTU_OPTION)) and read_mtu(mtu, path) < IPV6_MTU_MIN:
+    if has_ipv6 and (mtu := options.get(MTU_OPTION)) and 0 < read_mtu(mtu, path) < IPV6_MTU_MIN:
         raise SpecError(path, f"{mtu} is too little for IPv6, which needs {IPV6_MTU_MIN}")
     return options
 
@@ -154,6 +158,8 @@ def _refuse_special(text: str, path: str) -> None:
         subnet = ip_network(text)
     except ValueError:
         return  # whoever uses it says what is wrong with it
+    if size_in(text):
+        return
     for special, what in SPECIAL.items():
         if special.version == subnet.version and special.overlaps(subnet):
             raise SpecError(path, f"{text} has {what}, which no container can have; choose another")
@@ -244,19 +250,24 @@ def write_status(document: Mapping[str, Any], held: Iterable[str]) -> dict[str, 
     return {"Status": {"IPAM": {"Subnets": subnets}}} if subnets else {}
 
 
-def write_network_services(services: Sequence[tuple[str, str, Sequence[str]]]) -> dict[str, Any]:
-    """What `?verbose=true` adds: (service name, its VIP, addresses of its tasks)."""
+def write_network_service(
+    service: Service, vip: str, tasks: Iterable[tuple[Task, str, str]]
+) -> dict[str, Any]:
+    """What `?verbose=true` adds. Each of *tasks* comes with its address and its host's."""
+    ports = (port for port in service.ports if port.mode is PublishMode.INGRESS)
     return {
-        name: {
-            "VIP": vip,
-            "Ports": [],
-            "LocalLBIndex": 0,
-            "Tasks": [
-                {"Name": f"{name}.{n}", "EndpointID": "", "EndpointIP": address, "Info": None}
-                for n, address in enumerate(addresses, 1)
-            ],
-        }
-        for name, vip, addresses in services
+        "VIP": vip,
+        "Ports": [f"Target: {port.target}, Publish: {port.published}" for port in ports],
+        "LocalLBIndex": 0,
+        "Tasks": [
+            {
+                "Name": f"{service.spec.name}.{task.slot or task.node}.{task.id}",
+                "EndpointID": task.id,
+                "EndpointIP": address.partition("/")[0],
+                "Info": {"Host IP": host},
+            }
+            for task, address, host in tasks
+        ],
     }
 
 

@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import field
-from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
 from swarmlet.agent.standalone.networks import (
@@ -46,6 +46,7 @@ NAME_CHARACTERS_MAX = 255
 SETTINGS = ("IPAM", "Options", "Labels", "Internal", "EnableIPv6")
 _PREFIX = "com.docker.network.bridge."
 BRIDGE_NAME = f"{_PREFIX}name"
+SOURCE_OPTIONS = "com.docker.network.host_ipv4", "com.docker.network.host_ipv6"
 #: With a number behind it, the kernel takes it.
 INTERFACE_PREFIX = re.compile(r"[A-Za-z][\w-]{0,10}(?<!gw)", re.ASCII)
 #: Options that change who reaches whom, with the values that each can have. Others, such as a
@@ -132,8 +133,9 @@ def read_local_network(body: Any) -> Asked | None:
     name = fields.text("Name")
     _check_name(name)
     has_ipv4, has_ipv6 = read_families(fields)
-    options = read_network_options(fields, has_ipv6=has_ipv6)
     ipam = read_ipam(fields.child("IPAM"), has_ipv4=has_ipv4)
+    has_ipv6 |= bool(ipam.ipv6) and driver in LAN_MODES  # Docker's manual leaves out --ipv6 there
+    options = read_network_options(fields, has_ipv6=has_ipv6)
     if ipam.more and driver not in LAN_MODES and not fields.flag("ConfigOnly"):
         reason = "a bridge has one subnet of IPv4; give one, or make an overlay"
         raise SpecError("IPAM.Config", reason)
@@ -184,6 +186,9 @@ def _read_options(options: Mapping[str, str]) -> int:
 
 def warning_for(asked: Asked) -> str:
     """What would otherwise be found out by a rule of the firewall that never matches."""
+    for option in SOURCE_OPTIONS:
+        if asked.options.get(option):
+            return f"{option} has no effect: packets leave with the address of the host's route"
     if BRIDGE_NAME not in asked.options:
         return ""
     return (
@@ -201,7 +206,7 @@ def _check_trusted(text: str) -> None:
 
 def _check_binding(text: str) -> None:
     try:
-        IPv4Address(text)
+        ip_address(text.replace("%", "?"))  # no rule can name a link that way
     except ValueError:
         reason = f"{text[:40]!r} is not an address of this host, such as 127.0.0.1"
         raise SpecError(f"Options.{BINDING_OPTION}", reason) from None
