@@ -214,7 +214,7 @@ def validate_mount(path: str, mount: Mount) -> None:
             require(
                 fits(TMPFS_DATA, word),
                 f"{path}.data[{index}]",
-                f"{word[:40]!r} is not uid=N, gid=N, nr_inodes=N or size=N%",
+                f"{word[:40]!r} is not uid=N, gid=N, nr_inodes=N, nr_blocks=N or size=N%",
             )
     else:
         absolute(f"{path}.source", mount.source)
