@@ -41,20 +41,20 @@ class Socket:
 
 
 def read_listeners(*, ipv6: bool = False) -> list[Socket]:
-    """Return the sockets that wait for IPv4 clients, with *ipv6* those that do not. Raises OSError.
+    """Return the sockets that wait for IPv4 clients, with *ipv6* all others too. Raises OSError.
 
-    The latter are only told where the kernel has its socket diagnosis.
+    The others are only told where the kernel has its socket diagnosis.
     """
     found: list[Socket] = []
     with NetlinkSocket(SOCK_DIAG) as sock:
         for protocol in WAITING:
             try:
-                for family in (socket.AF_INET6,) if ipv6 else (socket.AF_INET, socket.AF_INET6):
+                for family in (socket.AF_INET, socket.AF_INET6):
                     found += _ask(sock, protocol, family, ipv6)
             except NetlinkError as exc:
                 if exc.errno not in (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP):
                     raise
-                found += () if ipv6 else _read_tables(protocol)
+                found += _read_tables(protocol)
     return found
 
 
@@ -90,7 +90,7 @@ def _ask(sock: NetlinkSocket, protocol: Protocol, family: int, ipv6: bool) -> It
             if is_of_6 and ipv6:
                 listener = Listener(protocol=protocol, port=int.from_bytes(port), address=address)
                 yield Socket(listener, inode)
-            if is_of_6 or ipv6:
+            if is_of_6:
                 continue
         else:
             packed = packed[:4]

@@ -186,8 +186,7 @@ def _programs(own: Set[int], lasting: Set[Listener]) -> _Programs:
     """
     sockets = [
         one
-        for ipv6 in (False, True)
-        for one in read_listeners(ipv6=ipv6)
+        for one in read_listeners(ipv6=True)
         if one.inode not in own and not _is_inside(one.listener.address)
         if serves(one.listener) or one.listener in lasting
     ]

@@ -32,7 +32,7 @@ async def bound_addresses(pid: int, port: int) -> list[str]:
     """Return the single addresses at which *port* is listened on beside *pid*. Raises OSError."""
 
     def read() -> list[str]:
-        found = (one.listener for one in (*read_listeners(), *read_listeners(ipv6=True)))
+        found = (one.listener for one in read_listeners(ipv6=True))
         at_port = (one for one in found if one.protocol is Protocol.TCP and one.port == port)
         return [str(one.address) for one in at_port if one.address]
 

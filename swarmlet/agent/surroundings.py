@@ -117,7 +117,7 @@ class Surroundings:
             self._published = published
         try:
             own = self.own_sockets()
-            found = *read_listeners(), *read_listeners(ipv6=True)
+            found = read_listeners(ipv6=True)
             sockets = {s.listener: s.inode for s in found if s.inode not in own}
             for listener in self._yielding:
                 sockets.pop(listener, None)
