@@ -333,7 +333,10 @@ class RawStream(trio.abc.HalfCloseableStream):
 
 def maybe_old(answer: Response, manager: str, reason: str) -> Response:
     """*answer* with a warning that no leader has confirmed what *manager* says in it."""
-    warning = f"this is what {manager} knew last, and may be old: {reason}"
+    return with_warning(answer, f"this is what {manager} knew last, and may be old: {reason}")
+
+
+def with_warning(answer: Response, warning: str) -> Response:
     plain = warning.encode("ascii", "replace").decode().replace('"', "'")
     headers = (*answer.headers, ("Warning", f'199 swarmlet "{plain}"'))
     return Response(answer.status, answer.body, headers)

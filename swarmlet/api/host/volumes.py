@@ -14,7 +14,15 @@ from swarmlet.agent.standalone.volumefill import is_empty, settle
 from swarmlet.agent.volumeoptions import DRIVER, check_driver
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
+from swarmlet.api.calls.exchange import (
+    Answer,
+    ApiError,
+    Response,
+    Send,
+    Streamed,
+    json_response,
+    with_warning,
+)
 from swarmlet.api.calls.filters import (
     Filters,
     matches_exactly,
@@ -157,8 +165,7 @@ async def receive_volume(call: Call) -> Answer:
                     await engine.remove_volume(name)
         raise
     if devices:
-        warning = f"device nodes are not restored: {devices} left out"
-        return Response(201, headers=(("Warning", f'199 swarmlet "{warning}"'),))
+        return with_warning(Response(201), f"device nodes are not restored: {devices} left out")
     return Response(201)
 
 
