@@ -322,7 +322,7 @@ class Manager:
             state, status = self.store.state, self.replica.status
             own = state.nodes.get(self._node)
             if own is None or not own.facts.is_behind_router:
-                await self._wait_for_news(state.index, status)
+                await self.store.wait_beyond(state.index)
                 continue
             in_step = {
                 one.server
