@@ -130,11 +130,8 @@ async def ask_unless_paused(
         return None
     code, output = await ask(supervisor, container, spec, check)
     after = supervisor.state_of(container)
-    if code == 0 or before is None or after is None:
-        return code, output
-    # A pause that is over again leaves no other trace than a new state that equals the old one.
-    was_paused = after.status is Status.PAUSED or (after is not before and after == before)
-    return None if was_paused else (code, output)
+    was_paused = before is not None and after is not None and after.pauses > before.pauses
+    return None if code != 0 and was_paused else (code, output)
 
 
 async def ask(

@@ -89,6 +89,7 @@ class ContainerState:
     exit: ExitStatus | None = None
     boot_id: str = ""
     oom_kills: int = 0  # of any of its processes; not stored, since its control group has it
+    pauses: int = 0  # under this daemon: by it others see a pause that is over again
 
     def changed(self, **changes: Any) -> ContainerState:
         """Return the state with *changes*. A process that has ended stays so: an operation that was
@@ -96,6 +97,8 @@ class ContainerState:
         state = replace(self, **changes)
         if state.exit is not None and state.status.alive:
             return replace(state, status=Status.EXITED)
+        if state.status is Status.PAUSED and self.status is not Status.PAUSED:
+            return replace(state, pauses=self.pauses + 1)
         return state
 
     @property
