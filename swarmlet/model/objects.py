@@ -153,6 +153,11 @@ class NodeFacts:
     data_address: str = ""  # where the packets of networks reach it, if that is not *address*
 
     @property
+    def vtep(self) -> str:
+        """Where the packets of networks reach the node."""
+        return self.data_address or self.address
+
+    @property
     def is_behind_router(self) -> bool:
         return bool(self.address) and self.address == self.detour_address
 

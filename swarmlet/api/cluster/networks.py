@@ -131,7 +131,7 @@ def _services_on(network: Network, view: View) -> dict[str, Any]:
     for task in view.state.tasks.values():
         if task.service in running and view.status_of(task).state is TaskState.RUNNING:
             node = view.state.nodes.get(task.node)
-            host = (node.facts.data_address or node.facts.address) if node else ""
+            host = node.facts.vtep if node else ""
             on = (one for one in task.endpoints if one.network == network.id)
             running[task.service] += [(task, one.address, host) for one in on]
     return {
@@ -150,9 +150,7 @@ def _peers_on(network: Network, view: View) -> list[dict[str, str]]:
     }
     nodes |= {row.node for row in on_network(view.state, network.id)}
     rows = [view.state.nodes[node] for node in sorted(nodes) if node in view.state.nodes]
-    return [
-        {"Name": node.id[:12], "IP": node.facts.data_address or node.facts.address} for node in rows
-    ]
+    return [{"Name": node.id[:12], "IP": node.facts.vtep} for node in rows]
 
 
 def _used_networks(view: View) -> frozenset[NetworkId]:
