@@ -258,7 +258,11 @@ def put_spec(
     """
     if spec.is_job:
         update = None  # it runs again as a whole
-    replaces = _replaces(spec.task, service.spec.task) or spec.endpoint != service.spec.endpoint
+    replaces = (
+        _replaces(spec.task, service.spec.task)
+        or spec.endpoint != service.spec.endpoint
+        or _runs_again(spec, service.spec)
+    )
     ports = allocator.ports(spec, service)
     version = _version_of(draft.state, service, spec, ports) if replaces else service.spec_version
     is_forced = spec.task.force_update != service.spec.task.force_update
@@ -337,6 +341,15 @@ def _replaces(new: TaskTemplate, old: TaskTemplate) -> bool:
     if memory and not 0 < old.limits.memory_bytes <= memory:
         return True
     return dataclasses.replace(new, limits=old.limits) != old
+
+
+def _runs_again(new: ServiceSpec, old: ServiceSpec) -> bool:
+    """Whether a job runs again for a change that a service would take under its tasks.
+
+    Tools start a run by changing a label. One with a schedule waits for its time.
+    """
+    is_changed = new.labels != old.labels or new.task.limits != old.task.limits
+    return is_changed and new.is_job and new.schedule is None
 
 
 def _before(service: Service, spec: ServiceSpec) -> ServiceSpec:

@@ -79,6 +79,22 @@ def test_a_job_runs_again_when_it_is_updated_and_what_still_runs_of_it_stops_fir
     assert len(completed(world, one)) == 3
 
 
+@pytest.mark.parametrize("change", ["label", "limit", "nothing"])
+def test_a_job_runs_again_for_what_a_service_takes_under_its_tasks(change: str) -> None:
+    world = World(1)
+    spec = job(ReplicatedJob(completions=1, concurrent=1))
+    one = world.add_service(spec)
+    run_to_the_end(world, one, most=1)
+    changed = {
+        "label": dataclasses.replace(spec, labels={"run": "2"}),
+        "limit": with_task(spec, limits=dataclasses.replace(spec.task.limits, nano_cpus=10**9)),
+        "nothing": spec,
+    }
+    world.update(one, changed[change])
+    world.tick(5)
+    assert len(world.running(one)) == (change != "nothing")
+
+
 def test_more_completions_are_asked_of_the_same_run() -> None:
     world = World(2)
     spec = job(ReplicatedJob(completions=2, concurrent=1))
