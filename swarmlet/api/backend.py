@@ -230,6 +230,10 @@ class Control(Protocol):
 
     async def remove_network(self, network: NetworkId) -> None: ...
 
+    async def unlist_ingress(self) -> None:
+        """Remove the ingress network that is listed, but not made yet."""
+        ...
+
     async def remove_networks(self, networks: Collection[NetworkId]) -> None:
         """Remove all or none of them; find_made() returns their names, with spaces between."""
         ...

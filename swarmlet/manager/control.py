@@ -262,6 +262,10 @@ class Control:
         name = await self._remove(write)
         logger.info("network removed id=%s name=%s", network, name)
 
+    async def unlist_ingress(self) -> None:
+        """Remove the ingress network that is listed, but not made yet."""
+        await self._remove(networks.unlist_ingress)
+
     async def remove_networks(self, ids: Collection[NetworkId]) -> None:
         """Remove all of them, or none; the request is remembered with their names."""
 

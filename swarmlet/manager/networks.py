@@ -6,6 +6,7 @@ Each function fills a draft, or raises and changes nothing.
 from __future__ import annotations
 
 import dataclasses
+from itertools import chain, count
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import containerendpoints, levels
@@ -97,7 +98,19 @@ def see_to_ingress(
 ) -> None:
     """Make the ingress network when the first service publishes a port through it."""
     if state.ingress is None and any(p.mode is PublishMode.INGRESS for p in spec.endpoint.ports):
-        _new(state, draft, NetworkSpec(name=INGRESS_NAME, ingress=True), allocator, leadership)
+        _new(state, draft, default_ingress(state), allocator, leadership)
+
+
+def default_ingress(state: ClusterState) -> NetworkSpec:
+    """The ingress network that nobody has asked for. A user's network may have taken its name."""
+    taken = {network.spec.name for network in state.networks.values()}
+    names = chain([INGRESS_NAME], (f"{INGRESS_NAME}-{number}" for number in count(2)))
+    return NetworkSpec(name=next(name for name in names if name not in taken), ingress=True)
+
+
+def unlist_ingress(state: ClusterState, draft: Draft) -> None:
+    """List no ingress network before one is made: clients wait until the removed one is gone."""
+    draft.put(dataclasses.replace(cluster_of(state), ingress_removed=True))
 
 
 def remove(state: ClusterState, draft: Draft, network: NetworkId) -> str:
@@ -124,6 +137,7 @@ def remove(state: ClusterState, draft: Draft, network: NetworkId) -> str:
         draft.delete(row)
     draft.delete(current)
     if current.spec.ingress:
+        unlist_ingress(state, draft)
         for node in state.nodes.values():
             draft.put(dataclasses.replace(node, ingress=None))
     return name

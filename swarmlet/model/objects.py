@@ -110,6 +110,7 @@ class Cluster:
     unlock_key: bytes = b""
     settled_after: int = 0  # the version before the last change of the settings
     is_wide: bool = False  # its nodes are far from each other: for gossip, where no user says
+    ingress_removed: bool = False  # by a user: from then on none is listed unless there is one
 
 
 class NodeState(enum.StrEnum):

@@ -13,6 +13,7 @@ from swarmlet.manager import autolock, containerendpoints, imagetags, payloads
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.control import settle_gossip
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
+from swarmlet.manager.networks import unlist_ingress
 from swarmlet.manager.payloads import P
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -267,6 +268,11 @@ class FakeCluster:
             raise Conflicting(f"network is in use by service {users[0]}; remove that first")
         draft = Draft(self.state)
         draft.delete(self.state.networks[network])
+        self.commit(draft)
+
+    async def unlist_ingress(self) -> None:
+        draft = Draft(self.state)
+        unlist_ingress(self.state, draft)
         self.commit(draft)
 
     async def remove_networks(self, networks: Collection[NetworkId]) -> None:

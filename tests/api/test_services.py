@@ -315,10 +315,22 @@ GATEWAY_MODE = "com.docker.network.bridge.gateway_mode_ipv4"
 TRUSTED = "com.docker.network.bridge.trusted_host_interfaces"
 
 
-async def test_the_network_for_published_ports_may_go_while_there_is_none(api: Api) -> None:
-    for _ in range(2):
-        assert (await api.call("DELETE", "/networks/ingress")).status == 204
-    assert "ingress" in [n["Name"] for n in (await api.call("GET", "/networks")).json]
+async def test_the_network_for_published_ports_is_listed_before_it_is_made_until_it_is_removed(
+    api: Api,
+) -> None:
+    async def overlays() -> dict[str, bool]:
+        listed = (await api.call("GET", "/networks")).json
+        return {one["Name"]: one["Ingress"] for one in listed if one["Driver"] == "overlay"}
+
+    cluster = api.fake.cluster
+    await cluster.remove_networks(list(cluster.state.networks))
+    assert await overlays() == {"ingress": True}
+    body = {"Name": "ingress", "Driver": "overlay"}
+    assert (await api.call("POST", "/networks/create", body)).status == 201
+    assert await overlays() == {"ingress": False, "ingress-2": True}
+    for status in (204, 404):
+        assert (await api.call("DELETE", "/networks/ingress-2")).status == status
+    assert await overlays() == {"ingress": False}
 
 
 TWO = [{"Subnet": "10.5.0.0/24"}, {"Subnet": "10.6.0.0/24"}]

@@ -15,10 +15,12 @@ from swarmlet.manager import reaper
 from swarmlet.manager.control import Control, Pinned
 from swarmlet.manager.errors import BadRequest, Conflicting, OutOfSequence, TooLarge
 from swarmlet.manager.leadership import Leadership
+from swarmlet.manager.rows import cluster_of
 from swarmlet.model import (
     Availability,
     ClusterSpec,
     ContainerTemplate,
+    EndpointSpec,
     JoinToken,
     NetworkAttachment,
     NetworkSpec,
@@ -26,6 +28,7 @@ from swarmlet.model import (
     NodeId,
     NodeSpec,
     NodeState,
+    PortConfig,
     Replicated,
     Role,
     ServiceSpec,
@@ -51,6 +54,20 @@ async def test_a_spec_that_does_not_fit_into_the_log_is_refused_with_advice() ->
     container = ContainerTemplate(image="busybox:1", env=("CERTIFICATES=" + "x" * 600_000,))
     with pytest.raises(TooLarge, match="environment, its labels or its arguments"):
         await control.create_service(with_task(service_spec(), container=container))
+
+
+async def test_the_ingress_network_takes_no_name_from_another_and_its_removal_is_noted() -> None:
+    leadership = lead(World(1))
+    control = control_of(leadership)
+    await control.create_network(NetworkSpec(name="ingress"))
+    endpoint = EndpointSpec(ports=(PortConfig(target=80, published=8080),))
+    service = await control.create_service(dataclasses.replace(service_spec(), endpoint=endpoint))
+    made = leadership.store.state.ingress
+    assert made is not None
+    assert made.spec.name == "ingress-2"
+    await control.remove_service(service.id)
+    await control.remove_network(made.id)
+    assert cluster_of(leadership.store.state).ingress_removed
 
 
 async def test_a_service_that_is_as_large_as_may_be_can_be_changed() -> None:

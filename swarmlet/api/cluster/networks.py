@@ -31,11 +31,12 @@ from swarmlet.api.convert.network import (
 )
 from swarmlet.api.host.networks import FILTERS
 from swarmlet.api.host.prunefilters import PRUNE_FILTERS, may_prune
-from swarmlet.manager.allocator import INGRESS_NAME, Allocator
+from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.containerendpoints import on_network
 from swarmlet.manager.hosts import address_faults
+from swarmlet.manager.networks import default_ingress
 from swarmlet.manager.view import View
-from swarmlet.model import Network, NetworkId, NetworkSpec, Table, Task, TaskState
+from swarmlet.model import Network, NetworkId, Table, Task, TaskState
 
 
 async def list_networks(call: Call) -> Answer:
@@ -54,10 +55,9 @@ def _networks(view: View) -> Iterator[Network]:
     It gets its addresses with the first of them: until then it costs no node anything.
     """
     yield from view.state.networks.values()
-    if view.state.ingress is None and view.state.cluster is not None:
-        spec = NetworkSpec(name=INGRESS_NAME, ingress=True)
-        made = view.state.cluster.created_at
-        id_ = NetworkId(view.state.cluster.id)
+    cluster = view.state.cluster
+    if view.state.ingress is None and cluster is not None and not cluster.ingress_removed:
+        id_, spec, made = NetworkId(cluster.id), default_ingress(view.state), cluster.created_at
         yield Network(id=id_, spec=spec, subnet="", gateway="", vni=0, created_at=made)
 
 
@@ -95,8 +95,7 @@ async def _remove(call: Call) -> None:
     view = call.view
     network = next((n for n in _networks(view) if call.params["id"] in (n.id, n.spec.name)), None)
     if network is not None and network.id not in view.state.networks:
-        # The one for published ports, which is not made yet: another may take its place.
-        await call.control.remove_networks([])
+        await call.control.unlist_ingress()
         return
     network = network or find_network(view.state, call.params["id"])
     await call.control.remove_network(network.id)
