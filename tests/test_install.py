@@ -28,23 +28,69 @@ async def host() -> AsyncIterator[Host]:
         yield lab.hosts[0]
 
 
+@pytest.fixture
+def unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The unit's file, in a folder of the test's."""
+    monkeypatch.setattr(install, "UNIT", tmp_path / install.UNIT.name)
+    monkeypatch.setattr(install, "CONFIG", tmp_path / "swarmlet.toml")
+    return install.UNIT
+
+
 # The unit, as text.
 
 
-def test_places_are_read_back_from_the_unit_and_the_configuration() -> None:
+def places_of(unit: Path, unit_text: str, config_text: str) -> Places:
+    unit.write_text(unit_text)
+    unit.with_name("swarmlet.toml").write_text(config_text)
+    return install.configured_places()
+
+
+def test_places_are_read_back_from_the_unit_and_the_configuration(unit: Path) -> None:
     command = ["/opt/my apps/swarmlet", "daemon", "--state-dir", "/data/100% $sure"]
     text = install.unit([*command, "--name", 'a"b'])
     config = 'state_dir = "/elsewhere"\ncgroup-parent = "machine/swl"\ndata_path_port = 1\n'
-    assert install.places_of(text, config) == Places(
+    assert places_of(unit, text, config) == Places(
         state_dir=Path("/data/100% $sure"), cgroup_parent="machine/swl"
     )
-    assert install.places_of("", "") == install.places_of("", "no = [toml") == Places()
+    assert places_of(unit, "", "") == places_of(unit, "", "no = [toml") == Places()
 
 
-def test_places_are_read_from_a_unit_that_was_edited_by_hand() -> None:
+def test_places_are_read_from_a_unit_that_was_edited_by_hand(unit: Path) -> None:
     continued = "[Service]\nExecStart=/bin/swarmlet daemon \\\n    --state-dir /data\n"
-    assert install.places_of(continued, "") == Places(state_dir=Path("/data"))
-    assert install.places_of('ExecStart=/bin/swarmlet daemon --name "open', "") == Places()
+    assert places_of(unit, continued, "") == Places(state_dir=Path("/data"))
+    assert places_of(unit, 'ExecStart=/bin/swarmlet daemon --name "open', "") == Places()
+
+
+def test_the_unit_is_read_as_systemd_and_the_daemon_read_it(unit: Path, tmp_path: Path) -> None:
+    config = tmp_path / "my site.toml"
+    config.write_text('run-dir = "/run/site"\n')
+    unit.write_text(install.unit(["/s", "daemon", "--state-dir=/srv/swl", "--config", str(config)]))
+    assert install.configured_places() == Places(Path("/srv/swl"), Path("/run/site"))
+    more = tmp_path / f"{unit.name}.d"  # as `systemctl edit` makes it
+    more.mkdir()
+    (more / "override.conf").write_text("ExecStart=\nExecStart=/s daemon --state-dir /other\n")
+    assert install.configured_places() == Places(Path("/other"))
+
+
+def test_a_relative_folder_is_no_daemons(unit: Path) -> None:
+    unit.write_text(install.unit(["/s", "daemon", "--state-dir", "data", "--run-dir", "."]))
+    assert install.configured_places() == Places()
+
+
+def test_the_unit_has_absolute_paths_and_is_on_the_disk(
+    unit: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    synced: list[str] = []
+    monkeypatch.setattr(os, "fsync", lambda fd: synced.append(os.readlink(f"/proc/self/fd/{fd}")))
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(install, "BOOTED", tmp_path)
+    monkeypatch.setattr(install, "systemctl", lambda *_: None)
+    monkeypatch.chdir(tmp_path)
+    assert run(["install", "--config", "c.toml", "--state-dir", "s", "--run-dir", "r"]) == 0
+    for option in ("--config {}/c.toml", "--state-dir {}/s", "--run-dir {}/r"):
+        assert option.format(tmp_path) in unit.read_text()
+    assert synced == [f"{tmp_path}/.{unit.name}.new", str(tmp_path)]
+    assert unit.stat().st_mode & 0o777 == 0o644
 
 
 @pytest.mark.level4

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 #: Where docker clients look when nobody tells them anything.
 DOCKER_SOCKET = "/var/run/docker.sock"
+#: Options that mean the folder of this shell if they are relative, which systemd does not know.
+PATHS = ("config", "state_dir", "run_dir")
 
 
 def places(command: F) -> F:
@@ -60,14 +62,15 @@ def install(*, no_start: bool, force: bool, **options: str | None) -> None:
     words: list[str] = []
     for name, value in options.items():
         if value is not None:
-            words += [f"--{name.replace('_', '-')}", value]
+            given = str(Path(value).absolute()) if value and name in PATHS else value
+            words += [f"--{name.replace('_', '-')}", given]
     try:
         service.install(words, start=not no_start, force=force, report=say)
     except service.InstallError as error:
         raise Failure(str(error)) from error
     say("next: `swarmlet init` for a new swarm, or `swarmlet join` with a token for one there is")
     if not os.path.exists(DOCKER_SOCKET):
-        folder = options["run_dir"] or "/run/swarmlet"
+        folder = service.configured_places().run_dir
         say(f"docker clients need DOCKER_HOST=unix://{folder}/swarmlet.sock")
 
 

@@ -14,9 +14,10 @@ import shutil
 import subprocess
 import sys
 import tomllib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
+from swarmlet.files.durable import write_atomically
 from swarmlet.files.textfiles import decode
 from swarmlet.quickclass import dataclass
 
@@ -52,53 +53,70 @@ class Places:
     prefix: str = "swl"  # of kernel objects
 
 
-def places_of(unit_text: str, config_text: str) -> Places:
-    """Where the daemon has its things, by its unit and its configuration file. Pure.
-
-    The unit's options win over the file, as they do for the daemon. A file that cannot be read
-    says nothing: the daemon did not start with it either.
-    """
+def command_of(unit_text: str) -> list[str]:
+    """What a unit starts: of several ExecStart the last, as a drop-in file replaces it. Pure."""
     # systemd.syntax(7): a line that ends in a backslash goes on in the next.
-    started = re.search(r"^ExecStart=(.*)$", unit_text.replace("\\\n", " "), re.MULTILINE)
-    line = started[1].replace("%%", "%").replace("$$", "$") if started else ""
+    lines = re.findall(r"^ExecStart=(.*)$", unit_text.replace("\\\n", " "), re.MULTILINE)
     try:
-        command = shlex.split(line)
+        return shlex.split(lines[-1].replace("%%", "%").replace("$$", "$")) if lines else []
     except ValueError:  # an unclosed quote: systemd does not start such a unit
-        command = []
-    return places_in(command, config_text)
+        return []
 
 
-def places_in(command: Sequence[str], config_text: str) -> Places:
-    """Where a daemon has its things that was started by *command*. Pure."""
-    options = dict(itertools.pairwise(command))
+def options_in(command: Sequence[str]) -> dict[str, str]:
+    """The value of each option by its name without `--`, given after it or after `=`. Pure."""
+    found = {}
+    for word, following in itertools.pairwise([*command, ""]):
+        if word.startswith("--"):
+            name, equals, value = word.removeprefix("--").partition("=")
+            found[name] = value if equals else following
+    return found
+
+
+def settings_of(command: Sequence[str]) -> dict[str, str]:
+    """What a daemon is told by *command* and by its configuration file, named as the options.
+
+    The options win over the file, as they do for the daemon. A file that cannot be read says
+    nothing: the daemon did not start with it either.
+    """
+    settings = options_in(command)
+    config = Path("/", settings.get("config") or CONFIG)  # systemd starts it in /
     with contextlib.suppress(tomllib.TOMLDecodeError):
-        for key, value in tomllib.loads(config_text).items():
-            options.setdefault(f"--{key.replace('_', '-')}", str(value))
+        for key, value in tomllib.loads(_text_of(config)).items():
+            settings.setdefault(key.replace("_", "-"), str(value))
+    return settings
+
+
+def configured_settings() -> dict[str, str]:
+    """The settings of the daemon that is installed here; without a unit, those of the file."""
+    files = [UNIT, *sorted(Path(f"{UNIT}.d").glob("*.conf"))] if UNIT.exists() else []
+    return settings_of(command_of("\n".join(map(_text_of, files))))
+
+
+def places_in(settings: Mapping[str, str]) -> Places:
+    """Where a daemon with these *settings* has its things. Pure."""
+
+    def folder(name: str, usual: Path) -> Path:
+        # No daemon starts with a relative one, and here it would mean a folder of the user's.
+        given = Path(settings.get(name, ""))
+        return given if given.is_absolute() else usual
+
     places = Places()
     return Places(
-        state_dir=Path(options.get("--state-dir", places.state_dir)),
-        run_dir=Path(options.get("--run-dir", places.run_dir)),
-        cgroup_parent=options.get("--cgroup-parent", places.cgroup_parent),
+        state_dir=folder("state-dir", places.state_dir),
+        run_dir=folder("run-dir", places.run_dir),
+        cgroup_parent=settings.get("cgroup-parent", places.cgroup_parent),
     )
-
-
-def places_of_daemon(command: Sequence[str]) -> Places:
-    """Where the daemon that runs as *command* has its things."""
-    config = Path(dict(itertools.pairwise(command)).get("--config", CONFIG))
-    return places_in(command, _text_of(config))
 
 
 def configured_places() -> Places:
     """The places of the daemon that is installed here; the defaults if none is."""
-    unit_text = UNIT.read_text() if UNIT.exists() else ""
-    named = re.search(r"--config[ =](\S+)", unit_text)
-    config = Path(named[1]) if named else CONFIG
-    return places_of(unit_text, _text_of(config))
+    return places_in(configured_settings())
 
 
-def _text_of(config: Path) -> str:
+def _text_of(file: Path) -> str:
     with contextlib.suppress(OSError, ValueError):  # the daemon did not start with it either
-        return decode(config.read_bytes())
+        return decode(file.read_bytes())
     return ""
 
 
@@ -179,7 +197,8 @@ def install(
         raise InstallError(
             f"{UNIT} is there with other options: look at it, then `swarmlet install --force`"
         )
-    write(UNIT, text)
+    write_atomically(UNIT, text.encode())
+    UNIT.chmod(0o644)
     report(f"wrote {UNIT}")
     systemctl("daemon-reload")
     systemctl("enable", UNIT.name)
@@ -188,14 +207,6 @@ def install(
         # Not `start`: with --force an older daemon may run. Its containers do not notice.
         systemctl("restart", UNIT.name)
         report("started")
-
-
-def write(path: Path, text: str) -> None:
-    """Replace *path* in one step."""
-    draft = path.with_name(path.name + ".new")
-    draft.write_text(text)
-    draft.chmod(0o644)
-    draft.rename(path)
 
 
 def systemctl(*words: str) -> None:

@@ -37,7 +37,8 @@ from swarmlet.setup.install import (
     UNIT,
     InstallError,
     Places,
-    places_of_daemon,
+    places_in,
+    settings_of,
     systemctl,
 )
 
@@ -182,7 +183,7 @@ def check(places: Places) -> None:
         raise InstallError("root is needed to remove the service and its containers: use sudo")
     for pid in programs():
         command = words_of(pid)
-        if "daemon" in command[:4] and (theirs := places_of_daemon(command)) != places:
+        if "daemon" in command[:4] and (theirs := places_in(settings_of(command))) != places:
             raise InstallError(
                 "the daemon that runs here has other folders: add\n"
                 f"  --state-dir {theirs.state_dir} --run-dir {theirs.run_dir} "
