@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import importlib
 import os
+import re
 import subprocess
 import sys
 from collections.abc import AsyncIterator
@@ -12,7 +14,7 @@ import pytest
 
 from swarmlet.cli.entry import run
 from swarmlet.runtime import syscalls
-from swarmlet.setup import install
+from swarmlet.setup import install, uninstall
 from swarmlet.setup.install import Places
 from swarmlet.setup.uninstall import mounts_below, remove_folder, unescaped
 from tests.lab import Host, Lab, eventually, kernel, residue, systemd
@@ -137,6 +139,25 @@ def test_without_root_it_says_so(
     assert "root is needed" in capsys.readouterr().err
 
 
+def test_uninstall_knows_all_that_the_code_puts_into_the_two_folders() -> None:
+    named = re.compile(r'(state|run)_dir(?: / |\}/\{)(?:"([^"]+)"|([A-Z_]+)\b)')
+    found = set()
+    for file in (*ROOT.glob("swarmlet/**/*.py"), *ROOT.glob("overlay/*.py")):
+        module = ".".join(file.relative_to(ROOT).with_suffix("").parts)
+        for kind, text, constant in named.findall(file.read_text()):
+            found.add((kind, text or getattr(importlib.import_module(module), constant)))
+    assert {("state", "agent.db"), ("run", "zygote.log"), ("run", "netns")} <= found
+    known = {"state": uninstall.STATE_ENTRIES, "run": uninstall.RUN_ENTRIES}
+    assert [(kind, name) for kind, name in found if name not in known[kind]] == []
+
+
+def test_a_folder_that_all_may_write_to_stays_though_it_is_empty(tmp_path: Path) -> None:
+    tmp_path.chmod(0o1777)
+    (tmp_path / "zygote.log").touch()
+    assert remove_folder(tmp_path, uninstall.RUN_ENTRIES, [], print) == []
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_mount_points_are_read_as_the_kernel_writes_them() -> None:
     assert unescaped(r"/a\040b\134c") == r"/a b\c"
 
@@ -154,10 +175,10 @@ os.makedirs(run, exist_ok=True); os.makedirs(state, exist_ok=True)
 listener = socket.socket(socket.AF_UNIX)
 if os.path.exists(run + "/swarmlet.sock"): os.unlink(run + "/swarmlet.sock")
 listener.bind(run + "/swarmlet.sock")
-wal = open(state + "/wal", "a")
+lock = open(state + "/lock", "a")
 if not os.path.exists(run + "/zygote.log"):
-    os.mkfifo(run + "/fifo")
-    zygote = "printf swarmlet-zygote > /proc/self/comm; read _ <> " + run + "/fifo"
+    os.mkfifo(run + "/zygote.sock")
+    zygote = "printf swarmlet-zygote > /proc/self/comm; read _ <> " + run + "/zygote.sock"
     log = open(run + "/zygote.log", "a")
     subprocess.Popen(["sh", "-c", zygote], stdout=log, start_new_session=True)
 
@@ -273,9 +294,8 @@ async def test_uninstall_leaves_a_living_host_as_it_was(host: Host, program: Pat
     other = await host.run(*command("uninstall", "--purge", "--yes"), check=False)
     assert other.code == 1
     assert f"--state-dir {host.state_dir}" in other.stderr, "not a word of where it is"
-    theirs = await host.popen("tail", "-f", str(host.state_dir / "wal"))
-    (host.state_dir / "deep").mkdir()
-    make_chain(host.state_dir / "deep", 1100)  # as a container can leave it
+    theirs = await host.popen("tail", "-f", str(host.state_dir / "lock"))
+    make_chain(host.state_dir / "volumes" / "shop", 1100)  # as a container can leave it
     done = await host.run(*command("uninstall", "--purge", "--yes", *words(host)))
     assert "swarmlet was removed" in done.stdout
     assert theirs.code is None, "a stranger's process was killed"
@@ -285,12 +305,12 @@ async def test_uninstall_leaves_a_living_host_as_it_was(host: Host, program: Pat
     assert forwards.stdout == "0\n", "the host's own setting"
     # Again, with nothing there: nothing to do, and no complaint.
     done = await host.run(*command("uninstall", "--purge", *words(host)))
-    assert f"no {host.state_dir}; --state-dir" in done.stdout
+    assert f"no data in {host.state_dir}; --state-dir" in done.stdout
 
 
 @pytest.mark.level4
 async def test_uninstall_keeps_the_state_and_what_is_not_ours(host: Host) -> None:
-    (host.state_dir / "node.key").write_text("secret")
+    (host.state_dir / "node.json").write_text("secret")
     for argv in (
         ("ip", "link", "add", "swlx", "type", "bridge"),  # our name, but not our alias
         ("nft", "add", "table", "inet", "swl2"),
@@ -309,15 +329,41 @@ async def test_uninstall_keeps_the_state_and_what_is_not_ours(host: Host) -> Non
     assert (await host.run(*docker)).stdout == rules.stdout
 
 
+@pytest.mark.level4
+async def test_uninstall_leaves_what_others_have_in_its_folders_and_its_cgroup(host: Host) -> None:
+    state, shared = host.state_dir, f"{host.cgroup_parent}/system.slice"
+    script = f"""set -e
+    mkdir -p {state}/photos {state}/volumes/shop {state}/containers/one /run/user /run/leeway
+    mount -t tmpfs tmpfs /run/user
+    touch {state}/photos/cat {state}/.node.json.new /run/user/bus /run/zygote.log
+    """
+    await host.run("sh", "-c", script)
+    ours, theirs = [await host.popen("sleep", "600") for _ in range(2)]
+    for root in kernel.cgroup_roots():
+        for name, process in (("one", ours), ("ssh.service", theirs)):
+            systemd.make_group(root, f"{shared}/{name}")
+            (root / shared / name / "cgroup.procs").write_text(str(process.pid))
+    places = ("--state-dir", str(state), "--run-dir", "/run", "--cgroup-parent", shared)
+    done = await host.run(*command("uninstall", "--purge", "--yes", *places))
+    assert theirs.code is None, "a stranger's process was killed"
+    await ours.wait()
+    assert sorted(state.rglob("*")) == [state / "photos", state / "photos/cat"]
+    files = [entry for entry in await residue(host) if entry.startswith("file")]
+    assert files == ["file /run/user", "file /run/user/bus"]
+    assert f"kept {state}, for what is not swarmlet's: photos" in done.stdout
+    assert f"kept the cgroup {shared}" in done.stdout
+
+
 async def make_everything(host: Host) -> None:
     """What a daemon with tasks leaves when it crashes, by the names of the overlay and runtime."""
-    run = host.run_dir
+    run, merged = host.run_dir, host.state_dir / "containers/one/merged"
     script = f"""set -e
-    mkdir -p {run}/netns {host.state_dir}/merged {host.state_dir}/volumes/shop
+    mkdir -p {run}/netns {merged} {host.state_dir}/volumes/shop
     touch {run}/netns/overlay@shop
     unshare --net={run}/netns/overlay@shop ip link add vx0 type vxlan id 7 dstport 4789
-    mount -t tmpfs tmpfs {host.state_dir}/merged
-    mount -t tmpfs tmpfs {host.state_dir}/merged
+    mkdir -p {run}/containers/frozen
+    mount -t tmpfs tmpfs {merged}
+    mount -t tmpfs tmpfs {merged}
     ip link add swl-gw type bridge
     ip link set swl-gw alias swl:bridge up
     ip address add 10.200.0.1/16 dev swl-gw
@@ -389,8 +435,13 @@ async def test_a_restart_of_the_service_is_not_noticed_by_its_containers(
 
     await eventually(replicas, until=lambda said: "2/2" in said)
     assert sleepers() == before
-    await init.run(*swarmlet, "uninstall", "--purge", "--yes")
+    apart = ("--detach", "--cgroup-parent", f"/{host.cgroup_parent}/jobs")
+    await init.run(*swarmlet, "run", *apart, "busybox", "sleep", "100000")
+    other = await init.run(*swarmlet, "uninstall", "--run-dir", "/run/other", check=False)
+    assert f"--run-dir {host.run_dir}" in other.stderr, "not a word of where it is"
+    done = await init.run(*swarmlet, "uninstall", "--purge", "--yes")
     assert sleepers() == []
+    assert "kept" not in done.stdout, "the daemon makes something that uninstall does not know"
     assert list(host.state_dir.parent.glob("state")) == []
 
 
@@ -436,12 +487,12 @@ async def test_a_hardened_unit_runs_containers_or_says_what_keeps_it(
 def test_a_mount_is_seen_though_a_link_leads_to_the_state(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(tmp_path)
     places = Places(state_dir=tmp_path / "link" / "state", run_dir=tmp_path / "run")
-    served = tmp_path / "state" / "served"
+    served = tmp_path / "state" / "volumes" / "served"
     served.mkdir(parents=True)
     syscalls.mount("tmpfs", str(served), "tmpfs", 0, "")
     try:
         (served / "precious").touch()
-        assert remove_folder(places.state_dir, mounts_below(places), print)
+        assert remove_folder(places.state_dir, uninstall.STATE_ENTRIES, mounts_below(places), print)
         assert (served / "precious").exists()
     finally:
         syscalls.umount(str(served), syscalls.MNT_DETACH)

@@ -101,7 +101,7 @@ def uninstall(
     try:
         remover.check(where)
         found = remover.inventory(where, purge=purge)
-        is_here = bool(found) or where.state_dir.exists()
+        is_here = bool(found) or remover.has_state(where)
         if found and purge:
             warning = "\n  ".join(["This removes from this machine:", *found])
             if yes:
@@ -114,7 +114,7 @@ def uninstall(
     if left:
         again = f"when that is solved, run it again: {shlex.join(sys.argv)}"
         raise Failure("\n  ".join(["could not be removed:", *left, again]))
-    if not purge and where.state_dir.exists():
+    if not purge and remover.has_state(where):
         # The unit is gone, which may have been all that knew the folder.
         is_known = service.configured_places().state_dir == where.state_dir
         more = [] if is_known else ["--state-dir", str(where.state_dir)]
@@ -123,4 +123,4 @@ def uninstall(
     if is_here:
         say("swarmlet was removed from this machine")
     else:
-        say(f"there is no service here and no {where.state_dir}; --state-dir names another folder")
+        say(f"there is no service here and no data in {where.state_dir}; --state-dir names another")

@@ -1,9 +1,9 @@
 """Take swarmlet off this machine: its service, processes, network, mounts, cgroups and folders.
 
-Needs no daemon that answers and no state that can be read: what is ours is known by where it is
-(below the state and run folders, in the cgroup) or by its name (links whose alias begins with the
-prefix, nft tables of that name, routing rules with our marks). So it also clears up after a daemon
-that crashed. Twice is as good as once. Nothing that is not ours is touched.
+Needs no daemon that answers: what is ours is known by where it is (the daemon's entries of the
+state and run folders, the cgroups of the containers there) or by its name (links whose alias begins
+with the prefix, nft tables of that name, routing rules with our marks). So it also clears up after
+a daemon that crashed. Twice is as good as once. Nothing that is not ours is touched.
 
 The unit alone may say where the state and the cgroups are. So it goes last, and stays when anything
 else does: a second run need not know where the first was cut off.
@@ -16,11 +16,11 @@ import ctypes
 import os
 import re
 import select
-import shutil
 import signal
 import socket
+import stat
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +32,7 @@ from overlay.nftables import Nft, open_nft
 from overlay.savedsettings import SavedSettings
 from swarmlet.files.trees import remove_tree
 from swarmlet.runtime import syscalls
+from swarmlet.runtime.state import read_state
 from swarmlet.setup.install import (
     BOOTED,
     UNIT,
@@ -44,8 +45,19 @@ from swarmlet.setup.install import (
 
 #: Seconds that the daemon gets to end by itself, and a killed process to be gone.
 STOP_SECONDS = 15.0
-#: Volumes that are named before they are removed.
+#: Volumes that are named before they are removed, and files that are named because they stay.
 NAMES_MAX = 10
+#: What daemons of this and of earlier releases make in their folders. These may be a disk or /run,
+#: with files of others beside ours.
+STATE_ENTRIES = (
+    *("lock", "node.json", "identity", "raft", "network", "wireguard", "detour"),
+    *("agent.db", "agent.db-wal", "agent.db-shm", "agent.db-journal", "agent.db.damaged"),
+    *("images", "volumes", "containers", "local", "build", "machines", "modules"),
+)
+RUN_ENTRIES = (
+    *("swarmlet.sock", "cri.sock", "zygote.sock", "zygote.lock", "zygote.log", "containers"),
+    *("netns", "leeway", "sysctls", "sysctls.new", "mnt", "in-hand", "ends.json", "fatal-signal"),
+)
 MNT_DETACH, UMOUNT_NOFOLLOW = 2, 8  # <sys/mount.h>
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -62,12 +74,15 @@ def uninstall(places: Places, *, purge: bool, report: Report) -> list[str]:
     """
     check(places)
     stop_unit(report)
-    left = stop_processes(places, report)
-    left += remove_mounts(places, report)
+    running = stop_processes(places, report)
+    left = remove_mounts(places, report)
     left += remove_network(places, report)
-    left += remove_cgroups(places.cgroup_parent, report)
-    for folder in (places.run_dir, *([places.state_dir] if purge else ())):
-        left += remove_folder(folder, mounts_below(places), report)
+    running += remove_cgroups(places, report)
+    if running:  # it may still write there, and only the folders tell a second run its cgroups
+        return running + left
+    left += remove_folder(places.run_dir, RUN_ENTRIES, mounts_below(places), report)
+    if purge:
+        left += remove_folder(places.state_dir, STATE_ENTRIES, mounts_below(places), report)
     if not left:
         remove_unit(report)
     return left
@@ -76,11 +91,11 @@ def uninstall(places: Places, *, purge: bool, report: Report) -> list[str]:
 def inventory(places: Places, *, purge: bool) -> list[str]:
     """Return what uninstall() would remove, in words; nothing if nothing of ours is here."""
     found = [f"the service {UNIT.name}"] if UNIT.exists() else []
-    if running := len(pids_in(places.cgroup_parent)):
+    if running := len(pids_in(groups_of(places))):
         found.append(f"all containers, in which {running} processes run")
-    if places.run_dir.exists():
+    if entries_in(places.run_dir, RUN_ENTRIES):
         found.append(f"{places.run_dir}: sockets and networks")
-    if purge and places.state_dir.exists():
+    if purge and has_state(places):
         kept = "keys, log, images and the files of all containers"
         volumes = names_in(places.state_dir / "volumes")
         what = f"{kept}, and the volumes {', '.join(volumes)}" if volumes else kept
@@ -89,34 +104,68 @@ def inventory(places: Places, *, purge: bool) -> list[str]:
 
 
 def names_in(folder: Path) -> list[str]:
-    """The folders in *folder*, sorted; of many the first."""
+    """The names in *folder*, sorted; of many the first."""
     names = sorted(path.name for path in folder.iterdir()) if folder.is_dir() else []
     more = len(names) - NAMES_MAX
     return [*names[:NAMES_MAX], f"{more} more"] if more > 0 else names
 
 
-def remove_folder(folder: Path, mounts: list[str], report: Report) -> list[str]:
-    """Remove a folder with its contents; not one with a mount in it, whose files are not ours."""
-    if not folder.exists():
+def has_state(places: Places) -> bool:
+    return bool(entries_in(places.state_dir, STATE_ENTRIES))
+
+
+def entries(folder: Path, names: Iterable[str]) -> list[Path]:
+    """The paths of *names* in *folder*, and of the drafts that write_atomically makes of them."""
+    return [folder / one for name in names for one in (name, f".{name}.new")]
+
+
+def entries_in(folder: Path, names: Iterable[str]) -> list[Path]:
+    """Those of entries() that are there."""
+    return [path for path in entries(folder, names) if os.path.lexists(path)]
+
+
+def all_entries(places: Places) -> tuple[str, ...]:
+    """For is_within(). The kernel names mounts and open files without links, but not sockets."""
+    folders = ((places.state_dir, STATE_ENTRIES), (places.run_dir, RUN_ENTRIES))
+    return tuple(
+        f"{path}/"
+        for folder, names in folders
+        for spelling in (folder, Path(os.path.realpath(folder)))
+        for path in entries(spelling, names)
+    )
+
+
+def is_within(path: str, beginnings: tuple[str, ...]) -> bool:
+    """Whether *path* is one of *beginnings*, which end in a slash, or below one."""
+    return f"{path}/".startswith(beginnings)
+
+
+def remove_folder(
+    folder: Path, names: Sequence[str], mounts: list[str], report: Report
+) -> list[str]:
+    """Remove *names* from *folder*, and then the folder if that was all.
+
+    An entry with a mount in it stays: those files are not ours.
+    """
+    if not folder.is_dir():
         return []
-    if not any(mount.startswith(beginnings(folder)) for mount in mounts):
-        try:
-            shutil.rmtree(folder, ignore_errors=True)
-        except RecursionError:  # a container has made a tree of a thousand levels
-            for part in folder.iterdir():
-                with contextlib.suppress(OSError):
-                    remove_tree(part)
-            shutil.rmtree(folder, ignore_errors=True)
-    # A folder on which a disk is mounted is emptied, and stays.
-    if folder.exists() and any(folder.iterdir()):
-        return [f"folder {folder}"]
-    report(f"removed {folder}")
+    for path in entries_in(folder.resolve(), names):
+        if not any(is_within(mount, (f"{path}/",)) for mount in mounts):
+            with contextlib.suppress(OSError):  # what stays is named below
+                if path.is_dir() and not path.is_symlink():
+                    remove_tree(path)
+                else:
+                    path.unlink()
+    if left := entries_in(folder, names):
+        return [str(path) for path in left]
+    if others := names_in(folder):
+        report(f"kept {folder}, for what is not swarmlet's: {', '.join(others)}")
+        return []
+    if not folder.stat().st_mode & stat.S_ISVTX:  # as /tmp, which is everybody's
+        with contextlib.suppress(OSError):  # a disk is mounted on it, or it is a link
+            folder.rmdir()
+    report(f"{'emptied' if folder.exists() else 'removed'} {folder}")
     return []
-
-
-def beginnings(*folders: Path) -> tuple[str, ...]:
-    """How paths below *folders* begin. The kernel names mounts and open files without links."""
-    return tuple(f"{path}/" for folder in folders for path in (folder, os.path.realpath(folder)))
 
 
 def stop_unit(report: Report) -> None:
@@ -143,33 +192,34 @@ def stop_processes(places: Places, report: Report) -> list[str]:
     if daemons:
         end(daemons, signal.SIGTERM)
         report("stopped the daemon")
+    ours = groups_of(places)  # now that no container is added
     before: set[int] = set()
-    while contained := pids_in(places.cgroup_parent):
+    while contained := pids_in(ours):
         if contained <= before:  # killed and not gone: it hangs in the kernel
             break
         before = contained
-        thaw(places.cgroup_parent)  # on cgroup v1 a frozen process does not even die
+        thaw(ours)  # on cgroup v1 a frozen process does not even die
         end(contained, signal.SIGKILL)
         report(f"killed {len(contained)} processes in containers")
     rest = holders(places)
     if rest:
         end(rest, signal.SIGKILL)
         report("stopped the zygote")
-    rest = sorted({*holders(places), *pids_in(places.cgroup_parent)})
+    rest = sorted({*holders(places), *pids_in(ours)})
     return [f"process {pid} {' '.join(words_of(pid))}" for pid in rest]
 
 
 def holders(places: Places) -> list[int]:
-    """The daemon and the zygote: programs of ours with something open below our folders.
+    """The daemon and the zygote: programs of ours with one of our entries open.
 
     A shell or an editor of the user's that has a file of ours open is not ours.
     """
-    below = beginnings(places.state_dir, places.run_dir)
-    sockets = sockets_below(below)
+    ours = all_entries(places)
+    sockets = sockets_within(ours)
     found = []
     for pid in programs():
         with contextlib.suppress(OSError):
-            if any(name.startswith(below) or name in sockets for name in open_files(pid)):
+            if any(is_within(name, ours) or name in sockets for name in open_files(pid)):
                 found.append(pid)
     return found
 
@@ -183,7 +233,8 @@ def check(places: Places) -> None:
         raise InstallError("root is needed to remove the service and its containers: use sudo")
     for pid in programs():
         command = words_of(pid)
-        if "daemon" in command[:4] and (theirs := places_in(settings_of(command))) != places:
+        is_daemon = "daemon" in command[:4] or "swarmlet.daemon" in command[:4]
+        if is_daemon and (theirs := places_in(settings_of(command))) != places:
             raise InstallError(
                 "the daemon that runs here has other folders: add\n"
                 f"  --state-dir {theirs.state_dir} --run-dir {theirs.run_dir} "
@@ -230,15 +281,15 @@ def open_files(pid: int) -> Iterator[str]:
     folder = f"/proc/{pid}/fd"
     for name in os.listdir(folder):
         with contextlib.suppress(OSError):
-            yield os.readlink(f"{folder}/{name}")
+            yield os.readlink(f"{folder}/{name}").removesuffix(" (deleted)")
 
 
-def sockets_below(below: tuple[str, ...]) -> set[str]:
-    """What /proc/PID/fd calls the Unix sockets that are bound below these folders."""
+def sockets_within(entries: tuple[str, ...]) -> set[str]:
+    """What /proc/PID/fd calls the Unix sockets that are bound within these entries."""
     found = set()
     for line in Path("/proc/net/unix").read_text().splitlines()[1:]:
         fields = line.split(maxsplit=7)  # proc_net(5): the seventh is the inode, then the path
-        if len(fields) == 8 and fields[7].startswith(below):
+        if len(fields) == 8 and is_within(fields[7], entries):
             found.add(f"socket:[{fields[6]}]")
     return found
 
@@ -278,43 +329,65 @@ def signal_and_wait(descriptors: list[int], number: signal.Signals) -> list[int]
 # Control groups: folders below some mounts, on version 1, version 2 and the mixture alike.
 
 
-def groups(parent: str) -> Iterator[Path]:
-    """Every cgroup below and including *parent* in every hierarchy, children before parents."""
-    assert parent.strip("/"), "the root is not ours"
+def groups_of(places: Places) -> list[str]:
+    """The names of the cgroups that are ours, with all below them.
+
+    A parent that the user chose, for the daemon or for one container, may have processes of others:
+    there only the groups of our containers count.
+    """
+    parent = places.cgroup_parent.strip("/")
+    found = {parent} if parent == Places().cgroup_parent else set()
+    for folder in (places.state_dir, places.run_dir):
+        for container in folder.glob("containers/*"):
+            state = read_state(str(places.state_dir / "containers" / container.name))
+            chosen = state.spec.cgroup_parent if state else ""
+            found.add(f"{chosen or parent}/{container.name}".lstrip("/"))
+    return sorted(found)
+
+
+def hierarchies() -> Iterator[Path]:
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
         before, _, after = line.partition(" - ")
         if after.split(" ")[0] in ("cgroup", "cgroup2"):
-            root = Path(unescaped(before.split(" ")[4]))
-            for folder, _, _ in os.walk(root / parent.strip("/"), topdown=False):
+            yield Path(unescaped(before.split(" ")[4]))
+
+
+def groups(names: Sequence[str]) -> Iterator[Path]:
+    """Every cgroup below and including *names* in every hierarchy, children before parents."""
+    for root in hierarchies():
+        for name in names:
+            assert name, "the root is not ours"
+            for folder, _, _ in os.walk(root / name, topdown=False):
                 yield Path(folder)
 
 
-def pids_in(parent: str) -> set[int]:
+def pids_in(names: Sequence[str]) -> set[int]:
     found: set[int] = set()
-    for folder in groups(parent):
+    for folder in groups(names):
         with contextlib.suppress(OSError):
             found |= {int(pid) for pid in (folder / "cgroup.procs").read_text().split()}
     return found - {0, os.getpid()}  # 0: in no namespace that we can see
 
 
-def thaw(parent: str) -> None:
-    for folder in groups(parent):
+def thaw(names: Sequence[str]) -> None:
+    for folder in groups(names):
         for file, value in (("freezer.state", "THAWED"), ("cgroup.freeze", "0")):
             if (folder / file).exists():
                 with contextlib.suppress(OSError):
                     (folder / file).write_text(value)
 
 
-def remove_cgroups(parent: str, report: Report) -> list[str]:
-    """Remove *parent* and all below it. A group stays busy until its last zombie is reaped."""
-    removed = False
+def remove_cgroups(places: Places, report: Report) -> list[str]:
+    """Remove our groups, and the daemon's parent of them if nothing else is in it."""
+    parent, ours = places.cgroup_parent.strip("/"), groups_of(places)
+    parents = [root / parent for root in hierarchies() if parent and (root / parent).is_dir()]
+    # A group stays busy until its last zombie is reaped.
     deadline = time.monotonic() + STOP_SECONDS
     while True:
         left = []
-        for folder in groups(parent):
+        for folder in groups(ours):
             try:
                 folder.rmdir()
-                removed = True
             except FileNotFoundError:
                 pass
             except OSError as error:
@@ -322,8 +395,14 @@ def remove_cgroups(parent: str, report: Report) -> list[str]:
         if not left or time.monotonic() > deadline:
             break
         time.sleep(0.05)  # noqa: TID251 (a command of the user's, not the daemon)
-    if removed:
-        report(f"removed the cgroup {parent}")
+    if parents and not left:
+        for folder in parents:
+            with contextlib.suppress(OSError):
+                folder.rmdir()
+        if any(folder.exists() for folder in parents):
+            report(f"kept the cgroup {parent}, for what is not swarmlet's")
+        else:
+            report(f"removed the cgroup {parent}")
     return left
 
 
@@ -336,14 +415,14 @@ def unescaped(text: str) -> str:
 
 
 def mounts_below(places: Places) -> list[str]:
-    """Mount points within our folders, the newest first.
+    """Mount points within our entries, the newest first.
 
-    Not the folders themselves: a disk that the user mounted there is the user's.
+    Not the two folders themselves: a disk that the user mounted there is the user's.
     """
-    found, below = [], beginnings(places.state_dir, places.run_dir)
+    found, ours = [], all_entries(places)
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
         point = unescaped(line.split(" ")[4])
-        if point.startswith(below):
+        if is_within(point, ours):
             found.append(point)
     return found[::-1]
 
