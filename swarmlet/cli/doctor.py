@@ -19,47 +19,39 @@ NAME_WIDTH = 28
 @command()
 @option("--json", "as_json", is_flag=True, help="Print one JSON object with all findings.")
 @option("--problems", is_flag=True, help="Show only what is missing or degraded.")
+@option("--state-dir", metavar="FOLDER", help="Folder of the daemon's data.")
+@option("--run-dir", metavar="FOLDER", help="Folder of its sockets.")
+@option("--port", type=int, metavar="PORT", help="Port for other nodes.")
 @option(
-    "--state-dir",
-    default="/var/lib/swarmlet",
-    metavar="FOLDER",
-    help="Folder of the daemon's data (default /var/lib/swarmlet).",
-)
-@option(
-    "--run-dir",
-    default="/run/swarmlet",
-    metavar="FOLDER",
-    help="Folder of its sockets (default /run/swarmlet).",
-)
-@option(
-    "--port", type=int, default=7947, metavar="PORT", help="Port for other nodes (default 7947)."
-)
-@option(
-    "--data-path-port",
-    type=int,
-    default=4789,
-    metavar="PORT",
-    help="UDP port for traffic between containers (default 4789).",
+    "--data-path-port", type=int, metavar="PORT", help="UDP port for traffic between containers."
 )
 def doctor(
     *,
     as_json: bool,
     problems: bool,
-    state_dir: str,
-    run_dir: str,
-    port: int,
-    data_path_port: int,
+    state_dir: str | None,
+    run_dir: str | None,
+    port: int | None,
+    data_path_port: int | None,
 ) -> int:
     """Check whether this machine has what swarmlet needs, and say how to get what is missing.
 
     Run it as root: only then can the kernel's features be tried. The exit code is 1 if something
-    is missing.
+    is missing. Folders and ports that are not given are those of the installed daemon.
 
     swarmlet doctor --problems
     """
     from swarmlet.setup import doctor as examination
+    from swarmlet.setup import install
 
-    findings = examination.examine(Path(state_dir), Path(run_dir), port, data_path_port)
+    settings = install.configured_settings()
+    places, (own_port, own_data_port) = install.places_in(settings), install.ports_in(settings)
+    findings = examination.examine(
+        Path(state_dir or places.state_dir),
+        Path(run_dir or places.run_dir),
+        own_port if port is None else port,
+        own_data_port if data_path_port is None else data_path_port,
+    )
     code: int = examination.exit_code(findings)
     shown = [finding for finding in findings if not problems or finding.fix]
     if as_json:

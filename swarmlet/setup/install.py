@@ -19,11 +19,14 @@ from pathlib import Path
 
 from swarmlet.files.durable import write_atomically
 from swarmlet.files.textfiles import decode
+from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 
 UNIT = Path("/etc/systemd/system/swarmlet.service")
 #: What the daemon reads when no --config is given.
 CONFIG = Path("/etc/swarmlet/swarmlet.toml")
+#: The daemon's ports when it is told no others.
+PORT, DATA_PATH_PORT = 7947, 4789
 #: sd_booted(3): this folder exists if and only if systemd is the init of this machine.
 BOOTED = Path("/run/systemd/system")
 #: Seconds of silence after which systemd kills a daemon whose loop hangs, and starts it again. The
@@ -107,6 +110,18 @@ def places_in(settings: Mapping[str, str]) -> Places:
         run_dir=folder("run-dir", places.run_dir),
         cgroup_parent=settings.get("cgroup-parent", places.cgroup_parent),
     )
+
+
+def ports_in(settings: Mapping[str, str]) -> tuple[int, int]:
+    """The port for other nodes and that of the data path. Pure."""
+
+    def port(text: str, usual: int) -> int:
+        return int(text) if is_number(text) and int(text) <= 65_535 else usual
+
+    # HOST:PORT or [IPv6]:PORT; an address alone has no port.
+    listen = re.fullmatch(r"(?:\[.*\]|[^:]*):(.*)", settings.get("listen", ""))
+    own = listen[1] if listen else ""
+    return port(own, PORT), port(settings.get("data-path-port", ""), DATA_PATH_PORT)
 
 
 def configured_places() -> Places:

@@ -52,6 +52,7 @@ FLEETING_FILE_SYSTEMS = {"tmpfs", "ramfs"}
 #: A clock that is before this was never set: the year of this program.
 YEAR_MIN = 2025
 STA_UNSYNC = 0x40  # <sys/timex.h>
+IN_USE = "in use"
 
 
 def rights() -> list[Finding]:
@@ -106,7 +107,7 @@ def tools() -> list[Finding]:
     return found
 
 
-def ports(port: int, data_path_port: int, daemon_answers: bool) -> list[Finding]:
+def ports(port: int, data_path_port: int, in_swarm: bool) -> list[Finding]:
     """Whether the ports are free, or ours already."""
     wanted = [
         ("TCP", port, socket.SOCK_STREAM, "all streams between nodes"),
@@ -117,7 +118,7 @@ def ports(port: int, data_path_port: int, daemon_answers: bool) -> list[Finding]
     for protocol, number, kind, why in wanted:
         error = try_port(kind, number)
         detail = "free"
-        if error and daemon_answers:
+        if error == IN_USE and in_swarm:
             error, detail = None, "in use by the daemon that runs here"
         option = "--data-path-port" if number == data_path_port else "--listen"
         fix = f"stop what uses it, or choose another one with {option}"
@@ -134,7 +135,7 @@ def try_port(kind: int, number: int) -> str | None:
             if kind == socket.SOCK_STREAM:
                 bound.listen(1)
         except OSError as error:
-            return "in use" if error.errno == errno.EADDRINUSE else str(error)
+            return IN_USE if error.errno == errno.EADDRINUSE else str(error)
     return None
 
 
@@ -159,14 +160,13 @@ def addresses(run_dir: Path) -> list[Finding]:
     ]
 
 
-def daemon_answers(run_dir: Path) -> bool:
-    with socket.socket(socket.AF_UNIX) as client:
-        client.settimeout(2)
-        try:
-            client.connect(str(run_dir / "swarmlet.sock"))
-        except OSError:
-            return False
-    return True
+def is_in_swarm(run_dir: Path) -> bool:
+    """Whether a daemon runs here that is a node of a swarm: no other has the ports open."""
+    try:
+        info = Client(f"unix://{run_dir / 'swarmlet.sock'}").get("/info")
+    except ClientError:
+        return False
+    return bool(info["Swarm"]["LocalNodeState"] != "inactive")
 
 
 def host_name(name: str) -> Finding:
@@ -311,7 +311,7 @@ def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> l
     return [
         *rights(),
         *tools(),
-        *ports(port, data_path_port, daemon_answers(run_dir)),
+        *ports(port, data_path_port, is_in_swarm(run_dir)),
         *addresses(run_dir),
         host_name(socket.gethostname()),
         firewall(NETWORK, port, data_path_port),
