@@ -140,6 +140,18 @@ def test_an_archive_is_one_to_other_programs(tmp_path: Path) -> None:
     assert stat.S_IMODE((tmp_path / "a/b/file").stat().st_mode) == 0o640
 
 
+def test_what_a_machine_boots_is_on_the_disk_before_it_has_its_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    synced: list[str] = []
+    monkeypatch.setattr(os, "fsync", lambda fd: synced.append(os.readlink(f"/proc/self/fd/{fd}")))
+    monkeypatch.setattr(boot, "find_kernel", lambda _: (Path(__file__), []))
+    monkeypatch.setattr(boot, "listed", lambda: boot.Listing({}, []))
+    monkeypatch.setattr(boot, "contents", lambda *_: [])
+    boot.made(tmp_path)
+    assert synced == [str(tmp_path / name) for name in ("new/kernel", "new/initrd", "new", "")]
+
+
 def test_ports_that_others_can_reach(tmp_path: Path) -> None:
     lines = [
         "0: 00000000:0050 00000000:0000 0A",

@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.files import trees
+from swarmlet.files.durable import sync_file, sync_folder
 
 KERNEL, INITRD = "kernel", "initrd"
 #: Modules of the kernel, if they are not in it already.
@@ -88,7 +89,12 @@ def made(state: Path) -> tuple[Path, str]:
             new.mkdir(0o755)
             shutil.copy(kernel, new / KERNEL)
             (new / INITRD).write_bytes(archive(contents(listing, modules)))
+            # A folder with this name counts as whole, also after a power cut.
+            for name in (KERNEL, INITRD):
+                sync_file(new / name)
+            sync_folder(new)
             new.rename(folder)
+            sync_folder(state)
     return folder, arguments
 
 
