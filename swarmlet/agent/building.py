@@ -16,7 +16,7 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import NANO, merge_healthcheck
 from swarmlet.agent.hostfiles import HostFiles, own_lines, resolv_conf
 from swarmlet.agent.logoptions import log_config, tag_words
-from swarmlet.agent.standalone.ports import is_exposed
+from swarmlet.agent.standalone.ports import expand_exposed, is_exposed
 from swarmlet.agent.standalone.records import (
     HOST_NETWORK,
     OF_CONTAINER,
@@ -27,11 +27,12 @@ from swarmlet.agent.standalone.records import (
     MountPoint,
 )
 from swarmlet.images.config import Healthcheck, ImageConfig
-from swarmlet.model import HOST_GATEWAY, Ulimit
+from swarmlet.model import HOST_GATEWAY, PortConfig, Ulimit
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import (
     CAPABILITIES,
+    MACHINES,
     MASKED_PATHS,
     READONLY_PATHS,
     SHM_BYTES,
@@ -82,6 +83,7 @@ class Surroundings:
     io: tuple[runtime.IoLimit, ...] = ()
     annotations: Mapping[str, str] = field(default_factory=dict)  # by which its owner knows it
     runtime: str = ""  # the program of the runtime that is asked for
+    published: tuple[PortConfig, ...] = ()  # of a task, whose configuration has no ports
 
 
 def merge(config: ContainerConfig, image: ImageConfig) -> ContainerConfig:
@@ -213,9 +215,17 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
         annotations={**around.annotations, **config.annotations},
         runtime=around.runtime,
         cgroup_parent=config.cgroup_parent,
+        udp_ports=_udp_ports(config, around) if around.runtime in MACHINES else (),
     )
     runtime.validate(spec)
     return spec
+
+
+def _udp_ports(config: ContainerConfig, around: Surroundings) -> tuple[int, ...]:
+    ports = {port for text in filter(is_exposed, config.exposed) for port in expand_exposed(text)}
+    ports |= {(port.target, port.protocol) for port in config.ports}
+    ports |= {(port.target, port.protocol.value) for port in around.published}
+    return tuple(sorted(number for number, protocol in ports if protocol == "udp"))
 
 
 def _users(config: ContainerConfig, netns: str) -> str:

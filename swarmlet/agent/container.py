@@ -40,6 +40,7 @@ from swarmlet.model import (
     LogDriver,
     Mount,
     MountType,
+    PortConfig,
     TaskTemplate,
 )
 from swarmlet.model.validation import path_of
@@ -80,6 +81,7 @@ class Host:
     handed: Handed = Handed()
     users_refused: str = ""  # why containers here cannot have users of their own; "" if they can
     runtime: str = ""  # the program of the runtime that the task asks for
+    published: tuple[PortConfig, ...] = ()  # the task's ports that clients come to
     partner: int = 0  # a process of the task's own container, for a companion; 0: there is none yet
 
 
@@ -196,6 +198,7 @@ def build(
             files=tuple(_files(template.container, host)),
             annotations=_labels(task) | _devices(host.handed),
             runtime=host.runtime,
+            published=host.published,
             devices=host.handed.devices,
             ipc=f"/proc/{host.partner}/ns/ipc" if "ipc" in partners else own.ipc or "private",
             shm_of=f"/proc/{host.partner}/ns/mnt" if "ipc" in partners else "",

@@ -104,6 +104,7 @@ class Making:
             payloads=self._payloads_of(task),
             users_refused=self._supervisor.users_refused(asked.runtime),
             runtime=self._supervisor.programs.find(asked.runtime),
+            published=self.published_of(task),
             partner=partner,
         )
         wishes = [mount for one in task.template.containers for mount in one.mounts]

@@ -111,6 +111,7 @@ class ContainerSpec:
     runtime: str = ""
     cgroup_parent: str = ""  # where its control groups are; "": below the supervisor's
     mtab: bool = False  # /etc/mtab leads to /proc/mounts, unless the image has one
+    udp_ports: tuple[int, ...] = ()  # of a virtual machine: those that are published or exposed
 
     @classmethod
     def from_json(cls, value: object, *, strict: bool = True) -> ContainerSpec:

@@ -7,20 +7,30 @@ import gzip
 import lzma
 import os
 import secrets
+import signal
+import socket
 import stat
+import struct
 import subprocess
 import sys
+import tty
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
 
+from swarmlet.agent import building
+from swarmlet.agent.hostfiles import HostFiles
 from swarmlet.agent.standalone.errors import NOT_EXECUTABLE, NOT_FOUND, command_failure
+from swarmlet.agent.standalone.records import ContainerConfig, ContainerRecord, PortRequest
 from swarmlet.fields.errors import SpecError
+from swarmlet.model import PortConfig, Protocol
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.host import Host
-from swarmlet.runtime.machines import boot, guest, keeper, planning
+from swarmlet.runtime.machines import boot, guest, keeper, planning, relay
 from swarmlet.runtime.machines.steps import RunMachine
 from swarmlet.runtime.others import programs
 from swarmlet.runtime.spec import (
@@ -34,6 +44,7 @@ from swarmlet.runtime.spec import (
     Root,
     User,
 )
+from swarmlet.runtime.steps import SetDomainname, wire
 from swarmlet.runtime.values import changed
 from tests.runtime.lab import BUSYBOX, Lab, output, wait_for_output
 
@@ -73,7 +84,8 @@ def started():
 command = f"echo $$ > {sys.argv[1]}.pid; trap 'exit 9' USR1; seq 100000"
 command += "; while :; do sleep 0.1; done"
 keeper_ = keeper.Keeper(ours.fileno(), monitor.fileno(), output, "")
-setup = {"address": "", "gateway": "", "steps": []}
+setup = {"address": "", "gateway": "", "steps": [], "udp_ports": ()}
+setup["sysctls"] = {"net.no_such_setting": "1"}
 sys.exit(keeper._serve(keeper_, setup, plan(command), started))
 """
 
@@ -160,7 +172,85 @@ def test_ports_that_others_can_reach(tmp_path: Path) -> None:
     ]
     (tmp_path / "tcp").write_text("\n".join(["header", *lines]))
     (tmp_path / "udp").write_text("header\n0: 00000000:0035 0:0 07\n1: 00000000:C000 0:0 07")
-    assert guest.listened(str(tmp_path)) == {"tcp:80", "udp:53"}
+    assert guest.listened({53, 47808}, str(tmp_path)) == {"tcp:80", "udp:53"}
+    assert guest.listened({0xC000}, str(tmp_path)) == {"tcp:80", "udp:53", "udp:49152"}
+
+
+def setup_of(spec: ContainerSpec) -> dict[str, Any]:
+    last = planning.launch(spec, planning.surrounding(spec, BOOT), Host(), None, BOOT)[-1]
+    assert isinstance(last, RunMachine)
+    return last.setup
+
+
+def test_a_machine_is_told_its_published_and_exposed_udp_ports() -> None:
+    ports = (PortRequest(target=47808, protocol="udp"), PortRequest(target=40000))
+    config = ContainerConfig(
+        image="", command=("true",), ports=ports, exposed=("50000-50001/udp", "50002")
+    )
+    record = ContainerRecord(id="c", name="c", created_at=0, config=config, image="", image_id="")
+    around = building.Surroundings(
+        layers=("/layer",),
+        netns="private",
+        addresses=(),
+        resolver="",
+        host_name="box",
+        host=HostFiles(),
+        published=(PortConfig(target=51820, protocol=Protocol.UDP), PortConfig(target=51821)),
+    )
+    assert building.build(record, around).udp_ports == ()
+    spec = building.build(record, replace(around, runtime="vm"))
+    assert setup_of(spec)["udp_ports"] == (47808, 50000, 50001, 51820)
+
+
+def test_the_kernel_of_a_machine_gets_the_sysctls_and_the_domain() -> None:
+    own = {"net.core.somaxconn": "99"}
+    setup = setup_of(changed(SPEC, sysctls=own, joins_network=True, domainname="plant"))
+    assert own.items() <= setup["sysctls"].items()
+    assert setup["sysctls"]["net.ipv4.ip_unprivileged_port_start"] == "0"
+    assert wire([SetDomainname("plant")])[0] in setup["steps"]
+
+
+@pytest.fixture
+def terminal() -> Iterator[tuple[int, int]]:
+    """Its master and its slave."""
+    ends = os.openpty()
+    yield ends
+    for fd in ends:
+        os.close(fd)
+
+
+def test_a_terminal_that_nobody_reads_holds_up_nothing_else(terminal: tuple[int, int]) -> None:
+    master, slave = terminal
+    tty.setraw(slave)
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        end = relay.Relay(ours.fileno())
+        end.write_to(0, 0, master)
+        end.sinks[0, 0].data += bytes(relay.WINDOW)
+        # A write that waits for room would be the end of this test, too.
+        assert not os.get_blocking(master)
+        for _ in range(relay.WINDOW // relay.PIECE_BYTES):
+            end._write(0, 0)
+        assert not end.written(0)
+
+
+def test_sigwinch_is_a_signal_unless_the_terminal_has_another_size(
+    terminal: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "isatty", lambda _: False)
+    reader, writer = os.pipe()
+    with open(reader, "rb"), open(writer, "wb", buffering=0) as heard:
+        heard.write(bytes([signal.SIGWINCH]))
+        assert list(keeper.signals_in(reader)) == [(relay.SIGNAL, bytes([signal.SIGWINCH]))]
+    killed: list[tuple[int, int]] = []
+    monkeypatch.setattr(os, "kill", lambda *given: killed.append(given))
+    machine = guest.Guest.__new__(guest.Guest)  # a whole one would take this process's signals
+    machine._pids, machine._terminals = {0: 7}, {0: terminal[0]}
+    size = struct.pack("HHHH", 24, 80, 0, 0)
+    machine.take(0, relay.SIZE, size)
+    assert (os.get_terminal_size(terminal[1]), killed) == ((80, 24), [])
+    machine.take(0, relay.SIZE, size)
+    assert killed == [(7, signal.SIGWINCH)]
 
 
 def test_a_machine_has_no_words_for_the_monitor() -> None:
@@ -221,12 +311,14 @@ async def test_a_machine_is_a_container(lab: Lab, networks: tuple[str, str]) -> 
         boot.find_kernel([state / "kernel", Path("/")])
     except SpecError:
         pytest.skip(f"unpack a package linux-image-… with `dpkg -x` into {KERNEL}, and run depmod")
-    command = """trap 'echo bye; exit 9' TERM; cat /run/secret; touch /data/made
+    command = """trap 'echo bye; exit 9' WINCH; cat /run/secret; touch /data/made
         nc -l -p 80 -e echo served & echo ready; while :; do sleep 0.1; done"""
     inside, outside = networks
     spec = lab.spec(
         *("sh", "-c", command),
         runtime="vm-emulated",
+        stop_signal="SIGWINCH",
+        sysctls={"net.core.somaxconn": "99"},
         files=(File(path="/run/secret", content=b"secret\n"),),
         mounts=(Mount(target="/data", source=str(lab.base / "data"), type="volume"),),
         namespaces=Namespaces(network=f"/run/netns/{inside}"),
@@ -243,11 +335,12 @@ async def test_a_machine_is_a_container(lab: Lab, networks: tuple[str, str]) -> 
                 if said.stdout:
                     break
         assert said.stdout == b"served\n"
-        process = lab.spec("sh", "-c", "id -un; uname -r; exit 3", user=User(user="app")).process
+        script = "echo $(id -un; cd /proc/sys/net; cat core/somaxconn ipv4/ip_unpriv*); exit 3"
+        process = lab.spec("sh", "-c", script, user=User(user="app")).process
         session = await supervisor.exec("c", process)
         assert session.stdout is not None
         assert (await session.wait()).code == 3
-        assert (await session.stdout.receive_some()).splitlines()[0] == b"app"
+        assert (await session.stdout.receive_some()).splitlines()[0] == b"app 99 0"
         assert (await supervisor.stop("c", grace=30)).code == 9
         assert await output(supervisor, "c") == "secret\nready\nbye\n"
         await supervisor.remove("c")

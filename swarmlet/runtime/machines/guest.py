@@ -54,6 +54,7 @@ class Guest(Relay):
         self._terminals: dict[int, int] = {}  # masters, by session
         self._ended: dict[int, int] = {}  # exit codes of those whose output is not all sent
         self._ports = ""
+        self._udp_ports: set[int] = set()
         self._listening = False
         self._wake, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
@@ -79,17 +80,25 @@ class Guest(Relay):
             with suppress(ProcessLookupError):
                 os.kill(self._pids[session], data[0])
         elif kind == relay.SIZE and session in self._terminals:
-            set_size(self._terminals[session], data)
+            if fcntl.ioctl(self._terminals[session], termios.TIOCGWINSZ, bytes(8)) != data:
+                fcntl.ioctl(self._terminals[session], termios.TIOCSWINSZ, data)
+            else:  # no new size: somebody sent the signal, as to stop httpd
+                self.take(session, relay.SIGNAL, bytes([signal.SIGWINCH]))
 
     def _set_up(self, wanted: dict[str, Any]) -> None:
         """Have the network and the kernel's file systems; what goes wrong is the machine's end."""
         if wanted["address"]:
             bring_up(wanted["address"], wanted["gateway"])
             self._listening = True
+        self._udp_ports = set(wanted["udp_ports"])
         ours, _ = channels.pair()
         child = Child(Linux(), ours)
         for name, parameters in wanted["steps"]:
             getattr(child, name)(*parameters)
+        for name, value in wanted["sysctls"].items():
+            # The host's kernel took it. This one may lack its module or its interface.
+            with suppress(OSError):
+                child.set_sysctl(name, value)
 
     def _start(self, session: int, wanted: dict[str, Any]) -> None:
         ours, theirs = channels.pair()
@@ -151,18 +160,17 @@ class Guest(Relay):
         self.send(session, relay.ENDED, bytes([code]))
 
     def _look_at_ports(self) -> None:
-        ports = " ".join(sorted(listened()))
+        ports = " ".join(sorted(listened(self._udp_ports)))
         if ports != self._ports:
             self._ports = ports
             self.send(0, relay.PORTS, ports.encode())
 
 
-def set_size(terminal: int, size: bytes) -> None:
-    fcntl.ioctl(terminal, termios.TIOCSWINSZ, size)
+def listened(udp_ports: set[int], folder: str = "/proc/net") -> set[str]:
+    """Return `tcp:80` for each port that others can reach (proc_pid_net(5)).
 
-
-def listened(folder: str = "/proc/net") -> set[str]:
-    """Return `tcp:80` for each port that others can reach (proc_pid_net(5))."""
+    A socket at one of *udp_ports* is a server's, however high the number.
+    """
     found = set()
     for name, state in (("tcp", "0A"), ("tcp6", "0A"), ("udp", "07"), ("udp6", "07")):
         try:
@@ -175,9 +183,10 @@ def listened(folder: str = "/proc/net") -> set[str]:
             address, _, port = fields[1].partition(":")
             # The machine's byte order: 127.0.0.1 is 0100007F, ::1 ends in 01000000.
             alone = address.endswith(("00007F", "000001000000"))
-            if fields[3] != state or alone or (state == "07" and int(port, 16) >= EPHEMERAL_MIN):
-                continue
-            found.add(f"{name[:3]}:{int(port, 16)}")
+            number = int(port, 16)
+            is_client = state == "07" and number >= EPHEMERAL_MIN and number not in udp_ports
+            if fields[3] == state and not alone and not is_client:
+                found.add(f"{name[:3]}:{number}")
     return found
 
 

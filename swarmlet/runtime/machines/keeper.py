@@ -42,7 +42,7 @@ BOOT_SECONDS = 300.0
 #: The exit code of a command whose machine is gone: as after SIGKILL.
 EXIT_LOST = 137
 #: Signals that are not for the command, or that nobody can hear.
-OWN_SIGNALS = {signal.SIGCHLD, signal.SIGPIPE, signal.SIGWINCH, signal.SIGKILL, signal.SIGSTOP}
+OWN_SIGNALS = {signal.SIGCHLD, signal.SIGPIPE, signal.SIGKILL, signal.SIGSTOP}
 
 
 class Session:
@@ -189,6 +189,7 @@ def run(
         text = f"the virtual machine has ended: {keeper.reason()}"
         if not keeper.launched:
             raise LaunchError(0, text) from None
+        os.set_blocking(2, True)  # Relay.write_to
         os.write(2, f"{text}\n".encode())
         return EXIT_LOST
     finally:
@@ -234,7 +235,7 @@ def hear_signals() -> int:
     """Return a descriptor that tells each signal of this process from now on (signals_in)."""
     reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
-    for number in ALL_SIGNALS - OWN_SIGNALS | {signal.SIGWINCH}:
+    for number in ALL_SIGNALS - OWN_SIGNALS:
         signal.signal(number, lambda *_: None)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     return reader
@@ -243,10 +244,10 @@ def hear_signals() -> int:
 def signals_in(reader: int) -> Iterator[tuple[int, bytes]]:
     """Yield (kind, data) of the frame for each signal: that of a terminal is its new size."""
     for number in os.read(reader, 64):
-        if number != signal.SIGWINCH:
-            yield relay.SIGNAL, bytes([number])
-        elif os.isatty(0):
+        if number == signal.SIGWINCH and os.isatty(0):
             yield relay.SIZE, fcntl.ioctl(0, termios.TIOCGWINSZ, bytes(8))
+        else:
+            yield relay.SIGNAL, bytes([number])
 
 
 def make_raw() -> None:

@@ -42,6 +42,7 @@ from swarmlet.runtime.steps import (
     OpenTerminal,
     PivotRoot,
     PlaceTree,
+    SetDomainname,
     SetHostname,
     SetOomScore,
     SetSysctl,
@@ -199,7 +200,13 @@ def launch(
             text = f"a virtual machine needs {MEMORY_MIN + QEMU_MEMORY} MiB or more"
             raise SpecError("resources.memory_bytes", text)
     cpus = -(-(limits.cpu_quota_us or limits.cpu_period_us) // limits.cpu_period_us)
-    setup = {"gateway": GATEWAY, "steps": wire(inner_birth(spec, host))}
+    setup = {
+        "gateway": GATEWAY,
+        "steps": wire(inner_birth(spec, host)),
+        # The machine's kernel is its own, whoever else is in the network around it.
+        "sysctls": own.sysctls_of(changed(spec, joins_network=False)),
+        "udp_ports": spec.udp_ports,
+    }
     last = RunMachine(
         qemu(boot, memory, cpus), network(), setup, inner_plan(spec.process, host), filter_
     )
@@ -240,6 +247,7 @@ def inner_birth(spec: ContainerSpec, host: Host) -> list[BirthStep]:
             steps += mounted(mount, groups)
     steps += rootfs.devices((), own_users=False)
     steps += [SetHostname(spec.hostname)] if spec.hostname else []
+    steps += [SetDomainname(spec.domainname)] if spec.domainname else []
     return [*steps, LoopbackUp()]
 
 

@@ -98,6 +98,8 @@ class Relay:
 
     def write_to(self, session: int, stream: int, fd: int) -> None:
         """Write what comes as *stream* of *session* to *fd*, which is closed at the end."""
+        if os.isatty(fd):  # unlike a pipe it is ready with room for less than PIECE_BYTES
+            os.set_blocking(fd, False)
         self.sinks[session, stream] = Sink(fd)
 
     def close(self, session: int) -> None:
