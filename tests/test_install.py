@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+import trio
 
 from swarmlet.cli.entry import run
 from swarmlet.runtime import syscalls
@@ -227,7 +228,11 @@ def command(
 async def test_systemd_starts_restarts_and_forgets_the_daemon(host: Host, program: Path) -> None:
     if not systemd.PROGRAM.exists():
         pytest.skip("no systemd on this machine")
+    hierarchies = await trio.Path("/proc/self/cgroup").read_text()
     init = await systemd.boot(host)
+    assert await trio.Path("/proc/self/cgroup").read_text() == hierarchies, (
+        "it has changed the machine"
+    )
     name = install.UNIT.name
     done = await init.run(
         *command("install", *words(host, "/containers"), program=program, watchdog=1)

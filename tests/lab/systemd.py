@@ -19,6 +19,7 @@ from tests.lab.host import Completed, Host
 from tests.lab.waiting import eventually
 
 PROGRAM = Path("/lib/systemd/systemd")
+CGROUPS = Path("/sys/fs/cgroup")
 #: What a new cpuset needs before a process can join it (cgroup v1, cpusets(7)).
 CPUSET = ("cpuset.cpus", "cpuset.mems")
 
@@ -53,6 +54,7 @@ async def boot(host: Host) -> Systemd:
         joins.append(f"echo $$ > {root / group}/cgroup.procs")
     script = f"""set -e
     {"; ".join(joins)}
+    {own_cgroup_folder(host.folder / "cgroup")}
     mount -t proc proc /proc
     mkdir -p {aside} && mount -t proc proc {aside}
     mount --bind /proc/sys /proc/sys
@@ -76,6 +78,27 @@ async def boot(host: Host) -> Systemd:
 
     await eventually(has_booted)
     return systemd
+
+
+def own_cgroup_folder(aside: Path) -> str:
+    """Commands that show the machine's hierarchies of cgroup v1 in a read-only tmpfs of our own.
+
+    systemd would remount the machine's, and mount there each controller that has no hierarchy yet.
+    All processes of the machine are then in that hierarchy, and crun fails where it is not mounted.
+    """
+    roots = [root for root in kernel.cgroup_roots() if root.parent == CGROUPS]
+    if not roots:
+        return ""
+    links = [one for one in CGROUPS.iterdir() if one.is_symlink() and one.resolve() in roots]
+    commands: list[tuple[object, ...]] = [
+        ("mount", "--mkdir", "-t", "tmpfs", "-o", "mode=755", "tmpfs", aside),
+        *(("mount", "--mkdir", "--bind", root, aside / root.name) for root in roots),
+        *(("cp", "--no-dereference", link, aside) for link in links),
+        ("mount", "-o", "remount,ro", aside),
+        ("umount", "--lazy", CGROUPS),
+        ("mount", "--move", aside, CGROUPS),
+    ]
+    return "; ".join(shlex.join(map(str, words)) for words in commands)
 
 
 def make_group(root: Path, group: str) -> None:
