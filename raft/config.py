@@ -57,7 +57,9 @@ class Config:
     lease_reads: bool = False
     #: Followers forward proposals to the leader; if off, they answer with its id.
     forward_proposals: bool = False
-    message_bytes_max: int = 1 << 20
+    #: Of the entries in one append, unless a single one is larger. Half of the megabyte that a
+    #: peer reads at most: on the wire they may take a third more than entry_bytes() says.
+    message_bytes_max: int = 512 << 10
     in_flight_messages_max: int = 256
     in_flight_bytes_max: int = 4 << 20
     #: Beyond it proposals are dropped: the disk or the majority cannot keep up.

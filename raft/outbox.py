@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from raft.config import entry_bytes
 from raft.messages import AppendEntries, Heartbeat, Message, ServerId
 
 
@@ -21,7 +22,7 @@ def joined(first: AppendEntries, second: AppendEntries, bytes_max: int) -> Appen
     if (first.term, first.entries[-1].index) != (second.term, second.previous_index):
         return None
     entries = first.entries + second.entries
-    if second.entries and sum([len(entry.data) for entry in entries]) > bytes_max:
+    if second.entries and sum(map(entry_bytes, entries)) > bytes_max:
         return None
     return AppendEntries(
         first.term, first.previous_index, first.previous_term, second.commit_index, entries

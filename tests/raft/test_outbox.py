@@ -1,11 +1,16 @@
 """Appends that no caller waits for are held for a moment, and leave together."""
 
+import pytest
 import trio
 from trio.testing import MockClock
 
+from raft.config import LAN, entry_bytes
 from raft.driver import HOLD
-from raft.messages import AppendEntries, Entry, Heartbeat, Message, ReadReply, ServerId
+from raft.messages import NUMBER_MAX, AppendEntries, Entry, Heartbeat, Message, ReadReply, ServerId
 from raft.outbox import Outbox
+from raft.proposals import COMMAND_BYTES_MAX, pack_commands
+from swarmlet import wire
+from swarmlet.transport.protocols import RULES, Protocol
 from tests.raft.cluster import LATENCY, Cluster, Member, cluster
 
 FOLLOWER = ServerId(2)
@@ -43,11 +48,27 @@ def test_a_commit_index_alone_waits_for_the_next_entries() -> None:
 
 def test_appends_that_do_not_fit_together_leave_in_their_order() -> None:
     for second in (append(9, 9), append(3, 6), append(7, 7, term=2), append(7, 9)):
-        box, sent = outbox(bytes_max=40)
+        box, sent = outbox(bytes_max=4 * entry_bytes(append(1, 1).entries[0]))
         box.hold(FOLLOWER, append(5, 6))
         box.hold(FOLLOWER, second)
         box.release()
         assert sent == [append(5, 6), second]
+
+
+def test_entries_count_with_what_they_cost_besides_their_data() -> None:
+    box, sent = outbox(bytes_max=40)
+    box.hold(FOLLOWER, append(5, 5))
+    box.hold(FOLLOWER, append(6, 6))
+    box.release()
+    assert sent == [append(5, 5), append(6, 6)]
+
+
+@pytest.mark.parametrize("size", [0, 1000, (1 << 18) - 22, COMMAND_BYTES_MAX])
+def test_the_largest_append_fits_into_a_frame(size: int) -> None:
+    entry = Entry(NUMBER_MAX, NUMBER_MAX, data=pack_commands([bytes(size)]))
+    entries = (entry,) * max(1, LAN.message_bytes_max // entry_bytes(entry))
+    largest = AppendEntries(NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, entries)
+    assert len(wire.encode(largest)) <= RULES[Protocol.RAFT].frame_bytes_max
 
 
 def test_the_answer_to_a_read_follows_held_entries_and_a_heartbeat_does_not() -> None:
