@@ -134,6 +134,8 @@ class Driver:
         self._sleep = trio.CancelScope()
         self._due = 0.0  # when the next turn must come
         self._turning = False
+        self._jobs = trio.CancelScope()
+        self._failure: Exception | None = None  # of a turn
         self._told: tuple[object, ...] = ()
         self._planned = 1  # ticks that may pass before the next turn must come
         self._wake = trio.Event()
@@ -151,6 +153,7 @@ class Driver:
             LogMissing, LogDamaged, WrongKey, DirectoryLocked: it cannot start.
             OSError: its disk failed. Check the disk before you run it again.
                 (In a group, as Trio raises what ends a job.)
+            Exception: whatever the state machine raises.
         """
         setup = self._setup
         disk = setup.disk
@@ -161,6 +164,7 @@ class Driver:
             try:
                 await self._live(task_status)
             finally:
+                self._jobs.cancel()
                 self._proposals.give_up("the server stops")
                 self._patience.end()
                 with trio.move_on_after(CLOSE_SECONDS, shield=True):
@@ -175,6 +179,7 @@ class Driver:
 
     async def _live(self, task_status: trio.TaskStatus[None]) -> None:
         async with trio.open_nursery() as jobs:
+            self._jobs = jobs.cancel_scope
             jobs.start_soon(self._appender.run)
             jobs.start_soon(self._appender.finish_synced)
             jobs.start_soon(self._appender.seal_when_idle)
@@ -189,6 +194,8 @@ class Driver:
             jobs.start_soon(self._drive)
             jobs.start_soon(self._drive_when_called)
             task_status.started()
+        assert self._failure is not None
+        raise self._failure
 
     def _assemble(self, booted: boot.Booted) -> None:
         machine, snapshot = self._setup.machine, booted.snapshot
@@ -272,13 +279,13 @@ class Driver:
     async def _drive(self) -> None:
         """Take the first turn, and those that time asks for."""
         self._ticked_at = trio.current_time()
-        self._turn()
+        self._take_turn()
         while True:
             with trio.CancelScope(deadline=self._due) as self._sleep:
                 await trio.sleep_forever()
             self._patience.wake_late(trio.current_time())
             self._asking.hurry(trio.current_time())
-            self._turn()
+            self._take_turn()
 
     async def _drive_when_called(self) -> None:
         """Take the turns that callers ask for, each for all who came within a pass of the loop.
@@ -287,17 +294,26 @@ class Driver:
         """
         while True:
             await self._wake.wait()
-            self._turn()
+            self._take_turn()
 
     def _take_turn(self) -> None:
-        """Take in what came, at once: the loop of Trio would come back to it only later."""
-        if not self._turning:
+        """Take in what came, at once: the loop of Trio would come back to it only later.
+
+        A turn that fails leaves a Ready half done, so it is the last one. run() raises the
+        failure: the caller here may only have brought a message.
+        """
+        if self._turning or self._jobs.cancel_called:
+            return
+        try:
             self._turn()
+        except Exception as exc:
+            self._failure = exc
+            self._jobs.cancel()
 
     def _take_up(self, *, is_idle: bool) -> None:
         """Take up what a caller asks for: at once if nothing else *is_idle*, which spares it a pass
         of the loop. Else it shares the next turn with all who come until then."""
-        if is_idle and not self._patience.ended:
+        if is_idle:
             self._take_turn()
         else:
             self._wake.set()
@@ -474,7 +490,7 @@ class Driver:
         if not is_well_formed(message):
             logger.warning("invalid message ignored sender=%d message=%r", sender, message)
             return
-        if len(self._inbox) < INBOX_MAX:
+        if len(self._inbox) < INBOX_MAX and not self._jobs.cancel_called:
             self._inbox.append((sender, message))
             self._take_turn()
 

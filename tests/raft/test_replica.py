@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 from raft.machine import Committed, Dropped, Outcome, ReadTimedOut, TransferFailed, Unknown
-from raft.messages import Configuration, InstallSnapshot, Role, SnapshotMeta
+from raft.messages import Configuration, Heartbeat, InstallSnapshot, Role, ServerId, SnapshotMeta
 from raft.patience import LATE_MAX
 from raft.proposals import COMMAND_BYTES_MAX, WAITING_MAX
 from tests.raft.cluster import Cluster, Member, cluster
@@ -449,6 +449,37 @@ async def test_a_failed_sync_ends_the_server_and_the_others_go_on(
         await leader.ended()
         assert isinstance(leader.failure, OSError)
         await c.propose(b"y")
+
+
+@pytest.mark.parametrize("leads", [False, True])
+async def test_what_goes_wrong_in_a_turn_ends_the_server_and_not_who_brought_the_message(
+    leads: bool, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with cluster(3) as c:
+        leader = await c.leader()
+        victim = leader if leads else (await others(c, leader))[0]
+        failure, tries = OSError("it cannot be applied"), []
+
+        def refuse(index: int, *_: object) -> None:
+            tries.append(index)
+            raise failure
+
+        monkeypatch.setattr(victim.machine, "apply", refuse)
+        await leader.replica.propose(b"x", timeout=1)
+        await victim.ended()
+        assert victim.failure is failure
+        assert len(tries) == 1
+        await c.propose(b"y")
+
+
+async def test_a_server_that_has_stopped_takes_no_messages(autojump_clock: MockClock) -> None:
+    """Its streams may outlive it, and its log is closed."""
+    async with cluster(1) as c:
+        (member,) = c.members
+        await member.stop()
+        before = member.replica.status
+        member.replica.deliver(ServerId(7), Heartbeat(before.term + 1, 0))
+        assert member.replica.status == before
 
 
 async def test_a_snapshot_without_its_state_is_not_taken_in(autojump_clock: MockClock) -> None:
