@@ -86,7 +86,7 @@ class Transfers:
             if delivered:
                 del self._unfinished[to]
             else:
-                if to in self._unfinished:  # else the file has rotted: never that one again
+                if to in self._unfinished:  # else the file is bad or gone: never that one again
                     self._unfinished[to] = snapshot, trio.current_time() + UNFINISHED_SECONDS
                 await trio.sleep(AGAIN_SECONDS)
             self._under_way.discard(to)
@@ -129,6 +129,10 @@ class Transfers:
             return False
         except OSError as exc:
             logger.warning("snapshot not sent follower=%d error=%s", to, exc)
+            if isinstance(exc, FileNotFoundError):  # a change of the key removes older ones
+                self._unfinished.pop(to, None)
+                if install.snapshot.index == self._applier.snapshot_index:
+                    self._applier.replace_snapshot()
             return False
         return True
 

@@ -38,6 +38,10 @@ async def late_member(c: Cluster, pieces: int) -> Member:
     return late
 
 
+def newest_snapshot(member: Member) -> str:
+    return max(name for name in member.disk.names() if name.startswith("snap-"))
+
+
 async def until(condition: Callable[[], bool]) -> None:
     while True:
         if condition():
@@ -112,6 +116,23 @@ async def test_a_snapshot_that_has_rotted_gives_way_to_a_newer_one(
         await c.propose(b"meanwhile")
         c.wires.chunk_lost = lambda: False
         with trio.fail_after(60):
+            await until(lambda: late.machine.commands == leader.machine.commands)
+
+
+@pytest.mark.parametrize("by_key_change", [True, False])
+async def test_a_snapshot_that_was_removed_gives_way_to_a_newer_one(
+    by_key_change: bool, autojump_clock: MockClock
+) -> None:
+    async with cluster(1, snapshot_entries=10, config=SLOW) as c:
+        late = await late_member(c, 12)
+        leader = await c.leader()
+        await c.propose(b"meanwhile")
+        if by_key_change:
+            await leader.replica.change_key(os.urandom(32))
+        else:
+            leader.disk.remove(newest_snapshot(leader))
+        c.wires.chunk_lost = lambda: False
+        with trio.fail_after(20):
             await until(lambda: late.machine.commands == leader.machine.commands)
 
 
