@@ -235,7 +235,8 @@ class Log:
         position = index - self.offset
         if position >= 0:
             return self.unstable[position].term if position < len(self.unstable) else None
-        if self.snapshot is not None:
+        # Entries behind a snapshot may be in storage before the state machine is restored from it.
+        if self.snapshot is not None and index <= self.snapshot.index:
             return self.snapshot.term if index == self.snapshot.index else None
         return self.storage.term(index)
 

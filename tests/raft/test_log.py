@@ -115,6 +115,17 @@ def test_a_snapshot_replaces_everything() -> None:
     assert log.last_index == 10
 
 
+def test_entries_may_be_stored_before_the_state_machine_has_the_snapshot_before_them() -> None:
+    log, snapshot = make(1, 1), SnapshotMeta(9, 4, Configuration())
+    log.restore(snapshot)
+    log.append(run(10, 5))
+    assert isinstance(log.storage, MemoryStorage)
+    log.storage.restore(snapshot)
+    store(log)
+    assert [log.term(index) for index in range(8, 12)] == [None, 4, 5, None]
+    assert log.try_append(10, 5, 0, run(11, 5)) == 11
+
+
 def test_compacted_entries_need_a_snapshot() -> None:
     log = make(1, 1, 1)
     store(log)
