@@ -326,8 +326,9 @@ class Applier:
             logger.warning("snapshot not written index=%d error=%s", index, exc.strerror)
             return False
         await self._offload(self.snapshots.retain, self._held_names())
-        if snapshot.index <= self.snapshot_index and not replace:
-            return False  # a snapshot from the leader came first
+        newest = self._storage.snapshot()
+        if newest is not None and newest.index > index:
+            return False  # one from the leader came first; the state machine may not have it yet
         size, bytes_meanwhile = content.state_bytes, self._bytes_since
         self._note_snapshot(snapshot, size)
         self._bytes_since = bytes_meanwhile

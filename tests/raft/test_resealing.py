@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from typing import Any
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from raft import boot
+from raft.offload import Inline
 from raft.proposals import unpack_commands
 from raft.snapshots import SnapshotStore
 from raft.walframes import Keys, WrongKey
@@ -122,3 +124,39 @@ async def test_a_full_disk_only_delays_the_change(autojump_clock: MockClock) -> 
             member.disk.full = False
         await member.stop()
         assert replayed(load(member.disk, Keys(NEW))) == [b"x", b"y"]
+
+
+@pytest.mark.parametrize("restored", [True, False])
+async def test_a_snapshot_from_the_leader_may_overtake_that_of_a_change(
+    restored: bool, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It is in the log first, and *restored* into the state machine a moment later."""
+    async with cluster(3, snapshot_entries=8) as c:
+        leader = await c.leader()
+        late = next(member for member in c.members if member is not leader)
+        c.wires.isolate(late.server)
+        for command in COMMANDS:
+            await c.propose(command)
+        applier = late.replica._applier
+        written, opened = trio.Event(), trio.Event()
+        gates = {"keep": written, "open": opened}
+
+        class SlowDisk(Inline):
+            async def __call__(self, function: Any, *args: Any, **kwargs: Any) -> Any:
+                if function.__name__ in gates:
+                    await gates[function.__name__].wait()
+                return await super().__call__(function, *args, **kwargs)
+
+        monkeypatch.setattr(applier, "_offload", SlowDisk())
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(late.replica.change_key, NEW)
+            await trio.sleep(0.1)
+            c.wires.heal()
+            for gate in (opened, written) if restored else (written, opened):
+                await trio.sleep(5)
+                gate.set()
+        await c.propose(b"after")
+        await c.settled()
+        await late.stop()
+        assert late.machine.restored_from
+        assert replayed(load(late.disk, Keys(NEW))) == [*COMMANDS, b"after"]
