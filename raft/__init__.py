@@ -58,8 +58,8 @@ The disk
     it holds that. If the end of the log is gone, and a vote with it, or if there are no others,
     it refuses to start and says why. A start reads the whole log and keeps an outline of it: the
     entries stay on the disk, and only the newest megabyte in memory too; older ones are read
-    again when needed (fetching.py). A full disk is not a failed one: nothing is answered until
-    there is room, and leadership moves on. A failed sync ends the process. A server that has
+    again when needed (fetching.py). A full disk is not a failed one: no entry is acknowledged
+    until there is room, and leadership moves on. A failed sync ends the process. A server that has
     nothing to do writes nothing, not even its commit index. The key that seals the files may
     change while it runs (resealing.py).
 

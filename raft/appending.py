@@ -39,6 +39,9 @@ RETRY: Final = 1.0
 WRITE_SLOW: Final = 0.005
 #: ... so many rounds then, so that nothing else of this process waits for the disk.
 ROUNDS_BY_THREAD: Final = 100
+#: So much work waits only for a disk that is full, or hangs. Each heartbeat then brings an append
+#: without news, and an answer to it.
+QUEUE_LONG: Final = 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +53,10 @@ class Work:
     must_sync: bool
     after_sync: tuple[Envelope, ...]
     stored: Stored | None
+
+    @property
+    def needs_disk(self) -> bool:
+        return self.write is not None or self.must_sync
 
 
 def work_of(ready: Ready) -> Work | None:
@@ -131,9 +138,12 @@ class Appender:
         if work.hard_state is not None:
             self._hard_state = work.hard_state
         idle = self.busy_since is None and not self._queue
-        if idle and work.write is None and not work.must_sync:
+        if idle and not work.needs_disk:
             self._finished([work])
             return
+        if len(self._queue) >= QUEUE_LONG and not (work.needs_disk or self._queue[-1].needs_disk):
+            # Its messages are lost, as on a network, and the newer *stored* says all that it did.
+            self._queue.pop()
         self._queue.append(work)
         self._go_on()
 

@@ -438,6 +438,27 @@ async def test_a_leader_with_a_full_disk_hands_over(autojump_clock: MockClock) -
         await c.propose(b"goes on")
 
 
+async def test_answers_do_not_pile_up_behind_a_full_disk(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raft.appending.QUEUE_LONG", 5)
+    async with cluster(3) as c:
+        leader = await c.leader()
+        full, third = await others(c, leader)
+        full.disk.full = True
+        while not full.replica.status.disk_full:
+            await c.propose(bytes(8_000))
+        await trio.sleep(5)
+        waiting = len(full.replica._appender._queue)
+        await trio.sleep(10)
+        assert len(full.replica._appender._queue) == waiting
+        await third.stop()
+        full.disk.full = False
+        await c.propose(b"it counts again")
+        await c.settled()
+        assert full.machine.commands == leader.machine.commands
+
+
 async def test_a_failed_sync_ends_the_server_and_the_others_go_on(
     autojump_clock: MockClock,
 ) -> None:
