@@ -25,7 +25,7 @@ from raft.messages import CHANGE, NOBODY, Entry, HardState, ServerId, SnapshotMe
 from raft.outline import Outline
 from raft.records import Write
 from raft.scan import Contents, LogDamaged, current_segments, segment_names
-from raft.snapshots import SnapshotDamaged, SnapshotFile, SnapshotStore
+from raft.snapshots import SnapshotDamaged, SnapshotFile, SnapshotStore, index_of, is_damage
 from raft.wal import SEGMENT_BYTES, WAL
 from raft.walframes import Keys
 
@@ -163,10 +163,10 @@ def _load_whole(
         raise LogDamaged("the log belongs to another cluster", contents)
     if contents.torn:
         logger.warning("log tail cut off server=%d %s", contents.server, contents.torn)
-    snapshot, state = newest_good(snapshots, contents)
     try:
+        snapshot, state = newest_good(snapshots, contents)
         log = log_for(snapshot, contents)
-    except LogDamaged:
+    except (LogDamaged, OSError):
         wal.close()
         raise
     storage = MemoryStorage(snapshot, log, bytes_max=TAIL_BYTES)
@@ -256,19 +256,41 @@ def _others(
 def newest_good(
     snapshots: SnapshotStore, contents: Contents
 ) -> tuple[SnapshotMeta | None, SnapshotFile | None]:
-    """Return the newest snapshot that can be read, and its file."""
+    """Return the newest snapshot that can be read, and its file.
+
+    Raises:
+        OSError: the disk cannot read one, and what is older does not make up for it. The error
+            may pass, so nothing may be given up for it.
+    """
+    snapshot, state = None, None
+    unread: list[tuple[int, OSError]] = []
     for name in snapshots.names():
         try:
             file = snapshots.open(name)
             file.verify()
-        except SnapshotDamaged as damage:
-            logger.error("snapshot damaged server=%d %s", contents.server, damage)
+        except (SnapshotDamaged, OSError) as exc:
+            if not is_damage(exc):
+                raise
+            logger.error("snapshot damaged server=%d file=%s error=%s", contents.server, name, exc)
+            if isinstance(exc, OSError):
+                unread.append((index_of(name), exc))
             continue
-        snapshot, installed = file.snapshot, contents.snapshot
+        snapshot, state, installed = file.snapshot, file, contents.snapshot
         if installed and (installed.index, installed.term) == (snapshot.index, snapshot.term):
             snapshot = installed  # the log may have been given another configuration since
-        return snapshot, file
-    return None, None
+        break
+    for index, error in unread:
+        if not _reaches(snapshot, contents, index):
+            raise error
+    return snapshot, state
+
+
+def _reaches(snapshot: SnapshotMeta | None, contents: Contents, index: int) -> bool:
+    """Say if the log leads from *snapshot* to entry *index*."""
+    try:
+        return log_for(snapshot, contents).last >= index
+    except LogDamaged:
+        return False
 
 
 def log_for(snapshot: SnapshotMeta | None, contents: Contents) -> Outline:

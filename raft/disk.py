@@ -26,6 +26,8 @@ LOCK_NAME: Final = "LOCK"
 DRAFT_SUFFIX: Final = ".tmp"
 #: Errors of a full disk; any other one means that the disk failed.
 NO_SPACE_ERRNOS: Final = {errno.ENOSPC, errno.EDQUOT}
+#: Errors of a read that meets a bad sector, or a checksum of the file system that is wrong.
+UNREADABLE_ERRNOS: Final = {errno.EIO, errno.EBADMSG, errno.EUCLEAN}
 
 
 class DiskFull(OSError):

@@ -32,7 +32,7 @@ from typing import Any, Final
 import msgpack
 from cryptography.exceptions import InvalidTag
 
-from raft.disk import Draft, DurableDir, create
+from raft.disk import UNREADABLE_ERRNOS, Draft, DurableDir, create
 from raft.messages import SnapshotMeta
 from raft.records import FIELDS_OF_SNAPSHOT, pack_snapshot, unpack_snapshot
 from raft.walframes import SALT_BYTES, TAG_BYTES, Keys, WrongKey
@@ -66,6 +66,13 @@ class SnapshotDamaged(Exception):
     """The file cannot be trusted; the other one, or another server, may have what it held."""
 
 
+def is_damage(failure: Exception) -> bool:
+    """Say if the *failure* of a read is the fault of the file, or of the place where it lies."""
+    if isinstance(failure, OSError):
+        return failure.errno in UNREADABLE_ERRNOS
+    return isinstance(failure, SnapshotDamaged)
+
+
 @dataclass(frozen=True, slots=True)
 class SnapshotHeader:
     """What a leader tells a follower before the chunks of a snapshot."""
@@ -84,6 +91,12 @@ def announced_by(header: SnapshotHeader) -> tuple[SnapshotMeta, int, bytes]:
 
 def snapshot_name(snapshot: SnapshotMeta) -> str:
     return f"snap-{snapshot.index:016x}-{snapshot.term:016x}"
+
+
+def index_of(name: str) -> int:
+    match = SNAPSHOT_NAME.fullmatch(name)
+    assert match
+    return int(match[1], 16)
 
 
 def compress(state: bytes) -> bytes:
@@ -236,13 +249,18 @@ def _nonce(position: int, *, last: bool) -> bytes:
 
 def key_of(directory: DurableDir, name: str) -> bytes:
     """Return the id of the key that sealed the file *name*; b"" if its header cannot be read."""
-    magic, _, length = _PREFIX.unpack(directory.read(name, _PREFIX.size).ljust(_PREFIX.size, b"\0"))
-    if magic != MAGIC or length > HEADER_BYTES_MAX:
-        return b""
     try:
+        prefix = directory.read(name, _PREFIX.size).ljust(_PREFIX.size, b"\0")
+        magic, _, length = _PREFIX.unpack(prefix)
+        if magic != MAGIC or length > HEADER_BYTES_MAX:
+            return b""
         fields = msgpack.unpackb(directory.read(name, _PREFIX.size + length)[_PREFIX.size :])
         return bytes(fields[1])
     except (ValueError, TypeError, LookupError, msgpack.UnpackException):
+        return b""
+    except OSError as exc:
+        if not is_damage(exc):
+            raise
         return b""
 
 
@@ -349,7 +367,7 @@ class SnapshotStore:
     def is_good(self, name: str) -> bool:
         try:
             self.open(name).verify()
-        except SnapshotDamaged:
+        except (SnapshotDamaged, OSError):
             return False
         return True
 

@@ -18,7 +18,7 @@ from raft.core import Raft
 from raft.machine import Transport
 from raft.messages import InstallSnapshot, ServerId, SnapshotMeta
 from raft.offload import Offload
-from raft.snapshots import SnapshotDamaged, SnapshotFile, SnapshotStore, snapshot_name
+from raft.snapshots import SnapshotDamaged, SnapshotFile, SnapshotStore, is_damage, snapshot_name
 
 logger = logging.getLogger(__name__)
 
@@ -120,14 +120,14 @@ class Transfers:
             file = await self._offload(self._snapshots.open, name)
             header = replace(file.header(install.term), state_only=install.state_only)
             await self._transport.send_snapshot(to, header, partial(self._paced, file, rate))
-        except SnapshotDamaged as damage:
-            if await self._offload(self._snapshots.is_good, name):
-                return False  # another file, sealed with another key, has taken its place
-            logger.error("snapshot damaged %s", damage)
-            self._unfinished.pop(to, None)
-            self._applier.replace_snapshot()
-            return False
-        except OSError as exc:
+        except (SnapshotDamaged, OSError) as exc:
+            # A second look: the error may have passed, or a file that is sealed with another key
+            # may have taken its place.
+            if is_damage(exc) and not await self._offload(self._snapshots.is_good, name):
+                logger.error("snapshot damaged index=%d error=%s", install.snapshot.index, exc)
+                self._unfinished.pop(to, None)
+                self._applier.replace_snapshot()
+                return False
             logger.warning("snapshot not sent follower=%d error=%s", to, exc)
             if isinstance(exc, FileNotFoundError):  # a change of the key removes older ones
                 self._unfinished.pop(to, None)

@@ -85,6 +85,7 @@ class MemoryDraft:
         if self._disk.full:
             raise DiskFull(errno.ENOSPC, f"no room on the disk for {self._name}")
         self._disk.files[self._name] = MemoryFile(self._disk, bytes(self._content))
+        self._disk.unreadable.pop(self._name, None)
         self.discard()
 
     def discard(self) -> None:
@@ -111,6 +112,8 @@ class MemoryDisk:
         self.bytes_written = 0
         self.full = False
         self.broken = False
+        #: Files that cannot be read, and the errno of it; until another takes their name.
+        self.unreadable: dict[str, int] = {}
 
     def operate(self, _: MemoryFile | None) -> None:
         if self.operations == self.cut_at:
@@ -123,6 +126,8 @@ class MemoryDisk:
     def read(self, name: str, size: int = -1, offset: int = 0) -> bytes:
         if name not in self.files:
             raise FileNotFoundError(errno.ENOENT, f"there is no {name}")
+        if name in self.unreadable:
+            raise OSError(self.unreadable[name], f"{name} cannot be read")
         current = self.files[name].current
         return bytes(current[offset:] if size < 0 else current[offset : offset + size])
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import zlib
 from contextlib import suppress
@@ -14,6 +15,7 @@ from raft import boot
 from raft.disk import DiskFull
 from raft.messages import Configuration, Entry, HardState, Member, ServerId, SnapshotMeta
 from raft.records import Write
+from raft.repair import recover_alone_on
 from raft.scan import LogDamaged
 from raft.snapshots import (
     CHUNK_BYTES,
@@ -197,6 +199,34 @@ def test_a_server_starts_from_the_newest_good_snapshot_and_the_log_behind_it() -
     assert [e.index for e in booted.wal.read(6)] == list(range(6, 21))
 
 
+def image_of(disk: MemoryDisk) -> dict[str, bytes]:
+    return {name: bytes(file.current) for name, file in disk.files.items()}
+
+
+def test_the_older_snapshot_and_the_log_stand_in_for_one_that_the_disk_cannot_read() -> None:
+    disk = disk_with(20, meta(5), meta(15))
+    disk.unreadable[snapshot_name(meta(15))] = errno.EIO
+    before, booted = image_of(disk), load(disk)
+    assert (booted.snapshot, booted.storage.last_index) == (meta(5), 20)
+    assert image_of(disk) == before
+    assert booted.snapshots.sealed_by_older() == [snapshot_name(meta(15))]
+
+
+@pytest.mark.parametrize(("entries", "compacted"), [(60, 40), (30, 0)])
+def test_nothing_is_given_up_for_an_error_of_the_disk_that_may_pass(
+    entries: int, compacted: int
+) -> None:
+    disk = disk_with(entries, meta(5), meta(50))
+    WAL.open(disk, KEY, segment_bytes=SEGMENT)[0].compact(compacted)
+    disk.unreadable[snapshot_name(meta(50))] = errno.EIO
+    before = image_of(disk)
+    with pytest.raises(OSError, match="cannot be read"):
+        load(disk)
+    with pytest.raises(OSError, match="cannot be read"):
+        recover_alone_on(disk, KEY, CLUSTER)
+    assert image_of(disk) == before
+
+
 def test_without_any_good_snapshot_the_whole_log_must_be_there() -> None:
     disk = disk_with(40, meta(15))
     rot(disk, snapshot_name(meta(15)))
@@ -271,8 +301,7 @@ def test_a_server_that_may_have_forgotten_a_vote_does_not_start() -> None:
 
 
 def test_a_power_cut_while_a_log_is_begun_anew_leaves_the_old_or_the_new_one() -> None:
-    damaged = with_rot(7, CONFIGURATION)
-    image = {name: damaged.read(name) for name in damaged.names()}
+    image = image_of(with_rot(7, CONFIGURATION))
     for cut in range(20):
         disk = MemoryDisk(image, cut_at=cut)
         with suppress(PowerCut):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import random
 from collections.abc import Callable
@@ -116,6 +117,18 @@ async def test_a_snapshot_that_has_rotted_gives_way_to_a_newer_one(
         await c.propose(b"meanwhile")
         c.wires.chunk_lost = lambda: False
         with trio.fail_after(60):
+            await until(lambda: late.machine.commands == leader.machine.commands)
+
+
+async def test_a_snapshot_that_the_disk_cannot_read_is_taken_again(
+    autojump_clock: MockClock,
+) -> None:
+    async with cluster(1, snapshot_entries=10, config=SLOW) as c:
+        late = await late_member(c, 12)
+        leader = await c.leader()
+        leader.disk.unreadable[newest_snapshot(leader)] = errno.EIO
+        c.wires.chunk_lost = lambda: False
+        with trio.fail_after(20):
             await until(lambda: late.machine.commands == leader.machine.commands)
 
 
