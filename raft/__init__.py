@@ -52,7 +52,8 @@ What always holds (paper, figure 3), and where it is made so
 
 The disk
     A write that a power cut interrupted is cut off; anything else that cannot be read is never
-    cut off, since it may have been acknowledged (walframes.py tells the two apart). Such a server
+    cut off, since it may have been acknowledged (walframes.py tells the two apart). If it is in
+    a segment that a snapshot covers, that segment goes, and nothing is lost. Otherwise the server
     begins its log again with what is good, and recovers: it replicates, but it neither votes nor
     counts, until a leader has named an index that covers all it may ever have acknowledged, and
     it holds that. If the end of the log is gone, and a vote with it, or if there are no others,

@@ -24,7 +24,7 @@ from raft.membership import (
 from raft.messages import CHANGE, NOBODY, Entry, HardState, ServerId, SnapshotMeta
 from raft.outline import Outline
 from raft.records import Write
-from raft.scan import Contents, LogDamaged, current_segments, segment_names
+from raft.scan import Contents, LogDamaged, current_segments, read_behind, segment_names
 from raft.snapshots import SnapshotDamaged, SnapshotFile, SnapshotStore, index_of, is_damage
 from raft.wal import SEGMENT_BYTES, WAL
 from raft.walframes import Keys
@@ -135,8 +135,9 @@ def load(
 ) -> Booted:
     """Read a server's log and its newest good snapshot.
 
-    If they have lost something in the middle, the server starts as one that recovers: it has no
-    vote and acknowledges nothing until the others have made it whole.
+    Damaged segments that the snapshot covers are removed. If something else is lost in the middle,
+    the server starts as one that recovers: it has no vote and acknowledges nothing until the others
+    have made it whole.
 
     Raises:
         LogMissing: there is no log.
@@ -150,8 +151,29 @@ def load(
         return _load_whole(disk, keys, cluster, snapshots, segment_bytes)
     except LogDamaged as damage:
         logger.error("log damaged %s", damage)
-        _salvage(disk, keys, snapshots, damage, segment_bytes)
+        if found := behind_damage(snapshots, damage):
+            covered, _ = found
+            for name in covered:  # the oldest first: a power cut leaves no gap
+                disk.remove(name)
+            logger.warning("nothing lost: a snapshot covers the damage segments=%d", len(covered))
+        else:
+            _salvage(disk, keys, snapshots, damage, segment_bytes)
         return _load_whole(disk, keys, cluster, snapshots, segment_bytes)
+
+
+def behind_damage(
+    snapshots: SnapshotStore, damage: LogDamaged
+) -> tuple[list[str], Contents] | None:
+    """If the newest good snapshot covers *damage*: the segments that may go, and the log then."""
+    snapshot, _ = newest_good(snapshots, damage.contents)
+    found = snapshot and read_behind(snapshots.directory, snapshots.keys, snapshot)
+    if not found or found[1].cluster != snapshots.cluster:
+        return None
+    try:
+        log_for(snapshot, found[1])
+    except LogDamaged:
+        return None
+    return found
 
 
 def _load_whole(

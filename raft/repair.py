@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from raft.boot import log_for, newest_good, random_server
+from raft.boot import behind_damage, log_for, newest_good, random_server
 from raft.disk import Directory, DurableDir
 from raft.membership import Change, ChangeKind, ServerChange, encode_change
 from raft.messages import (
@@ -71,12 +71,15 @@ class _Found:
 
 
 def _look(disk: DurableDir, keys: Keys, cluster: bytes) -> _Found:
-    damage = None
+    damage, snapshots = None, SnapshotStore(disk, keys, cluster=cluster)
     try:
         contents = Reader(disk, keys).read().contents
     except LogDamaged as damaged:
-        contents, damage = damaged.contents, str(damaged)
-    snapshot, _ = newest_good(SnapshotStore(disk, keys, cluster=cluster), contents)
+        if found := behind_damage(snapshots, damaged):
+            _, contents = found
+        else:
+            contents, damage = damaged.contents, str(damaged)
+    snapshot, _ = newest_good(snapshots, contents)
     try:
         log = log_for(snapshot, contents)
     except LogDamaged as damaged:

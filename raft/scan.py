@@ -131,9 +131,9 @@ class Reader:
         self._contents = Contents(b"", ServerId(0))
         self._highest: dict[str, int] = {}
 
-    def read(self) -> Scanned:
-        """Raises: LogMissing, LogDamaged, WrongKey."""
-        names = current_segments(self._directory)
+    def read(self, *, skip: int = 0) -> Scanned:
+        """Read all segments but the first *skip*. Raises: LogMissing, LogDamaged, WrongKey."""
+        names = current_segments(self._directory)[skip:]
         if not names:
             raise LogMissing("there is no log here")
         chain, header, offset = None, None, 0
@@ -246,6 +246,35 @@ class Reader:
         file.write(offset, bytes(used - offset))
         file.sync()
         file.close()
+
+
+def read_behind(
+    directory: DurableDir, keys: Keys, snapshot: SnapshotMeta
+) -> tuple[list[str], Contents] | None:
+    """Read a damaged log without the segments that *snapshot* covers; return these, and the rest.
+
+    None unless the rest is sure to say all that counts: they could have been compacted.
+    """
+    names = current_segments(directory)
+    for skip in range(len(names) - 1, 0, -1):
+        header = SegmentHeader.unpack(directory.read(names[skip], SEGMENT_HEADER_BYTES))
+        if header is not None and header.first_index <= snapshot.index + 1:
+            break
+    else:
+        return None
+    try:
+        scanned = Reader(directory, keys).read(skip=skip)
+    except LogDamaged:
+        return None
+    contents, log = scanned.contents, scanned.contents.log
+    if scanned.chain.number == header.frame_number:
+        return None  # each frame has the term and the vote, but there is none
+    if contents.server not in snapshot.configuration:
+        return None  # the first segment after a recovery has the configuration that counts
+    # Entries of another term may follow one that the snapshot was to replace.
+    if log.first > snapshot.index and log.term(log.first) not in (None, snapshot.term):
+        return None
+    return names[:skip], contents
 
 
 def read_stretch(directory: DurableDir, keys: Keys, stretch: Stretch) -> list[Entry]:

@@ -16,7 +16,7 @@ from raft.disk import DiskFull
 from raft.messages import Configuration, Entry, HardState, Member, ServerId, SnapshotMeta
 from raft.records import Write
 from raft.repair import recover_alone_on
-from raft.scan import LogDamaged
+from raft.scan import LogDamaged, segment_names
 from raft.snapshots import (
     CHUNK_BYTES,
     SnapshotDamaged,
@@ -284,6 +284,60 @@ def test_what_stands_before_the_damage_is_kept_and_not_taken_for_committed() -> 
     booted.wal.append(HardState(2, ServerId(1), 5), [])
     assert not load(disk).hard_state.recovering
     assert not [name for name in disk.names() if name.startswith("damaged-")]
+
+
+def covered_rot(snapshot: SnapshotMeta, *, entries: int = 60) -> MemoryDisk:
+    """A log in which entry 3 has rotted; its segments begin with the entries 1, 22 and 43."""
+    disk = disk_with(entries, snapshot)
+    names = segment_names(disk)
+    assert [int(name[-16:], 16) for name in names] == [1, 22, 43]
+    disk.files[names[0]].current[128 + 2 * FRAME_BYTES + 100] ^= 1
+    return MemoryDisk(image_of(disk))
+
+
+@pytest.mark.parametrize("index", [21, 30, 45, 60])
+@pytest.mark.parametrize("configuration", [ALONE, CONFIGURATION])
+def test_rot_in_a_segment_that_a_snapshot_covers_loses_nothing(
+    index: int, configuration: Configuration
+) -> None:
+    """Not even with a power cut while such segments are removed."""
+    image = image_of(covered_rot(SnapshotMeta(index, 2, configuration)))
+    for cut in range(3):
+        disk = MemoryDisk(image, cut_at=cut)
+        with suppress(PowerCut):
+            load(disk)
+        booted = load(MemoryDisk(image_of(disk)))
+        assert booted.hard_state == HardState(2, ME, 60)
+        assert booted.storage.last_index == 60
+    disk = MemoryDisk(image)
+    recover_alone_on(disk, KEY, CLUSTER, segment_bytes=SEGMENT)
+    assert [entry.index for entry in load(disk).wal.read(index + 1)] == list(range(index + 1, 61))
+
+
+@pytest.mark.parametrize(
+    "snapshot",
+    [
+        pytest.param(SnapshotMeta(20, 2, ALONE), id="entry 21 is needed"),
+        pytest.param(SnapshotMeta(21, 1, ALONE), id="entry 22 may follow another entry 21"),
+        pytest.param(SnapshotMeta(30, 2, Configuration()), id="the log may have other voters"),
+    ],
+)
+def test_a_segment_that_may_say_more_than_the_snapshot_is_not_left_out(
+    snapshot: SnapshotMeta,
+) -> None:
+    disk = covered_rot(snapshot)
+    before = image_of(disk)
+    with pytest.raises(LogDamaged):
+        load(disk)
+    assert image_of(disk) == before
+
+
+def test_the_segment_with_the_last_vote_is_not_left_out() -> None:
+    """The power went when the next one was begun, and nothing is in that."""
+    disk = covered_rot(SnapshotMeta(42, 2, ALONE), entries=43)
+    disk.files[segment_names(disk)[-1]].current[128:] = bytes(SEGMENT - 128)
+    with pytest.raises(LogDamaged):
+        load(disk)
 
 
 def test_a_server_that_may_have_forgotten_a_vote_does_not_start() -> None:
