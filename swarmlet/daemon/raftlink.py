@@ -30,6 +30,9 @@ QUEUE_MAX = 4096
 CONNECT_WITHIN = 2.0
 #: Seconds between two tries to reach a peer that messages wait for.
 RETRY = 0.1
+#: A manager that takes no part ends each stream at once. When streams last less than so many
+#: seconds, the pause between them doubles up to that.
+PAUSE_MAX = 1.0
 #: Seconds of a snapshot's whole transfer.
 SNAPSHOT_PATIENCE = 600.0
 
@@ -166,7 +169,7 @@ class RaftLink:
 
     async def _speak_forever(self, to: ServerId, peer: _Peer) -> None:
         assert self._replica is not None
-        had_stream = False
+        had_stream, pause = False, 0.0
         while True:
             # A stream that broke is made again at once, or a follower, which only ever answers,
             # would not find out that its leader is gone.
@@ -178,12 +181,12 @@ class RaftLink:
                 if had_stream and isinstance(exc, ConnectFailed):
                     # Its process is gone and its port refuses: no need to wait for a timeout.
                     self._replica.connection_refused(to)
-                had_stream = False
+                had_stream, pause = False, 0.0
                 rung = peer.bell.rung
                 await trio.sleep(RETRY)
                 await peer.bell.wait_beyond(rung)
                 continue
-            had_stream = True
+            had_stream, began = True, trio.current_time()
             try:
                 with trio.CancelScope() as peer.scope:
                     await self._speak(stream, peer)
@@ -191,6 +194,11 @@ class RaftLink:
                 logger.debug("raft stream ended server=%x reason=%s", to, failures.exceptions[0])
             peer.queue.clear()
             self._replica.report_unreachable(to)
+            if trio.current_time() - began < PAUSE_MAX:
+                await trio.sleep(pause)
+                pause = min(max(2 * pause, RETRY), PAUSE_MAX)
+            else:
+                pause = 0.0
 
     async def _speak(self, stream: FrameStream, peer: _Peer) -> None:
         """Send what waits, as it comes, until the stream breaks."""

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import os
+from itertools import pairwise
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgpack
 import pytest
 import trio
+from trio.testing import MockClock, memory_stream_pair
 
 from raft.config import Config
 from raft.machine import Committed
+from raft.messages import ServerId
+from swarmlet import wire
+from swarmlet.daemon.raftlink import RaftLink
+from swarmlet.model import NodeId
+from swarmlet.session import ManagerView
+from swarmlet.transport import FrameStream, Peer, Protocol
 from tests.lab import eventually
 from tests.raft import kv, node, nodes
 
@@ -125,3 +134,35 @@ async def test_a_state_of_50_mb_comes_over_a_link_that_breaks_all_the_time(tmp_p
             nursery.cancel_scope.cancel()
     assert link.breaks >= 4
     assert link.carried < 1.5 * size
+
+
+async def test_a_peer_that_ends_each_stream_at_once_is_dialled_with_pauses(
+    autojump_clock: MockClock,
+) -> None:
+    """As a manager does that takes no part. After a stream that lasted there is no pause."""
+    dialled: list[float] = []
+
+    async def connect(*_: object, **__: object) -> FrameStream:
+        dialled.append(trio.current_time())
+        near, far = memory_stream_pair()
+        nursery.start_soon(hang_up, far, 5 if len(dialled) == 10 else 0.001)
+        return FrameStream(near, Peer(protocol=Protocol.RAFT, address=("far", 1)), wire)
+
+    async def hang_up(stream: trio.abc.Stream, seconds: float) -> None:
+        await trio.sleep(seconds)
+        await stream.aclose()
+
+    link = RaftLink(
+        transport=Mock(connect=connect),
+        address=lambda: ("near", 1),
+        find_server=lambda server: ManagerView(node=NodeId("far"), address="far", port=1),
+        server_of=lambda node: None,
+        whereabouts=lambda managers: [],
+    )
+    async with trio.open_nursery() as nursery:
+        await nursery.start(link.run, Mock(server=1))
+        link.meet([ServerId(2)])
+        await trio.sleep(12)
+        nursery.cancel_scope.cancel()
+    apart = [round(later - earlier, 1) for earlier, later in pairwise(dialled)]
+    assert apart[:12] == [0, 0.1, 0.2, 0.4, 0.8, 1, 1, 1, 1, 5, 0, 0.1]
