@@ -155,6 +155,17 @@ async def test_node_that_never_answers_is_given_up(
     ]
 
 
+async def test_node_has_more_time_for_more_tasks(
+    api: Api, autojump_clock: trio.testing.MockClock
+) -> None:
+    await api.call("POST", "/services/create", {**SPEC, "Mode": {"Replicated": {"Replicas": 33}}})
+    api.fake.silent |= {H2, H3}
+    began = trio.current_time()
+    reply = await api.call("GET", f"/services/web/logs?{ALL}")
+    assert trio.current_time() - began == pytest.approx(6)
+    assert lines(reply.text)[0].endswith("it did not answer within 6 seconds")
+
+
 async def test_lost_container_is_spoken_for_by_its_tasks_outcome(web: Api) -> None:
     task = next(t for t in web.fake.cluster.state.tasks.values() if t.node == H3)
     web.fake.nodes[H3].supervisor.containers.clear()

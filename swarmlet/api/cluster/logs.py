@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections import Counter
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, closing
 from dataclasses import replace
@@ -36,13 +37,24 @@ from swarmlet.docker.multiplexing import STDERR, BadFrame, FrameReader, content_
 from swarmlet.docker.times import parse_timestamp, timestamp
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.view import View
-from swarmlet.model import CONTAINER_NAME, NAMESPACE, Node, Service, Task, TaskId, TaskTemplate
+from swarmlet.model import (
+    CONTAINER_NAME,
+    NAMESPACE,
+    Node,
+    NodeId,
+    Service,
+    Task,
+    TaskId,
+    TaskTemplate,
+)
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logs import Entries
 from swarmlet.state import ClusterState
 
 #: A node's time to answer, and to send the next line when its log is not followed.
 NODE_SECONDS = 5.0
+#: And more for each further task of it: it is asked for all their logs at once.
+TASK_SECONDS = 0.1
 #: Sent at once: a send for each line would take a hundred times as long as reading it.
 SEND_BYTES = 64 * 1024
 #: Sources at once: the history of a large service is long, and each holds a stream.
@@ -79,6 +91,7 @@ class ServiceLogs:
         self._service = service
         self._merge = Merge(patience=ORDER_SECONDS if options.follow else float("inf"))
         self._asked: set[TaskId] = set()
+        self._crowds: Counter[NodeId] = Counter()  # of the tasks that are asked for at once
         self._terminal = False
         self._began = time.time()
 
@@ -100,6 +113,7 @@ class ServiceLogs:
                 if len(self._merge) >= SOURCES_MAX:
                     break
                 self._start(nursery, task, self._options, "" if of == task.id else of)
+                self._crowds[task.node] += 1
                 shown += 1
             if self._options.follow and self._service is not None:
                 nursery.start_soon(self._watch_for_tasks, nursery)
@@ -194,12 +208,15 @@ class ServiceLogs:
         except (ControlError, RuntimeFailure, Broken, BadFrame, ApiError) as exc:
             return str(exc)
         except trio.TooSlowError:
-            return f"it did not answer within {NODE_SECONDS:g} seconds"
+            return f"it did not answer within {self._patience(source):g} seconds"
         # Only an answer that nothing was left out of shows that the container said nothing.
         is_whole = options.stdout and options.stderr and not (options.since or options.until)
         if is_whole and not source.place.time and not options.follow:
             return NO_CONTAINER
         return ""
+
+    def _patience(self, source: Source) -> float:
+        return NODE_SECONDS + TASK_SECONDS * max(0, self._crowds[source.task.node] - 1)
 
     async def _explain(self, source: Source, options: LogOptions, problem: str) -> None:
         """Show what the cluster kept of the task instead, and name the node that failed."""
@@ -284,7 +301,7 @@ class ServiceLogs:
     ) -> AsyncGenerator[list[Entries], None]:
         upstream = Upstream(await self._call.node.dial_api(source.task.node))
         try:
-            with trio.fail_after(NODE_SECONDS):
+            with trio.fail_after(self._patience(source)):
                 target = f"/swarmlet/tasks/{source.id}/logs?{write_query(options)}"
                 head = await upstream.request("GET", target)
             if head.status == 404:
@@ -292,7 +309,7 @@ class ServiceLogs:
             if head.status != 200:
                 raise ApiError(502, f"it answered with status {head.status}")
             reader = FrameReader()
-            patience = float("inf") if options.follow else NODE_SECONDS
+            patience = float("inf") if options.follow else self._patience(source)
             while True:
                 with trio.fail_after(patience):
                     chunk = await upstream.receive()
