@@ -2,8 +2,16 @@
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Sequence
+
 from swarmlet.images.store import ImageStore
 from swarmlet.session import HeldImage
+
+logger = logging.getLogger(__name__)
+
+#: What a message has room for beside the reports of tasks: some three thousand images.
+LIST_BYTES_MAX = 448 * 1024
 
 
 class HeldImages:
@@ -32,4 +40,20 @@ def _list(store: ImageStore) -> tuple[HeldImage, ...]:
         HeldImage(entry.target.digest, store.shelf.names(*key), entry.at)
         for key, entry in sorted(store.shelf.entries().items())
     ]
-    return (*images, *pushed)
+    return newest_that_fit([*images, *pushed])
+
+
+def newest_that_fit(held: Sequence[HeldImage]) -> tuple[HeldImage, ...]:
+    """With a list that is too long for a message the node would get no session at all."""
+    room, left_out = LIST_BYTES_MAX, set()
+    for image in sorted(held, key=lambda image: -image.tagged_at):
+        size = 16 + sum(len(text.encode()) + 3 for text in (image.digest, *image.references))
+        if size <= room:
+            room -= size
+        else:
+            left_out.add(image)
+    if left_out:
+        logger.warning(
+            "too many images: the swarm is not told of the oldest count=%d", len(left_out)
+        )
+    return tuple(image for image in held if image not in left_out)

@@ -6,10 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.agent.heldimages import HeldImages
+from swarmlet.agent.heldimages import LIST_BYTES_MAX, HeldImages, newest_that_fit
+from swarmlet.codec import pack
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.store import ImageStore
+from swarmlet.session import HeldImage, Images
 from tests.images.making import make_image, oci_archive, stream, tar_of
 
 IMAGE = make_image(tar_of(("a", b"1")))
@@ -39,6 +41,16 @@ async def test_the_list_is_kept_until_the_store_changes(store: ImageStore) -> No
     await store.shelf.remove("shop", ["1"])
     await store.remove(IMAGE.id, force=True)
     assert names_in(held) == []
+
+
+def test_of_too_many_images_the_newest_are_told() -> None:
+    held = [
+        HeldImage(f"sha256:{n:064}", (f"example.org/shop/web:{n}",), n + 0.5) for n in range(9000)
+    ]
+    told = newest_that_fit(held)
+    assert len(told) > 3000
+    assert list(told) == held[-len(told) :]
+    assert len(pack(Images(told))) <= LIST_BYTES_MAX
 
 
 @pytest.mark.parametrize("harm", ["removed", "damaged"])
