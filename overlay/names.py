@@ -3,6 +3,9 @@
 A sandbox sees the names of the networks that it is on, and no others. `web` and `web.shop`
 (with the network's name) are one name. The reverse of an address is its canonical name with the
 network's, as Docker answers. Addresses on hosts that are thought dead are left out.
+
+A name on several networks may be another container's on each, so one network answers for it, in
+both versions of IP.
 """
 
 from __future__ import annotations
@@ -12,7 +15,16 @@ from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from overlay.rulesets import RESOLVER_ADDRESS
-from overlay.topology import IPAddress, IPNetwork, NetworkId, Sandbox, SandboxId, Topology
+from overlay.topology import (
+    Attachment,
+    IPAddress,
+    IPNetwork,
+    Network,
+    NetworkId,
+    Sandbox,
+    SandboxId,
+    Topology,
+)
 
 T = TypeVar("T")
 
@@ -30,7 +42,7 @@ class NetworkNames:
 
 @dataclass(frozen=True, slots=True)
 class NameView:
-    """The names of one sandbox, by network in the order of its interfaces.
+    """The names of one sandbox, by network in the order in which they are looked up.
 
     *servers* are to be asked for all others; without any the host's, unless the sandbox
     *is_shut_in*: questions would carry its data out.
@@ -48,7 +60,7 @@ class NameView:
         found = self._find(name, lambda names: names.addresses)
         if not found:
             return None
-        return tuple(dict.fromkeys(address for addresses in found for address in addresses))
+        return next(filter(None, found), ())
 
     def outside(self, name: str) -> str:
         """Return the name that *name*, in lower case, stands for; "" if it stands for itself."""
@@ -78,12 +90,11 @@ class NameView:
 def views(topology: Topology) -> dict[SandboxId, NameView]:
     """Return what each sandbox of this host sees."""
     networks = _networks(topology)
+    known = {network.id: network for network in topology.networks}
     lans = {network.id for network in topology.networks if network.parent}
     return {
         sandbox.id: NameView(
-            tuple(
-                _with_aliases(networks[a.network], a.network, sandbox) for a in sandbox.attachments
-            ),
+            _seen_by(sandbox, known, networks),
             # Told to ask itself, the resolver asks the host's.
             tuple(one for one in sandbox.name_servers if str(one) != RESOLVER_ADDRESS),
             is_shut_in=not (sandbox.gateway or any(a.network in lans for a in sandbox.attachments)),
@@ -92,14 +103,28 @@ def views(topology: Topology) -> dict[SandboxId, NameView]:
     }
 
 
-def _with_aliases(names: NetworkNames, network: NetworkId, sandbox: Sandbox) -> NetworkNames:
-    """Return *names* with those that *sandbox* alone has for others, while these are up."""
+def _seen_by(
+    sandbox: Sandbox, known: Mapping[NetworkId, Network], names: Mapping[NetworkId, NetworkNames]
+) -> tuple[NetworkNames, ...]:
+    """Return the names of *sandbox* in Docker's order: its own aliases, then its networks."""
+
+    def rank(attachment: Attachment) -> tuple[int | str, ...]:
+        network = known[attachment.network]
+        return not network.vni, network.internal, not network.subnet_ipv6, network.name
+
+    ids = [attachment.network for attachment in sorted(sandbox.attachments, key=rank)]
+    own = (_aliases(names[id_], id_, sandbox) for id_ in ids)
+    return (*filter(None, own), *(names[id_] for id_ in ids))
+
+
+def _aliases(names: NetworkNames, network: NetworkId, sandbox: Sandbox) -> NetworkNames | None:
+    """Return the names that *sandbox* alone has for others among *names*, while these are up."""
     own = {
         entry.alias.lower(): names.addresses[entry.name.lower()]
         for entry in sandbox.aliases
         if entry.network == network and entry.name.lower() in names.addresses
     }
-    return replace(names, addresses={**names.addresses, **own}) if own else names
+    return replace(names, addresses=own) if own else None
 
 
 def _networks(topology: Topology) -> dict[NetworkId, NetworkNames]:

@@ -92,7 +92,8 @@ class Network:
     members have besides *subnet*, which is of IPv6 where that is all. Some have their address in
     one of *more_subnets* instead; all of them are on one link. By *host_address* they reach the
     host, as the host reaches them: for networks of this host alone; so they do by
-    *host_address_ipv6*. Where it keeps them *apart*, its members do not reach each other.
+    *host_address_ipv6*. Where it keeps them *apart*, its members do not reach each other. An
+    *internal* one gives them no way out.
 
     What an *encrypted* one sends to other hosts goes through the tunnel (tunnel.py), or nowhere.
     Multicast and broadcast stay on each host unless it is for *multicast*. To the outside its
@@ -126,6 +127,7 @@ class Network:
     open: tuple[int, ...] = ()
     more_subnets: tuple[IPNetwork, ...] = ()
     more_routers: tuple[IPAddress, ...] = ()
+    internal: bool = False
 
     def __post_init__(self) -> None:
         _check_id(self.id)

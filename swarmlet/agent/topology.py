@@ -159,6 +159,7 @@ def build(
                 multicast=network.multicast,
                 subnet_ipv6=IPv6Network(network.subnet_ipv6) if network.subnet_ipv6 else None,
                 more_subnets=tuple(map(ipaddress.ip_network, network.more_subnets)),
+                internal=network.internal,
             )
             for network in networks.values()
         )

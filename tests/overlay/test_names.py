@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 import dnslib
 import pytest
@@ -16,6 +16,7 @@ from overlay.topology import (
     Alias,
     Attachment,
     Endpoint,
+    IPAddress,
     Name,
     Network,
     NetworkId,
@@ -96,8 +97,47 @@ def test_an_alias_is_a_name_for_one_sandbox() -> None:
     found = views(replace(TOPOLOGY, sandboxes=(replace(both, aliases=aliases), only)))
     assert found[BOTH].addresses("store") == found[BOTH].addresses("store.shop") == (VIP,)
     assert found[BOTH].addresses("gone") is None
-    assert found[BOTH].addresses("web") == (VIP, DESK)
+    assert found[BOTH].addresses("web") == (DESK,)
     assert found[SHOP_ONLY].addresses("store") is None
+    both = replace(both, aliases=(Alias(SHOP.id, "desk", "web"),))
+    found = views(replace(TOPOLOGY, sandboxes=(both,)))
+    assert found[BOTH].addresses("desk") == (VIP,), "before the names of any network"
+
+
+def with_two_databases(office: Network, *there: IPAddress, name: str = "db") -> NameView:
+    names = (
+        Name(network=SHOP.id, name=name, addresses=(WEB2,)),
+        Name(network=OFFICE.id, name=name, addresses=there),
+    )
+    return views(replace(TOPOLOGY, networks=(SHOP, office), names=names))[BOTH]
+
+
+@pytest.mark.parametrize("name", ["db", "tasks.db"])
+@pytest.mark.parametrize(
+    ("office", "wanted"),
+    [
+        (OFFICE, DESK),
+        (replace(OFFICE, name="works"), WEB2),
+        (replace(OFFICE, name="works", subnet_ipv6=IPv6Network("fd00::/64")), DESK),
+        (replace(OFFICE, internal=True), WEB2),
+        (replace(OFFICE, vni=0), WEB2),
+    ],
+)
+def test_a_name_on_two_networks_is_that_of_the_first_in_dockers_order(
+    name: str, office: Network, wanted: IPv4Address
+) -> None:
+    view = with_two_databases(office, DESK, name=name)
+    assert data(ask(name, view=view)) == {str(wanted)}
+    assert data(ask(f"{name}.shop", view=view)) == {str(WEB2)}
+
+
+def test_both_versions_of_ip_are_answered_from_one_network() -> None:
+    view = with_two_databases(OFFICE, IPv6Address("fd00::20"))
+    assert (data(ask("db", "A", view)), data(ask("db", "AAAA", view))) == (set(), {"fd00::20"})
+
+
+def test_a_service_without_tasks_does_not_hide_the_name_on_another_network() -> None:
+    assert with_two_databases(OFFICE).addresses("db") == (WEB2,)
 
 
 def test_a_service_is_its_virtual_ip_and_its_tasks_are_theirs() -> None:
@@ -151,7 +191,7 @@ def test_tasks_on_a_host_thought_dead_are_not_named() -> None:
 
 
 def test_sandboxes_of_one_network_share_its_names() -> None:
-    assert VIEWS[BOTH].networks[0] is VIEWS[SHOP_ONLY].networks[0]
+    assert VIEWS[BOTH].networks[1] is VIEWS[SHOP_ONLY].networks[0]
 
 
 def test_the_order_of_addresses_is_drawn_for_each_answer() -> None:

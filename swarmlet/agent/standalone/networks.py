@@ -137,6 +137,7 @@ def _topology_of(
                 **(_lan_of(network) if network.parent else {}),
                 multicast=not network.parent,
                 open=tuple(version for version in (4, 6) if _is_open(network, version)),
+                internal=network.internal,
             )
             for network in sorted(networks.values(), key=lambda network: network.id)
             if network.id in used
