@@ -91,7 +91,7 @@ def views(topology: Topology) -> dict[SandboxId, NameView]:
     """Return what each sandbox of this host sees."""
     networks = _networks(topology)
     known = {network.id: network for network in topology.networks}
-    lans = {network.id for network in topology.networks if network.parent}
+    lans = {network.id for network in known.values() if network.parent and not network.internal}
     return {
         sandbox.id: NameView(
             _seen_by(sandbox, known, networks),

@@ -337,3 +337,8 @@ def test_the_machines_of_a_lan_have_names_that_others_know() -> None:
     view = views(lan)[BOTH]
     assert (view.covers(IPv4Address("10.1.0.77")), view.covers(DESK)) == (False, True)
     assert not view.is_shut_in, "it goes out by the LAN"
+
+
+def test_an_internal_lan_is_no_way_out_for_questions() -> None:
+    lan = replace(SHOP, vni=0, parent="eth0", internal=True)
+    assert views(replace(TOPOLOGY, networks=(lan, OFFICE)))[BOTH].is_shut_in
