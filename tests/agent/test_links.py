@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from swarmlet.agent.standalone.links import Linked, variables
-from swarmlet.agent.standalone.records import ContainerConfig, ContainerRecord
+from unittest.mock import Mock
+
+from swarmlet.agent.standalone.links import Linked, find_linked, variables
+from swarmlet.agent.standalone.records import Attachment, ContainerConfig, ContainerRecord
 
 WEB = ContainerRecord(
     id="1" * 64,
@@ -38,3 +40,11 @@ def test_a_link_on_another_network_is_a_name_alone() -> None:
     database = Linked("db", "db", "10.0.0.2", "0123456789ab", ("5432/tcp",))
     assert database.hosts == "db:10.0.0.2"
     assert list(variables(WEB, database)) == []
+
+
+def test_a_link_takes_the_default_bridge_where_both_share_another_network_too() -> None:
+    on = Attachment(network="yard", address="172.20.0.2"), Attachment(network="bridge")
+    both = WEB.changed(config=ContainerConfig(image="web", attachments=on))
+    other = Mock(record=both, id=both.id, runs=True)
+    found = find_linked(both, "pg:db", lambda _: other, lambda _: "10.0.0.2")
+    assert (found.network, found.address) == ("bridge", "10.0.0.2")

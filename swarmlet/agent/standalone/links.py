@@ -67,7 +67,8 @@ def find_linked(
     except NoSuch:
         raise Conflict(f"Cannot link to {reference}, which was removed") from None
     shared = {a.network for a in record.config.attachments}
-    on = next((a for a in other.record.config.attachments if a.network in shared), None)
+    both = (a for a in other.record.config.attachments if a.network in shared)
+    on = min(both, key=lambda a: a.network != DEFAULT_NETWORK, default=None)
     if not other.runs or on is None:
         kind = "container on another network" if other.runs else "non running container"
         raise Conflict(f"Cannot link to a {kind}: /{other.name} AS /{record.name}/{alias}")
