@@ -574,7 +574,7 @@ class Engine(Holdings):
             self.sandboxes.check_bridge(record)
             joined = await self.overlays.join(record, only_new=True)
             record = nets.attach(joined, self.networks.table, self.networks.others(record.id))
-            record = record if record.ports else self.sandboxes.with_ports(record)
+            record = self.sandboxes.with_ports(record, container.record)
         with self.sandboxes.taking_over(container, record):
             container.record = record
             await self.starter.store(container.record)

@@ -66,17 +66,15 @@ def uses_of(record: ContainerRecord) -> Iterator[Use]:
         yield Use(port.protocol, port.address, port.port, f"container {record.name}")
 
 
-def is_on_lan(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> bool:
-    """Whether all of its networks are LANs: its ports are there as they are, as with Docker."""
-    attachments = record.config.attachments
-    return all(a.network in networks and networks[a.network].parent for a in attachments)
-
-
-def binding_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> str:
-    """Return where the ports are published that name no address; "": on all of the host's."""
-    found = (networks[a.network] for a in record.config.attachments if a.network in networks)
-    addresses = (network.options.get(BINDING_OPTION, "") for network in found)
-    return next((address for address in addresses if address not in ("", ANY_IPV4)), "")
+def terms_of(
+    record: ContainerRecord, networks: Mapping[str, LocalNetwork]
+) -> tuple[str, list[int]] | None:
+    """Return the *binding* and the *routed* versions for publish(); None: it gets no ports."""
+    if (way := routing.way_out(record, networks)) is None:
+        return None
+    network = networks.get(way.network)
+    binding = network.options.get(BINDING_OPTION, "") if network else ""
+    return binding if binding != ANY_IPV4 else "", routing.routed_versions(record, networks)
 
 
 def publish(
@@ -132,7 +130,7 @@ def shown_ports(
 ) -> list[PublishedPort]:
     """Those of a container that is up; a routed one with port 0, as Docker has it.
 
-    One on internal networks alone keeps its ports for the day that it gets another network.
+    One that an older release started on internal networks alone holds ports that lead nowhere.
     """
     attachments = record.config.attachments
     is_local = bool(attachments) and all(a.network in networks for a in attachments)

@@ -34,10 +34,24 @@ def mode_of(network: LocalNetwork, version: int) -> str:
 
 def is_shut_in(attached: Iterable[Attachment], networks: Mapping[str, LocalNetwork]) -> bool:
     """Whether none of *attached* leads out by the host: on a LAN the way out is the LAN's own."""
-    return all(
-        (a.swarm or networks[a.network]).internal or (not a.swarm and networks[a.network].parent)
-        for a in attached
-    )
+    return not any(_leads_out(a, networks) for a in attached)
+
+
+def _leads_out(attachment: Attachment, networks: Mapping[str, LocalNetwork]) -> bool:
+    if attachment.swarm:
+        return not attachment.swarm.internal
+    network = networks.get(attachment.network)  # the default bridge is in no table
+    return network is None or not (network.internal or network.parent)
+
+
+def way_out(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> Attachment | None:
+    """Return the network whose options say how the ports of *record* are published.
+
+    That is the first one that leads out by the host; an overlay only if no other does. None: the
+    host is not its way out, so no port of the host can lead to it.
+    """
+    by_host = [a for a in record.config.attachments if _leads_out(a, networks)]
+    return max(by_host, key=lambda a: not a.swarm, default=None)
 
 
 def is_direct(network: LocalNetwork) -> bool:
@@ -55,10 +69,9 @@ def trusted_of(text: str) -> tuple[str, ...]:
 
 
 def routed_versions(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> list[int]:
-    """Those of IP in which the ports of *record* are routed, as its first way out has it."""
-    on = (networks[a.network] for a in record.config.attachments if a.network in networks)
-    first = next((network for network in on if not (network.internal or network.parent)), None)
-    if first is None:
+    """Those of IP in which the ports of *record* are routed, as its way out has it."""
+    way = way_out(record, networks)
+    if way is None or (first := networks.get(way.network)) is None:
         return []
     has = {4: first.has_ipv4, 6: first.ipv6 is not None or not first.has_ipv4}
     return [version for version in ANY if has[version] and mode_of(first, version) == ROUTED]

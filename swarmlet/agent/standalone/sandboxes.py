@@ -25,7 +25,6 @@ from swarmlet.agent.standalone.lifecycle import Stage, Tie, ended_with
 from swarmlet.agent.standalone.nettable import NetworkTable
 from swarmlet.agent.standalone.overlays import Overlays
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
-from swarmlet.agent.standalone.routing import routed_versions
 from swarmlet.agent.standalone.starting import check_address
 from swarmlet.agent.standalone.table import Table
 from swarmlet.agent.standalone.uses import uses_of_assignment, uses_of_programs
@@ -117,24 +116,27 @@ class Sandboxes:
         record = nets.attach(container.record, self._networks.table, others)
         container.record, container.is_up = self.with_ports(record), True
 
-    def with_ports(self, record: ContainerRecord) -> ContainerRecord:
-        """Return *record* with the ports that it asks for, if its networks let it have any."""
-        published = nets.has_sandbox(record) and (record.config.ports or record.config.publish_all)
-        if published and not ports.is_on_lan(record, self._networks.table):
-            uses = [
-                use for other in self._networks.others(record.id) for use in ports.uses_of(other)
-            ]
-            uses += uses_of_assignment(self._host.assignment)
-            uses += uses_of_programs(self._host.surroundings.programs_now())
-            binding = ports.binding_of(record, self._networks.table)
-            routed = routed_versions(record, self._networks.table)
-            record = record.changed(
-                ports=ports.publish(record, uses, check_address, binding, routed)
-            )
-            try:
-                check_protocols((port.target, port.protocol) for port in record.ports)
-            except UnusableTemplate as exc:
-                raise Invalid(str(exc)) from exc
+    def with_ports(
+        self, record: ContainerRecord, before: ContainerRecord | None = None
+    ) -> ContainerRecord:
+        """Return *record* with the ports that it asks for, if its networks let it have any.
+
+        It keeps those that it has, unless its networks *before* had them otherwise.
+        """
+        table = self._networks.table
+        is_asked = nets.has_sandbox(record) and (record.config.ports or record.config.publish_all)
+        if not is_asked or (terms := ports.terms_of(record, table)) is None:
+            return record.changed(ports=())
+        if record.ports and before is not None and ports.terms_of(before, table) == terms:
+            return record
+        uses = [use for other in self._networks.others(record.id) for use in ports.uses_of(other)]
+        uses += uses_of_assignment(self._host.assignment)
+        uses += uses_of_programs(self._host.surroundings.programs_now())
+        record = record.changed(ports=ports.publish(record, uses, check_address, *terms))
+        try:
+            check_protocols((port.target, port.protocol) for port in record.ports)
+        except UnusableTemplate as exc:
+            raise Invalid(str(exc)) from exc
         return record
 
     async def disconnect(self, container: Container) -> None:
