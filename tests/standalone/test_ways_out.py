@@ -13,6 +13,7 @@ import pytest
 from swarmlet.agent.standalone import ports, routing
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
+from swarmlet.agent.standalone.errors import Taken
 from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.agent.standalone.records import Attachment, LocalNetwork, PortRequest
 from tests.api.fake import FakeSupervisor, engine_of
@@ -82,3 +83,16 @@ async def test_ports_are_as_the_first_network_has_them(
     assert held(container) == [":9000"], "after a restart, too"
     await engine.disconnect(container, first)
     assert held(container) == [moved]
+
+
+@pytest.mark.parametrize("address", ["172.20.0.1", "192.0.2.1"])
+async def test_a_port_may_be_at_the_gateway_of_a_network_that_is_not_made_yet(
+    engine: Engine, address: str
+) -> None:
+    container = await run(engine, Attachment(network="yard"), address=address)
+    assert held(container) == [f"{address}:9000"]
+
+
+async def test_the_gateway_of_an_internal_network_is_no_address_of_the_host(engine: Engine) -> None:
+    with pytest.raises(Taken, match="this host has no address"):
+        await run(engine, Attachment(network="yard"), address="192.0.4.1")

@@ -184,6 +184,13 @@ def gateway_of(network: LocalNetwork) -> IPAddress | None:
     return None if network.internal else ipaddress.ip_address(network.gateway)
 
 
+def host_addresses(networks: Mapping[str, LocalNetwork]) -> Iterator[str]:
+    """Those that the host has on *networks* while containers are there."""
+    for network in networks.values():
+        if not (network.internal or network.parent):
+            yield from (pool.gateway for pool in (network.pool, network.ipv6) if pool)
+
+
 def _sandbox(
     record: ContainerRecord, networks: Mapping[str, LocalNetwork], is_managed: bool
 ) -> LocalSandbox:

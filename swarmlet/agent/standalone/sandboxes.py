@@ -132,12 +132,18 @@ class Sandboxes:
         uses = [use for other in self._networks.others(record.id) for use in ports.uses_of(other)]
         uses += uses_of_assignment(self._host.assignment)
         uses += uses_of_programs(self._host.surroundings.programs_now())
-        record = record.changed(ports=ports.publish(record, uses, check_address, *terms))
+        record = record.changed(ports=ports.publish(record, uses, self._check_address, *terms))
         try:
             check_protocols((port.target, port.protocol) for port in record.ports)
         except UnusableTemplate as exc:
             raise Invalid(str(exc)) from exc
         return record
+
+    def _check_address(self, address: str) -> None:
+        """Raises Taken. The host gets a network's gateway only with the first container there."""
+        gateways = {str(self._host.gateway[1]), *nets.host_addresses(self._networks.table)}
+        if address not in gateways:
+            check_address(address)
 
     async def disconnect(self, container: Container) -> None:
         """The container has ended: take its network away, unless another one is in it."""
