@@ -454,8 +454,12 @@ class _Builder:
                 outer = topology.outer_address(sandbox, address.version)
                 source = outer if outer != address else None
                 of_host = (ip_network(a) for a in host if a.version == address.version)
-                for destination in (everything, *of_host):
+                by_lan = self._way_by_lan(sandbox, address.version)
+                for destination in of_host if by_lan else (everything, *of_host):
                     yield Route(namespace, MAIN_TABLE, destination, by, gateway.interface, source)
+                if by_lan or (source and gateway.meets):
+                    # The host is there, and the default bridge, which takes no other source.
+                    yield Route(namespace, MAIN_TABLE, subnet, by, gateway.interface)
                 if sandbox.manages_itself:
                     # Else the kernel refuses `ip route add … via` the gateway of the default route.
                     direct = type(by)(0)
@@ -486,16 +490,27 @@ class _Builder:
         for address, subnet in pairs:
             if address and subnet:
                 yield InterfaceAddress(namespace, interface, address, subnet.prefixlen)
-        networks = [self._networks[a.network] for a in sandbox.attachments]
         for version in (4, 6):
-            first = next((n for n in networks if _router(n, version)), None)
-            if network == first and not sandbox.gateway:
+            if attachment == self._way_by_lan(sandbox, version):
                 router = _router(network, version)
                 assert router is not None
                 if version == 4 and not router.is_unspecified:
                     router = next((other for other in network.more_routers if other in own), router)
                 everything = ip_network((bytes(len(router.packed)), 0))
                 yield Route(namespace, MAIN_TABLE, everything, router, interface)
+
+    def _way_by_lan(self, sandbox: Sandbox, version: int) -> Attachment | None:
+        """The LAN of the default route, if that is one. At equal priority it is the host."""
+        on = [(a, self._networks[a.network]) for a in sandbox.attachments]
+        lans = (
+            a for a, network in on if _router(network, version) and (version == 4 or a.has_ipv6)
+        )
+        first = max(lans, key=lambda a: a.priority, default=None)
+        if first is None or sandbox.gateway is None:
+            return first
+        by_host = [a.priority for a, network in on if not (network.parent or network.internal)]
+        by_host += [sandbox.gateway.priority] if sandbox.gateway.meets else []
+        return first if first.priority > max(by_host, default=0) else None
 
     def _rules(
         self, sandbox: Sandbox, common: tuple[Chain, ...], common_6: tuple[Chain, ...] | None
@@ -561,7 +576,8 @@ def _tunnel() -> Iterator[Resource]:
 
 def _router(network: Network, version: int) -> IPAddress | None:
     """By which those on a LAN go out; the unspecified address where all is on the link."""
-    router = network.router if version == 4 else network.router_ipv6
+    routers = network.router, network.router_ipv6  # the first is of IPv6 where that is all
+    router = next((one for one in routers if one and one.version == version), None)
     if router is None or network.mode not in ROUTED_MODES:
         return router
     return type(router)(0)

@@ -110,7 +110,8 @@ def _seen_by(
 
     def rank(attachment: Attachment) -> tuple[int | str, ...]:
         network = known[attachment.network]
-        return not network.vni, network.internal, not network.subnet_ipv6, network.name
+        is_local, lacks_ipv6 = not network.vni, not network.subnet_ipv6
+        return is_local, -attachment.priority, network.internal, lacks_ipv6, network.name
 
     ids = [attachment.network for attachment in sorted(sandbox.attachments, key=rank)]
     own = (_aliases(names[id_], id_, sandbox) for id_ in ids)

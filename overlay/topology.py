@@ -168,7 +168,8 @@ class Endpoint:
 class Attachment:
     """A sandbox's interface on an overlay network, with an address of IPv4, of IPv6, or of both.
 
-    *link_local* are addresses that it has besides, for who is on the same link.
+    *link_local* are addresses that it has besides, for who is on the same link. The network with
+    the highest *priority* is the way out, and is asked for names first.
     """
 
     network: NetworkId
@@ -178,6 +179,7 @@ class Attachment:
     address_ipv6: IPv6Address | None = None
     link_local: tuple[IPv4Address, ...] = ()
     settings: Settings = ()
+    priority: int = 0
 
     def __post_init__(self) -> None:
         check_mac(self.mac)
@@ -213,6 +215,7 @@ class GatewayPort:
     interface: str = "gw0"
     settings: Settings = ()
     meets: bool = False
+    priority: int = 0  # of one that meets: as that of an Attachment
 
     def __post_init__(self) -> None:
         check_mac(self.mac)
@@ -517,12 +520,15 @@ class Topology:
 
         That on its first network which the host is on: programs listen there alone, or tell others
         the address that their route has. Else, and on the default bridge, that of its gateway.
+        A higher priority comes before all that.
         """
         if (gateway := sandbox.gateway) is None:
             return None
-        first = next((a for a in sandbox.attachments if a.network in self._with_host), None)
-        if first and gateway.meets and version not in self._with_host[first.network].open:
-            first = None
+        with_host = (a for a in sandbox.attachments if a.network in self._with_host)
+        first = max(with_host, key=attrgetter("priority"), default=None)
+        if first and gateway.meets and first.priority <= gateway.priority:
+            is_open = version in self._with_host[first.network].open
+            first = first if is_open and first.priority == gateway.priority else None
         own = (first.address, first.address_ipv6) if first else ()
         addresses = *own, gateway.address, gateway.address_ipv6
         return next((one for one in addresses if one and one.version == version), None)

@@ -37,6 +37,7 @@ class LocalSandbox:
     mac: str = ""
     settings: Settings = ()  # of that interface
     is_on_bridge: bool = False  # on the default network, where all reach each other
+    priority: int = 0  # of that network
     network_in: int = 0  # the most that each interface takes in, in bits a second; 0: no limit
     network_out: int = 0
     aliases: tuple[Alias, ...] = ()  # what it alone calls others
@@ -107,6 +108,7 @@ def local_sandbox(
             interface=sandbox.interface,
             settings=sandbox.settings,
             meets=sandbox.is_on_bridge,
+            priority=sandbox.priority,
         )
     return Sandbox(
         id=SandboxId(sandbox.id),

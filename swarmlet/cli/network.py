@@ -280,7 +280,13 @@ def rm(app: App, networks: tuple[str, ...], force: bool) -> None:
     multiple=True,
     help="Set an option of the container's interface, as key=value.",
 )
-@refused_option("--gw-priority", reason="the way out is the host's own bridge in any case")
+@option(
+    "--gw-priority",
+    "priority",
+    type=int,
+    default=0,
+    help="The network with the highest number is the container's way out (default 0).",
+)
 @argument("network")
 @argument("container")
 @pass_app
@@ -294,6 +300,7 @@ def connect(
     link_local: tuple[str, ...],
     links: tuple[str, ...],
     options: tuple[tuple[str, str], ...],
+    priority: int,
 ) -> None:
     """Connect a container to another network, also while it runs.
 
@@ -304,6 +311,8 @@ def connect(
         "DriverOpts": dict(options),
         "Links": list(links),
     }
+    if priority:
+        endpoint["GwPriority"] = priority
     if ip or ip6 or link_local:
         asked = {"IPv4Address": ip, "IPv6Address": ip6, "LinkLocalIPs": list(link_local)}
         endpoint["IPAMConfig"] = asked

@@ -375,8 +375,14 @@ def parse_endpoint(text: str) -> tuple[str, dict[str, Any]]:
                 endpoint.setdefault("DriverOpts", {})[option] = setting
             case "mac-address":
                 endpoint["MacAddress"] = value
+            case "gw-priority":
+                if not is_number(value.removeprefix("-")):
+                    raise ValueError(f"gw-priority: {value!r} is not a whole number, such as 1")
+                endpoint["GwPriority"] = int(value)
             case _:
-                known = "name, alias, ip, ip6, link-local-ip, driver-opt and mac-address"
+                known = (
+                    "name, alias, ip, ip6, link-local-ip, driver-opt, mac-address and gw-priority"
+                )
                 raise ValueError(f"{key!r} is not known in {text!r}; known are {known}")
     if not name:
         raise ValueError(f"{text!r} names no network; write name=yard,alias=front")

@@ -256,6 +256,8 @@ def _networks(stack: str, name: str, spot: Spot, networks: Spot) -> list[dict[st
         for key, advice in REFUSED_ATTACHED.items():
             if own.at(key):
                 own.at(key).refuse(advice)
+        if priority := own.at("gw_priority"):
+            priority.remark("has no effect on a service; `swarmlet compose` has it on one host")
         target = real_name(stack, network, known)
         aliases = [*own.at("aliases").texts(), *spot.at("container_name").texts()]
         if not any(alias.startswith(f"{name}{OUTSIDE}") for alias in aliases):

@@ -342,3 +342,10 @@ def test_the_machines_of_a_lan_have_names_that_others_know() -> None:
 def test_an_internal_lan_is_no_way_out_for_questions() -> None:
     lan = replace(SHOP, vni=0, parent="eth0", internal=True)
     assert views(replace(TOPOLOGY, networks=(lan, OFFICE)))[BOTH].is_shut_in
+
+
+def test_the_network_with_the_higher_priority_is_asked_first() -> None:
+    shop, office = TOPOLOGY.sandboxes[0].attachments
+    both = Sandbox(id=BOTH, attachments=(replace(shop, priority=1), office))
+    names = (*TOPOLOGY.names, Name(network=OFFICE.id, name="web", addresses=(DESK,)))
+    assert views(replace(TOPOLOGY, sandboxes=(both,), names=names))[BOTH].addresses("web") == (VIP,)

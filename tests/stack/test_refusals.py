@@ -55,6 +55,10 @@ SAID = {
         "compose.yaml:1: services.web.develop: a stack watches no files; use `swarmlet compose "
         "watch` on one host"
     ),
+    "services: {web: {image: a, networks: {default: {gw_priority: 1}}}}": (
+        "compose.yaml:1: services.web.networks.default.gw_priority: has no effect on a service; "
+        "`swarmlet compose` has it on one host"
+    ),
 }
 
 

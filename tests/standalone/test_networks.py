@@ -318,6 +318,15 @@ async def test_a_lan_may_have_several_subnets_with_a_gateway_each() -> None:
         await b.docker(*third, "ping", "-c", "1", "two")
         said = await b.refused("network", "create", "--subnet", "198.51.100.0/24", "other")
         assert "Pool overlaps" in said
+        await b.docker("run", "-d", "--name", "both", "busybox", "sleep", "99")
+        before = await b.out("exec", "both", "ip", "route")
+        await b.swarmlet("network", "connect", "--gw-priority", "1", "lan", "both")
+        assert "default via 198.51.100.126 " in await b.out("exec", "both", "ip", "route")
+        settings = (await b.inspect("both"))["NetworkSettings"]
+        assert settings["Networks"]["lan"]["GwPriority"] == 1
+        await b.docker("exec", "both", "ping", "-c", "1", settings["Gateway"])
+        await b.docker("network", "disconnect", "lan", "both")
+        assert await b.out("exec", "both", "ip", "route") == before
 
 
 @pytest.mark.level5

@@ -4,18 +4,29 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from dataclasses import replace
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, cast
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from overlay.desired import desired
+from overlay.naming import Naming
+from overlay.resources import Route
+from overlay.topology import Topology, Underlay
+from swarmlet import codec
+from swarmlet.agent.localtopology import local_sandbox
+from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import ports, routing
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.errors import Taken
 from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.agent.standalone.records import Attachment, LocalNetwork, PortRequest
+from swarmlet.api.convert.create import read_endpoint
+from swarmlet.cli.parsing import parse_endpoint
+from swarmlet.fields.reader import Fields
 from tests.api.fake import FakeSupervisor, engine_of
 from tests.standalone.test_networks import YARD, record
 
@@ -30,6 +41,8 @@ NETWORKS = (
     replace(network("own", 2), options={ports.BINDING_OPTION: "127.0.0.1"}),
     replace(network("routed", 3), options={routing.MODE_OPTIONS[4]: routing.ROUTED}),
     replace(network("cell", 4), internal=True),
+    replace(network("lan", 5), driver="macvlan", options={"parent": "eth9"}),
+    replace(network("far", 6), driver="macvlan", options={"parent": "eth9"}),
 )
 
 
@@ -38,6 +51,7 @@ def engine(tmp_path: Path) -> Engine:
     """One whose host has no ports in use, and does at once whatever its network is told."""
     engine: Any = engine_of(tmp_path, FakeSupervisor(tmp_path), Mock())
     engine.networks.table = {one.id: one for one in NETWORKS}
+    engine.networks.check_parents = Mock()
     engine.network.turns = Mock(take=nullcontext)
     engine.network.wait_attached = AsyncMock()
     engine.network.gateway_address_of = lambda _: None
@@ -96,3 +110,57 @@ async def test_a_port_may_be_at_the_gateway_of_a_network_that_is_not_made_yet(
 async def test_the_gateway_of_an_internal_network_is_no_address_of_the_host(engine: Engine) -> None:
     with pytest.raises(Taken, match="this host has no address"):
         await run(engine, Attachment(network="yard"), address="192.0.4.1")
+
+
+def routes(engine: Engine, container: Container) -> dict[str, str]:
+    """By destination: the gateway, and the source if it has one."""
+    local = nets.topology_of([container.record], engine.networks.table)
+    topology = Topology(
+        underlay=Underlay(address=ip_network("10.0.0.0/24")[1]),
+        gateway=engine.gateway,
+        networks=local.networks,
+        sandboxes=tuple(
+            local_sandbox(s, s.attachments, engine.gateway, 2) for s in local.sandboxes
+        ),
+    )
+    return {
+        str(r.destination): f"{r.gateway} {r.source or ''}".strip()
+        for r in desired(topology, Naming("swl"), 1500)
+        if isinstance(r, Route) and r.namespace == container.id
+    }
+
+
+def asked_by(text: str) -> Attachment:
+    name, endpoint = parse_endpoint(text)
+    return read_endpoint(name, Fields(endpoint))
+
+
+@pytest.mark.parametrize(
+    ("networks", "default", "published"),
+    [
+        ("lan bridge", "172.31.192.1", [":9000"]),
+        ("bridge name=lan,gw-priority=1", "192.0.5.1", []),
+        ("name=yard,gw-priority=-1 lan", "192.0.5.1", []),
+        ("name=bridge,gw-priority=2 name=lan,gw-priority=1", "172.31.192.1", [":9000"]),
+        ("lan name=far,gw-priority=1", "192.0.6.1", []),
+        ("yard name=own,gw-priority=1", "172.31.192.1 192.0.2.2", ["127.0.0.1:9000"]),
+        ("bridge name=own,gw-priority=1", "172.31.192.1 192.0.2.2", ["127.0.0.1:9000"]),
+        ("routed name=bridge,gw-priority=1", "172.31.192.1", [":9000"]),
+        ("yard name=cell,gw-priority=1", "172.31.192.1 172.20.0.2", [":9000"]),
+    ],
+)
+async def test_the_network_with_the_highest_priority_is_the_way_out(
+    engine: Engine, networks: str, default: str, published: list[str]
+) -> None:
+    container = await run(engine, *map(asked_by, networks.split()))
+    found = routes(engine, container)
+    assert (found["0.0.0.0/0"], held(container)) == (default, published)
+    if "bridge" in networks:
+        to_bridge = found.get(str(engine.gateway), found["0.0.0.0/0"])
+        assert to_bridge == "172.31.192.1", "it reaches the others there, by its address there"
+
+
+def test_a_priority_is_a_whole_number_and_is_stored_only_where_there_is_one() -> None:
+    with pytest.raises(ValueError, match="'high' is not a whole number"):
+        asked_by("name=lan,gw-priority=high")
+    assert codec.plain_untrusted(codec.pack(asked_by("name=lan,gw-priority=0"))) == ["lan"]

@@ -216,6 +216,7 @@ def _sandbox(
                 address_ipv6=ipaddress.IPv6Address(a.address_ipv6) if a.address_ipv6 else None,
                 link_local=tuple(map(ipaddress.IPv4Address, a.link_local)),
                 settings=endpoint_settings(a.options),
+                priority=a.priority,
             )
             for a in attached
         ),
@@ -223,6 +224,7 @@ def _sandbox(
         mac=default.asked_mac if default is not None else "",
         settings=endpoint_settings(default.options) if default is not None else (),
         is_on_bridge=default is not None,
+        priority=default.priority if default is not None else 0,
         network_in=max(record.config.limits.network_in, 0),
         network_out=max(record.config.limits.network_out, 0),
         aliases=tuple(_aliases(attached)),

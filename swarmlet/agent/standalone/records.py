@@ -140,6 +140,7 @@ class Attachment:
     swarm: SwarmNetwork | None = None  # None: the network is this host's own
     link_local: tuple[str, ...] = ()  # asked for besides
     links: tuple[str, ...] = ()  # "container:alias": what it alone calls others on the network
+    priority: int = 0  # Docker's GwPriority: the network with the highest is the way out
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,11 +47,16 @@ def _leads_out(attachment: Attachment, networks: Mapping[str, LocalNetwork]) -> 
 def way_out(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> Attachment | None:
     """Return the network whose options say how the ports of *record* are published.
 
-    That is the first one that leads out by the host; an overlay only if no other does. None: the
-    host is not its way out, so no port of the host can lead to it.
+    Of those that lead out by the host it is the first with the highest priority; an overlay only if
+    there is no other. None: the host is not its way out, so no port of the host can lead to it.
     """
     by_host = [a for a in record.config.attachments if _leads_out(a, networks)]
-    return max(by_host, key=lambda a: not a.swarm, default=None)
+    highest = max((a.priority for a in by_host), default=0)
+    for a in record.config.attachments:
+        lan = networks.get(a.network)
+        if lan and lan.parent and lan.has_ipv4 and not lan.internal and a.priority > highest:
+            return None  # its answers would leave by the LAN
+    return max(by_host, key=lambda a: (not a.swarm, a.priority), default=None)
 
 
 def is_direct(network: LocalNetwork) -> bool:

@@ -444,7 +444,7 @@ def _write_endpoint(
         "Aliases": list(attachment.aliases) or None,
         "MacAddress": mac,
         "DriverOpts": dict(attachment.options) or None,
-        "GwPriority": 0,
+        "GwPriority": attachment.priority,
         "NetworkID": BUILT_IN_IDS.get(attachment.network, attachment.network),
         "EndpointID": container.id if own or own_ipv6 else "",
         "Gateway": gateway,

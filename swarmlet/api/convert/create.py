@@ -471,7 +471,6 @@ def read_endpoint(network: str, fields: Fields) -> Attachment:
     aliases, mac = fields.texts("Aliases"), fields.text("MacAddress")
     options = read_driver_options(fields)
     fields.ignore(
-        "GwPriority",  # the way out is the host's own bridge, whatever the networks are
         "NetworkID",
         "EndpointID",
         "Gateway",
@@ -491,6 +490,7 @@ def read_endpoint(network: str, fields: Fields) -> Attachment:
         options=options,
         link_local=link_local,
         links=tuple(_read_links(fields)),
+        priority=fields.integer("GwPriority"),
     )
 
 
