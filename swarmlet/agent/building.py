@@ -28,6 +28,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.model import HOST_GATEWAY, PortConfig, Ulimit
+from swarmlet.model.attachments import takes_ipv6
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import (
@@ -358,8 +359,10 @@ def _device_rule(text: str) -> runtime.DeviceRule:
 def hosts_text(config: ContainerConfig, hostname: str, around: Surroundings) -> str:
     if config.network == HOST_NETWORK:
         lines = around.host.hosts.splitlines()
-    else:
+    elif takes_ipv6([config.sysctls], {}):
         lines = list(LOOPBACK_HOSTS)
+    else:  # a server that listens at each address of localhost would fail at ::1
+        lines = [line for line in LOOPBACK_HOSTS if "::" not in line]
     for entry in config.hosts:
         name, _, address = entry.partition(":")
         if address == HOST_GATEWAY:

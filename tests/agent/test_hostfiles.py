@@ -1,8 +1,14 @@
-"""What a container's resolv.conf takes over from its host's."""
+"""A container's /etc/hosts, and what its resolv.conf takes over from its host's."""
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
+import pytest
+
+from swarmlet.agent.building import hosts_text
 from swarmlet.agent.hostfiles import resolv_conf
+from swarmlet.agent.standalone.records import ContainerConfig
 
 HOST = """\
 # Generated
@@ -45,3 +51,14 @@ def test_what_is_asked_for_takes_the_place_of_the_hosts() -> None:
     assert asked.splitlines() == ["nameserver 9.9.9.9", "search a.b", "options ndots:2"]
     assert "search" not in resolv_conf(HOST, search=["."], options=())
     assert resolv_conf("", search=(), options=()) == ""
+
+
+@pytest.mark.parametrize(
+    ("disabled", "addresses"), [("0", ["127.0.0.1", "::1"]), ("1", ["127.0.0.1"])]
+)
+def test_localhost_has_no_ipv6_where_that_is_turned_off(
+    disabled: str, addresses: list[str]
+) -> None:
+    config = ContainerConfig(image="a", sysctls={"net.ipv6.conf.all.disable_ipv6": disabled})
+    lines = map(str.split, hosts_text(config, "web", Mock(addresses=())).splitlines())
+    assert [address for address, *names in lines if "localhost" in names] == addresses
