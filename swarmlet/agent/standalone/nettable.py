@@ -109,6 +109,12 @@ class NetworkTable:
             raise NoSuch("network", reference)
         return found
 
+    def identify(self, reference: str) -> str:
+        """Return the id of the network that *reference* means; itself if that is none of these."""
+        with suppress(NoSuch, Invalid):
+            return self.find(reference).id
+        return reference
+
     # Settings for networks to come.
 
     def find_config(self, reference: str) -> NetworkConfig | None:
@@ -391,12 +397,13 @@ class NetworkTable:
         # As with Docker, the mode's network is joined only where no other is asked for.
         asked = {a.network: a for a in config.attachments} or {mode: Attachment(network=mode)}
         resolved: dict[str, Attachment] = {}
-        for attachment in sorted(asked.values(), key=lambda a: a.network != mode):
+        for attachment in asked.values():
             found = self._resolved(attachment, swarm)
             if found.network in resolved:
                 raise Invalid(f"network {attachment.network} is named twice")
             resolved[found.network] = found
-        return tuple(resolved.values())
+        first = swarm[mode].network if mode in swarm else self.identify(mode)
+        return tuple(sorted(resolved.values(), key=lambda a: a.network != first))
 
     def _resolved(self, asked: Attachment, swarm: Mapping[str, Attachment]) -> Attachment:
         if asked.network == DEFAULT_NETWORK:
@@ -464,7 +471,8 @@ class NetworkTable:
             attachments = tuple(found if a.network == found.network else a for a in attachments)
         if found.network == DEFAULT_NETWORK:
             links = tuple(dict.fromkeys((*links, *found.links)))
-        mode = found.network if mode == NO_NETWORK else mode
+        if mode == NO_NETWORK:  # not by a name that reads as another mode: `container:a`
+            mode = found.name if found.name and nets.has_own_network(found.name) else found.network
         config = replace(record.config, network=mode, attachments=attachments, links=links)
         return record.changed(config=config)
 

@@ -43,7 +43,7 @@ CONDITIONS = ("not-running", "next-exit", "removed")
 async def create_container(call: Call) -> Answer:
     query = call.request.query
     body = await call.request.body.json()
-    config = with_tasks_found(call.node, read_create(body))
+    config = with_tasks_found(call.node, read_create(body, call.node.standalone.networks.identify))
     platform, images = read_asked_platform(call), call.node.images
     create = partial(
         call.node.standalone.create, config, name=query.text("name"), platform=platform

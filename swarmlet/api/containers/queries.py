@@ -43,7 +43,13 @@ from swarmlet.api.containers.logoptions import (
     write_runs,
 )
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.convert.containers import Around, health_of, write_container, write_row
+from swarmlet.api.convert.containers import (
+    Around,
+    health_of,
+    on_main_network,
+    write_container,
+    write_row,
+)
 from swarmlet.api.convert.images import write_used_manifest
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.images.catalog import ImageRecord
@@ -163,6 +169,9 @@ async def write_found(call: Call, found: Found) -> dict[str, Any]:
         log_path=node.standalone.log_path(found.record),
         execs=call.execs.of_container(found.id),
     )
+    main = on_main_network(found.config)
+    if main and main.asked_mac and call.request.is_before(1, 52):
+        document["Config"]["MacAddress"] = main.asked_mac
     if call.request.query.flag("size"):
         document |= (await sizes_of(node, [found]))[found.id]
     return document

@@ -89,7 +89,7 @@ def write_row(container: Found, around: Around, aliases: Iterable[str] = ()) -> 
         "State": str(container.phase),
         "Status": status_text(container, around.now),
         "Health": {"Status": health_of(container), "FailingStreak": container.health.failures},
-        "HostConfig": {"NetworkMode": network_mode(config, around), **annotations},
+        "HostConfig": {"NetworkMode": config.network, **annotations},
         "NetworkSettings": {"Networks": write_endpoints(container, around)},
         "Mounts": write_points(config.mounts, around.volumes),
     }
@@ -156,7 +156,7 @@ def write_container(
         "ProcessLabel": "",
         "AppArmorProfile": _profile_of(container),
         "ExecIDs": execs or None,
-        "HostConfig": write_host_config(record, around),
+        "HostConfig": write_host_config(record),
         "GraphDriver": {"Name": "overlayfs", "Data": None},
         "Mounts": write_points(config.mounts, around.volumes),
         "Config": _write_config(container),
@@ -244,12 +244,14 @@ def _write_config(container: Found) -> dict[str, Any]:
     return _in_order(document, CONFIG_ORDER)
 
 
-def network_mode(config: ContainerConfig, around: Around) -> str:
-    found = around.networks.get(config.network)
-    return found.name if found is not None else config.network
+def on_main_network(config: ContainerConfig) -> Attachment | None:
+    """The one that its NetworkMode names, by name or by the beginning of the id."""
+    named = (a for a in config.attachments if a.name == config.network)
+    by_id = (a for a in config.attachments if a.network.startswith(config.network))
+    return next(named, None) or next(by_id, None)
 
 
-def write_host_config(record: ContainerRecord, around: Around) -> dict[str, Any]:
+def write_host_config(record: ContainerRecord) -> dict[str, Any]:
     config = record.config
     limits = config.limits
     masked = config.masked_paths if config.masked_paths is not None else MASKED_PATHS
@@ -271,7 +273,7 @@ def write_host_config(record: ContainerRecord, around: Around) -> dict[str, Any]
             "Type": config.log_driver or "json-file",
             "Config": dict(config.log_options),
         },
-        "NetworkMode": network_mode(config, around),
+        "NetworkMode": config.network,
         "PortBindings": bindings,
         "RestartPolicy": {
             "Name": str(config.restart.name),
@@ -287,7 +289,7 @@ def write_host_config(record: ContainerRecord, around: Around) -> dict[str, Any]
         "ExtraHosts": list(config.hosts) or None,
         "IpcMode": config.ipc or "private",
         "Cgroup": "",
-        "Links": _write_links(record, around) or None,
+        "Links": _write_links(record) or None,
         "PidMode": config.pid,
         "Privileged": config.privileged,
         "PublishAllPorts": config.publish_all,
@@ -338,12 +340,12 @@ def write_host_config(record: ContainerRecord, around: Around) -> dict[str, Any]
     return _in_order(document, HOST_ORDER)
 
 
-def _write_links(record: ContainerRecord, around: Around) -> list[str]:
+def _write_links(record: ContainerRecord) -> list[str]:
     """Those on the default bridge with the container's own name, and others as they were given."""
     pairs = (link.split(":") for link in record.config.links)
-    mode = network_mode(record.config, around)
-    own = (one.links for one in record.config.attachments if _name_of(one, around) == mode)
-    return [f"/{name}:/{record.name}/{alias}" for name, alias in pairs] or list(next(own, ()))
+    main = on_main_network(record.config)
+    own = main.links if main else ()
+    return [f"/{name}:/{record.name}/{alias}" for name, alias in pairs] or list(own)
 
 
 def _profile_of(container: Found) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import ipaddress
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from posixpath import normpath
 from typing import Any
@@ -59,8 +59,11 @@ DNS_NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,252}", re.ASCII)
 MAC = re.compile(r"[0-9a-fA-F]{2}([:-][0-9a-fA-F]{2}){5}\Z")
 
 
-def read_create(body: Any) -> ContainerConfig:
-    """Raises SpecError with the path to the first invalid field."""
+def read_create(body: Any, identify: Callable[[str], str] = str) -> ContainerConfig:
+    """*identify* gives the same for the name and the id of a network.
+
+    Raises SpecError with the path to the first invalid field.
+    """
     fields = Fields(body)
     host = fields.child("HostConfig") or Fields({}, "HostConfig")
     networking = fields.child("NetworkingConfig")
@@ -94,7 +97,7 @@ def read_create(body: Any) -> ContainerConfig:
         config = replace(config, network=NO_NETWORK)
     if runtime := fields.text("Runtime"):  # docker-py's older calls write it here
         config = replace(config, runtime=config.runtime or runtime)
-    config = _read_networks(config, networking, mac)
+    config = _read_networks(config, networking, mac, identify)
     _check(config)
     return config
 
@@ -420,7 +423,9 @@ def _paths(host: Fields, name: str) -> tuple[str, ...] | None:
     return host.texts(name) if host.has(name) else (host.texts(name) or None)
 
 
-def _read_networks(config: ContainerConfig, fields: Fields | None, mac: str) -> ContainerConfig:
+def _read_networks(
+    config: ContainerConfig, fields: Fields | None, mac: str, identify: Callable[[str], str]
+) -> ContainerConfig:
     attachments: list[Attachment] = []
     if fields is not None:
         for name, value in fields.field("EndpointsConfig").members().items():
@@ -431,6 +436,7 @@ def _read_networks(config: ContainerConfig, fields: Fields | None, mac: str) -> 
             network = name_of_built_in(network)
             attachments.append(read_endpoint(network, Fields(value.value, value.path)))
     attachments = [a for a in attachments if a.network not in (HOST_NETWORK, NO_NETWORK)]
+    attachments.sort(key=lambda a: identify(a.network) != identify(config.network))
     config = replace(config, attachments=tuple(attachments))
     if mac:  # of clients before API 1.44
         own, rest = _main_network(config)
@@ -440,8 +446,8 @@ def _read_networks(config: ContainerConfig, fields: Fields | None, mac: str) -> 
 
 
 def _main_network(config: ContainerConfig) -> tuple[Attachment, list[Attachment]]:
-    """Return what is asked of the mode's network, or else of the first; and of the others."""
-    asked = sorted(config.attachments, key=lambda a: a.network != config.network)
+    """Return what is asked of the first network (the mode's, if named), and of the others."""
+    asked = list(config.attachments)
     if not (asked and has_own_network(config.network)):
         return Attachment(network=config.network), asked
     return asked[0], asked[1:]
