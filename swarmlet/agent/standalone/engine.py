@@ -115,7 +115,7 @@ class Engine(Holdings):
             if record.config.mounts:
                 for volume in await trio.to_thread.run_sync(self._make_volumes, record):
                     self.publish("volume", "create", volume, {"driver": "local"})
-                await self.starter.fill_volumes(record)
+                container.record = record.changed(filled=await self.starter.fill_volumes(record))
             await self.starter.write(container.record)
         except BaseException:
             self.table.pop(record.id, None)

@@ -28,7 +28,7 @@ import trio
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone import volumemounts
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
-from swarmlet.agent.standalone.records import ContainerRecord, MountKind, MountPoint
+from swarmlet.agent.standalone.records import BY_OTHERS, ContainerRecord, MountKind, MountPoint
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.idranges import file_system_of, is_shared
@@ -175,6 +175,23 @@ async def unmount_idle(volumes: Volumes, supervisor: Supervisor, left: Bell) -> 
 def volumes_of(record: ContainerRecord) -> list[str]:
     """Return the names of a container's volumes."""
     return [point.source for point in record.config.mounts if point.kind is MountKind.VOLUME]
+
+
+def takes_image(point: MountPoint) -> bool:
+    """Whether it is a volume that begins with the files of the image. A borrowed one does not."""
+    return point.kind is MountKind.VOLUME and not point.no_copy and point.asked != BY_OTHERS
+
+
+def awaits_image(volumes: Volumes, record: ContainerRecord, name: str) -> bool:
+    """Whether this start is to fill the volume *name*, if that is empty. Sync. Raises BadVolume.
+
+    As in Docker that is done once: later its owner, and that it is empty, are somebody's choice.
+    """
+    source = volumes.file_system(name)
+    if source is None:
+        return not (record.filled or record.started_at)
+    # It was not mounted at the creation, and a tmpfs is new at each mount.
+    return not record.started_at or source.type == "tmpfs"
 
 
 async def needs_mounts(volumes: Volumes, record: ContainerRecord) -> bool:

@@ -332,6 +332,7 @@ class ContainerRecord:
     ports: tuple[PublishedPort, ...] = ()  # while it runs
     removing: bool = False
     removing_volumes: bool = False  # the anonymous ones go with it
+    filled: bool = False  # its plain volumes got the image's files when it was created
 
     @property
     def images(self) -> set[str]:

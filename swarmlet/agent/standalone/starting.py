@@ -43,8 +43,10 @@ from swarmlet.agent.standalone.imagemounts import as_bind
 from swarmlet.agent.standalone.links import Linked, find_linked, links_of, variables
 from swarmlet.agent.standalone.mending import make_whole, may_be_needed
 from swarmlet.agent.standalone.mounting import (
+    awaits_image,
     mount_volumes,
     sharing_refused,
+    takes_image,
     touching,
     volumes_of,
     wait_for_servers,
@@ -161,20 +163,22 @@ class Starter:
             work = partial(self._prepare, record, layers)
             await run_stoppable(work, touching if is_mounted else None)
 
-    async def fill_volumes(self, record: ContainerRecord, *, mounted: bool = False) -> None:
+    async def fill_volumes(self, record: ContainerRecord, *, mounted: bool = False) -> bool:
         """Fill its empty volumes from the image: the plain ones, or those that are *mounted* now.
 
         Before its first start others may take them, and `cp` may write there. What goes wrong is
-        left for the start to find and report.
+        left for the start to find and report: then this returns False.
         """
-        for point in record.config.mounts:
-            if point.kind is MountKind.VOLUME and not point.no_copy:
-                with suppress(ImageError, BadVolume, OSError):
-                    source = await trio.to_thread.run_sync(self._volumes.file_system, point.source)
-                    if (source is not None) == mounted:
-                        layers = await self.layers(record.image)
-                        work = partial(self._fill_volume, record, point, layers)
-                        await run_stoppable(work, touching if mounted else None)
+        left = list(filter(takes_image, record.config.mounts))
+        for point in tuple(left):
+            with suppress(ImageError, BadVolume, OSError):
+                source = await trio.to_thread.run_sync(self._volumes.file_system, point.source)
+                if (source is not None) == mounted:
+                    layers = await self.layers(record.image)
+                    work = partial(self._fill_volume, record, point, layers)
+                    await run_stoppable(work, touching if mounted else None)
+                left.remove(point)
+        return not left
 
     def make_volumes(self, record: ContainerRecord) -> list[str]:
         """Make those of its volumes that are not there, and return them. Sync.
@@ -198,7 +202,7 @@ class Starter:
         self, record: ContainerRecord, layers: tuple[str, ...], go_on: Callable[[], None]
     ) -> None:
         for point in record.config.mounts:
-            if point.kind is MountKind.VOLUME and not point.no_copy:
+            if takes_image(point) and awaits_image(self._volumes, record, point.source):
                 self._fill_volume(record, point, layers, go_on)
             elif point.kind is MountKind.VOLUME:
                 settle(self._volumes.data(point.source))

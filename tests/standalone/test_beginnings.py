@@ -1,0 +1,74 @@
+"""What a container finds at its first start, and what a later start leaves as it is."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from swarmlet.agent.standalone import starting
+from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.engine import Engine
+from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.api.convert.mounts import read_bind
+from tests.standalone.engines import open_engine
+
+pytestmark = pytest.mark.level4
+
+
+@pytest.fixture
+async def engine(tmp_path: Path) -> AsyncIterator[Engine]:
+    async with open_engine(tmp_path) as (engine, _, _nursery):
+        yield engine
+
+
+async def create(engine: Engine, script: str, *binds: str, **more: Any) -> Container:
+    mounts = tuple(read_bind(text, "-v") for text in binds)
+    usual = {"image": "busybox", "network": "none", "mounts": mounts}
+    return await engine.create(ContainerConfig(command=("sh", "-c", script), **usual | more))
+
+
+async def succeeds(engine: Engine, container: Container) -> bool:
+    ended = engine.waiter(container, "next-exit")
+    await engine.start(container)
+    return await ended() == 0
+
+
+async def test_a_volume_is_filled_once(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    app = await create(engine, "true", "empty:/tmp", "site:/var/www")
+    empty, site = engine.volumes.data("empty"), engine.volumes.data("site")
+    os.chown(empty, 5, 6)
+    (site / "index.html").unlink()
+    assert await succeeds(engine, app)
+    assert (empty.stat().st_uid, os.listdir(site)) == (5, [])
+
+    assert await succeeds(engine, await create(engine, "true", volumes_from=(app.name,)))
+    assert (empty.stat().st_uid, os.listdir(site)) == (5, []), "a borrower brings nothing"
+
+    # The first start makes up for a creation that could not fill it.
+    with monkeypatch.context() as patch:
+        patch.setattr(starting, "fill_volume", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        late = await create(engine, "rm /var/www/index.html", "late:/var/www")
+    assert [await succeeds(engine, late) for _ in range(2)] == [True, False]
+
+
+async def test_of_mounted_volumes_only_a_tmpfs_is_filled_again(
+    engine: Engine, tmp_path: Path
+) -> None:
+    (tmp_path / "disk").mkdir()
+    for kind, options, again in (
+        ("disk", {"type": "none", "o": "bind", "device": str(tmp_path / "disk")}, False),
+        ("memory", {"type": "tmpfs", "device": "tmpfs"}, True),
+    ):
+        await engine.create_volume(kind, labels={}, options=options)
+        app = await create(engine, "rm /var/www/index.html", f"{kind}:/var/www")
+        try:
+            assert [await succeeds(engine, app) for _ in range(2)] == [True, again]
+        finally:
+            await engine.remove(app, force=True)
+            await engine.remove_volume(kind)
