@@ -72,3 +72,36 @@ async def test_of_mounted_volumes_only_a_tmpfs_is_filled_again(
         finally:
             await engine.remove(app, force=True)
             await engine.remove_volume(kind)
+
+
+async def test_who_shares_a_network_has_the_same_files_for_names(
+    engine: Engine, tmp_path: Path
+) -> None:
+    def etc(container: Container, name: str) -> Path:
+        assert container.state is not None
+        return Path(f"/proc/{container.state.pid}/root/etc/{name}")
+
+    async def run(*binds: str, **more: Any) -> Container:
+        container = await create(engine, "exec sleep 1000", *binds, **more)
+        await engine.start(container)
+        return container
+
+    own = tmp_path / "own"
+    own.write_text("its own")
+    vpn = await run()
+    app = await run(network=f"container:{vpn.id}")
+    behind = await run(f"{own}:/etc/hosts", network=f"container:{app.id}")
+    for name in ("resolv.conf", "hosts"):
+        etc(vpn, name).write_text("changed")
+        assert etc(app, name).read_text() == "changed"
+    assert etc(behind, "resolv.conf").read_text() == "changed"
+    assert etc(behind, "hosts").read_text() == "its own"
+
+    # A network may outlast a restart of its owner, and so do those that are in it.
+    with etc(app, "resolv.conf").open() as held:
+        for other in (behind, app):
+            await engine.remove(other, force=True)
+        await engine.restart(vpn, grace=0)
+        etc(vpn, "resolv.conf").write_text("again")
+        assert held.read() == "again"
+    await engine.remove(vpn, force=True)

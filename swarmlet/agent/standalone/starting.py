@@ -51,6 +51,7 @@ from swarmlet.agent.standalone.mounting import (
     volumes_of,
     wait_for_servers,
 )
+from swarmlet.agent.standalone.netfiles import NET_FILES, with_files_of
 from swarmlet.agent.standalone.networks import SHORT_ID, has_sandbox
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.recordfiles import FLEETING, KEPT, forget, is_fleeting
@@ -270,10 +271,11 @@ class Starter:
         if not config.network_of:
             return build(record, around)
         # As in Docker, a shared network comes with its names, and with that of the host.
-        theirs = self._running(config.network_of, "network").spec
-        names = replace(config, hostname=theirs.hostname, domainname=theirs.domainname)
+        other = self._running(config.network_of, "network")
+        names = replace(config, hostname=other.spec.hostname, domainname=other.spec.domainname)
         spec = build(record.changed(config=names), around)
-        return replace(spec, hosts=theirs.hosts, resolv_conf=theirs.resolv_conf)
+        folder = self._runtime_folder / other.id
+        return await trio.to_thread.run_sync(with_files_of, spec, other.spec, folder)
 
     def _netns(self, record: ContainerRecord) -> str:
         mode = record.config.network
@@ -432,9 +434,11 @@ class Starter:
     def save_log(self, record: ContainerRecord) -> None:
         """Take the log out of the supervisor's folder, which goes away with the last run."""
         safe = self.place(record) / LOG_FOLDER
-        for path in (self._runtime_folder / record.id).glob(f"{record.id}-json.log*"):
-            safe.mkdir(mode=0o700, exist_ok=True)
-            path.rename(safe / path.name)
+        # Those that share its network have the NET_FILES mounted, so the next run must use them.
+        for name in (f"{record.id}-json.log*", *NET_FILES):
+            for path in (self._runtime_folder / record.id).glob(name):
+                safe.mkdir(mode=0o700, exist_ok=True)
+                path.rename(safe / path.name)
 
     def has_log(self, record: ContainerRecord) -> bool:
         """Whether an earlier run left one."""
