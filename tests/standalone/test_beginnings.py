@@ -12,9 +12,12 @@ from unittest.mock import Mock
 import pytest
 
 from swarmlet.agent.standalone import starting
+from swarmlet.agent.standalone.archives import stat_path
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
+from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.agent.standalone.rootfs import look
 from swarmlet.api.convert.mounts import read_bind
 from tests.standalone.engines import open_engine
 
@@ -105,3 +108,16 @@ async def test_who_shares_a_network_has_the_same_files_for_names(
         etc(vpn, "resolv.conf").write_text("again")
         assert held.read() == "again"
     await engine.remove(vpn, force=True)
+
+
+async def test_files_can_be_copied_to_the_working_directory_before_a_start(engine: Engine) -> None:
+    script = "test -d new -a $(stat -c %a .) = 755 && cd / && rm -r /work"
+    app = await create(engine, script, directory="/work/here")
+    async with engine.files(app) as subject:
+        await stat_path(subject, "/work/here/")
+    async with engine.files(app, writes=True) as subject:
+        look(subject.view, lambda root: os.mkdir("work/here/new", dir_fd=root), writes=True)
+    assert await succeeds(engine, app)
+    async with engine.files(app) as subject:
+        with pytest.raises(LocalError):
+            await stat_path(subject, "/work")

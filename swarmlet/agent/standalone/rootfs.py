@@ -83,6 +83,7 @@ class Stored:
     own_users: bool = False
     read_only: bool = False
     whole: bool = True
+    directory: str = ""  # the working directory, while no start has made it yet
 
     @property
     def owners(self) -> Owners:
@@ -202,6 +203,8 @@ def _look_stored(view: Stored, work: Callable[[int], T], writes: bool) -> T:
     _mount(None, "/", None, MS_REC | MS_PRIVATE, None)
     root = os.open(mount_root(view, writes), PATH_DIRECTORY)
     try:
+        with suppress(OSError):  # a file is in its way: a start says so
+            make_folders(root, view.directory)
         for bind in view.binds:
             with ExitStack() as stack:
                 try:
@@ -230,8 +233,8 @@ def mount_root(view: Stored, writes: bool) -> str:
             # While its container runs the kernel warns of that in its log: a file that is changed
             # meanwhile may be read as it was (overlayfs.rst, "Changes to underlying filesystems").
             layers.insert(0, view.upper)
-        if view.binds:
-            # Something is mounted where the image may have no place for it: made in memory.
+        if view.binds or view.directory:
+            # The image may lack these places: they are made in memory.
             place, upper, at_work = _make_scratch(view.place, like=layers[0])
     # By descriptor: mount(2) takes one page of options, and a path may hold ':' and ','.
     folders = [os.open(layer, PATH_DIRECTORY) for layer in layers]

@@ -324,7 +324,9 @@ class Starter:
         record, state = container.record, container.state
         disk = self._disk(record, layers)
         mounts = [mount_of(point, str(self._volumes.folder)) for point in points]
-        rest = self._at_rest(replace(disk, read_only=record.config.read_only), state, mounts)
+        directory = "" if record.started_at else record.config.directory
+        seen = replace(disk, read_only=record.config.read_only, directory=directory)
+        rest = self._at_rest(seen, state, mounts)
         live = _live(state) if container.runs and state is not None else None
         return Subject(live or rest, rest, disk)
 
