@@ -121,6 +121,11 @@ def merge(config: ContainerConfig, image: ImageConfig) -> ContainerConfig:
     return merged
 
 
+def volume_path(text: str) -> str:
+    """Return where a VOLUME is: as in Docker, a relative one is below the root."""
+    return posixpath.normpath(f"/{text.lstrip('/')}")
+
+
 def as_image(config: ContainerConfig, image: ImageConfig) -> ImageConfig:
     """Return how an image starts that is made of a container of *image*."""
     check = config.healthcheck

@@ -110,7 +110,7 @@ def with_volumes_of(task: TaskAssignment, image: ImageConfig) -> TaskAssignment:
     if not container.read_only:
         return task
     taken = {PurePosixPath(normpath(mount.target)) for mount in container.mounts}
-    paths = dict.fromkeys(PurePosixPath(normpath(f"/{path.lstrip('/')}")) for path in image.volumes)
+    paths = dict.fromkeys(PurePosixPath(building.volume_path(path)) for path in image.volumes)
     more = (
         Mount(type=MountType.VOLUME, target=str(path))
         for path in paths

@@ -121,3 +121,9 @@ async def test_files_can_be_copied_to_the_working_directory_before_a_start(engin
     async with engine.files(app) as subject:
         with pytest.raises(LocalError):
             await stat_path(subject, "/work")
+
+
+async def test_a_relative_volume_of_an_image_is_below_the_root(engine: Engine) -> None:
+    app = await create(engine, "test -d /data", "named:/kept", volumes=("data", "kept/", "[/x]"))
+    assert [point.target for point in app.record.config.mounts] == ["/kept", "/data", "/[/x]"]
+    assert await succeeds(engine, app)

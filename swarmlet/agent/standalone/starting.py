@@ -19,7 +19,7 @@ from posixpath import normpath
 
 import trio
 
-from swarmlet.agent.building import MARK, Surroundings, build, has_names, mount_of
+from swarmlet.agent.building import MARK, Surroundings, build, has_names, mount_of, volume_path
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.hostfiles import (
     HostFiles,
@@ -389,10 +389,8 @@ class Starter:
         for text in reversed(config.volumes_from):  # as with Docker, the last one counts
             for point in lent(self._find(text.partition(":")[0]).record.config.mounts, text):
                 mounts.setdefault(normpath(point.target), point)
-        for target in config.volumes:
-            mounts.setdefault(
-                normpath(target), MountPoint(kind=MountKind.VOLUME, target=normpath(target))
-            )
+        for target in map(volume_path, config.volumes):
+            mounts.setdefault(target, MountPoint(kind=MountKind.VOLUME, target=target))
         return tuple(_named(point, new_name) for point in mounts.values())
 
     def check(self, record: ContainerRecord) -> None:
