@@ -196,7 +196,7 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
         device_rules=tuple(rules),
         sysctls={_dotted(name): value for name, value in config.sysctls.items()},
         joins_network=around.joins_network,
-        seccomp=seccomp_of(UNCONFINED if privileged else config.seccomp),
+        seccomp=seccomp_of(config.seccomp or (UNCONFINED if privileged else "")),
         masked_paths=() if privileged else masked,
         readonly_paths=() if privileged else readonly,
         writable_system=privileged,
@@ -269,7 +269,7 @@ def process_of(record: ContainerRecord, hostname: str) -> runtime.Process:
         stdin=config.open_stdin,
         oom_score_adj=config.oom_score_adj,
         init=config.init,
-        apparmor=UNCONFINED if config.privileged else config.apparmor,
+        apparmor=config.apparmor or (UNCONFINED if config.privileged else ""),
         landlock=path_rules(config.landlock),
     )
 

@@ -11,6 +11,9 @@ import subprocess
 
 import trio
 
+from swarmlet.runtime.defaults import UNCONFINED
+from swarmlet.runtime.spec import ContainerSpec
+
 logger = logging.getLogger(__name__)
 
 NAME = "swarmlet-default"
@@ -55,6 +58,17 @@ profile {NAME} flags=(attach_disconnected,mediate_deleted) {{
   deny /sys/kernel/security/** rwklx,
 }}
 """
+
+
+def profile_of(spec: ContainerSpec, default: str, *, is_enabled: bool) -> str:
+    """Return the profile that the container of *spec* gets.
+
+    A host without AppArmor refuses one that names a profile, unless that is privileged anyway.
+    """
+    named = spec.process.apparmor
+    if named and spec.writable_system and not is_enabled:
+        return UNCONFINED
+    return named or default
 
 
 async def load() -> str:

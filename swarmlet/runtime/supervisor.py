@@ -150,9 +150,8 @@ class Supervisor:
             server = changed(server, address=await found_address(container_id, server.address))
             spec = changed(spec, log=changed(spec.log, server=server))
         spec = await self._with_ids(spec)
-        if self.default_profile and not spec.process.apparmor:
-            process = changed(spec.process, apparmor=self.default_profile)
-            spec = changed(spec, process=process)
+        profile = apparmor.profile_of(spec, self.default_profile, is_enabled=self.host.apparmor)
+        spec = changed(spec, process=changed(spec.process, apparmor=profile))
         maker = self._maker(spec)
         self.driver.put_below(container_id, spec.cgroup_parent)
         made = await maker.plan(spec, place)

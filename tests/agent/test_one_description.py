@@ -29,6 +29,8 @@ from swarmlet.api.convert.service import read_service_spec
 from swarmlet.cli.entry import run
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import Desired, NodeId, ServiceId, TaskId
+from swarmlet.runtime.apparmor import profile_of
+from swarmlet.runtime.spec import ContainerSpec
 from swarmlet.session import TaskAssignment
 
 IMAGE = ImageConfig(
@@ -227,3 +229,22 @@ def test_whatever_an_image_exposes_its_container_can_be_listed() -> None:
     rows = [(row["PrivatePort"], row["Type"]) for row in write_ports_row(found, around)]
     assert rows[:4] == [(80, "tcp"), (90, "udp"), (91, "udp"), (1000, "tcp")]
     assert len(rows) == 3 + ROWS_OF_A_RANGE
+
+
+def test_a_privileged_container_keeps_the_profiles_that_it_names() -> None:
+    def profiles(*options: str) -> tuple[str, str]:
+        host = {"Privileged": True, "SecurityOpt": list(options)}
+        spec = ContainerSpec.from_json(as_container({"Image": "box", "HostConfig": host}))
+        return spec.process.apparmor, spec.seccomp.profile
+
+    assert profiles() == ("unconfined", "unconfined")
+    named = profiles("apparmor=own", 'seccomp={"defaultAction": "SCMP_ACT_ALLOW"}')
+    assert named == ("own", "custom")
+
+
+def test_a_privileged_container_with_a_profile_runs_on_a_host_without_apparmor() -> None:
+    for privileged, without in ((True, "unconfined"), (False, "own")):
+        host = {"Privileged": privileged, "SecurityOpt": ["apparmor=own"]}
+        spec = ContainerSpec.from_json(as_container({"Image": "box", "HostConfig": host}))
+        assert profile_of(spec, "usual", is_enabled=True) == "own"
+        assert profile_of(spec, "", is_enabled=False) == without
