@@ -20,3 +20,11 @@ def test_thousands_are_found_with_one_look_at_each(monkeypatch):
     found = ports.publish(record, [Use("udp", "", EPHEMERAL_FIRST + 1, "ntpd")], print)
     assert [one.port - EPHEMERAL_FIRST for one in found] == [2, 0, *range(3, 2002), 0]
     assert len(looks) < 3 * len(found)
+
+
+def test_a_chosen_port_is_none_that_the_container_names_itself():
+    asked = [(0, 0), (8000, 8010), (8000, 8001), (8000, 8000), (EPHEMERAL_FIRST, EPHEMERAL_FIRST)]
+    requests = [PortRequest(target=80, first=first, last=last) for first, last in asked]
+    record = SimpleNamespace(name="web", config=SimpleNamespace(ports=requests, publish_all=False))
+    found = [one.port for one in ports.publish(record, [], print)]
+    assert found == [EPHEMERAL_FIRST + 1, 8002, 8001, 8000, EPHEMERAL_FIRST]

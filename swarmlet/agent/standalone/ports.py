@@ -99,19 +99,22 @@ def publish(
     taken = Uses(uses)
     for address in {request.address for request in requests} - {"", ANY_IPV4, ANY_IPV6}:
         check_address(address)
-    found = []
+    found = {}
     # Where the last search in each range ended: `-P` may ask for ten thousand ports of one.
     reached: dict[tuple[str, str, int, int], int] = {}
-    for request in requests:
+    # Those with the least choice first: one with more must not take their port.
+    for index, request in sorted(enumerate(requests), key=lambda pair: len(_choices(pair[1]))):
         among = request.protocol, request.address, request.first, request.last
         port = reached[among] = _choose(record, request, taken, reached.get(among, 0))
         taken.add(Use(request.protocol, request.address, port, f"container {record.name}"))
-        found.append(
-            PublishedPort(
-                target=request.target, protocol=request.protocol, address=request.address, port=port
-            )
+        found[index] = PublishedPort(
+            target=request.target, protocol=request.protocol, address=request.address, port=port
         )
-    return tuple(found)
+    return tuple(found[index] for index in sorted(found))
+
+
+def _choices(request: PortRequest) -> range:
+    return range(request.first or EPHEMERAL_FIRST, (request.last or EPHEMERAL_LAST) + 1)
 
 
 def _requests(record: ContainerRecord) -> list[PortRequest]:
@@ -147,7 +150,8 @@ def shown_ports(
 
 
 def _choose(record: ContainerRecord, request: PortRequest, taken: Uses, lowest: int) -> int:
-    first, last = request.first or EPHEMERAL_FIRST, request.last or EPHEMERAL_LAST
+    choices = _choices(request)
+    first, last = choices.start, choices.stop - 1
     reason = ""
     for port in range(max(first, lowest), last + 1):
         user = taken.who_has(request.protocol, request.address, port)
