@@ -14,7 +14,7 @@ from urllib.parse import quote
 import pytest
 import trio
 import trio.lowlevel
-from trio.testing import MockClock
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarmlet.agent.standalone.records import PublishedPort
 from swarmlet.api.backend import NO_NODE, Event
@@ -514,6 +514,16 @@ async def test_events_are_remembered_streamed_and_filtered(api: Api) -> None:
         assert (event["Type"], event["Action"], event["time"]) == ("service", "create", int(NOW))
         events.publish(Event(type="service", action="create", id="s3", at=NOW))
         assert json.loads(await upstream.receive())["Actor"]["ID"] == "s3"
+    await upstream.aclose()
+
+
+async def test_events_since_0_are_all_that_are_remembered(api: Api) -> None:
+    events, upstream = api.fake.nodes[H1].events, Upstream(api.connect())
+    events.publish(Event(type="node", action="update", id="past", at=NOW))
+    await upstream.request("GET", "/events?since=0")
+    await wait_all_tasks_blocked()
+    events.publish(Event(type="node", action="update", id="new", at=NOW))
+    assert b'"past"' in await upstream.receive()
     await upstream.aclose()
 
 

@@ -307,7 +307,7 @@ async def events(call: Call) -> Answer:
     since, until = query.moment("since"), query.moment("until")
     if since and until and until < since:
         raise ApiError(400, "until: is before since")
-    asks_for_past = bool(since or until)
+    asks_for_past = bool(query.text("since") or until)  # since=0 is all of it
     until = until or float("inf")
     happened = call.node.events
     accepted = re.findall(r"application/[\w-]+", call.request.headers.get("accept", ""))
