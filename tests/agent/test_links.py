@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+from typing import Any
 from unittest.mock import Mock
 
 from swarmlet.agent.standalone.links import Linked, find_linked, variables
@@ -48,3 +50,19 @@ def test_a_link_takes_the_default_bridge_where_both_share_another_network_too() 
     other = Mock(record=both, id=both.id, runs=True)
     found = find_linked(both, "pg:db", lambda _: other, lambda _: "10.0.0.2")
     assert (found.network, found.address) == ("bridge", "10.0.0.2")
+
+
+def test_a_link_to_one_in_the_network_of_another_leads_to_that() -> None:
+    def container(name: str, **more: Any) -> Any:
+        record = WEB.changed(id=name, name=name, config=ContainerConfig(image="i", **more))
+        return SimpleNamespace(id=name, name=name, record=record, runs=True)
+
+    on_bridge = (Attachment(network="bridge"),)
+    known = {
+        "vpn": container("vpn", attachments=on_bridge),
+        "app": container("app", network="container:vpn"),
+        "db": container("db", network="container:app"),
+    }
+    web = container("web", attachments=on_bridge).record
+    linked = find_linked(web, "db:store", known.__getitem__, {"vpn": "10.0.0.2"}.__getitem__)
+    assert linked.hosts == "store vpn:10.0.0.2"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 
 from swarmlet.agent.standalone.container import Container
@@ -66,6 +67,10 @@ def find_linked(
         other = find(reference)
     except NoSuch:
         raise Conflict(f"Cannot link to {reference}, which was removed") from None
+    # As in Docker, it leads to the owner of a shared network, which has the address.
+    with suppress(NoSuch):  # a task, or one that is gone: that is on no network of ours
+        while owner := other.record.config.network_of:
+            other = find(owner)
     shared = {a.network for a in record.config.attachments}
     both = (a for a in other.record.config.attachments if a.network in shared)
     on = min(both, key=lambda a: a.network != DEFAULT_NETWORK, default=None)
