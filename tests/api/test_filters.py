@@ -6,6 +6,7 @@ import dataclasses
 import json
 import time
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import quote
 
@@ -13,6 +14,7 @@ import pytest
 
 from swarmlet.agent.standalone.loops import Loops
 from swarmlet.api.calls.exchange import ApiError
+from swarmlet.api.containers.queries import _Ancestors
 from swarmlet.api.host.prunefilters import parse_until
 from swarmlet.cli.container import moment
 from swarmlet.docker.times import parse_timestamp
@@ -267,3 +269,19 @@ async def test_nothing_is_an_empty_list_or_null(api: Api) -> None:
     ):
         method, path = call.split()
         assert await ask(api, method, path, {"label": ["nosuch"]}) == answer, call
+
+
+def test_an_image_that_adds_no_layer_has_its_base_as_an_ancestor() -> None:
+    def image(*steps: str) -> Any:
+        return SimpleNamespace(id=steps, chain=("layer",), config=SimpleNamespace(history=steps))
+
+    images = {"base": image("ADD"), "child": image("ADD", "ENV"), "other": image("ADD", "CMD")}
+    node: Any = SimpleNamespace(images=SimpleNamespace(resolve=images.get))
+
+    def of(ancestor: str) -> list[str]:
+        wanted = _Ancestors(node, {"ancestor": (ancestor,)})
+        found: Any = {name: SimpleNamespace(record=SimpleNamespace(image=name)) for name in images}
+        return [name for name in images if wanted.include(found[name])]
+
+    assert of("base") == ["base", "child", "other"]
+    assert of("child") == ["child"]

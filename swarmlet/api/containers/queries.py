@@ -340,10 +340,7 @@ class _Ancestors:
             return True
         image = self._find(found.record.image)
         return image is not None and any(
-            # A chain id stands for its layer and for all below. Images with the same layers are
-            # no descendants of each other: they differ in what they run.
-            image.id == wanted.id or set(wanted.chain[-1:]) & set(image.chain[:-1])
-            for wanted in self._wanted
+            image.id == wanted.id or _is_made_from(image, wanted) for wanted in self._wanted
         )
 
     def _find(self, text: str) -> ImageRecord | None:
@@ -351,6 +348,14 @@ class _Ancestors:
         with suppress(ImageError):
             return self._images.resolve(text)
         return None
+
+
+def _is_made_from(image: ImageRecord, base: ImageRecord) -> bool:
+    if image.chain != base.chain:
+        # A chain id stands for its layer and for all below.
+        return bool(base.chain) and base.chain[-1] in image.chain
+    steps, first = image.config.history, base.config.history
+    return 0 < len(first) < len(steps) and steps[: len(first)] == first
 
 
 def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
