@@ -8,7 +8,7 @@ know.
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field, replace
 from typing import Literal
 
@@ -100,7 +100,7 @@ def merge(config: ContainerConfig, image: ImageConfig) -> ContainerConfig:
             entrypoint = image.entrypoint or None
     elif entrypoint == ("",):  # `--entrypoint ""` takes both away
         entrypoint = None
-    env = merge_env((DEFAULT_PATH, *image.env, *config.env))
+    env = config_env((DEFAULT_PATH, *image.env, *config.env))
     merged = replace(
         config,
         entrypoint=entrypoint,
@@ -132,7 +132,7 @@ def as_image(config: ContainerConfig, image: ImageConfig) -> ImageConfig:
     return replace(
         image,
         user=config.user,
-        env=config.env,
+        env=merge_env(config.env),
         entrypoint=config.entrypoint,
         cmd=config.command,
         working_dir=config.directory,
@@ -421,6 +421,12 @@ def merge_env(entries: Iterable[str]) -> tuple[str, ...]:
         else:
             env.pop(name, None)
     return tuple(env.values())
+
+
+def config_env(entries: Sequence[str]) -> tuple[str, ...]:
+    """As merge_env(), but what takes a variable of first_env() away stays for the start."""
+    last = {entry.partition("=")[0]: entry for entry in entries}
+    return (*merge_env(entries), *(name for name in ("HOSTNAME", "TERM") if last.get(name) == name))
 
 
 def rlimits_of(ulimits: Iterable[Ulimit]) -> tuple[runtime.Rlimit, ...]:

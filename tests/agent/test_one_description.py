@@ -15,6 +15,7 @@ import pytest
 from swarmlet.agent import building, container
 from swarmlet.agent.hostfiles import HostFiles
 from swarmlet.agent.standalone.container import Phase
+from swarmlet.agent.standalone.devices import Handed
 from swarmlet.agent.standalone.records import Attachment, ContainerConfig, ContainerRecord
 from swarmlet.api import client
 from swarmlet.api.containers.found import Found
@@ -248,3 +249,11 @@ def test_a_privileged_container_with_a_profile_runs_on_a_host_without_apparmor()
         spec = ContainerSpec.from_json(as_container({"Image": "box", "HostConfig": host}))
         assert profile_of(spec, "usual", is_enabled=True) == "own"
         assert profile_of(spec, "", is_enabled=False) == without
+
+
+def test_variables_that_every_container_has_can_be_taken_away() -> None:
+    body = {"Image": "box", "Tty": True, "Env": ["HOSTNAME", "TERM", "LEVEL"]}
+    assert as_container(body)["process"]["env"] == ["PATH=/opt/bin:/bin"]
+    config = building.merge(read_create(body), IMAGE)
+    assert building.as_image(config, IMAGE).env == ("PATH=/opt/bin:/bin",)
+    assert "HOSTNAME" in Handed(env=("GPU=0",)).added_to(config).env

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from swarmlet.agent.building import merge_env
+from swarmlet.agent.building import config_env
 from swarmlet.agent.cdi import Edits, Mounted, NoDevice
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.records import ContainerConfig, DeviceRequest, Limits
@@ -40,7 +40,7 @@ class Handed:
         """*config* with the variables and groups, which come before those that it has."""
         if not (self.env or self.groups):
             return config
-        env, groups = merge_env((*config.env, *self.env)), (*config.groups, *self.groups)
+        env, groups = config_env((*config.env, *self.env)), (*config.groups, *self.groups)
         return replace(config, env=env, groups=tuple(dict.fromkeys(groups)))
 
 
