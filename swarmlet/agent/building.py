@@ -329,6 +329,7 @@ def mount_of(point: MountPoint, volumes: str) -> runtime.Mount:
             readonly=point.read_only,
             size_bytes=point.size_bytes or None,
             mode=point.mode or TMPFS_MODE,
+            propagation=propagation_of(point.propagation),
             options=options,
             data=tuple(option for option in point.options if "=" in option),
         )

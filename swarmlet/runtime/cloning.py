@@ -17,7 +17,7 @@ import resource
 import time
 
 from swarmlet.runtime import channels, child, syscalls
-from swarmlet.runtime.launcher import EXIT_FAILED, Linux
+from swarmlet.runtime.launcher import EXIT_FAILED, Linux, rlimit_number
 from swarmlet.runtime.light import suppress
 from swarmlet.runtime.pids import start_ticks
 
@@ -107,7 +107,7 @@ def bear(
                     named["users"] = users
                 _be_born(kind, kept, theirs, plan_fd, streams, named, target_pidfd)
         for name, hard in clone["rlimits"]:
-            raise_limit(pid, getattr(resource, name), hard)
+            raise_limit(pid, rlimit_number(name), hard)
         if clone["uid_map"] and not clone["outside"]:
             users = _give_ids(pid, clone["uid_map"], clone["gid_map"])
             map_trees(clone["trees"], trees, users)

@@ -33,6 +33,8 @@ ACCOUNTS_BYTES_MAX = 1 << 20
 GROUPS_MAX = 65_536
 #: The exit code of a child that failed before execve; shells use it for "not found".
 EXIT_FAILED = 127
+#: <asm-generic/resource.h>; Python has no name for it.
+RLIMIT_LOCKS = 10
 
 #: What an init waits for. SIGKILL and SIGSTOP cannot be, and the kernel leaves them out.
 ALL_SIGNALS = frozenset(range(1, signal.NSIG)) - {32, 33}  # the C library's own
@@ -49,6 +51,10 @@ ELF_MACHINES = {
     243: "riscv64",
     258: "loongarch64",
 }
+
+
+def rlimit_number(name: str) -> int:
+    return RLIMIT_LOCKS if name == "RLIMIT_LOCKS" else int(getattr(resource, name))
 
 
 class LaunchError(OSError):
@@ -174,7 +180,7 @@ class Launcher:
 
     def set_rlimit(self, type: str, soft: int, hard: int) -> None:  # noqa: A002
         try:
-            self.kernel.setrlimit(getattr(resource, type), (soft, hard))
+            self.kernel.setrlimit(rlimit_number(type), (soft, hard))
         except (ValueError, PermissionError) as failure:
             # CPython: "not allowed to raise maximum limit" is a ValueError.
             raise OSError(errno.EPERM, f"setrlimit {type} {soft}:{hard}: {failure}") from None

@@ -140,6 +140,8 @@ def entry_of(mount: MountPoint, source: str = "") -> dict[str, Any]:
         kind = mount.propagation or linux.MS_PRIVATE
         spread = next(f"r{word}" for word, flag in PROPAGATION.items() if kind & flag)
         words = ["rbind" if mount.recursive else "bind", spread, *words]
+    elif mount.propagation & linux.MS_SHARED:
+        words.append("shared")
     return {
         "destination": mount.target,
         "type": "bind" if mount.bind or source else mount.fstype,
@@ -223,4 +225,10 @@ def mounted(mount: MountPoint, groups: Groups) -> list[BirthStep]:
     if mount.fstype in CGROUPS:
         return [folder, *groups.shown(mount)]
     source = mount.source or mount.fstype
-    return [folder, Mount(source, mount.target, mount.fstype, mount.flags, mount.data)]
+    steps: list[BirthStep] = [
+        folder,
+        Mount(source, mount.target, mount.fstype, mount.flags, mount.data),
+    ]
+    if mount.propagation & linux.MS_SHARED:
+        steps.append(Mount("", mount.target, "", linux.MS_SHARED))
+    return steps

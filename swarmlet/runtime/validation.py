@@ -22,7 +22,8 @@ CONTAINER_ID_MAX = 128
 #: Bytes of all secret and config files of one container.
 FILES_BYTES_MAX = 8 << 20
 _RLIMITS = (
-    "AS CORE CPU DATA FSIZE MEMLOCK MSGQUEUE NICE NOFILE NPROC RSS RTPRIO RTTIME SIGPENDING STACK"
+    "AS CORE CPU DATA FSIZE LOCKS MEMLOCK MSGQUEUE NICE NOFILE NPROC RSS RTPRIO RTTIME SIGPENDING "
+    "STACK"
 )
 RLIMITS = frozenset(f"RLIMIT_{name}" for name in _RLIMITS.split())
 #: user_namespaces(7): extents of one map.

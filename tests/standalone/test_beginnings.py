@@ -16,9 +16,10 @@ from swarmlet.agent.standalone.archives import stat_path
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.errors import LocalError
-from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.agent.standalone.records import ContainerConfig, DeviceRequest
 from swarmlet.agent.standalone.rootfs import look
-from swarmlet.api.convert.mounts import read_bind
+from swarmlet.api.convert.mounts import read_bind, read_tmpfs
+from swarmlet.model import Ulimit
 from tests.standalone.engines import open_engine
 
 pytestmark = pytest.mark.level4
@@ -127,3 +128,21 @@ async def test_a_relative_volume_of_an_image_is_below_the_root(engine: Engine) -
     app = await create(engine, "test -d /data", "named:/kept", volumes=("data", "kept/", "[/x]"))
     assert [point.target for point in app.record.config.mounts] == ["/kept", "/data", "/[/x]"]
     assert await succeeds(engine, app)
+
+
+async def test_rare_options_that_docker_takes(engine: Engine) -> None:
+    script = """
+        test $(stat -c %t:%T /dev/random) = 1:9 &&
+        grep -E 'file locks +7 +9' /proc/self/limits &&
+        grep ' /tmp .* shared:' /proc/self/mountinfo
+    """
+    for users in ("host", "private") if engine.supervisor.host.user_namespaces else ("host",):
+        app = await create(
+            engine,
+            script,
+            devices=(DeviceRequest("/dev/urandom", "/dev/random"),),
+            ulimits=(Ulimit(name="locks", soft=7, hard=9),),
+            mounts=(read_tmpfs("/tmp", "shared"), read_tmpfs("/run", "rslave")),
+            userns=users,
+        )
+        assert await succeeds(engine, app)

@@ -22,6 +22,8 @@ from swarmlet.runtime.defaults import DEVICES
 
 #: Nodes of a device folder, or of the host's /dev for a privileged container.
 DEVICES_MAX = 4096
+#: No other device can take their place: the runtime itself uses them.
+RUNTIME_DEVICES = ("/dev/null", "/dev/ptmx")
 #: Where programs look for libraries besides the usual folders.
 LIBRARIES = "LD_LIBRARY_PATH"
 
@@ -96,10 +98,11 @@ def devices_of(config: ContainerConfig) -> tuple[runtime.Device, ...]:
     for request in config.devices:
         for device in _requested(request):
             numbers = (device.major, device.minor)
-            if own.get(device.path, numbers) != numbers:
+            if own.get(device.path) == numbers:
+                continue
+            if device.path in RUNTIME_DEVICES:
                 raise Invalid(f"{device.path} is a device that every container has: name another")
-            if device.path not in own:
-                devices[device.path] = device
+            devices[device.path] = device
     return tuple(devices.values())
 
 

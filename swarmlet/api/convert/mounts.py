@@ -237,7 +237,10 @@ def read_tmpfs(target: str, text: str) -> MountPoint:
     )
     point = _with_plain_target(point)
     for word in filter(None, text.split(",")):
-        point = _tmpfs_option(point, word, path)
+        if word in PROPAGATIONS:
+            point = replace(point, propagation=word if word.endswith("shared") else "")
+        else:
+            point = _tmpfs_option(point, word, path)
     return point
 
 
