@@ -33,7 +33,7 @@ async def engine(tmp_path: Path) -> AsyncIterator[Engine]:
 
 async def create(engine: Engine, script: str, *binds: str, **more: Any) -> Container:
     mounts = tuple(read_bind(text, "-v") for text in binds)
-    usual = {"image": "busybox", "network": "none", "mounts": mounts}
+    usual: dict[str, Any] = {"image": "busybox", "network": "none", "mounts": mounts}
     return await engine.create(ContainerConfig(command=("sh", "-c", script), **usual | more))
 
 
@@ -94,12 +94,14 @@ async def test_who_shares_a_network_has_the_same_files_for_names(
     own.write_text("its own")
     vpn = await run()
     app = await run(network=f"container:{vpn.id}")
-    behind = await run(f"{own}:/etc/hosts", network=f"container:{app.id}")
+    behind = await run(f"{own}:/etc/hosts", network=f"container:{app.id}", read_only=True)
     for name in ("resolv.conf", "hosts"):
         etc(vpn, name).write_text("changed")
         assert etc(app, name).read_text() == "changed"
     assert etc(behind, "resolv.conf").read_text() == "changed"
     assert etc(behind, "hosts").read_text() == "its own"
+    with pytest.raises(OSError, match="Read-only"):
+        etc(behind, "resolv.conf").write_text("for all")
 
     # A network may outlast a restart of its owner, and so do those that are in it.
     with etc(app, "resolv.conf").open() as held:

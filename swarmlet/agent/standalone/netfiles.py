@@ -25,6 +25,8 @@ def with_files_of(spec: ContainerSpec, theirs: ContainerSpec, folder: Path) -> C
     shared = []
     for name in NET_FILES:
         target = f"/etc/{name}"
-        shared.append(bound.get(target) or Mount(target=target, source=str(folder / name)))
+        mount = bound.get(target) or Mount(target=target, source=str(folder / name))
+        if os.path.exists(mount.source):
+            shared.append(replace(mount, readonly=mount.readonly or spec.root.readonly))
     # First, so that the user's own mounts are on top.
-    return replace(spec, mounts=(*(m for m in shared if os.path.exists(m.source)), *spec.mounts))
+    return replace(spec, mounts=(*shared, *spec.mounts))
