@@ -286,3 +286,15 @@ async def test_a_volume_that_a_task_has_claimed_is_in_use(engine: Engine) -> Non
     engine.volumes.claims["task"] = {"data"}
     with pytest.raises(Conflict, match=r"in use - \[task\]"):
         await engine.remove_volume("data")
+
+
+async def test_only_its_own_stop_signal_switches_the_restart_policy_off(engine: Engine) -> None:
+    config = ContainerConfig(
+        image="busybox", command=("sleep", "1000"), network="none", stop_signal="SIGUSR1"
+    )
+    container = await engine.create(config)
+    await engine.start(container)
+    for signal, stopped in (("TERM", False), ("INT", False), ("QUIT", False), ("USR1", True)):
+        await engine.kill(container, signal)  # a first process without a handler ignores it
+        assert container.record.stopped is stopped, signal
+    await engine.remove(container, force=True)

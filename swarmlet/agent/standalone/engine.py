@@ -60,7 +60,7 @@ logger = logging.getLogger(__name__)
 CONTAINERS_MAX = 10_000
 #: Seconds that a forced removal waits for a killed process, which may hang in the kernel.
 KILL_PATIENCE = 10.0
-#: Signals that mean "end", so that no restart follows.
+#: Signals after which no restart follows, for a container that names no stop signal.
 ENDING = {"SIGKILL", "SIGTERM", "SIGINT", "SIGQUIT"}
 
 
@@ -263,8 +263,8 @@ class Engine(Holdings):
 
         What waits for its next restart has no process to be told, and rests as well.
         """
-        name = _signal_name(signal)
-        ends = name in ENDING or name == _signal_name(container.record.config.stop_signal or "TERM")
+        name, own = _signal_name(signal), container.record.config.stop_signal
+        ends = name in (("SIGKILL", _signal_name(own)) if own else ENDING)
         exits = container.exits
         if not (await self._let_rest(container) if ends else container.runs):
             raise Conflict(
