@@ -298,3 +298,17 @@ async def test_only_its_own_stop_signal_switches_the_restart_policy_off(engine: 
         await engine.kill(container, signal)  # a first process without a handler ignores it
         assert container.record.stopped is stopped, signal
     await engine.remove(container, force=True)
+
+
+async def test_the_next_daemon_goes_on_counting_restarts(engine: Engine) -> None:
+    twice = RestartPolicy(Restart.ON_FAILURE, 2)
+    config = ContainerConfig(
+        image="busybox", command=("sleep", "1000"), network="none", restart=twice
+    )
+    container = await engine.create(config)
+    await engine.start(container)
+    container.record = container.record.changed(restarts=2)
+    container.streak = engine.new(container.record, Stage.FOUND).streak  # as the next daemon has it
+    await engine.supervisor.kill(container.id, "SIGKILL")
+    await container.wait_until(lambda: container.exits > 0)
+    assert (container.rests, container.record.restarts) == (True, 2)

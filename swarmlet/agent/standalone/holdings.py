@@ -19,9 +19,7 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.imagemounts import ImageMounts
-from swarmlet.agent.standalone.lifecycle import (
-    Stage,
-)
+from swarmlet.agent.standalone.lifecycle import Stage, Streak
 from swarmlet.agent.standalone.mounting import remove_anonymous
 from swarmlet.agent.standalone.nettable import NetworkTable, Publish
 from swarmlet.agent.standalone.networks import POOLS, SubnetPool
@@ -204,7 +202,7 @@ class Holdings:
         return self.volumes_in_use().get(name, [])
 
     def new(self, record: ContainerRecord, stage: Stage) -> Container:
-        return Container(record, self.supervisor.state_of, stage)
+        return Container(record, self.supervisor.state_of, stage, streak=Streak(record.restarts))
 
     def tell_around(self, container: Container, *, began: bool) -> None:
         """Publish that it joined its networks and mounted its volumes, or left them."""
