@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
-from swarmlet.agent.standalone.lifecycle import Stage
+from swarmlet.agent.standalone.lifecycle import Stage, Tie
 from swarmlet.agent.standalone.records import (
     Attachment,
     ContainerConfig,
@@ -312,3 +313,24 @@ async def test_the_next_daemon_goes_on_counting_restarts(engine: Engine) -> None
     await engine.supervisor.kill(container.id, "SIGKILL")
     await container.wait_until(lambda: container.exits > 0)
     assert (container.rests, container.record.restarts) == (True, 2)
+
+
+@pytest.mark.parametrize(("how", "end"), [("link", "stop"), ("ipc", "remove")])
+async def test_a_start_waits_for_the_container_that_it_needs_while_that_is_to_start(
+    engine: Engine, how: str, end: str
+) -> None:
+    config = ContainerConfig(image="busybox", command=("true",), network="none")
+    db = await engine.create(config, name="db")
+    tied = (
+        replace(config, links=("db:db",)) if how == "link" else replace(config, ipc="container:db")
+    )
+    web = await engine.create(tied, name="web")
+    db.restart_at = float("inf")
+    db.move(Stage.WAITING)
+    web.move(Stage.WAITING)
+    assert engine.sandboxes.tie_of(web) is Tie.AWAITED
+    await wait_all_tasks_blocked()
+    await (engine.stop(db) if end == "stop" else engine.remove(db, force=True))
+    with trio.fail_after(30):
+        await web.wait_until(lambda: web.rests)
+    assert web.error.lower().startswith(("cannot link", "cannot join"))

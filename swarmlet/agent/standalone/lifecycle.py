@@ -54,7 +54,7 @@ FOLLOWING: Mapping[Stage, frozenset[Stage]] = {
 
 
 class Tie(enum.Enum):
-    """How a container stands to those whose namespaces it shares."""
+    """How a container stands to those whose namespaces it shares, or that it links to."""
 
     NONE = "none"  # it shares none, or has what they have
     AWAITED = "awaited"  # one of them is to start first

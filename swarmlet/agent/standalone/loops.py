@@ -171,6 +171,7 @@ class Loops:
             container.fault = self._own.boundary.explain(container.key, failures)
             if container.stage in (Stage.FOUND, Stage.RUNNING):
                 container.move(Stage.RESTING)
+                self._own.sandboxes.tell_partners(container)
 
     async def relink(self, before: str, name: str) -> None:
         """Have links follow the container that was called *before*. The caller has no lock."""
@@ -202,6 +203,7 @@ class Loops:
                 await self._unmake(container, before, failure)
             finally:
                 container.move(Stage.RESTING)
+                self._own.sandboxes.tell_partners(container)
             if failure is exc or failure is None:
                 raise
             raise failure from exc
@@ -489,6 +491,7 @@ class Loops:
         record = container.record.changed(removing=True, removing_volumes=volumes)
         container.record = record
         container.move(Stage.REMOVING)
+        self._own.sandboxes.tell_partners(container)
         with trio.CancelScope(shield=True):
             container.turn_out()
             await container.wait_until(lambda: not container.visitors)

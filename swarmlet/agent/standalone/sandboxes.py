@@ -20,8 +20,9 @@ from swarmlet.agent.protocols import check_protocols
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import ports, recordfiles
 from swarmlet.agent.standalone.container import Container
-from swarmlet.agent.standalone.errors import Invalid, Taken
+from swarmlet.agent.standalone.errors import Invalid, NoSuch, Taken
 from swarmlet.agent.standalone.lifecycle import Stage, Tie, ended_with
+from swarmlet.agent.standalone.links import links_of
 from swarmlet.agent.standalone.nettable import NetworkTable
 from swarmlet.agent.standalone.overlays import Overlays
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
@@ -29,6 +30,9 @@ from swarmlet.agent.standalone.starting import check_address
 from swarmlet.agent.standalone.table import Table
 from swarmlet.agent.standalone.uses import uses_of_assignment, uses_of_programs
 from swarmlet.runtime.supervisor import Supervisor
+
+#: Stages of a container that may be about to run.
+COMING = (Stage.FOUND, Stage.STARTING, Stage.WAITING)
 
 
 class Sandboxes:
@@ -198,13 +202,15 @@ class Sandboxes:
     # Namespaces that are shared.
 
     def tie_of(self, container: Container) -> Tie:
-        """How the container stands to those whose namespaces it shares."""
+        """How the container stands to those whose namespaces it shares, or that it links to."""
+        if container.stage is Stage.WAITING and self._awaits_link(container):
+            return Tie.AWAITED
         found = Tie.NONE
         for kind, id_ in container.record.config.partners.items():
             other = self._table.get(id_)
             if other is None:
                 continue
-            if other.stage in (Stage.FOUND, Stage.STARTING, Stage.WAITING):
+            if other.stage in COMING:
                 return Tie.AWAITED
             if not other.runs:
                 continue
@@ -214,10 +220,20 @@ class Sandboxes:
                 found = Tie.LOST
         return found
 
+    def _awaits_link(self, container: Container) -> bool:
+        for link in links_of(container.record):
+            with suppress(NoSuch, Invalid):  # the start will say so
+                if self._table.find(link.partition(":")[0]).stage in COMING:
+                    return True
+        return False
+
     def tell_partners(self, container: Container) -> None:
-        """Have the containers that share its namespaces check their tie to it."""
+        """Have the containers that share its namespaces, or may wait for it, check their ties."""
         for other in self._table.values():
-            if other.record.config.is_partner_of(container.id):
+            config = other.record.config
+            if config.is_partner_of(container.id) or (
+                config.links and other.stage is Stage.WAITING
+            ):
                 other.bell.ring()
 
 
