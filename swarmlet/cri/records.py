@@ -195,10 +195,10 @@ def write_resources(resources: Any) -> dict[str, Any]:
 
 
 def _added(capabilities: Any) -> list[str]:
-    """Where ALL is both added and dropped, Docker gives all and Kubernetes none."""
-    drops_all = "ALL" in map(str.upper, capabilities.drop_capabilities)
+    """What is both added and dropped, also ALL, Docker gives and Kubernetes does not."""
+    dropped = {name.upper().removeprefix("CAP_") for name in capabilities.drop_capabilities}
     added = capabilities.add_capabilities
-    return [name for name in added if not (drops_all and name.upper() == "ALL")]
+    return [name for name in added if name.upper().removeprefix("CAP_") not in dropped]
 
 
 def _users_of(spaces: Any) -> str:

@@ -48,12 +48,12 @@ class Capabilities:
     def adjusted(cls, *, add: Iterable[str] = (), drop: Iterable[str] = ()) -> Capabilities:
         """Docker's --cap-add and --cap-drop; ALL and names without CAP_ are understood."""
         added, dropped = _capability_names("add", add), _capability_names("drop", drop)
-        everything = set(defaults.CAPABILITIES)
-        chosen = everything if "ALL" in added else set(defaults.DEFAULT_CAPABILITIES)
-        if "ALL" in dropped:
-            # As Docker: with --cap-drop ALL only what is added by name is left.
-            chosen = everything if "ALL" in added else set()
-        chosen = (chosen | (added & everything)) - dropped
+        if "ALL" in added:
+            chosen = set(defaults.CAPABILITIES) - dropped
+        elif "ALL" in dropped:
+            chosen = added
+        else:
+            chosen = (set(defaults.DEFAULT_CAPABILITIES) - dropped) | added
         names = tuple(name for name in defaults.CAPABILITIES if name in chosen)
         return cls(bounding=names, effective=names, permitted=names)
 

@@ -175,8 +175,7 @@ def _container(
         "Groups": shared.at("supplementalGroups").texts() + shared.at("fsGroup").texts(),
         "Hosts": hosts,
         "Sysctls": {s.at("name").text(): s.at("value").text() for s in shared.at("sysctls").each()},
-        "CapabilityAdd": _capabilities(own.at("capabilities", "add")),
-        "CapabilityDrop": _capabilities(own.at("capabilities", "drop")),
+        **_added_and_dropped(own.at("capabilities")),
         "Privileges": {"NoNewPrivileges": not escalates, **_seccomp(own, shared)},
         "Healthcheck": read_probe(one, LIVENESS),
         "StopGracePeriod": pod.at("terminationGracePeriodSeconds").number(30) * NANOSECONDS,
@@ -209,6 +208,12 @@ def _seccomp(own: Spot, shared: Spot) -> Document:
             case "Localhost":
                 profile.refuse("profiles of a node are not read; write RuntimeDefault")
     return {}
+
+
+def _added_and_dropped(spot: Spot) -> Document:
+    """What is in both lists, a service would have and a pod has not."""
+    added, dropped = _capabilities(spot.at("add")), _capabilities(spot.at("drop"))
+    return {"CapabilityAdd": [n for n in added if n not in dropped], "CapabilityDrop": dropped}
 
 
 def _capabilities(spot: Spot) -> list[str]:

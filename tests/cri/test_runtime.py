@@ -170,8 +170,8 @@ async def test_a_port_is_published_as_often_as_asked(node: Node) -> None:
     ]
 
 
-async def test_dropping_all_capabilities_wins_over_adding_all(node: Node) -> None:
-    asked = {"add_capabilities": ["all", "CHOWN"], "drop_capabilities": ["ALL"]}
+async def test_dropping_a_capability_wins_over_adding_it(node: Node) -> None:
+    asked = {"add_capabilities": ["all", "CHOWN", "kill"], "drop_capabilities": ["ALL", "CAP_KILL"]}
     config = await node.config_for(security_context={"capabilities": asked})
     assert capabilities_of(config).bounding == ("CAP_CHOWN",)
 

@@ -155,6 +155,8 @@ def test_capabilities_as_docker_adds_and_drops_them() -> None:
     assert Capabilities.adjusted(drop=["ALL"]).bounding == ()
     assert Capabilities.adjusted(add=["CAP_CHOWN"], drop=["ALL"]).bounding == ("CAP_CHOWN",)
     assert "CAP_KILL" not in Capabilities.adjusted(add=["ALL"], drop=["kill"]).bounding
+    assert "CAP_KILL" not in Capabilities.adjusted(add=["ALL", "KILL"], drop=["kill"]).bounding
+    assert "CAP_KILL" in Capabilities.adjusted(add=["KILL"], drop=["kill"]).bounding
     with pytest.raises(SpecError, match="there is no CAP_FLY"):
         Capabilities.adjusted(add=["fly"])
 

@@ -95,7 +95,7 @@ def test_the_container_is_as_the_pod_says() -> None:
                   runAsUser: 1000
                   readOnlyRootFilesystem: true
                   allowPrivilegeEscalation: false
-                  capabilities: {drop: [ALL], add: [NET_BIND_SERVICE]}
+                  capabilities: {drop: [ALL], add: [ALL, NET_BIND_SERVICE]}
                 """,
             pod="""
                 nodeSelector: {kubernetes.io/arch: arm64, disk: ssd}
