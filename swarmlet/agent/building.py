@@ -26,6 +26,7 @@ from swarmlet.agent.standalone.records import (
     MountKind,
     MountPoint,
 )
+from swarmlet.fields.paths import plain_path
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.model import HOST_GATEWAY, PortConfig, Ulimit
 from swarmlet.model.attachments import takes_ipv6
@@ -321,6 +322,8 @@ def resources_of(limits: Limits, io: tuple[runtime.IoLimit, ...] = ()) -> runtim
 def mount_of(point: MountPoint, volumes: str) -> runtime.Mount:
     """*volumes* is the folder of the named volumes."""
     options = tuple(option for option in MOUNT_OPTIONS if option in point.options)
+    # Not plain_path: a stored container may have its volume at //data, which has to stay on top
+    # of the anonymous one that it was given at /data.
     target = posixpath.normpath(point.target)
     if point.kind is MountKind.TMPFS:
         return runtime.Mount(
@@ -333,7 +336,7 @@ def mount_of(point: MountPoint, volumes: str) -> runtime.Mount:
             options=options,
             data=tuple(option for option in point.options if "=" in option),
         )
-    source = posixpath.normpath(point.source)  # as in --mount src=$PWD/../data
+    source = plain_path(point.source)  # as in --mount src=$PWD/../data
     if point.kind is MountKind.VOLUME:
         source = f"{volumes}/{point.source}/_data"
     return runtime.Mount(

@@ -11,7 +11,6 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import field, fields, replace
 from pathlib import PurePosixPath
-from posixpath import normpath
 from typing import Literal, TypeAlias
 
 from swarmlet.agent import building
@@ -31,6 +30,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.agent.templates import Place, fill_in
 from swarmlet.agent.volumeoptions import check_driver, read_options
+from swarmlet.fields.paths import plain_path
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import (
     HOST_NETWORK,
@@ -109,7 +109,7 @@ def with_volumes_of(task: TaskAssignment, image: ImageConfig) -> TaskAssignment:
     container = task.template.container
     if not container.read_only:
         return task
-    taken = {PurePosixPath(normpath(mount.target)) for mount in container.mounts}
+    taken = {PurePosixPath(plain_path(mount.target)) for mount in container.mounts}
     paths = dict.fromkeys(PurePosixPath(building.volume_path(path)) for path in image.volumes)
     more = (
         Mount(type=MountType.VOLUME, target=str(path))
@@ -341,7 +341,7 @@ def _usable(mount: Mount) -> MountPoint:
             raise UnusableTemplate(f"{text}; a folder of the host is mounted with type=bind")
         check_driver(mount.driver, "volume-driver")
         read_options(mount.driver_options)
-    return point_of(mount)
+    return replace(point_of(mount), target=plain_path(mount.target))
 
 
 def _host_entry(line: str) -> str:

@@ -6,9 +6,8 @@ kernel could not keep.
 
 from __future__ import annotations
 
-import posixpath
-
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.paths import plain_path
 from swarmlet.runtime import defaults
 from swarmlet.runtime.light import LETTERS, consists_of, fits, signal
 from swarmlet.runtime.parts import File, IdMapping, Mount, Namespaces, Process, Resources, Root
@@ -231,7 +230,7 @@ def is_system_of_host(mount: Mount) -> bool:
 
     Nothing else may be there: the runtime itself uses what it finds, such as /dev/null.
     """
-    target = posixpath.normpath(mount.target)
+    target = plain_path(mount.target)
     is_same = mount.source.rstrip("/") == target and not mount.subpath
     return mount.type == "bind" and is_same and target in SYSTEM_FOLDERS
 
@@ -244,7 +243,7 @@ def is_subpath(text: str) -> bool:
 def _validate_place(path: str, place: str) -> None:
     """Refuse a mount or file where the runtime's own are."""
     absolute(path, place)
-    target = posixpath.normpath(place)
+    target = plain_path(place)
     hint = f"; only the host's {target} can be bound there" if target in SYSTEM_FOLDERS else ""
     require(
         target not in ("/", *SYSTEM_FOLDERS) and not target.startswith("/proc/"),

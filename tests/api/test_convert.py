@@ -17,7 +17,7 @@ from swarmlet.api.cluster.masking import mask_service
 from swarmlet.api.convert.cluster import write_cluster
 from swarmlet.api.convert.containerspec import read_container, write_container
 from swarmlet.api.convert.limits import discarded, read_limits
-from swarmlet.api.convert.mounts import read_tmpfs, write_points
+from swarmlet.api.convert.mounts import read_bind, read_tmpfs, write_points
 from swarmlet.api.convert.network import read_network_spec, write_network
 from swarmlet.api.convert.node import read_node_spec, write_node_spec
 from swarmlet.api.convert.service import read_service_spec, write_service, write_service_spec
@@ -73,6 +73,8 @@ from swarmlet.model import (
     UpdateConfig,
     UpdateOrder,
 )
+from swarmlet.runtime import spec as runtime
+from swarmlet.runtime.validation import validate_mount
 
 #: A few kinds of character each; the whole of Unicode is drawn in test_any_text_survives.
 text = st.text('a"\n,=é', max_size=3)
@@ -593,3 +595,12 @@ def test_a_volume_that_nobody_named_has_no_mode_as_in_docker() -> None:
 def test_a_tmpfs_takes_the_options_that_people_give_every_mount() -> None:
     given = read_tmpfs("/tmp", "defaults,noatime,size=1m,rprivate")
     assert (given.size_bytes, given.options) == (1 << 20, read_tmpfs("/tmp", "").options)
+
+
+def test_two_slashes_at_the_beginning_of_a_path_are_one() -> None:
+    point = read_bind("//srv://data", "Binds")
+    assert (point.source, point.target) == ("/srv", "/data")
+    assert read_tmpfs("//", "").target == "/"
+    for target in ("//", "//dev", "//proc/sys"):
+        with pytest.raises(SpecError, match="belongs to the runtime"):
+            validate_mount("mount", runtime.Mount(target=target, type="tmpfs"))

@@ -15,7 +15,6 @@ from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from posixpath import normpath
 
 import trio
 
@@ -77,6 +76,7 @@ from swarmlet.agent.standalone.rootfs import (
 from swarmlet.agent.standalone.store import remove_all
 from swarmlet.agent.standalone.volumefill import fill_volume, refusing_to_be_filled, settle
 from swarmlet.agent.standalone.volumes import Volumes, check_name
+from swarmlet.fields.paths import plain_path
 from swarmlet.images.errors import BlobNotFound, ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
@@ -357,7 +357,7 @@ class Starter:
         """What the processes of a stopped container saw, as far as it is still there: volumes,
         binds, and /etc/hosts with its like."""
         binds = [
-            Bind(mount.source, normpath(mount.target), mount.readonly, mount.subpath)
+            Bind(mount.source, mount.target, mount.readonly, mount.subpath)
             for mount in mounts
             if mount.type != "tmpfs"
         ]
@@ -381,14 +381,14 @@ class Starter:
     ) -> tuple[MountPoint, ...]:
         """What was asked for, what other containers lend, and a volume for each that the image
         declares. Raises LocalError."""
-        mounts = {normpath(point.target): point for point in config.mounts}
+        mounts = {plain_path(point.target): point for point in config.mounts}
         if len(mounts) < len(config.mounts):
-            targets = [normpath(point.target) for point in config.mounts]
+            targets = [plain_path(point.target) for point in config.mounts]
             twice = next(target for target in targets if targets.count(target) > 1)
             raise Invalid(f"Duplicate mount point: {twice}")
         for text in reversed(config.volumes_from):  # as with Docker, the last one counts
             for point in lent(self._find(text.partition(":")[0]).record.config.mounts, text):
-                mounts.setdefault(normpath(point.target), point)
+                mounts.setdefault(plain_path(point.target), point)
         for target in map(volume_path, config.volumes):
             mounts.setdefault(target, MountPoint(kind=MountKind.VOLUME, target=target))
         return tuple(_named(point, new_name) for point in mounts.values())

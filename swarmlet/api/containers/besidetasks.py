@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from posixpath import normpath
 
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.records import OF_CONTAINER, ContainerConfig, MountKind
 from swarmlet.agent.standalone.starting import lent
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.found import Found, find_container
+from swarmlet.fields.paths import plain_path
 
 
 def with_tasks_found(node: LocalNode, config: ContainerConfig) -> ContainerConfig:
@@ -32,11 +32,11 @@ def with_tasks_found(node: LocalNode, config: ContainerConfig) -> ContainerConfi
         if (task := _task(node, text.partition(":")[0])) is None:
             lenders.append(text)
             continue
-        taken = {normpath(point.target) for point in mounts}
+        taken = {plain_path(point.target) for point in mounts}
         mounts += (
             point
             for point in lent(task.config.mounts, text)
-            if point.kind is not MountKind.TMPFS and normpath(point.target) not in taken
+            if point.kind is not MountKind.TMPFS and plain_path(point.target) not in taken
         )
     return replace(
         config,

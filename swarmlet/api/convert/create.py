@@ -11,7 +11,6 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from posixpath import normpath
 from typing import Any
 
 from swarmlet.agent.checking import check_command
@@ -44,6 +43,7 @@ from swarmlet.api.convert.options import read_options
 from swarmlet.api.convert.security import read_security
 from swarmlet.api.convert.standalone_network import name_of_built_in
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Fields
 from swarmlet.model import HOST_GATEWAY, Healthcheck, Ulimit
 from swarmlet.model.validation import check_line
@@ -136,7 +136,7 @@ def read_exposed(fields: Fields) -> tuple[str, ...]:
 
 
 def read_volumes(fields: Fields) -> tuple[str, ...]:
-    return tuple(normpath(f"/{place.lstrip('/')}") for place in _object_keys(fields, "Volumes"))
+    return tuple(plain_path(f"/{place}") for place in _object_keys(fields, "Volumes"))
 
 
 def _object_keys(fields: Fields, name: str) -> list[str]:
@@ -568,7 +568,7 @@ def _check(config: ContainerConfig) -> None:
         text = "conflicting options: a shared network has no address or alias of its own"
         raise SpecError("NetworkingConfig", text)
     for point in config.mounts:
-        if normpath(point.target) == "/":
+        if plain_path(point.target) == "/":
             raise SpecError("HostConfig.Mounts", "invalid specification: destination can't be '/'")
     for attachment in config.attachments:
         if attachment.asked_mac and int(attachment.asked_mac[:2], 16) & 1:

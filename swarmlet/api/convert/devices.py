@@ -9,11 +9,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from posixpath import normpath
 from typing import Any
 
 from swarmlet.agent.standalone.records import DeviceRequest
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Fields
 from swarmlet.model import ServiceSpec
 from swarmlet.model.devices import ALL, REQUEST
@@ -45,7 +45,7 @@ def _read_device(fields: Fields) -> DeviceRequest:
     )
     if not device.source.startswith("/") or not device.target.startswith("/"):
         raise SpecError(fields.path, f"{device.source!r} is not a device of this host")
-    device = replace(device, target=normpath(device.target))
+    device = replace(device, target=plain_path(device.target))
     if not set(device.access) <= set("rwm"):
         raise SpecError(fields.at("CgroupPermissions"), f"{device.access!r} is not of r, w and m")
     return device

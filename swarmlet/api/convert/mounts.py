@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import replace
-from posixpath import normpath
 from typing import Any
 
 from swarmlet.agent.errors import BadVolume
@@ -16,6 +15,7 @@ from swarmlet.agent.standalone.records import BY_MOUNT, BY_OTHERS, BY_TMPFS, Mou
 from swarmlet.agent.volumeoptions import check_driver, read_options
 from swarmlet.docker.sizes import parse_size
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.model.validation import PROPAGATIONS
 from swarmlet.runtime.validation import TMPFS_DATA, is_subpath
@@ -56,8 +56,8 @@ def read_bind(text: str, path: str) -> MountPoint:
     is_path = source.startswith("/")
     point = MountPoint(
         kind=MountKind.BIND if is_path else MountKind.VOLUME,
-        source=normpath(source) if is_path else source,
-        target=normpath(target),
+        source=plain_path(source) if is_path else source,
+        target=plain_path(target),
         make_source=is_path,
         asked=text,
     )
@@ -82,7 +82,7 @@ def read_mount(fields: Fields) -> MountPoint:
 
 
 def _with_plain_target(point: MountPoint) -> MountPoint:
-    plain = normpath(point.target)
+    plain = plain_path(point.target)
     return replace(point, target=plain, asked_target="" if plain == point.target else point.target)
 
 
@@ -185,7 +185,7 @@ def read_subpath(options: Fields, kind: MountKind) -> str:
     if not is_subpath(subpath):
         reason = f"must be a relative path within the {kind}"
         raise SpecError(options.at("Subpath"), f"{subpath[:80]!r} {reason}")
-    return normpath(subpath) if subpath else ""
+    return plain_path(subpath) if subpath else ""
 
 
 def read_driver(volume: Fields) -> tuple[str, dict[str, str]]:
