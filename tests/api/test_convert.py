@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from swarmlet.agent.standalone.records import BY_MOUNT, IoLimit, MountKind, MountPoint
 from swarmlet.api.cluster.masking import mask_service
 from swarmlet.api.convert.cluster import write_cluster
+from swarmlet.api.convert.containers import command_text
 from swarmlet.api.convert.containerspec import read_container, write_container
 from swarmlet.api.convert.limits import discarded, read_limits
 from swarmlet.api.convert.mounts import read_bind, read_tmpfs, write_points
@@ -604,3 +605,7 @@ def test_two_slashes_at_the_beginning_of_a_path_are_one() -> None:
     for target in ("//", "//dev", "//proc/sys"):
         with pytest.raises(SpecError, match="belongs to the runtime"):
             validate_mount("mount", runtime.Mount(target=target, type="tmpfs"))
+
+
+def test_a_command_is_shown_whole() -> None:
+    assert command_text(["echo", "a" * 200]) == "echo " + "a" * 200

@@ -35,8 +35,6 @@ from swarmlet.model.subnets import length_of
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.defaults import MASKED_PATHS, READONLY_PATHS, SHM_BYTES
 
-COMMAND_CHARACTERS = 100
-
 #: The order of Docker's fields.
 _CONFIG = (
     "Hostname Domainname User AttachStdin AttachStdout AttachStderr ExposedPorts Tty OpenStdin "
@@ -67,7 +65,7 @@ class Around:
 
 def command_text(words: Iterable[str]) -> str:
     """A command as `docker ps` shows it."""
-    return " ".join(f"'{word}'" if " " in word else word for word in words)[:COMMAND_CHARACTERS]
+    return " ".join(f"'{word}'" if " " in word else word for word in words)
 
 
 def write_row(container: Found, around: Around, aliases: Iterable[str] = ()) -> dict[str, Any]:
