@@ -67,6 +67,10 @@ async def test_a_limit_is_lifted_and_none_is_more_than_there_is() -> None:
         await b.docker("run", "-d", "--name", "web", "--pids-limit", "30", "busybox", "sleep", "99")
         limit = ("inspect", "-f", "{{.HostConfig.PidsLimit}}", "web")
         assert await b.out(*limit) == "30"
+        for version, shown in (("1.39", "30"), ("1.40", "<nil>")):
+            await b.host.api("POST", f"/v{version}/containers/web/update", b'{"PidsLimit": 0}')
+            assert await b.out(*limit) == shown
+        await b.docker("update", "--pids-limit", "30", "web")
         await b.docker("update", "--pids-limit", "-1", "web")
         assert await b.out(*limit) == "<nil>"
         await b.docker("exec", "web", "sh", "-c", "for i in $(seq 40); do sleep 5 & done")

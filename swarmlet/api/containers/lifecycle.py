@@ -241,7 +241,9 @@ async def update_container(call: Call) -> Answer:
     # An update of limits comes with an empty restart policy.
     says = policy is not None and policy.has("Name")
     restart = read_restart(policy)
-    changed = merge_limits(found.config.limits, read_limits(fields))
+    # Clients of an older API send a PidsLimit of 0 with every update.
+    asked = read_limits(fields, zero_lifts_pids=not call.request.is_before(1, 40))
+    changed = merge_limits(found.config.limits, asked)
     for name in (
         "CgroupParent",
         "CpuCount",

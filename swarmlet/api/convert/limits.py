@@ -14,7 +14,7 @@ from dataclasses import replace
 from swarmlet.agent.standalone.records import IoLimit, Limits
 from swarmlet.docker.sizes import parse_size
 from swarmlet.fields.errors import SpecError
-from swarmlet.fields.reader import Fields, without_empty
+from swarmlet.fields.reader import INTEGER_MAX, Fields, without_empty
 from swarmlet.model import Resources
 from swarmlet.model.validation import check_bandwidth
 
@@ -33,8 +33,9 @@ RATES = {
 LIFTED = -1
 
 
-def read_limits(host: Fields) -> Limits:
+def read_limits(host: Fields, *, zero_lifts_pids: bool = False) -> Limits:
     """What a HostConfig, or the body of `update`, asks for: to be merged. Raises SpecError."""
+    pids = host.field("PidsLimit").integer_or_none(least=LIFTED, most=INTEGER_MAX)
     limits = Limits(
         memory_bytes=host.integer("Memory", least=0),
         memory_swap_bytes=host.integer("MemorySwap", least=-1),
@@ -45,7 +46,7 @@ def read_limits(host: Fields) -> Limits:
         cpu_shares=host.integer("CpuShares", least=0),
         cpuset_cpus=host.text("CpusetCpus"),
         cpuset_mems=host.text("CpusetMems"),
-        pids=host.integer("PidsLimit", least=-1),
+        pids=LIFTED if pids == 0 and zero_lifts_pids else pids or 0,
         io=_read_io(host),
         network_in=read_bandwidth(host, "NetworkIn"),
         network_out=read_bandwidth(host, "NetworkOut"),
