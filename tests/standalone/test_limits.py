@@ -74,10 +74,10 @@ async def test_a_limit_is_lifted_and_none_is_more_than_there_is() -> None:
         await b.docker("update", "--pids-limit", "-1", "web")
         assert await b.out(*limit) == "<nil>"
         await b.docker("exec", "web", "sh", "-c", "for i in $(seq 40); do sleep 5 & done")
-        for option, kind in (("--cpuset-cpus", "CPU"), ("--cpuset-mems", "memory node")):
-            for verb, target in (("run", ["busybox", "true"]), ("update", ["web"])):
-                done = await b.docker(verb, option, "4000", *target, check=False)
-                assert f"this host has no {kind} 4000 for containers; see /sys/" in done.stderr
+        for option, kind in (("--cpuset-cpus", "CPUs"), ("--cpuset-mems", "memory nodes")):
+            for verb, target in (("create", ["busybox", "true"]), ("update", ["web"])):
+                done = await b.docker(verb, option, "0,9000", *target, check=False)
+                assert f"Requested {kind} are not available - requested 0,9000," in done.stderr
         for words in (("run", "--cpus", "4000", "busybox", "true"), ("update", "--cpus", "4000")):
             target = [] if words[0] == "run" else ["web"]
             done = await b.docker(*words, *target, check=False)

@@ -19,6 +19,7 @@ from swarmlet.agent.container import limits_of
 from swarmlet.agent.entry import task_of
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import networks as nets
+from swarmlet.agent.standalone.cpus import check_cpus
 from swarmlet.agent.standalone.devices import io_limits
 from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError
 from swarmlet.agent.standalone.nettable import NetworkTable
@@ -29,7 +30,6 @@ from swarmlet.agent.standalone.records import (
     ContainerRecord,
     Limits,
 )
-from swarmlet.agent.standalone.starting import check_cpus
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.model import Desired
 from swarmlet.quickclass import dataclass

@@ -23,6 +23,7 @@ from swarmlet.agent.network import NetworkFailed
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Attacher, Container, Phase
+from swarmlet.agent.standalone.cpus import check_cpus
 from swarmlet.agent.standalone.devices import io_limits
 from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError, NoSuch, not_running
 from swarmlet.agent.standalone.holdings import Holdings
@@ -43,7 +44,6 @@ from swarmlet.agent.standalone.records import (
     VolumeRecord,
 )
 from swarmlet.agent.standalone.rootfs import Subject
-from swarmlet.agent.standalone.starting import check_cpus
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.manifest import Platform
@@ -483,7 +483,7 @@ class Engine(Holdings):
                 if config.auto_remove and restart.name is not Restart.NO:
                     raise Invalid("Restart policy cannot be updated because AutoRemove is enabled")
                 config = replace(config, restart=restart)
-            if limits is not None:
+            if limits is not None and limits != config.limits:
                 check_cpus(limits)
                 await self._limit(container, limits)
                 config = replace(config, limits=limits)

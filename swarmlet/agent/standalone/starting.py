@@ -30,6 +30,7 @@ from swarmlet.agent.hostfiles import (
 )
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.cpus import check_cpus
 from swarmlet.agent.standalone.devices import handed_to, io_limits
 from swarmlet.agent.standalone.errors import (
     Conflict,
@@ -62,7 +63,6 @@ from swarmlet.agent.standalone.records import (
     OF_CONTAINER,
     ContainerConfig,
     ContainerRecord,
-    Limits,
     MountKind,
     MountPoint,
     path_in,
@@ -540,14 +540,6 @@ def _named(point: MountPoint, new_name: Callable[[], str]) -> MountPoint:
     if point.kind is MountKind.VOLUME and not point.source:
         return replace(point, source=new_name(), anonymous=True)
     return point
-
-
-def check_cpus(limits: Limits) -> None:
-    """Raises Invalid for more than this host has, as Docker does."""
-    here = os.cpu_count() or 1
-    if limits.nano_cpus > here * 1_000_000_000:
-        text = f"range of CPUs is from 0.01 to {here}.00, as there are only {here} CPUs available"
-        raise Invalid(text)
 
 
 def check_source(point: MountPoint) -> None:
