@@ -62,6 +62,10 @@ async def test_volumes_are_made_used_kept_and_pruned(client: str) -> None:
         assert await b.out("volume", "ls", "-q", "-f", "label=k=v") == "data"
         assert await b.out("volume", "ls", "-q", "-f", "name=^d.ta$") == "data"
         await b.docker("rm", "user")
+        label = "com.docker.volume.anonymous"
+        await b.docker("volume", "prune", "-f", "--filter", f"label!={label}")
+        unnamed = await b.out("volume", "ls", "-q", "-f", f"label={label}")
+        assert json.loads(await b.out("volume", "inspect", unnamed))[0]["Labels"] == {label: ""}
         said = await b.out("volume", "prune", "-f")
         assert "Deleted Volumes" in said
         assert await b.out("volume", "ls", "-q") == "data"

@@ -38,6 +38,8 @@ from swarmlet.fields.reader import Fields
 from swarmlet.treesizes import measure_trees
 
 FILTERS = ("dangling", "driver", "label", "name")
+#: The label by which Docker marks a volume that nobody has named.
+ANONYMOUS = "com.docker.volume.anonymous"
 
 #: A crowd of clients that list thousands of volumes must leave threads for all other work.
 _listing = trio.CapacityLimiter(1)
@@ -65,15 +67,19 @@ def _matches(record: VolumeRecord, filters: Filters, is_used: bool) -> bool:
     return (
         matches_pattern(filters, "name", record.name)
         and matches_exactly(filters, "driver", DRIVER)
-        and matches_labels(filters, "label", record.labels)
+        and matches_labels(filters, "label", _labels(record))
     )
+
+
+def _labels(record: VolumeRecord) -> dict[str, str]:
+    return {**({ANONYMOUS: ""} if record.anonymous else {}), **record.labels}
 
 
 def write_volume(node: LocalNode, record: VolumeRecord) -> dict[str, Any]:
     return {
         "CreatedAt": timestamp(record.created_at),
         "Driver": DRIVER,
-        "Labels": dict(record.labels) or None,
+        "Labels": _labels(record) or None,
         "Mountpoint": str(node.standalone.volumes.data(record.name)),
         "Name": record.name,
         "Options": dict(record.options) or None,
@@ -195,7 +201,7 @@ async def prune_volumes(call: Call) -> Answer:
             continue
         if await trio.to_thread.run_sync(volumes.damage, name):
             continue  # it may have options, or a label that spares it
-        if may_prune(filters, record.labels, record.created_at):
+        if may_prune(filters, _labels(record), record.created_at):
             with suppress(Conflict, NoSuch):
                 freed += await call.node.standalone.remove_volume(name)
                 removed.append(name)
