@@ -24,6 +24,8 @@ from swarmlet.agent.standalone.records import (
     ContainerConfig,
     ContainerRecord,
     Limits,
+    MountKind,
+    MountPoint,
     Restart,
     RestartPolicy,
 )
@@ -334,3 +336,15 @@ async def test_a_start_waits_for_the_container_that_it_needs_while_that_is_to_st
     with trio.fail_after(30):
         await web.wait_until(lambda: web.rests)
     assert web.error.lower().startswith(("cannot link", "cannot join"))
+
+
+async def test_an_anonymous_volume_goes_with_the_last_container_that_has_it(engine: Engine) -> None:
+    config = ContainerConfig(image="busybox", command=("true",), network="none")
+    named = MountPoint(kind=MountKind.VOLUME, source="data", target="/named")
+    owner = await engine.create(replace(config, volumes=("/v",), mounts=(named,)), name="owner")
+    first, last = [await engine.create(replace(config, volumes_from=("owner",))) for _ in range(2)]
+    for container in (first, owner):
+        await engine.remove(container, volumes=True)
+        assert len(engine.volumes.all()) == 2
+    await engine.remove(last, volumes=True)
+    assert list(engine.volumes.all()) == ["data"]

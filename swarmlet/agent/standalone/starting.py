@@ -570,7 +570,7 @@ def lent(mounts: Iterable[MountPoint], text: str) -> list[MountPoint]:
     if unknown := modes - {"", "ro", "rw", "z", "Z"}:
         raise Invalid(f"--volumes-from {text}: {min(unknown)!r} is not ro or rw")
     return [
-        replace(point, read_only=point.read_only or "ro" in modes, anonymous=False, asked=BY_OTHERS)
+        replace(point, read_only=point.read_only or "ro" in modes, asked=BY_OTHERS)
         for point in mounts
         if not point.asked.startswith(BY_TMPFS)  # as in Docker, that is not a volume
     ]
