@@ -116,6 +116,7 @@ async def test_a_link_is_removed_by_the_name_that_it_gave() -> None:
         await b.docker("run", "-d", "--name", "redis", "busybox", "sleep", "99")
         ask = ("busybox", "grep", "-c", "cache", "/etc/hosts")
         assert await b.out("run", "--name", "web", "--link", "redis:cache", *ask) == "1"
+        assert await b.out("inspect", "-f", "{{.Name}}", "web/cache") == "/redis"
         assert "No such container: web/other" in await b.refused("rm", "--link", "/web/other")
         await b.host.run("swarmlet", "rm", "--link", "/web/cache")
         assert (await b.docker("start", "-a", "web", check=False)).stdout == "0\n"

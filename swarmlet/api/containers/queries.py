@@ -6,6 +6,7 @@ import re
 import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
+from dataclasses import replace
 from functools import cache, partial
 from typing import Any
 
@@ -150,6 +151,10 @@ async def inspect_as_docker(call: Call) -> Answer:
     client names no version, and may mean the task's container.
     """
     reference = call.params["id"]
+    if "/" in (name := reference.removeprefix("/")):  # web/db, as `ps` shows a link
+        for target, names in _link_names(call.node).items():
+            if f"/{name}" in names:
+                return await inspect_container(replace(call, params={"id": target}))
     if call.request.version != (0, 0) and TASK.fullmatch(reference):
         with suppress(NoSuch):
             if find_container(call.node, reference).standalone is not None:
