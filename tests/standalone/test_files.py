@@ -61,6 +61,7 @@ async def test_cp_carries_files_folders_and_links_both_ways(client: str, tmp_pat
             assert "No such container: nosuch" in await b.refused("cp", *more, "nosuch:/x", "-")
         await b.docker("exec", "live", "ln", "-s", "loop", "/loop")
         assert "Could not find the file" in await b.refused("cp", "live:/loop/x", "-")
+        assert "not a directory" in await b.refused("cp", "live:/etc/passwd/", "-")
         said = await b.refused("cp", str(source / "run.sh"), "live:/nosuch/folder/")
         assert "no such" in said
         await b.docker("run", "-d", "--name", "fixed", "--read-only", "busybox", "sleep", "1000")

@@ -93,7 +93,12 @@ async def stat_path(subject: Subject, path: str, *, to_send: bool = False) -> Pa
     """Raises NoSuch, OSError; Invalid if it is *to_send* and no archive can hold it."""
 
     def work(root: int, view: View) -> PathStat:
-        found, link = stat_in(root, path, follow=_follows(path))
+        try:
+            found, link = stat_in(root, path, follow=_follows(path))
+        except NotADirectoryError:
+            if to_send:
+                raise Invalid(f"{path}: not a directory") from None
+            raise
         if to_send:
             _check_sendable(view, path, found)
         target = _end_of(root, path) if link else ""
