@@ -34,8 +34,10 @@ from swarmlet.runtime.spec import ContainerSpec, Process
 from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import Supervisor
 
-#: Bytes of a check's output that are kept for the error.
-OUTPUT_BYTES_MAX = 512
+#: Bytes of a check's output that are kept for `inspect`, as many as Docker keeps.
+OUTPUT_BYTES_MAX = 4096
+#: Characters of it in a task's error, which the managers store.
+REASON_CHARACTERS_MAX = 512
 #: Results of checks that are kept for `inspect`, as many as Docker keeps.
 CHECKS_MAX = 5
 
@@ -177,10 +179,15 @@ async def run_inside(
                     nursery.start_soon(_collect, session.stderr, output)
                 status = await session.wait()
                 nursery.cancel_scope.deadline = trio.current_time() + 0.5
-            text = bytes(output).decode(errors="replace").strip()
-            return status.code, text or (f"exit code {status.code}" if status.code else "")
+            text = output[:OUTPUT_BYTES_MAX].decode(errors="replace")
+            return status.code, f"{text}..." if len(output) > OUTPUT_BYTES_MAX else text
     assert scope.cancelled_caught
     return -1, f"no answer within {seconds:g} s"
+
+
+def reason_of(code: int, output: str) -> str:
+    """Return in short why a check or a hook has failed; "" if it has not."""
+    return (output.strip()[:REASON_CHARACTERS_MAX] or f"exit code {code}") if code else ""
 
 
 @asynccontextmanager
@@ -197,5 +204,5 @@ async def _ended(session: Session) -> AsyncIterator[None]:
 
 async def _collect(stream: trio.abc.ReceiveStream, output: bytearray) -> None:
     async for chunk in stream:
-        room = OUTPUT_BYTES_MAX - len(output)
+        room = OUTPUT_BYTES_MAX + 1 - len(output)  # one more shows that it was cut
         output += chunk[: max(0, room)]

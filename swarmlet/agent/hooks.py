@@ -9,7 +9,7 @@ from dataclasses import replace
 import trio
 
 from swarmlet.agent.building import merge_env
-from swarmlet.agent.health import run_inside
+from swarmlet.agent.health import reason_of, run_inside
 from swarmlet.model import Hook
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.supervisor import Supervisor
@@ -42,7 +42,7 @@ async def run_hooks(
         left = max(0.0, deadline - trio.current_time())
         code, output = await run_inside(supervisor, container, process, left)
         if code:
-            return f"{' '.join(hook.command)[:100]!r} failed: {output[-200:]}"
+            return f"{' '.join(hook.command)[:100]!r} failed: {reason_of(code, output)[-200:]}"
     return ""
 
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 import trio
 
-from swarmlet.agent.health import Health, HealthLog, ask, ask_unless_paused, watch_health
+from swarmlet.agent.health import Health, HealthLog, ask, ask_unless_paused, reason_of, watch_health
 from swarmlet.agent.healthcheck import as_asked
 from swarmlet.model import ContainerTemplate, Healthcheck
 from swarmlet.runtime.state import ContainerState, Status
@@ -98,7 +98,7 @@ class Probes:
                     self._supervisor.tell(self._container.id, verdict.action)
                     tell(verdict.health)
                 if verdict.health is Health.UNHEALTHY:
-                    return verdict.output
+                    return reason_of(verdict.code, verdict.output)
         raise AssertionError("a health check goes on for ever")
 
     async def _wait_started(self, check: Healthcheck) -> str:
@@ -152,7 +152,7 @@ class Probes:
         """Return why the check has failed; "" if it has passed."""
         await trio.sleep_until(self._started_at + check.start_period)
         container = self._container
-        return _reason(*await ask(self._supervisor, container.id, container.spec, check))
+        return reason_of(*await ask(self._supervisor, container.id, container.spec, check))
 
     async def _ask_started(self, check: Healthcheck) -> str:
         """As _ask(), once the container is not paused."""
@@ -163,7 +163,7 @@ class Probes:
                 continue  # a pause may have made the start period longer
             answer = await ask_unless_paused(self._supervisor, container.id, container.spec, check)
             if answer is not None:
-                return _reason(*answer)
+                return reason_of(*answer)
             await trio.sleep(LOOK_SECONDS)
 
     def _is_late(self, check: Healthcheck) -> bool:
@@ -176,7 +176,3 @@ class Probes:
         if (gate.is_closed, gate.error) != (is_closed, error):
             gate.is_closed, gate.error = is_closed, error
             self._tell()
-
-
-def _reason(code: int, output: str) -> str:
-    return (output or f"exit code {code}") if code else ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import time
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -288,3 +288,32 @@ async def test_a_pause_counts_neither_in_the_start_period_nor_after_a_change(
         said = await follow()
     assert said == "it has started"
     assert trio.current_time() > 320 + start_period
+
+
+@pytest.mark.parametrize(
+    ("written", "kept", "reason"),
+    [
+        (b"", "", "exit code 1"),
+        (b" no\n", " no\n", "no"),
+        (b"a" * 4096, "a" * 4096, "a" * 512),
+        (b"a" * 4097, "a" * 4096 + "...", "a" * 512),
+    ],
+    ids=["silent", "spaces", "full", "more"],
+)
+async def test_output_is_kept_as_written_and_the_reason_is_short(
+    written: bytes, kept: str, reason: str
+) -> None:
+    class Ended(nullcontext[None]):
+        stdout, stderr = trio.testing.MemoryReceiveStream(), None
+
+        async def wait(self) -> SimpleNamespace:
+            return SimpleNamespace(code=1)
+
+    async def exec_(container: str, process: Process) -> Ended:
+        Ended.stdout.put_data(written)
+        Ended.stdout.put_eof()
+        return Ended()
+
+    supervisor: Any = SimpleNamespace(exec=exec_)
+    assert await health.run_inside(supervisor, "c", Process(args=("check",)), 60) == (1, kept)
+    assert health.reason_of(1, kept) == reason

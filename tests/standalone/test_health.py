@@ -28,7 +28,7 @@ async def test_each_check_is_told_with_its_code_and_counts_as_in_docker() -> Non
         )
         assert found["Status"] == "starting", "it takes a thousand to be unhealthy"
         last = found["Log"][-1]
-        assert (last["ExitCode"], last["Output"]) == (3, "asked")
+        assert (last["ExitCode"], last["Output"]) == (3, "asked\n")
         assert last["Start"] < last["End"]
         await b.docker("exec", "web", "sh", "-c", "echo 0 > /code")
         found = await eventually(
