@@ -34,6 +34,7 @@ UNMAPPED = (
     "the container's user namespace has no such user or group (ids end at 65535 by default): "
     "use a lower id, or --userns host"
 )
+LEADS_OUT = "a link in a subpath must be relative, and stay within the volume"
 #: step (None is any), errno: what to do. The first that fits is said.
 ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
     (
@@ -47,6 +48,8 @@ ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
         "make the source of the mount on this host, or use a volume; pull the image again if it "
         "is a layer",
     ),
+    (CloneTree, errno.ELOOP, LEADS_OUT),
+    (HoldTree, errno.ELOOP, LEADS_OUT),
     (AttachTree, errno.ENOTDIR, "mount a folder on a folder, and a file on a file"),
     (MountOverlay, errno.ENOENT, "a layer of the image is missing on this host: pull it again"),
     (

@@ -43,7 +43,8 @@ def look(layers: Sequence[str], paths: Sequence[str]) -> bytes:
     """Return the file at the first of *paths* in *layers*, the uppermost first; b"" if none is."""
     for path in paths:
         for layer in layers:
-            with suppress(OSError), part_of(layer, path.lstrip("/")) as found:
+            # Where a link leads, one layer alone cannot say.
+            with suppress(OSError), part_of(layer, path.lstrip("/"), links_max=0) as found:
                 # What is not a file marks one that this layer took away.
                 return _read(found) if stat.S_ISREG(os.stat(found).st_mode) else b""
     return b""

@@ -134,7 +134,7 @@ class Mount:
     size_bytes: int | None = None  # tmpfs; None is half of the memory, as the kernel's default
     mode: int = 0o1777  # tmpfs
     data: tuple[str, ...] = ()  # tmpfs: more of the kernel's options, such as uid=5
-    subpath: str = ""  # what there is to see of *source*; no links in it are followed
+    subpath: str = ""  # what there is to see of *source*; no link may lead out of it
     writable_below: bool = False  # *readonly* is not for what is mounted below *source*
 
     @property

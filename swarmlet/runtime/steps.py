@@ -74,7 +74,7 @@ class HoldTree:
     recursive: bool = False
     attributes: int = 0
     propagation: int = linux.MS_PRIVATE
-    subpath: str = ""  # what to take of *source*, without following links in it
+    subpath: str = ""  # what to take of *source*; no link may lead out of it
     cleared: int = 0
     top_attributes: int = 0
 

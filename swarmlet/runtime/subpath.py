@@ -15,63 +15,70 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+#: Links on one path; the kernel follows no more either (path_resolution(7)).
+LINKS_MAX = 40
+
 
 @contextmanager
-def part_of(folder: str, subpath: str) -> Iterator[str]:
+def part_of(folder: str, subpath: str, *, links_max: int = LINKS_MAX) -> Iterator[str]:
     """Yield a path of what is at *subpath* in *folder*, for as long as the block lasts.
 
-    Raises OSError, ELOOP if a link is in the way.
+    Raises OSError, ELOOP if a link is absolute, leads out of *folder*, or is one too many.
     """
     if not subpath:
         yield folder
         return
-    fd = _open_below(folder, subpath)
+    way = [os.open(folder, os.O_PATH | os.O_CLOEXEC)]
     try:
-        yield f"/proc/self/fd/{fd}"
-    finally:
-        os.close(fd)
-
-
-def _open_below(folder: str, subpath: str) -> int:
-    found = os.open(folder, os.O_PATH | os.O_CLOEXEC)
-    for name in subpath.split("/"):
-        above = found
         try:
-            found = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=above)
+            _walk(way, subpath, links_max)
         except OSError as exc:
             raise OSError(exc.errno, exc.strerror, f"{folder}/{subpath}") from None
-        finally:
-            os.close(above)
-        if stat.S_ISLNK(os.fstat(found).st_mode):
-            os.close(found)
-            raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), f"{folder}/{subpath}")
-    return found
+        yield f"/proc/self/fd/{way[-1]}"
+    finally:
+        for fd in way:
+            os.close(fd)
+
+
+def _walk(way: list[int], subpath: str, links_left: int) -> None:
+    """Add a descriptor to *way* for each step down to *subpath*.
+
+    The kernel is never asked to follow a link or "..": others may change the folder meanwhile.
+    """
+    refused = OSError(errno.ELOOP, os.strerror(errno.ELOOP))
+    names = subpath.split("/")
+    while names:
+        name = names.pop(0)
+        if name == "..":
+            if len(way) == 1:
+                raise refused
+            os.close(way.pop())
+        elif name not in ("", "."):
+            way.append(os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=way[-1]))
+            if stat.S_ISLNK(os.fstat(way[-1]).st_mode):
+                target = os.readlink("", dir_fd=way[-1])
+                if target.startswith("/") or not links_left:
+                    raise refused
+                os.close(way.pop())
+                links_left -= 1
+                names[:0] = target.split("/")
 
 
 def make_part(folder: str, subpath: str) -> None:
     """Make the folders of *subpath* that are missing, as open to others as what they are in.
 
-    Raises OSError, ELOOP if a link is in the way.
+    Raises OSError, as part_of() does.
     """
-    above = os.open(folder, os.O_PATH | os.O_CLOEXEC)
-    try:
-        for name in subpath.strip("/").split("/"):
-            if name in ("", ".", ".."):
-                raise OSError(errno.EINVAL, "is not a part of the volume", f"{folder}/{subpath}")
-            own = os.fstat(above)
+    names = subpath.strip("/").split("/")
+    for depth, name in enumerate(names):
+        if name in ("", ".", ".."):
+            raise OSError(errno.EINVAL, "is not a part of the volume", f"{folder}/{subpath}")
+        with part_of(folder, "/".join(names[:depth])) as above:
+            own = os.stat(above)
             try:
-                os.mkdir(name, dir_fd=above)
-                is_new = True
+                os.mkdir(f"{above}/{name}")
             except FileExistsError:
-                is_new = False
-            found = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=above)
-            os.close(above)
-            above = found
-            if stat.S_ISLNK(os.fstat(found).st_mode):
-                raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), f"{folder}/{subpath}")
-            if is_new:
-                path = f"/proc/self/fd/{found}"
-                os.chown(path, own.st_uid, own.st_gid)
-                os.chmod(path, stat.S_IMODE(own.st_mode))
-    finally:
-        os.close(above)
+                continue
+            with part_of(above, name, links_max=0) as made:
+                os.chown(made, own.st_uid, own.st_gid)
+                os.chmod(made, stat.S_IMODE(own.st_mode))

@@ -80,9 +80,9 @@ async def test_what_cannot_be_mounted_is_said() -> None:
 
 async def test_a_container_at_rest_has_the_part_of_a_volume_that_it_runs_with() -> None:
     async with box("swarmlet") as b:
-        script = "mkdir /v/part; echo inner > /v/part/f; echo outer > /v/f"
+        script = "mkdir /v/part; echo inner > /v/part/f; echo outer > /v/f; ln -s part /v/link"
         await b.docker("run", "--rm", "-v", "data:/v", "busybox", "sh", "-c", script)
-        part = ("--mount", "source=data,target=/v,volume-subpath=part")
+        part = ("--mount", "source=data,target=/v,volume-subpath=link")
         await b.docker("create", "--name", "box", *part, "busybox", "cat", "/v/new")
         copy = Path(b.lab.folder) / "copy"
         await b.docker("cp", "box:/v/f", str(copy))
@@ -90,4 +90,5 @@ async def test_a_container_at_rest_has_the_part_of_a_volume_that_it_runs_with() 
         await b.docker("cp", str(copy), "box:/v/new")
         assert await b.out("start", "--attach", "box") == "inner"
         (volume,) = json.loads(await b.out("volume", "inspect", "data"))
-        assert (await b.host.run("ls", volume["Mountpoint"])).stdout.split() == ["f", "part"]
+        names = (await b.host.run("ls", volume["Mountpoint"])).stdout.split()
+        assert names == ["f", "link", "part"]

@@ -210,7 +210,7 @@ def _look_stored(view: Stored, work: Callable[[int], T], writes: bool) -> T:
                 try:
                     source = stack.enter_context(part_of(bind.source, bind.subpath))
                 except OSError:
-                    continue  # missing, or behind a link: a start says so
+                    continue  # missing, or behind a link that leads out: a start says so
                 _bind(root, Bind(source, bind.target, bind.read_only))
         if view.read_only:
             flags = MS_BIND | MS_REMOUNT | MS_RDONLY
