@@ -118,20 +118,23 @@ def _fill(
         if mount.type != "volume":
             continue
         data = Path(mount.source)
-        if wish.no_copy or wish.subpath:
+        access = wish.labels.get(ACCESS, "")
+        # The part of a pod's volume that is made here begins empty, as in Kubernetes.
+        no_copy = wish.no_copy or bool(access and wish.subpath)
+        if no_copy:
             settle(data)
-        if access := wish.labels.get(ACCESS, ""):
+        if access:
             _open_to(data, access)
             if wish.subpath:
                 make_part(str(data), wish.subpath)
-        if wish.no_copy or wish.subpath:
+        if no_copy:
             continue
         view = volumes.folder / VIEW_FOLDER
         view.mkdir(mode=0o700, parents=True, exist_ok=True)
         stored = Stored(layers=spec.root.layers, place=str(view))
         is_mounted = volumes.is_mounted(data.parent.name)
         with refusing_to_be_filled() if is_mounted else nullcontext():
-            fill_volume(stored, mount.target, data, go_on)
+            fill_volume(stored, mount.target, data, go_on, wish.subpath)
         if access:  # the image has a say in it, too
             _open_to(data, access)
 

@@ -271,3 +271,38 @@ async def test_a_move_that_was_cut_off_is_finished_for_a_mount_without_copy(tmp_
     asked = [Mount(type=MountType.VOLUME, target="/x", source="files", no_copy=True)]
     await fill_volumes(asked, spec, volumes, "t1.0")
     assert os.listdir(data) == ["restored"]
+
+
+@pytest.mark.parametrize(
+    ("part", "options", "found"),
+    [
+        ("empty", {}, ["page"]),
+        ("empty", {"no_copy": True}, []),
+        ("empty", {"labels": {ACCESS: ALL}}, []),  # a pod's
+        ("file", {}, []),
+        ("missing", {}, []),
+    ],
+)
+async def test_an_empty_part_of_a_volume_is_filled(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    part: str,
+    options: dict[str, Any],
+    found: list[str],
+) -> None:
+    volumes = Volumes(tmp_path / "volumes")
+    data = volumes.data(volumes.create("files", labels={}, options={}).name)
+    (data / "empty").mkdir()
+    (data / "file").touch()
+    (tmp_path / "image/srv").mkdir(parents=True)
+    (tmp_path / "image/srv/page").touch()
+    image = rootfs.Folder(str(tmp_path / "image"))
+    monkeypatch.setattr(volumefill, "look", lambda _, work: rootfs.look(image, work))
+    spec = ContainerSpec(
+        process=Process(args=("true",)),
+        root=Root(layers=("/",)),
+        mounts=(runtime.Mount(target="/srv", source=str(data), type="volume", subpath=part),),
+    )
+    asked = [Mount(type=MountType.VOLUME, target="/srv", source="files", subpath=part, **options)]
+    await fill_volumes(asked, spec, volumes, "t1.0")
+    assert (sorted(os.listdir(data)), os.listdir(data / "empty")) == (["empty", "file"], found)

@@ -18,7 +18,7 @@ from swarmlet.api.convert.cluster import write_cluster
 from swarmlet.api.convert.containers import command_text
 from swarmlet.api.convert.containerspec import read_container, write_container
 from swarmlet.api.convert.limits import discarded, read_limits
-from swarmlet.api.convert.mounts import read_bind, read_tmpfs, write_points
+from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs, write_mount, write_points
 from swarmlet.api.convert.network import read_network_spec, write_network
 from swarmlet.api.convert.node import read_node_spec, write_node_spec
 from swarmlet.api.convert.service import read_service_spec, write_service, write_service_spec
@@ -609,3 +609,10 @@ def test_two_slashes_at_the_beginning_of_a_path_are_one() -> None:
 
 def test_a_command_is_shown_whole() -> None:
     assert command_text(["echo", "a" * 200]) == "echo " + "a" * 200
+
+
+@pytest.mark.parametrize("options", [{"Subpath": "a"}, {"Subpath": "a", "NoCopy": True}])
+def test_a_subpath_says_nothing_about_copying(options: dict[str, Any]) -> None:
+    mount = {"Type": "volume", "Source": "data", "Target": "/data", "VolumeOptions": options}
+    point = read_mount(Fields(mount))
+    assert (point.no_copy, write_mount(point)) == ("NoCopy" in options, mount)

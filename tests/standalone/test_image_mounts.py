@@ -92,3 +92,6 @@ async def test_a_container_at_rest_has_the_part_of_a_volume_that_it_runs_with() 
         (volume,) = json.loads(await b.out("volume", "inspect", "data"))
         names = (await b.host.run("ls", volume["Mountpoint"])).stdout.split()
         assert names == ["f", "link", "part"]
+        await b.host.run("mkdir", f"{volume['Mountpoint']}/empty")
+        part = ("--mount", "source=data,target=/etc,volume-subpath=empty")
+        assert "root" in await b.out("run", "--rm", *part, "busybox", "cat", "/etc/passwd")

@@ -220,7 +220,7 @@ class Starter:
         view = Stored(layers=layers, place=self._view_place(record))
         is_mounted = self._volumes.is_mounted(point.source)
         with refusing_to_be_filled() if is_mounted else nullcontext():
-            fill_volume(view, point.target, self._volumes.data(point.source), go_on)
+            fill_volume(view, point.target, self._volumes.data(point.source), go_on, point.subpath)
 
     async def spec(
         self, record: ContainerRecord, layers: tuple[str, ...], points: Iterable[MountPoint]

@@ -32,6 +32,7 @@ from swarmlet.agent.standalone.rootfs import (
 from swarmlet.agent.standalone.store import remove_all
 from swarmlet.images.files import sync_file_system
 from swarmlet.images.placing import keeps_xattr
+from swarmlet.runtime.subpath import part_of
 
 COPY_BYTES = 1 << 20
 #: In a new volume, what its image has for it: half copied, and whole.
@@ -58,14 +59,27 @@ def refusing_to_be_filled() -> Iterator[None]:
 
 
 def fill_volume(
-    view: View, path: str, data: Path, go_on: Callable[[], None] = lambda: None
+    view: View, path: str, volume: Path, go_on: Callable[[], None] = lambda: None, subpath: str = ""
 ) -> None:
-    """Copy what is at *path* of *view* into the empty folder *data*, with owners and modes.
+    """Copy what is at *path* of *view* to *subpath* of the folder *volume*, with owners and modes.
 
-    Nothing is done when *data* has something in it, or *path* is not a folder.
+    Nothing is done unless that is an empty folder, and *path* is a folder.
     Raises OSError, and what *go_on* does, which is called before each piece.
     """
+    if not subpath:
+        _fill(view, path, volume, volume, go_on)
+        return
+    settle(volume)
+    with ExitStack() as stack:
+        try:
+            part = Path(stack.enter_context(part_of(str(volume), subpath)))
+        except OSError:
+            return  # the start says what is wrong with it
+        if part.is_dir():
+            _fill(view, path, volume, part, go_on)
 
+
+def _fill(view: View, path: str, volume: Path, data: Path, go_on: Callable[[], None]) -> None:
     def copy(root: int) -> None:
         try:
             source = open_in(root, path, READ_DIRECTORY)
@@ -82,20 +96,24 @@ def fill_volume(
 
     names = set(os.listdir(data))
     if not names or names & {COPYING, COPIED}:
-        _complete(data, begin)
+        _complete(volume, data, begin)
 
 
 def settle(data: Path) -> None:
     """Finish what was cut off in a volume, if it can be written to. Raises OSError."""
     if any(os.path.lexists(data / name) for name in (COPYING, COPIED)):
         with refusing_to_be_filled():
-            _complete(data, lambda: None)
+            _complete(data, data, lambda: None)
 
 
-def _complete(data: Path, begin: Callable[[], None]) -> None:
-    """Remove what is half copied, let *begin* make a copy, and move in the one that is whole."""
-    with _turn_of(data):
-        _remove_left(data)  # only once, or two hosts of one name would undo each other's tries
+def _complete(volume: Path, data: Path, begin: Callable[[], None]) -> None:
+    """Remove what is half copied, let *begin* make a copy, and move in the one that is whole.
+
+    *data* is the *volume*, or a part of it.
+    """
+    with _turn_of(volume):
+        # Only once, or two hosts of one name would undo each other's tries.
+        _remove_left(volume, data)
         for left in reversed(range(TRIES_MAX)):
             try:
                 begin()
@@ -146,10 +164,10 @@ def _new_name() -> str:
     return _host_mark() + os.urandom(8).hex()
 
 
-def _remove_left(data: Path) -> None:
+def _remove_left(volume: Path, data: Path) -> None:
     """Remove the half copies that nobody writes any more; on a mount only those of this host."""
     with suppress(OSError), _opened(data / COPYING) as copying:
-        mark = _host_mark() if os.path.ismount(data) else ""
+        mark = _host_mark() if os.path.ismount(volume) else ""
         for name in os.listdir(copying):
             if name.startswith(mark) and name not in _writing:
                 # Hosts may have one name: the other must not rename a copy that is half removed.

@@ -143,7 +143,7 @@ def _read_mount(fields: Fields) -> Mount:
         propagation=point.propagation,
         tmpfs_bytes=point.size_bytes,
         tmpfs_mode=point.mode,
-        no_copy=point.no_copy and not point.subpath,
+        no_copy=point.no_copy,
         labels=point.labels,
         driver=point.driver,
         driver_options=point.volume_options,

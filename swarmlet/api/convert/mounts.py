@@ -168,11 +168,10 @@ def _read_bind_options(point: MountPoint, bind: Fields) -> MountPoint:
 
 def _read_volume_options(point: MountPoint, volume: Fields) -> MountPoint:
     driver, options = read_driver(volume)
-    subpath = read_subpath(volume, point.kind)
     return replace(
         point,
-        subpath=subpath,
-        no_copy=volume.flag("NoCopy") or bool(subpath),
+        subpath=read_subpath(volume, point.kind),
+        no_copy=volume.flag("NoCopy"),
         labels=volume.text_map("Labels"),
         volume_options=options,
         driver=driver,
@@ -335,7 +334,7 @@ def write_mount(point: MountPoint) -> dict[str, Any]:
         "ReadOnlyNonRecursive": point.writable_below,
     }
     volume = {
-        "NoCopy": point.no_copy and not point.subpath,
+        "NoCopy": point.no_copy,
         "Labels": dict(point.labels),
         "Subpath": point.subpath,
         "DriverConfig": driver,
