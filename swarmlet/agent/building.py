@@ -346,7 +346,7 @@ def mount_of(point: MountPoint, volumes: str) -> runtime.Mount:
         readonly=point.read_only,
         recursive=point.recursive,
         writable_below=point.writable_below,
-        propagation=propagation_of(point.propagation),
+        propagation=propagation_of(point.propagation_beside(volumes)),
         options=options,
         subpath=point.subpath,
     )

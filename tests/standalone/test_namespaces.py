@@ -128,6 +128,24 @@ async def test_a_bind_that_will_miss_the_hosts_later_mounts_is_warned_of() -> No
         assert not (await b.docker(*words)).stderr
 
 
+async def test_a_bind_with_the_daemons_folder_follows_the_host_unless_it_is_read_only() -> None:
+    async with box() as b:
+        root = await b.out("info", "-f", "{{.DockerRootDir}}")
+        await b.docker("run", "--rm", "-v", f"{root}:/host", "busybox", "true")  # shared or not
+        mount = (
+            "mkdir $0/disk; mount --bind $0 $0; mount --make-shared $0; mount -t tmpfs usb $0/disk"
+        )
+        await b.host.run("sh", "-ec", mount, root)
+        binds = ("-v", f"{root}:/rw", "-v", f"{root}:/ro:ro")
+        done = await b.docker("run", "-d", "--name", "web", *binds, "busybox", "sleep", "1000")
+        assert done.stderr.count("stays in use") == 1
+        await b.host.run("umount", f"{root}/disk")
+        line = await b.out("exec", "web", "grep", "^usb", "/proc/mounts")
+        assert line.split()[1::6] == ["/ro/disk"]
+        shown = (await b.inspect("web"))["Mounts"]
+        assert [point["Propagation"] for point in shown] == ["rprivate", "rslave"]
+
+
 async def test_the_hosts_dev_and_sys_are_bound_as_programs_for_hardware_ask() -> None:
     async with box() as b:
         # On a mount of the lab's host alone: the rest of its /dev is the machine's.

@@ -268,6 +268,17 @@ def propagation_notices(points: Iterable[MountPoint]) -> list[str]:
     ]
 
 
+def pinning_notices(points: Iterable[MountPoint], volumes: str) -> list[str]:
+    """Return a warning for each bind that Docker would make rslave, and that is private here."""
+    return [
+        f"what is mounted below {point.source} stays in use while the container runs, also if the "
+        "host unmounts it; add rslave to follow the host (later mounts are then writable), or "
+        "rprivate to keep it so"
+        for point in points
+        if point.holds_volumes(volumes) and not point.propagation_beside(volumes)
+    ]
+
+
 def sharing_refused(source: str, propagation: str) -> str:
     """Return why a bind of *source* cannot have this *propagation*; "" if it can.
 

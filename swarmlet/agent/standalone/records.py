@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import field, replace
 from hashlib import sha256
 
+from swarmlet.fields.paths import plain_path
 from swarmlet.model import HOST_NETWORK as HOST_NETWORK
 from swarmlet.model import NO_NETWORK as NO_NETWORK
 from swarmlet.model import Healthcheck, Ulimit
@@ -89,6 +90,20 @@ class MountPoint:
     image: str = ""  # image: the digest that *source* stood for when the container was made
     asked_target: str = ""  # as it was written, where that is not *target*
     consistency: str = ""  # only shown: it means something on macOS
+
+    def holds_volumes(self, volumes: str) -> bool:
+        """Whether it binds the folder *volumes* with its mounts, as `-v /:/host` does."""
+        above = f"{plain_path(self.source).rstrip('/')}/"
+        return self.kind is MountKind.BIND and self.recursive and f"{volumes}/".startswith(above)
+
+    def propagation_beside(self, volumes: str) -> str:
+        """Its propagation on a host whose volumes are in the folder *volumes*; "" for the usual.
+
+        A private copy of the host's mounts keeps them in use, so Docker makes such a bind rslave.
+        Not so one that is read-only: what the host mounts later would be writable in it.
+        """
+        may_write = not self.read_only or self.writable_below
+        return self.propagation or ("rslave" if may_write and self.holds_volumes(volumes) else "")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,7 +16,7 @@ import trio
 from swarmlet.agent.entry import companion_of, task_of
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch, not_running
-from swarmlet.agent.standalone.mounting import propagation_notices
+from swarmlet.agent.standalone.mounting import pinning_notices, propagation_notices
 from swarmlet.agent.standalone.platforms import choose_image, platform_notices
 from swarmlet.agent.standalone.records import HOST_NETWORK, NO_NETWORK, Limits, MountKind
 from swarmlet.api.calls.call import Call, Route
@@ -72,6 +72,7 @@ async def create_container(call: Call) -> Answer:
         warnings += platform_notices(images.platform, images.resolve(container.record.image))
     if any(point.propagation for point in config.mounts):
         warnings += await trio.to_thread.run_sync(propagation_notices, config.mounts)
+    warnings += pinning_notices(config.mounts, str(call.node.standalone.volumes.folder))
     if config.ports and config.network in (HOST_NETWORK, NO_NETWORK):
         warnings.append(f"Published ports are discarded when using {config.network} network mode")
     host = Fields(body).child("HostConfig")

@@ -295,7 +295,8 @@ def write_points(mounts: Iterable[MountPoint], volumes: str) -> list[dict[str, A
         of_image = point.anonymous and point.asked != BY_MOUNT  # or of `-v /data`
         usual = "z" if point.kind is MountKind.VOLUME and not of_image else ""
         mode = "ro" if point.read_only else usual
-        propagation = point.propagation or ("rprivate" if point.kind is MountKind.BIND else "")
+        private = "rprivate" if point.kind is MountKind.BIND else ""
+        propagation = point.propagation_beside(volumes) or private
         writable = not point.read_only and point.kind is not MountKind.IMAGE
         entry |= {"Mode": mode, "RW": writable, "Propagation": propagation}
         shown.append(entry)
