@@ -12,13 +12,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmlet.agent.standalone.records import BY_MOUNT, IoLimit, MountKind, MountPoint
+from swarmlet.agent.standalone.records import IoLimit
 from swarmlet.api.cluster.masking import mask_service
 from swarmlet.api.convert.cluster import write_cluster
-from swarmlet.api.convert.containers import command_text
 from swarmlet.api.convert.containerspec import read_container, write_container
 from swarmlet.api.convert.limits import discarded, read_limits
-from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs, write_mount, write_points
 from swarmlet.api.convert.network import read_network_spec, write_network
 from swarmlet.api.convert.node import read_node_spec, write_node_spec
 from swarmlet.api.convert.service import read_service_spec, write_service, write_service_spec
@@ -74,8 +72,6 @@ from swarmlet.model import (
     UpdateConfig,
     UpdateOrder,
 )
-from swarmlet.runtime import spec as runtime
-from swarmlet.runtime.validation import validate_mount
 
 #: A few kinds of character each; the whole of Unicode is drawn in test_any_text_survives.
 text = st.text('a"\n,=é', max_size=3)
@@ -583,36 +579,3 @@ def test_settings_of_raft_that_were_not_said_are_the_usual_ones() -> None:
         10,
         1,
     )
-
-
-def test_a_volume_that_nobody_named_has_no_mode_as_in_docker() -> None:
-    volume = MountPoint(kind=MountKind.VOLUME, target="/data", source="v" * 64, anonymous=True)
-    by_mount = dataclasses.replace(volume, asked=BY_MOUNT)
-    named = dataclasses.replace(volume, anonymous=False, asked="v:/data")
-    shown = write_points((volume, by_mount, named), "/volumes")
-    assert [entry["Mode"] for entry in shown] == ["", "z", "z"]
-
-
-def test_a_tmpfs_takes_the_options_that_people_give_every_mount() -> None:
-    given = read_tmpfs("/tmp", "defaults,noatime,size=1m,rprivate")
-    assert (given.size_bytes, given.options) == (1 << 20, read_tmpfs("/tmp", "").options)
-
-
-def test_two_slashes_at_the_beginning_of_a_path_are_one() -> None:
-    point = read_bind("//srv://data", "Binds")
-    assert (point.source, point.target) == ("/srv", "/data")
-    assert read_tmpfs("//", "").target == "/"
-    for target in ("//", "//dev", "//proc/sys"):
-        with pytest.raises(SpecError, match="belongs to the runtime"):
-            validate_mount("mount", runtime.Mount(target=target, type="tmpfs"))
-
-
-def test_a_command_is_shown_whole() -> None:
-    assert command_text(["echo", "a" * 200]) == "echo " + "a" * 200
-
-
-@pytest.mark.parametrize("options", [{"Subpath": "a"}, {"Subpath": "a", "NoCopy": True}])
-def test_a_subpath_says_nothing_about_copying(options: dict[str, Any]) -> None:
-    mount = {"Type": "volume", "Source": "data", "Target": "/data", "VolumeOptions": options}
-    point = read_mount(Fields(mount))
-    assert (point.no_copy, write_mount(point)) == ("NoCopy" in options, mount)

@@ -1,0 +1,49 @@
+"""Converters of containers that are run by hand: their mounts and commands."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any
+
+import pytest
+
+from swarmlet.agent.standalone.records import BY_MOUNT, MountKind, MountPoint
+from swarmlet.api.convert.containers import command_text
+from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs, write_mount, write_points
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.runtime import spec as runtime
+from swarmlet.runtime.validation import validate_mount
+
+
+def test_a_volume_that_nobody_named_has_no_mode_as_in_docker() -> None:
+    volume = MountPoint(kind=MountKind.VOLUME, target="/data", source="v" * 64, anonymous=True)
+    by_mount = dataclasses.replace(volume, asked=BY_MOUNT)
+    named = dataclasses.replace(volume, anonymous=False, asked="v:/data")
+    shown = write_points((volume, by_mount, named), "/volumes")
+    assert [entry["Mode"] for entry in shown] == ["", "z", "z"]
+
+
+def test_a_tmpfs_takes_the_options_that_people_give_every_mount() -> None:
+    given = read_tmpfs("/tmp", "defaults,noatime,size=1m,rprivate")
+    assert (given.size_bytes, given.options) == (1 << 20, read_tmpfs("/tmp", "").options)
+
+
+def test_two_slashes_at_the_beginning_of_a_path_are_one() -> None:
+    point = read_bind("//srv://data", "Binds")
+    assert (point.source, point.target) == ("/srv", "/data")
+    assert read_tmpfs("//", "").target == "/"
+    for target in ("//", "//dev", "//proc/sys"):
+        with pytest.raises(SpecError, match="belongs to the runtime"):
+            validate_mount("mount", runtime.Mount(target=target, type="tmpfs"))
+
+
+def test_a_command_is_shown_whole() -> None:
+    assert command_text(["echo", "a" * 200]) == "echo " + "a" * 200
+
+
+@pytest.mark.parametrize("options", [{"Subpath": "a"}, {"Subpath": "a", "NoCopy": True}])
+def test_a_subpath_says_nothing_about_copying(options: dict[str, Any]) -> None:
+    mount = {"Type": "volume", "Source": "data", "Target": "/data", "VolumeOptions": options}
+    point = read_mount(Fields(mount))
+    assert (point.no_copy, write_mount(point)) == ("NoCopy" in options, mount)
