@@ -124,7 +124,7 @@ def merge(config: ContainerConfig, image: ImageConfig) -> ContainerConfig:
 
 def volume_path(text: str) -> str:
     """Return where a VOLUME is: as in Docker, a relative one is below the root."""
-    return posixpath.normpath(f"/{text.lstrip('/')}")
+    return plain_path(f"/{text}")
 
 
 def as_image(config: ContainerConfig, image: ImageConfig) -> ImageConfig:
