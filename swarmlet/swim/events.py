@@ -117,11 +117,11 @@ class SyncFailed:
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """Answers Verify: whether *member* proved at *address* that it is itself."""
+    """Answers Verify: what *member* says of itself at *address*; None if it proved nothing."""
 
     member: MemberId
     address: Address
-    genuine: bool
+    record: Record | None
 
 
 @dataclass(frozen=True, slots=True)

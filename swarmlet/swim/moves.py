@@ -1,20 +1,22 @@
 """A member at a new address: the same one that moved, or two with one identity?
 
 Pure. Both addresses are pinged. When only the new one answers, the member has moved (DHCP). When
-both do, certificates decide; when both are genuine, the identity was copied, the first address
-stands, and the operator hears of it.
+both do, certificates decide. When both are genuine and say the same of themselves, it is one host
+with two addresses. Else the identity was copied, the first address stands, and the operator hears
+of it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import field
 from typing import TypeAlias
 
 from swarmlet.quickclass import dataclass
 from swarmlet.swim.config import Config
 from swarmlet.swim.events import Action, Conflict, Send, Verify
 from swarmlet.swim.members import Member
-from swarmlet.swim.messages import Address, Alive, MemberId, Ping, ShortId, short_id
+from swarmlet.swim.messages import Address, Alive, MemberId, Ping, Record, ShortId, short_id
 
 #: Moves looked into at the same time; the others are heard of again.
 MOVES_MAX = 64
@@ -24,7 +26,7 @@ VERIFY_TIMEOUT = 100
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """The member of *alive* is at its new address and no more at the old one."""
+    """The member of *alive* is to be reached at its new address."""
 
     alive: Alive
 
@@ -43,8 +45,7 @@ class Move:
     held_refuses: bool = False
     new_answers: bool = False
     verifying: bool = False
-    held_genuine: bool | None = None
-    new_genuine: bool | None = None
+    said: dict[Address, Record | None] = field(default_factory=dict)  # as Verified has it
 
 
 class Moves:
@@ -91,20 +92,22 @@ class Moves:
             outcomes += self._end_early(move)
         return outcomes
 
-    def verified(self, member: MemberId, address: Address, *, genuine: bool) -> list[Outcome]:
+    def verified(self, member: MemberId, address: Address, record: Record | None) -> list[Outcome]:
         move = self._moves.get(member)
         if move is None or not move.verifying:
             return []
-        if address == move.held:
-            move.held_genuine = genuine
-        elif address == move.alive.address:
-            move.new_genuine = genuine
-        if move.held_genuine is None or move.new_genuine is None:
+        claim = move.alive
+        move.said[address] = record
+        if move.held not in move.said or claim.address not in move.said:
             return []
-        if move.held_genuine and move.new_genuine:
-            del self._moves[member]
-            return [Conflict(member, move.held, move.alive.address)]
-        return self._end(move, moved=move.new_genuine)
+        at_held, at_new = move.said[move.held], move.said[claim.address]
+        if at_held is None or at_new is None:
+            return self._end(move, moved=at_new is not None)
+        if at_held.address == at_new.address and at_held.incarnation >= claim.incarnation:
+            # One process. If it names another address than the claim, the claim is old news.
+            return self._end(move, moved=at_held.address == claim.address)
+        del self._moves[member]
+        return [Conflict(member, move.held, claim.address)]
 
     def tick(self) -> list[Outcome]:
         outcomes: list[Outcome] = []

@@ -124,7 +124,7 @@ def failure(action: Conversation) -> Event:
         case OpenSync():
             return SyncFailed()
         case Verify(member, address):
-            return Verified(member, address, genuine=False)
+            return Verified(member, address, None)
         case _:
             assert_never(action)
 
@@ -175,8 +175,9 @@ async def verify(streams: Streams, action: Verify) -> Event:
         except STREAM_ERRORS:
             pass
         else:
-            return Verified(action.member, action.address, record.member == action.member)
-    return Verified(action.member, action.address, genuine=False)
+            if record.member == action.member:
+                return Verified(action.member, action.address, record)
+    return failure(action)
 
 
 async def exchange(streams: Streams, action: OpenSync, core: Swim, step: Step) -> Event:

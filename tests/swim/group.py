@@ -128,13 +128,14 @@ class Group:
         facts: bytes = b"",
         config: Config = LAN,
         keys: Keyring | None = None,
+        listen: str = "127.0.0.1",
         port: int = 0,
         codec: Codec | None = None,
     ) -> Agent:
         socket = trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM)
         self._sockets.append(socket)
-        await socket.bind(("127.0.0.1", port))
-        address: Address = socket.getsockname()
+        await socket.bind((listen, port))
+        address: Address = ("127.0.0.1", socket.getsockname()[1])
         gossip = Gossip(
             member=MemberId(name),
             address=address,

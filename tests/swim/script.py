@@ -10,7 +10,8 @@
     stream-ping 9 a 1.0 suspect            somebody pings us on a stream
     sync b: alive c 1.0; dead d 1.0        records from an exchange with b
     sending 3000                           a stream is about to send so many bytes
-    verified b at b / unverified b at b2   the outcome of a verify
+    verified b at b: alive b 1.1 at b2     the outcome of a verify: what it says of itself there
+    unverified b at b2
     join b / leave / known b c / doubt b / facts text / move a2 / event name text
     configure period=20                    change settings
     table / health / queue                 print what the member holds
@@ -308,8 +309,10 @@ class Script:
             case "sync-failed":
                 return SyncFailed()
             case "verified" | "unverified":
-                name, _, place = words
-                return Verified(MemberId(name), address_of(place), command == "verified")
+                where, _, said = rest.partition(": ")
+                name, _, place = where.split()
+                own = parse_record(said) if command == "verified" else None
+                return Verified(MemberId(name), address_of(place), own)
             case "join":
                 return Join(tuple(address_of(word) for word in words))
             case "leave":

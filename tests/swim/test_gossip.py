@@ -323,6 +323,24 @@ async def test_two_with_one_identity_and_address_are_reported_while_both_are_the
         )
 
 
+async def test_who_still_answers_at_its_old_address_has_moved_and_is_no_copy(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    """A host on Wi-Fi whose cable is plugged in."""
+    async with group() as members:
+        a, b = await members.start("a"), await members.start("b")
+        c = await members.start("c", listen="0.0.0.0")
+        b.gossip.join([a.address])
+        c.gossip.join([a.address])
+        await eventually(lambda: b.state_of(c) is a.state_of(c) is State.ALIVE, within=5)
+        cable = ("127.0.0.2", c.address[1])
+        members.agents[cable] = c
+        c.gossip.set_address(cable)
+        await trio.sleep(5)
+        assert [x.gossip.statistics().conflicts for x in (a, b, c)] == [(), (), ()]
+        assert {x.gossip.members[c.gossip.member].address for x in (a, b)} == {cable}
+
+
 async def test_slow_subscriber_loses_and_holds_up_nobody(
     autojump_clock: trio.testing.MockClock,
 ) -> None:

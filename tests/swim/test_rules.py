@@ -248,7 +248,7 @@ RULES = [
         "one identity at two addresses is reported",
         "two_with_one_identity",
         "moves",
-        "return [Conflict(member, move.held, move.alive.address)]",
+        "return [Conflict(member, move.held, claim.address)]",
         "return []",
     ),
     Rule(

@@ -317,8 +317,10 @@ class World:
                 peer = self.by_address.get(address)
                 self._count(node, HANDSHAKE_BYTES)
                 took = None if peer is None else self._stream(node, peer)
-                genuine = took is not None and peer is not None and peer.name == member
-                self._later(node, Verified(member, address, genuine), max(1, took or 0))
+                said = None
+                if took is not None and peer is not None and peer.name == member:
+                    said = peer.core._own_record()
+                self._later(node, Verified(member, address, said), max(1, took or 0))
             case Changed(member, before, after):
                 self.verdicts.append(
                     Verdict(self.now, node.name, member, before, after, self.healthy(member))
