@@ -23,6 +23,7 @@ from swarmlet.agent.journal import Journal
 from swarmlet.daemon.facts import own_facts
 from swarmlet.model import NodeId, Role
 from swarmlet.session import ManagerView, NodeView, Reach
+from swarmlet.swim.config import TICK
 from swarmlet.swim.gossip import Gossip
 from swarmlet.swim.knobs import Settings, bend_settings
 from swarmlet.swim.messages import Address, MemberId, Ping, State, SyncDigest, UserEvent
@@ -370,9 +371,13 @@ class NodeGossip:
         return view.rtt
 
     def round_trips(self) -> list[float]:
-        """Those to all nodes that answer, in seconds."""
-        found = (self.distance(NodeId(member)) for member in self.members)
-        return [distance for distance in found if distance < math.inf]
+        """Those to all nodes that answer, in seconds.
+
+        A node that is too far for the preset is a suspect, or dead, every few seconds: it counts.
+        """
+        lately = self.settings.config.gossip_to_dead * TICK
+        views = (view for view in self.members.values() if view.alive or view.since < lately)
+        return [view.rtt for view in views if view.rtt is not None]
 
     def _is_alive(self, node: NodeId) -> bool:
         view = self.members.get(MemberId(node))

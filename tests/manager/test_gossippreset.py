@@ -102,16 +102,17 @@ def test_what_a_user_has_set_stays(preset: str) -> None:
 
 
 async def test_a_leader_goes_by_the_round_trips_that_its_gossip_has_measured(tmp_path, monkeypatch):
-    def member(rtt, state=State.ALIVE):
+    def member(rtt, state=State.ALIVE, since=0.0):
         return MemberView(
-            state=state, incarnation=1, address=("127.0.0.1", 1), facts=b"", since=0.0, rtt=rtt
+            state=state, incarnation=1, address=("127.0.0.1", 1), facts=b"", since=since, rtt=rtt
         )
 
-    members = {"far": member(0.3), "new": member(None), "gone": member(0.001, State.DEAD)}
+    members = {"far": member(0.3), "new": member(None), "gone": member(0.001, State.DEAD, 60)}
+    members |= {"farther": member(1.2, State.SUSPECT), "farthest": member(2.5, State.DEAD)}
     monkeypatch.setattr(NodeGossip, "members", members)
     monkeypatch.setattr(gossippreset, "FAR_FOR", 0.0)
     with closing(await founder(tmp_path)) as node:
-        assert node.gossip.round_trips() == [0.3]
+        assert node.gossip.round_trips() == [0.3, 1.2, 2.5]
         manager = node.manager
         assert manager is not None
 

@@ -57,6 +57,7 @@ from swarmlet.swim.probing import (
     Prober,
     Relays,
 )
+from swarmlet.swim.roundtrips import RoundTrips
 from swarmlet.swim.suspicion import Suspicion, suspicion_ticks
 from swarmlet.swim.userevents import AT_ONE_CLOCK_MAX, JUMP_MAX, WINDOW, UserEvents
 
@@ -332,6 +333,28 @@ def test_doubts_are_bounded_and_taken_in_turn() -> None:
         assert len(outcomes) <= DOUBTS_PER_TICK
         started += len(outcomes)
     assert started == DOUBTS_MAX
+
+
+@pytest.mark.parametrize(
+    ("trips", "expected"),
+    [
+        ([(0, 1.3), (2, 3.2), (4, 8)], 1.2),
+        ([(0, 1.2), (2, 3.2)], None),
+        # Stopped once: all answers come together.
+        ([(0, 4.5), (1, 4.5), (2, 4.5), (3, 4.5)], None),
+        # Stopped again and again: near in between, or for longer than any link takes.
+        ([(0, 2), (3, 5), (6, 6), (7, 9)], 0),
+        ([(0, 8), (9, 17), (18, 26)], None),
+    ],
+)
+def test_late_answers_are_a_distance_if_one_after_the_other_is_late(
+    trips: list[tuple[float, float]], expected: float | None
+) -> None:
+    round_trips, b = RoundTrips(), short_id(MemberId("b"))
+    for sequence, (sent, answered) in enumerate(trips):
+        round_trips.sent(Ping(sequence, b), sent)
+        round_trips.answered(b, sequence, answered, LAN)
+    assert round_trips.of(b) == pytest.approx(expected)
 
 
 def test_user_events_are_bounded() -> None:

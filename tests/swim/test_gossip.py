@@ -39,11 +39,11 @@ async def test_members_find_each_other(autojump_clock: trio.testing.MockClock) -
         assert a.gossip.members[b.gossip.member].rtt is not None
 
 
-@pytest.mark.parametrize("late", [0.15, 0.35, 0.7])
+@pytest.mark.parametrize("late", [0.15, 0.35, 0.7, 1.2])
 async def test_a_slow_link_is_measured_all_the_same(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, late: float
 ) -> None:
-    """Also one where each ping is repeated before its answer comes."""
+    """Also one where each ping is repeated before its answer comes, or given up."""
     async with group() as members, trio.open_nursery() as nursery:
         a = await members.start("a")
         b = await members.start("b")
