@@ -35,8 +35,8 @@ logger = logging.getLogger(__name__)
 
 #: Seconds for a stream of anti-entropy to come about.
 DIAL_WITHIN = 5.0
-#: Seconds of one try to reach a node for a confirmation.
-REACH_WITHIN = 0.8
+#: Seconds of one try to reach a node for a confirmation, at least.
+REACH_LEAST = 0.8
 #: Seconds between tries to reach a doubted host, which is masked after so many silent ones.
 ASK_HOST_EVERY = 0.5
 SILENT_TRIES = 2
@@ -314,8 +314,15 @@ class NodeGossip:
             self._returning.add(node)
             self._nursery.start_soon(wait)
 
+    def reach_within(self, node: NodeId) -> float:
+        """The seconds that a try to reach *node* waits: as gossip does, and two round trips."""
+        view = self.members.get(MemberId(node))
+        rtt = view.rtt if view is not None and view.rtt is not None else 0.0
+        return max(REACH_LEAST, self.settings.config.ack_timeout * TICK, 2 * rtt)
+
     async def reach(self, node: NodeId, address: str, port: int) -> Reach:
         """Try to reach *node* from here: by gossip's ping, and by a connection that proves it."""
+        within = self.reach_within(node)
         verdicts: list[Reach] = []
         async with trio.open_nursery() as nursery:
 
@@ -323,7 +330,7 @@ class NodeGossip:
                 if self._gossip is None:
                     return
                 outcome = await self._gossip.confirm(
-                    MemberId(node), (address, port), timeout=REACH_WITHIN
+                    MemberId(node), (address, port), timeout=within
                 )
                 take(
                     {
@@ -334,7 +341,7 @@ class NodeGossip:
                 )
 
             async def by_connection() -> None:
-                take(await self._connect_to(node, address, port))
+                take(await self._connect_to(node, address, port, within))
 
             def take(verdict: Reach) -> None:
                 verdicts.append(verdict)
@@ -383,10 +390,10 @@ class NodeGossip:
         view = self.members.get(MemberId(node))
         return view is not None and view.state is State.ALIVE
 
-    async def _connect_to(self, node: NodeId, address: str, port: int) -> Reach:
+    async def _connect_to(self, node: NodeId, address: str, port: int, within: float) -> Reach:
         try:
             stream = await self._transport.connect(
-                (address, port), Protocol.SYNC, node=node, within=REACH_WITHIN
+                (address, port), Protocol.SYNC, node=node, within=within
             )
         except PeerRefused:
             return Reach.ALIVE

@@ -103,6 +103,7 @@ class Manager:
         whereabouts: Callable[[Iterable[ManagerView]], list[ManagerView]],
         facts: Callable[[], NodeFacts],
         reach: ReachNode,
+        reach_within: Callable[[NodeId], float],
         round_trips: Callable[[], Collection[float]],
         report_copy: ReportCopy,
         pin_image: PinImage,
@@ -115,6 +116,7 @@ class Manager:
         self._cluster = cluster
         self._facts = facts
         self._reach = reach
+        self._reach_within = reach_within
         self._round_trips = round_trips
         self._report_copy = report_copy
         self._pin_image = pin_image
@@ -220,6 +222,7 @@ class Manager:
                 leadership,
                 own=self._node,
                 reach=self._reach,
+                reach_within=self._reach_within,
                 report_copy=self._report_copy,
                 wait_current=self.wait_current,
                 rng=self._rng,

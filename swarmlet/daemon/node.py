@@ -405,6 +405,7 @@ class Node:
             whereabouts=self.gossip.whereabouts,
             facts=self._facts,
             reach=self.gossip.reach,
+            reach_within=self.gossip.reach_within,
             round_trips=self.gossip.round_trips,
             report_copy=self.gossip.report_copy,
             pin_image=self.pinner.pin,

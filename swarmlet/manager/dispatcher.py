@@ -86,9 +86,10 @@ PUSH_PAUSE = 4.0
 HELLO_PATIENCE = 10.0
 #: Nodes that are asked to reach one that this leader cannot hear.
 WITNESSES = 3
-#: A confirmation is two rounds in two seconds.
+#: A confirmation is two rounds, of a second each on a LAN.
 ROUNDS = 2
-ROUND_SECONDS = 1.0
+#: A round in times of one try to reach the node: the witnesses' word has its way to go, too.
+ROUND_TRIES = 1.25
 #: Ticks without a sign of life before a node may be DOWN.
 _DOWN_AFTER_TICKS = round(4 / TICK_SECONDS)
 #: Sessions whose last word was longer ago than this many heartbeats are closed by the leader.
@@ -118,6 +119,7 @@ class Dispatcher:
         *,
         own: NodeId,
         reach: ReachNode,
+        reach_within: Callable[[NodeId], float],
         report_copy: ReportCopy,
         wait_current: Callable[[], Awaitable[object]],
         rng: random.Random,
@@ -125,6 +127,7 @@ class Dispatcher:
         self._leadership = leadership
         self._own = own
         self._reach = reach
+        self._reach_within = reach_within
         self._report_copy = report_copy
         self._wait_current = wait_current
         self._rng = rng
@@ -507,7 +510,7 @@ class Dispatcher:
 
     async def _try_to_reach(self, row: Node, verdicts: set[Reach]) -> None:
         for _ in range(ROUNDS):
-            with trio.move_on_after(ROUND_SECONDS):
+            with trio.move_on_after(ROUND_TRIES * self._reach_within(row.id)):
                 await self._reach_from_anywhere(row, verdicts)
                 if verdicts == {Reach.SILENT}:
                     await trio.sleep_forever()  # the rest of this round

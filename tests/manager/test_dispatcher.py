@@ -15,7 +15,7 @@ from trio.testing import MockClock, memory_stream_pair
 from swarmlet import wire
 from swarmlet.agent.assignment import Assignment, Receiver
 from swarmlet.manager.assignments import Assignments
-from swarmlet.manager.dispatcher import Dispatcher, ReportCopy
+from swarmlet.manager.dispatcher import Dispatcher, ReachNode, ReportCopy
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.rebirth import forget_keys
 from swarmlet.manager.sessions import TOLD_A_STEP
@@ -57,14 +57,18 @@ async def is_silent(*_: object) -> Reach:
 
 @asynccontextmanager
 async def leading(
-    world: World, report_copy: ReportCopy = lambda *_: None
+    world: World,
+    report_copy: ReportCopy = lambda *_: None,
+    reach: ReachNode = is_silent,
+    reach_within: float = 0.8,
 ) -> AsyncIterator[tuple[Leadership, Dispatcher]]:
     """Lead in *world* as it is, without the roles."""
     leadership = lead(world)
     dispatcher = Dispatcher(
         leadership,
         own=NodeId("n2"),
-        reach=is_silent,
+        reach=reach,
+        reach_within=lambda _: reach_within,
         report_copy=report_copy,
         wait_current=trio.lowlevel.checkpoint,
         rng=random.Random(1),
@@ -209,6 +213,24 @@ async def test_a_node_that_leaves_is_down_though_nobody_misses_it_yet(
         with trio.fail_after(1):
             while leadership.store.state.nodes[WORKER].state is not NodeState.DOWN:
                 await leadership.store.wait_beyond(leadership.store.state.index)
+
+
+@pytest.mark.parametrize(
+    ("within", "found", "after", "state"),
+    [(3.0, Reach.ALIVE, 60, NodeState.READY), (0.8, Reach.SILENT, 5, NodeState.DOWN)],
+)
+async def test_a_confirmation_takes_as_long_as_the_way_to_the_node_needs(
+    autojump_clock: MockClock, within: float, found: Reach, after: float, state: NodeState
+) -> None:
+    async def reach(*_: object) -> Reach:
+        await trio.sleep(within)
+        return found
+
+    world = World(2)
+    world.edit_node("n1", facts=hello(address="192.0.2.1").facts)
+    async with leading(world, reach=reach, reach_within=within) as (leadership, _):
+        await trio.sleep(after + 0.1)
+        assert leadership.store.state.nodes[WORKER].state is state
 
 
 async def test_more_than_a_thousand_silent_nodes_are_all_given_up(

@@ -1,0 +1,106 @@
+"""How a node asks the host of a member that gossip doubts: how patiently, and how often."""
+
+from __future__ import annotations
+
+import math
+import random
+from contextlib import nullcontext
+from unittest.mock import Mock
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from swarmlet.daemon import gossip
+from swarmlet.model import NodeId
+from swarmlet.session import NodeView, Reach
+from swarmlet.swim.messages import State
+from swarmlet.swim.views import MemberView, Reachability
+from swarmlet.transport import ConnectFailed
+from tests.swim.group import keyring
+
+B = NodeView(id=NodeId("b"), name="b", address="192.0.2.2", port=7947)
+
+
+class Doubter:
+    """A node, and in the place of its gossip and its network what the test says of B."""
+
+    def __init__(self) -> None:
+        self.answer, self.takes = Reachability.ALIVE, 0.0
+        self.rtt: float | None = None
+        self.asked = 0
+        self.masked = False
+        self._state, self._since = State.ALIVE, 0.0
+        self._tell, self._transitions = trio.open_memory_channel[Mock](math.inf)
+        self.node = gossip.NodeGossip(
+            node=NodeId("a"),
+            address=lambda: ("192.0.2.1", 7947),
+            is_manager=False,
+            journal=Mock(),
+            transport=Mock(connect=Mock(side_effect=ConnectFailed)),
+            suspect=Mock(),
+            returned=Mock(),
+            serve=lambda alive, silent: setattr(self, "masked", B.id in silent),
+            want_keys=Mock(),
+            rng=random.Random(0),
+        )
+        self.set_keys = self.set_known = self.configure = self.join = self.doubt = Mock()
+        self.wait_key_missing = trio.sleep_forever
+
+    def hold(self, state: State) -> None:
+        self._state, self._since = state, trio.current_time()
+        self._tell.send_nowait(Mock(member=B.id, after=state))
+
+    @property
+    def members(self):
+        view = MemberView(
+            state=self._state,
+            incarnation=1,
+            address=(B.address, B.port),
+            facts=b"",
+            since=trio.current_time() - self._since,
+            rtt=self.rtt,
+        )
+        return {B.id: view}
+
+    def subscribe(self):
+        return nullcontext(self._transitions)
+
+    async def run(self, _, *, task_status):
+        task_status.started()
+
+    async def confirm(self, *_, timeout):  # noqa: ASYNC109 (as Gossip.confirm)
+        self.asked += 1
+        await trio.sleep(min(self.takes, timeout))
+        return self.answer if self.takes < timeout else Reachability.SILENT
+
+
+@pytest.fixture
+async def a(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> Doubter:
+    doubter = Doubter()
+    monkeypatch.setattr(gossip, "Gossip", lambda **_: doubter)
+    doubter.node.configure(keyring(), "lan", {})
+    doubter.node.set_known([B])
+    nursery.start_soon(doubter.node.run, Mock())
+    return doubter
+
+
+@pytest.mark.parametrize(("preset", "rtt"), [("wan", None), ("edge", None), ("lan", 1.2)])
+async def test_a_far_suspect_is_waited_for(
+    autojump_clock: MockClock, a: Doubter, preset: str, rtt: float | None
+) -> None:
+    a.node.configure(keyring(), preset, {})
+    a.takes, a.rtt = 1.2, rtt
+    a.hold(State.SUSPECT)
+    assert await a.node.reach(B.id, B.address, B.port) is Reach.ALIVE
+    await trio.sleep(10)
+    assert not a.masked
+
+
+async def test_a_near_suspect_that_is_silent_is_soon_masked(
+    autojump_clock: MockClock, a: Doubter
+) -> None:
+    a.takes, a.rtt = math.inf, 0.001
+    a.hold(State.SUSPECT)
+    await trio.sleep(1.7)
+    assert a.masked
