@@ -40,6 +40,9 @@ REACH_LEAST = 0.8
 #: Seconds between tries to reach a doubted host, which is masked after so many silent ones.
 ASK_HOST_EVERY = 0.5
 SILENT_TRIES = 2
+#: The pause for a dead member whose host answers: this part of the time since its death, up to so
+#: many seconds. Its tasks are in use, and only these tries notice when the host goes off as well.
+ASK_DEAD_PART, ASK_DEAD_EVERY_MAX = 0.1, 10.0
 #: After a first doubt so many other members are probed too, and not again for so many seconds.
 COMPANY, COMPANY_EVERY = 5, 10.0
 #: Seconds from a silent host's return until load balancers use it: its tasks may be starting.
@@ -105,11 +108,12 @@ class NodeGossip:
         self._gossip: Gossip | None = None
         self.settings = Settings()
         self._has_joined = False
+        self._known: set[NodeId] = set()
         self._begun = trio.Event()
         self._ended = trio.Event()
         self._nursery: trio.Nursery | None = None
         # Of members that gossip doubts: whose hosts are being asked, answer, or are silent.
-        self._asking: set[NodeId] = set()
+        self._asking: dict[NodeId, trio.CancelScope] = {}  # with the pause between two tries
         self._answering: set[NodeId] = set()
         self._silent: set[NodeId] = set()
         self._returning: set[NodeId] = set()  # silent ones whose daemons are back
@@ -152,6 +156,9 @@ class NodeGossip:
             return
         others = [node for node in nodes if node.address and node.id != self._node]
         self._gossip.set_known({MemberId(n.id): (n.address, n.port) for n in others})
+        before, self._known = self._known, {node.id for node in others}
+        for new in self._known - before:
+            self._start_asking(new)
         if others and not self._has_joined:
             # Known members are pinged at a low rate only; at the start that would take too long.
             self._has_joined = True
@@ -185,6 +192,7 @@ class NodeGossip:
                     async for transition in transitions:
                         self._on_transition(transition)
         finally:
+            self._nursery = None
             self._ended.set()
 
     async def _call_for_keys(self, gossip: Gossip) -> None:
@@ -248,11 +256,16 @@ class NodeGossip:
         elif transition.after is State.ALIVE:
             self._returned(node)
             self._welcome_back(node)
+        if node in self._asking and transition.after is not State.DEAD:
+            self._asking[node].cancel()  # a long pause must not hold up the next doubt
+        self._start_asking(node)
+        self._mask()
+
+    def _start_asking(self, node: NodeId) -> None:
         if self._is_doubted(node) and node not in self._asking and self._nursery is not None:
-            self._asking.add(node)
+            self._asking[node] = trio.CancelScope()
             self._nursery.start_soon(self._ask_host, node)
             self._look_around()
-        self._mask()
 
     def _look_around(self) -> None:
         """Probe others out of turn: hosts on one switch or one fuse are lost together."""
@@ -264,7 +277,9 @@ class NodeGossip:
 
     def _is_doubted(self, node: NodeId) -> bool:
         view = self.members.get(MemberId(node))
-        return view is not None and view.state in (State.SUSPECT, State.DEAD)
+        if view is None:
+            return False
+        return view.state is State.SUSPECT or (view.state is State.DEAD and node in self._known)
 
     def _mask(self) -> None:
         """Take hosts that do not answer out of the load balancers."""
@@ -297,9 +312,15 @@ class NodeGossip:
                 if silent_tries >= SILENT_TRIES and view.state is State.DEAD:
                     return  # gossip goes on asking the dead, and says when one is back
                 if found is not Reach.SILENT or silent_tries >= SILENT_TRIES:
-                    await trio.sleep(ASK_HOST_EVERY)  # a silent host was waited for
+                    await self._pause_asking(node)  # a silent host was waited for
         finally:
-            self._asking.discard(node)
+            del self._asking[node]
+
+    async def _pause_asking(self, node: NodeId) -> None:
+        view = self.members[MemberId(node)]
+        dead_for = view.since if view.state is State.DEAD else 0.0
+        with trio.CancelScope() as self._asking[node]:
+            await trio.sleep(min(max(ASK_HOST_EVERY, ASK_DEAD_PART * dead_for), ASK_DEAD_EVERY_MAX))
 
     def _welcome_back(self, node: NodeId) -> None:
         """Have tasks of a silent host used again, once the leader has heard which tasks it runs."""

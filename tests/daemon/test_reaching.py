@@ -104,3 +104,50 @@ async def test_a_near_suspect_that_is_silent_is_soon_masked(
     a.hold(State.SUSPECT)
     await trio.sleep(1.7)
     assert a.masked
+
+
+async def test_a_stopped_daemon_is_asked_seldom_and_the_end_of_its_host_is_noticed(
+    autojump_clock: MockClock,
+    a: Doubter,
+) -> None:
+    a.answer = Reachability.REFUSED
+    a.hold(State.DEAD)
+    await trio.sleep(300)
+    a.asked = 0
+    await trio.sleep(100)
+    assert (a.asked, a.masked) == (10, False)
+    a.takes = math.inf
+    await trio.sleep(12)
+    assert a.masked
+
+
+async def test_who_was_dead_for_long_is_asked_at_once_in_a_new_doubt(
+    autojump_clock: MockClock, a: Doubter
+) -> None:
+    a.answer = Reachability.REFUSED
+    a.hold(State.DEAD)
+    await trio.sleep(300)
+    a.asked = 0
+    while not a.asked:  # noqa: ASYNC110 (virtual time, to the start of a pause)
+        await trio.sleep(0.5)
+    a.hold(State.ALIVE)
+    await trio.sleep(1)
+    a.takes = math.inf
+    a.hold(State.SUSPECT)
+    await trio.sleep(1.7)
+    assert a.masked
+
+
+async def test_the_dead_are_asked_only_while_they_are_of_the_cluster(
+    autojump_clock: MockClock, a: Doubter
+) -> None:
+    a.answer = Reachability.REFUSED
+    a.hold(State.DEAD)
+    await trio.sleep(1.2)
+    a.node.set_known([])
+    a.asked = 0
+    await trio.sleep(60)
+    assert not a.asked
+    a.node.set_known([B])  # as for one that joined while no manager told this node
+    await trio.sleep(1)
+    assert a.asked
