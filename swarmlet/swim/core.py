@@ -88,7 +88,7 @@ from swarmlet.swim.messages import (
 from swarmlet.swim.moves import Moved, Moves
 from swarmlet.swim.probing import ProbeFailed, Prober, Relays
 from swarmlet.swim.suspicion import Suspicion
-from swarmlet.swim.userevents import HOLD_ROUNDS, UserEvents
+from swarmlet.swim.userevents import HOLD_ROUNDS, KEPT_ALONE, UserEvents
 
 #: Ticks between two looks for members to forget.
 REAP_EVERY = ticks(60)
@@ -421,6 +421,9 @@ class Swim:
         if self._ticks_to_gossip > 0:
             return []
         self._ticks_to_gossip = self._config.gossip_period
+        if self.table.live == 1:
+            # Only here: with others in sight, an event that waits for the budget is still wanted.
+            self._queue.discard_old(self.now)
         if not self._queue:
             return []
         # Empty packets: _load fills them, or drops them when there is no budget.
@@ -519,7 +522,7 @@ class Swim:
         """Pass *new* events on at once, and deliver them here when it is their turn."""
         events = sorted(new, key=lambda event: event.clock)
         for event in events:
-            self._queue.put(event)
+            self._queue.put(event, until=self.now + KEPT_ALONE)
         self._user_events.hold(events, self.now + HOLD_ROUNDS * self._config.gossip_period)
         return self._deliver()
 

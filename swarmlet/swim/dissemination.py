@@ -19,6 +19,8 @@ from swarmlet.swim.messages import Alive, Message, Rumour, ShortId, UserEvent, s
 
 #: More subjects than this at once are a storm that anti-entropy carries better.
 RUMOURS_MAX = 4096
+#: A user's event is sent so many times more than news of members: no exchange makes up for it.
+EVENT_EXTRA = 4
 
 
 #: A member, or an event that stands for itself.
@@ -32,6 +34,7 @@ class Pending:
     size: int
     #: What goes first has the lowest: times sent, then its turn. One number, for speed.
     rank: int
+    until: float  # see Queue.put
     transmits: int = 0
 
 
@@ -63,8 +66,8 @@ class Queue:
     def __len__(self) -> int:
         return len(self._pending)
 
-    def put(self, rumour: Rumour) -> None:
-        """Queue *rumour* in place of any other about the same subject."""
+    def put(self, rumour: Rumour, until: float = math.inf) -> None:
+        """Queue *rumour* in place of any other about the same subject; at *until* it is old."""
         self._count += 1
         subject = subject_of(rumour)
         self.discard(subject)
@@ -74,7 +77,7 @@ class Queue:
             self.dropped += 1
         rank = self._count if isinstance(rumour, UserEvent) else -self._count
         self._pending[subject] = self._by_rank[rank] = Pending(
-            subject, rumour, size_of(rumour), rank
+            subject, rumour, size_of(rumour), rank, until
         )
         bisect.insort(self._ranks, rank)
 
@@ -83,6 +86,10 @@ class Queue:
         if pending is not None:
             del self._by_rank[pending.rank]
             del self._ranks[bisect.bisect_left(self._ranks, pending.rank)]
+
+    def discard_old(self, now: int) -> None:
+        for pending in [pending for pending in self._pending.values() if pending.until <= now]:
+            self.discard(pending.subject)
 
     def clear(self) -> None:
         self._pending.clear()
@@ -95,7 +102,7 @@ class Queue:
         """Count as sent, and return with their size, some rumours that fit into *room* bytes.
 
         There are *count* of them at most. Subjects that the packet has *told* of anyway count as
-        sent, too. A rumour that was sent *limit* times is gone.
+        sent, too. A rumour that was sent *limit* times is gone, an event after EVENT_EXTRA more.
         """
         if not self._pending or count <= 0:
             return [], 0
@@ -122,7 +129,8 @@ class Queue:
             del self._by_rank[pending.rank]
             pending.transmits += 1
             pending.rank += ONE_TRANSMIT
-            if pending.transmits >= limit:
+            extra = EVENT_EXTRA if isinstance(pending.rumour, UserEvent) else 0
+            if pending.transmits >= limit + extra:
                 del self._pending[pending.subject]
             else:
                 self._by_rank[pending.rank] = pending

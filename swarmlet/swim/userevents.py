@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from swarmlet.swim.config import ticks
 from swarmlet.swim.messages import ShortId, UserEvent
 
 #: How far behind the newest an event may come and still be told from one delivered before.
@@ -19,6 +20,8 @@ AT_ONE_CLOCK_MAX = 256
 JUMP_MAX = 1 << 32
 #: Rounds of gossip that an event waits for earlier ones: by then news has reached nearly all.
 HOLD_ROUNDS = 5
+#: Ticks for which a lone member keeps an event to tell: one that joins later would take it for new.
+KEPT_ALONE = ticks(30)
 
 
 class UserEvents:

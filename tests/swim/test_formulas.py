@@ -46,6 +46,7 @@ from swarmlet.swim.messages import (
     Record,
     ShortId,
     State,
+    UserEvent,
     short_id,
     size_of,
 )
@@ -234,6 +235,15 @@ def test_queue_is_bounded_and_drops_what_was_sent_most() -> None:
     queue.put(Left(shorts[-1], 0))
     assert (len(queue), queue.dropped) == (RUMOURS_MAX, 1)
     assert spent not in queue.take(room=10**9, count=RUMOURS_MAX, limit=10)[0]
+
+
+def test_an_event_is_sent_more_often_than_news_that_exchanges_repair() -> None:
+    queue, b = Queue(), short_id(MemberId("b"))
+    news, event = Left(b, 0), UserEvent(1, b, "deploy")
+    queue.put(news)
+    queue.put(event)
+    sent = [rumour for _ in range(20) for rumour in queue.take(room=999, count=8, limit=4)[0]]
+    assert (sent.count(news), sent.count(event)) == (4, 8)
 
 
 def test_queue_fills_the_room_that_a_long_rumour_leaves() -> None:

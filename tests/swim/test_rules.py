@@ -72,7 +72,7 @@ RULES = [
         "SWIM 4.1: a rumour is sent so many times and no more",
         "piggyback_and_replacement",
         "dissemination",
-        "if pending.transmits >= limit:",
+        "if pending.transmits >= limit + extra:",
         "if False:",
     ),
     Rule(
