@@ -47,7 +47,8 @@ class Config:
     being the confirmations beside the first accuser, at most k:
         suspicion_mult: least = mult * max(1, log10 n/2) * probe_period * (s + 1).
         suspicion_max_factor: most = factor * mult * max(1, log10 n/2) * probe_period * (s + 1).
-        confirmations: k; with fewer than k + 2 members, all the others that there are.
+        confirmations: k, of which 7 count at most; with fewer than k + 2 members, all the others
+            that there are.
         confirmers: how many members, on average, probe a suspect out of turn when they hear
             of it. 0 leaves confirmations to chance, as SWIM does.
         stall_factor: the shortest timer is so many times as long for a suspect whose host takes

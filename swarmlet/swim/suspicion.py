@@ -49,8 +49,8 @@ class Suspicion:
         self, accusers: Iterable[ShortId], *, wanted: int, least: int, most: int, now: int
     ) -> None:
         self.accusers: tuple[ShortId, ...] = ()
-        self._wanted = wanted
-        self._room = max(1, min(wanted + 1, ACCUSERS_MAX))
+        self._wanted = min(wanted, ACCUSERS_MAX - 1)  # a rumour can name no more
+        self._room = max(1, self._wanted + 1)
         self._least = least
         self._most = most
         self._started = now

@@ -226,6 +226,12 @@ def test_news_in_any_order_ends_the_same(seed: int) -> None:
     assert ends == {(2, State.LEFT)}, f"seed {seed}"
 
 
+def test_a_suspicion_wants_no_more_confirmations_than_a_rumour_can_name() -> None:
+    accusers = [ShortId(bytes([number]) * 8) for number in range(21)]
+    suspicion = Suspicion(accusers, wanted=20, least=10, most=100, now=0)
+    assert suspicion.deadline(others=50) == 10
+
+
 def test_queue_is_bounded_and_drops_what_was_sent_most() -> None:
     queue = Queue()
     shorts = [ShortId(number.to_bytes(8, "big")) for number in range(RUMOURS_MAX + 1)]
