@@ -108,9 +108,13 @@ def default_ingress(state: ClusterState) -> NetworkSpec:
     return NetworkSpec(name=next(name for name in names if name not in taken), ingress=True)
 
 
-def unlist_ingress(state: ClusterState, draft: Draft) -> None:
-    """List no ingress network before one is made: clients wait until the removed one is gone."""
+def unlist_ingress(state: ClusterState, draft: Draft) -> str:
+    """List no ingress network before one is made: clients wait until the removed one is gone.
+
+    Returns the name under which it was listed.
+    """
     draft.put(dataclasses.replace(cluster_of(state), ingress_removed=True))
+    return default_ingress(state).name
 
 
 def remove(state: ClusterState, draft: Draft, network: NetworkId) -> str:

@@ -70,6 +70,12 @@ async def test_the_ingress_network_takes_no_name_from_another_and_its_removal_is
     assert cluster_of(leadership.store.state).ingress_removed
 
 
+async def test_the_ingress_network_can_be_removed_before_it_is_made() -> None:
+    leadership = lead(World(1))
+    await control_of(leadership).asked_by("request").unlist_ingress()
+    assert cluster_of(leadership.store.state).ingress_removed
+
+
 async def test_a_service_that_is_as_large_as_may_be_can_be_changed() -> None:
     control = control_of(lead(World(1)))
 
