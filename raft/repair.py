@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from raft.boot import behind_damage, log_for, newest_good, random_server
+from raft.boot import DAMAGED, behind_damage, log_for, newest_good, random_server
 from raft.disk import Directory, DurableDir
 from raft.membership import Change, ChangeKind, ServerChange, encode_change
 from raft.messages import (
@@ -27,7 +27,7 @@ from raft.messages import (
 from raft.outline import Outline
 from raft.records import Write
 from raft.scan import Contents, LogDamaged, Reader
-from raft.snapshots import SnapshotStore
+from raft.snapshots import SnapshotStore, index_of
 from raft.wal import SEGMENT_BYTES, WAL
 from raft.walframes import Keys
 
@@ -151,6 +151,9 @@ def recover_alone_on(
         writes.append(Write(tuple(kept)))
     last_index = kept[-1].index if kept else survivor.last_index
     hard_state = HardState(max(1, survivor.term), NOBODY, last_index)
+    for name in SnapshotStore(disk, keys, cluster=cluster).names():
+        if index_of(name) > behind:  # if it were read again, it would bring back the old voters
+            disk.rename(name, f"{DAMAGED}{name}")
     WAL.rebuild(
         disk,
         keys,

@@ -212,6 +212,16 @@ def test_the_older_snapshot_and_the_log_stand_in_for_one_that_the_disk_cannot_re
     assert booted.snapshots.sealed_by_older() == [snapshot_name(meta(15))]
 
 
+def test_a_snapshot_that_can_be_read_again_does_not_undo_a_recovery() -> None:
+    disk = disk_with(20, meta(5), meta(15))
+    disk.unreadable[snapshot_name(meta(15))] = errno.EIO
+    server = recover_alone_on(disk, KEY, CLUSTER)
+    disk.unreadable.clear()
+    booted = load(disk)
+    assert booted.snapshot is not None
+    assert (booted.snapshot.configuration.voters, booted.storage.last_index) == ((server,), 20)
+
+
 @pytest.mark.parametrize(("entries", "compacted"), [(60, 40), (30, 0)])
 def test_nothing_is_given_up_for_an_error_of_the_disk_that_may_pass(
     entries: int, compacted: int
