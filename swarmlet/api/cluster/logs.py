@@ -55,6 +55,8 @@ from swarmlet.state import ClusterState
 NODE_SECONDS = 5.0
 #: And more for each further task of it: it is asked for all their logs at once.
 TASK_SECONDS = 0.1
+#: In all: the lines of the other nodes wait meanwhile.
+NODE_SECONDS_MAX = 30.0
 #: Sent at once: a send for each line would take a hundred times as long as reading it.
 SEND_BYTES = 64 * 1024
 #: Sources at once: the history of a large service is long, and each holds a stream.
@@ -216,7 +218,8 @@ class ServiceLogs:
         return ""
 
     def _patience(self, source: Source) -> float:
-        return NODE_SECONDS + TASK_SECONDS * max(0, self._crowds[source.task.node] - 1)
+        more = max(0, self._crowds[source.task.node] - 1)
+        return min(NODE_SECONDS + TASK_SECONDS * more, NODE_SECONDS_MAX)
 
     async def _explain(self, source: Source, options: LogOptions, problem: str) -> None:
         """Show what the cluster kept of the task instead, and name the node that failed."""
