@@ -344,12 +344,11 @@ def _replaces(new: TaskTemplate, old: TaskTemplate) -> bool:
 
 
 def _runs_again(new: ServiceSpec, old: ServiceSpec) -> bool:
-    """Whether a job runs again for a change that a service would take under its tasks.
+    """Whether a job runs again though its tasks stay as they are.
 
     Tools start a run by changing a label. One with a schedule waits for its time.
     """
-    is_changed = new.labels != old.labels or new.task.limits != old.task.limits
-    return is_changed and new.is_job and new.schedule is None
+    return new.labels != old.labels and new.is_job and new.schedule is None
 
 
 def _before(service: Service, spec: ServiceSpec) -> ServiceSpec:

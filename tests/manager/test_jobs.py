@@ -80,7 +80,7 @@ def test_a_job_runs_again_when_it_is_updated_and_what_still_runs_of_it_stops_fir
 
 
 @pytest.mark.parametrize("change", ["label", "limit", "nothing"])
-def test_a_job_runs_again_for_what_a_service_takes_under_its_tasks(change: str) -> None:
+def test_a_job_runs_again_for_another_label_but_not_for_another_limit(change: str) -> None:
     world = World(1)
     spec = job(ReplicatedJob(completions=1, concurrent=1))
     one = world.add_service(spec)
@@ -92,7 +92,7 @@ def test_a_job_runs_again_for_what_a_service_takes_under_its_tasks(change: str) 
     }
     world.update(one, changed[change])
     world.tick(5)
-    assert len(world.running(one)) == (change != "nothing")
+    assert len(world.running(one)) == (change == "label")
 
 
 def test_more_completions_are_asked_of_the_same_run() -> None:
