@@ -111,7 +111,15 @@ def _seen_by(
     def rank(attachment: Attachment) -> tuple[int | str, ...]:
         network = known[attachment.network]
         is_local, lacks_ipv6 = not network.vni, not network.subnet_ipv6
-        return is_local, -attachment.priority, network.internal, lacks_ipv6, network.name
+        lacks_ipv4 = network.subnet.version == 6  # it would hide a name from programs of IPv4
+        return (
+            is_local,
+            -attachment.priority,
+            lacks_ipv4,
+            network.internal,
+            lacks_ipv6,
+            network.name,
+        )
 
     ids = [attachment.network for attachment in sorted(sandbox.attachments, key=rank)]
     own = (_aliases(names[id_], id_, sandbox) for id_ in ids)

@@ -121,6 +121,7 @@ def with_two_databases(office: Network, *there: IPAddress, name: str = "db") -> 
         (replace(OFFICE, name="works", subnet_ipv6=IPv6Network("fd00::/64")), DESK),
         (replace(OFFICE, internal=True), WEB2),
         (replace(OFFICE, vni=0), WEB2),
+        (replace(OFFICE, subnet=IPv6Network("fd00::/64")), WEB2),
     ],
 )
 def test_a_name_on_two_networks_is_that_of_the_first_in_dockers_order(
