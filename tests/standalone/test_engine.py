@@ -348,3 +348,16 @@ async def test_an_anonymous_volume_goes_with_the_last_container_that_has_it(engi
         assert len(engine.volumes.all()) == 2
     await engine.remove(last, volumes=True)
     assert list(engine.volumes.all()) == ["data"]
+
+
+async def test_a_link_waits_for_the_owner_of_a_network_but_not_in_a_cycle(engine: Engine) -> None:
+    config = ContainerConfig(image="busybox", command=("true",), network="none")
+    vpn = await engine.create(config, name="vpn")
+    await engine.create(replace(config, network="container:vpn"), name="app")
+    web = await engine.create(replace(config, links=("app:app",)), name="web")
+    for container in (vpn, web):
+        container.restart_at = float("inf")
+        container.move(Stage.WAITING)
+    assert engine.sandboxes.tie_of(web) is Tie.AWAITED
+    vpn.record = vpn.record.changed(config=replace(vpn.record.config, links=("web:web",)))
+    assert engine.sandboxes.tie_of(web) is Tie.NONE

@@ -221,11 +221,23 @@ class Sandboxes:
         return found
 
     def _awaits_link(self, container: Container) -> bool:
+        """Whether one that it links to is to start. Not in a cycle: the start says what is wrong."""
+        awaited = self._coming_links(container)
+        seen: set[str] = set()
+        further = list(awaited)
+        while further:
+            if (other := further.pop()).id not in seen:
+                seen.add(other.id)
+                further += self._coming_links(other)
+        return bool(awaited) and container.id not in seen
+
+    def _coming_links(self, container: Container) -> list[Container]:
+        found = []
         for link in links_of(container.record):
             with suppress(NoSuch, Invalid):  # the start will say so
-                if self._table.find(link.partition(":")[0]).stage in COMING:
-                    return True
-        return False
+                named = self._table.find(link.partition(":")[0])
+                found.append(self._owner_of(named) or named)
+        return [other for other in found if other.stage in COMING]
 
     def tell_partners(self, container: Container) -> None:
         """Have the containers that share its namespaces, or may wait for it, check their ties."""
