@@ -122,7 +122,7 @@ def _fill(
         # The part of a pod's volume that is made here begins empty, as in Kubernetes.
         no_copy = wish.no_copy or bool(access and wish.subpath)
         if no_copy:
-            settle(data)
+            settle(data, wish.subpath)
         if access:
             _open_to(data, access)
             if wish.subpath:

@@ -306,3 +306,12 @@ async def test_an_empty_part_of_a_volume_is_filled(
     asked = [Mount(type=MountType.VOLUME, target="/srv", source="files", subpath=part, **options)]
     await fill_volumes(asked, spec, volumes, "t1.0")
     assert (sorted(os.listdir(data)), os.listdir(data / "empty")) == (["empty", "file"], found)
+
+
+def test_a_fill_of_a_part_that_was_cut_off_is_finished_for_who_mounts_it(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    data = volumes.data(volumes.create("files", labels={}, options={}).name)
+    (data / "part" / volumefill.COPIED / "page").mkdir(parents=True)
+    volumefill.settle(data, "missing")
+    volumefill.settle(data, "part")
+    assert os.listdir(data / "part") == ["page"]

@@ -221,7 +221,7 @@ class Sandboxes:
         return found
 
     def _awaits_link(self, container: Container) -> bool:
-        """Whether one that it links to is to start. Not in a cycle: the start says what is wrong."""
+        """Whether one that it links to is to start. Not in a cycle: the start says why."""
         awaited = self._coming_links(container)
         seen: set[str] = set()
         further = list(awaited)

@@ -206,7 +206,7 @@ class Starter:
             if takes_image(point) and awaits_image(self._volumes, record, point.source):
                 self._fill_volume(record, point, layers, go_on)
             elif point.kind is MountKind.VOLUME:
-                settle(self._volumes.data(point.source))
+                settle(self._volumes.data(point.source), point.subpath)
             elif point.kind is MountKind.BIND:
                 check_source(point)
 

@@ -18,7 +18,7 @@ import stat
 import threading
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 from swarmlet.agent.standalone.rootfs import (
@@ -70,13 +70,19 @@ def fill_volume(
         _fill(view, path, volume, volume, go_on)
         return
     settle(volume)
-    with ExitStack() as stack:
-        try:
-            part = Path(stack.enter_context(part_of(str(volume), subpath)))
-        except OSError:
-            return  # the start says what is wrong with it
-        if part.is_dir():
+    with _folder_in(volume, subpath) as part:
+        if part is not None:
             _fill(view, path, volume, part, go_on)
+
+
+@contextmanager
+def _folder_in(volume: Path, subpath: str) -> Iterator[Path | None]:
+    """None if *subpath* is a file, or cannot be opened: then the start says why."""
+    with ExitStack() as stack:
+        part = None
+        with suppress(OSError):
+            part = Path(stack.enter_context(part_of(str(volume), subpath)))
+        yield part if part is not None and part.is_dir() else None
 
 
 def _fill(view: View, path: str, volume: Path, data: Path, go_on: Callable[[], None]) -> None:
@@ -99,11 +105,13 @@ def _fill(view: View, path: str, volume: Path, data: Path, go_on: Callable[[], N
         _complete(volume, data, begin)
 
 
-def settle(data: Path) -> None:
-    """Finish what was cut off in a volume, if it can be written to. Raises OSError."""
-    if any(os.path.lexists(data / name) for name in (COPYING, COPIED)):
-        with refusing_to_be_filled():
-            _complete(data, data, lambda: None)
+def settle(volume: Path, subpath: str = "") -> None:
+    """Finish what was cut off in a volume and its *subpath*, if writable. Raises OSError."""
+    with _folder_in(volume, subpath) if subpath else nullcontext() as part:
+        for data in filter(None, (volume, part)):
+            if any(os.path.lexists(data / name) for name in (COPYING, COPIED)):
+                with refusing_to_be_filled():
+                    _complete(volume, data, lambda: None)
 
 
 def _complete(volume: Path, data: Path, begin: Callable[[], None]) -> None:
