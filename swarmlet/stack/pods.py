@@ -525,6 +525,7 @@ def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> D
         }
         written["Source"] = scoped(namespace, name)
         written["VolumeOptions"] = _driven(namespace, options, {})
+        written["VolumeOptions"] |= {"Subpath": part, "NoCopy": True} if part else {}
     else:
         volume.refuse(
             "this kind is not supported; there are configMap, secret, persistentVolumeClaim, "

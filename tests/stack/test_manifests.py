@@ -279,6 +279,14 @@ def test_a_volume_that_a_claim_names_is_mounted() -> None:
     assert found[0]["VolumeOptions"]["DriverConfig"]["Options"]["device"] == ":/a"
 
 
+def test_a_part_of_a_share_is_mounted_and_not_all_of_it() -> None:
+    container = "volumeMounts: [{name: share, mountPath: /data, subPath: shop}]"
+    pod = "volumes: [{name: share, nfs: {server: nas, path: /export}}]"
+    spec = one(workload(container=container, pod=pod))
+    (mount,) = spec["TaskTemplate"]["ContainerSpec"]["Mounts"]
+    assert {"Subpath": "shop", "NoCopy": True}.items() <= mount["VolumeOptions"].items()
+
+
 def test_arguments_may_have_what_only_the_task_knows() -> None:
     container = """
         args: ["--at=$(IP):80", "{{x}}"]
