@@ -232,6 +232,8 @@ def main() -> int:
     options = parser.parse_args()
     # A shell has what it starts in the background ignore the interrupts that some tests send.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    # Without compiled files each of a dozen runs of pytest spends ten seconds on reading the tests.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     arguments = list(options.pytest)
     if options.expression:
         arguments += ["-k", options.expression]
