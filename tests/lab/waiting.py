@@ -12,6 +12,9 @@ T = TypeVar("T")
 
 #: How often `eventually` looks: often enough for a test, seldom enough for a command line a look.
 LOOK_EVERY = 0.1
+#: In a long wait it pauses for a tenth of the time that has passed, up to this: the looks would
+#: take the processor from what they wait for, and from the tests beside.
+PAUSE_MAX = 0.5
 #: Seconds after which it does not come any more. Machines that test have more to do: a program that
 #: starts in one has taken twenty.
 PATIENCE = 60.0
@@ -23,7 +26,7 @@ async def eventually(
     *,
     until: Callable[[T], object] = ...,
     within: float = ...,
-    every: float = ...,
+    every: float | None = ...,
 ) -> T: ...
 @overload
 async def eventually(
@@ -31,14 +34,14 @@ async def eventually(
     *,
     until: Callable[[T], object] = ...,
     within: float = ...,
-    every: float = ...,
+    every: float | None = ...,
 ) -> T: ...
 async def eventually(
     look: Callable[[], object],
     *,
     until: Callable[[T], object] = bool,
     within: float = PATIENCE,
-    every: float = LOOK_EVERY,
+    every: float | None = None,
 ) -> object:
     """Return the first value of *look* for which *until* holds.
 
@@ -47,6 +50,7 @@ async def eventually(
     usually the whole story. A look that hangs is cut off too.
     """
     last = "nothing: the first look did not end"
+    began = trio.current_time()
     with trio.move_on_after(within):
         while True:
             try:
@@ -57,5 +61,6 @@ async def eventually(
                     return value
             except (AssertionError, OSError) as error:
                 last = f"{type(error).__name__}: {error}"
-            await trio.sleep(every)
+            pause = min(max(LOOK_EVERY, (trio.current_time() - began) / 10), PAUSE_MAX)
+            await trio.sleep(pause if every is None else every)
     raise AssertionError(f"not within {within:g} s; the last look saw:\n{last}")
