@@ -37,7 +37,7 @@ async def test_the_examples_of_operating_run_and_the_disk_holds_what_it_says(
         found = {path.name.removesuffix("-wal") for path in s.first.state_dir.iterdir()}
         rows = OPERATING.read_text().partition("| below `state-dir` |")[2].partition("\n\n")[0]
         told = {name for row in rows.splitlines() for name in re.findall(r"`([\w.]+)`", row[:40])}
-        assert found == told
+        assert found == told - {"build", "machines", "modules", "detour"}  # made when needed
         await run_examples(s.first, OPERATING.read_text(), tmp_path)
 
 
