@@ -1,4 +1,4 @@
-"""Run the checks and the test levels in order, the fast ones first, and count every skip aloud.
+"""Run the checks and the test levels, and count every skip aloud.
 
 Exit 0 only if nothing failed. A level that has no test to run says so.
 """
@@ -15,6 +15,7 @@ import tempfile
 import time
 import xml.etree.ElementTree as ElementTree
 from collections import Counter
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -55,7 +56,7 @@ ABOUT = {
 }
 #: level -> processes that share its tests. Hosts of a lab mostly wait: for timeouts, for a grace
 #: period, for a boot. Level 4 shares one kernel's names, and is about its costs.
-PROCESSES = {"1-2": 2, "3": 2, "5": 4}
+PROCESSES = {"1-2": 2, "3": 2, "5": 5}
 #: level -> how they share them. Those of level 5 are long, and come one at a time, the longest
 #: first (tests/conftest.py).
 SHARING = {
@@ -124,10 +125,10 @@ def _kill(session: int) -> None:
         os.killpg(session, signal.SIGKILL)
 
 
-def check(name: str) -> Result:
-    print(f"\n== {name}: {' '.join(CHECKS[name])}", flush=True)
+def check(name: str, out: IO[str] | None = None) -> Result:
+    print(f"\n== {name}: {' '.join(CHECKS[name])}", file=out, flush=True)
     began = time.monotonic()
-    code = run(CHECKS[name], 600)
+    code = run(CHECKS[name], 600, out=out)
     result = Result(name, seconds=time.monotonic() - began)
     result.passed, result.failed = (1, 0) if code == 0 else (0, 1)
     return result
@@ -162,24 +163,29 @@ def level(name: str, arguments: list[str], out: IO[str] | None = None) -> Result
     return result
 
 
-def levels(chosen: list[str], arguments: list[str]) -> list[Result]:
-    """Level 4 mostly waits for the kernel: those of BESIDE_4 run meanwhile."""
-    results: dict[str, Result] = {}
-    beside = [name for name in BESIDE_4 if name in chosen and "4" in chosen]
-    for name in dict.fromkeys(name for name in chosen if name not in beside):
-        with contextlib.ExitStack() as stack:
-            outs = {
-                other: stack.enter_context(tempfile.TemporaryFile("a+"))
-                for other in (beside if name == "4" else ())
+def levels(chosen: list[str], arguments: list[str], checks: Sequence[str] = ()) -> list[Result]:
+    """Level 4 mostly waits for the kernel: those of BESIDE_4 run meanwhile, and then *checks*."""
+    if "4" not in chosen:
+        return [*map(check, checks), *(level(name, arguments) for name in chosen)]
+
+    def aside(names: Sequence[str]) -> tuple[dict[str, Result], str]:
+        with tempfile.TemporaryFile("a+") as out:
+            found = {
+                name: check(name, out) if name in CHECKS else level(name, arguments, out)
+                for name in names
             }
-            threads = stack.enter_context(ThreadPoolExecutor(len(BESIDE_4)))
-            running = {one: threads.submit(level, one, arguments, out) for one, out in outs.items()}
-            results[name] = level(name, arguments)
-            for other, out in outs.items():
-                results[other] = running[other].result()
-                out.seek(0)
-                print(out.read(), end="", flush=True)
-    return [results[name] for name in chosen]
+            out.seek(0)
+            return found, out.read()
+
+    jobs = [*([name] for name in BESIDE_4 if name in chosen), checks]
+    with ThreadPoolExecutor(len(BESIDE_4)) as threads:
+        running = [threads.submit(aside, names) for names in jobs]
+        results = {"4": level("4", arguments)}
+        for job in running:
+            found, said = job.result()
+            results |= found
+            print(said, end="", flush=True)
+    return [results.get(name) or level(name, arguments) for name in (*checks, *chosen)]
 
 
 def read(report: Path, result: Result) -> None:
@@ -243,11 +249,10 @@ def main() -> int:
         os.environ["SWARMLET_LONG"] = "1"
     print(f"--seed {run_seed()} replays what is random in this run")  # and all processes share it
     chosen = options.level or list(LEVELS)
-    results = [] if options.level or options.expression else [check(name) for name in CHECKS]
+    checks = [] if options.level or options.expression else list(CHECKS)
     if os.geteuid() != 0:
         print("\nNOT ROOT: levels 4 and 5 are skipped, for they are about the real kernel")
-    results += levels(chosen, arguments)
-    return show(results)
+    return show(levels(list(dict.fromkeys(chosen)), arguments, checks))
 
 
 if __name__ == "__main__":
