@@ -149,11 +149,12 @@ def _flow(found: dict[int, bytes]) -> Flow | None:
         return None
     asked = attributes(found[CTA_TUPLE_ORIG])
     answered = attributes(found[CTA_TUPLE_REPLY])
-    protocol = attributes(answered[CTA_TUPLE_PROTO])[CTA_PROTO_NUM][0]
+    ports = attributes(answered[CTA_TUPLE_PROTO])
     to, sender = attributes(asked[CTA_TUPLE_IP]), attributes(answered[CTA_TUPLE_IP])
     return Flow(
         asked=ip_address(to.get(CTA_IP_V4_DST) or to[CTA_IP_V6_DST]),
         backend=ip_address(sender.get(CTA_IP_V4_SRC) or sender[CTA_IP_V6_SRC]),
-        is_datagram=protocol == socket.IPPROTO_UDP,
+        is_datagram=ports[CTA_PROTO_NUM][0] == socket.IPPROTO_UDP,
         is_answered=bool(status & IPS_SEEN_REPLY),
+        backend_port=int.from_bytes(ports.get(CTA_PROTO_SRC_PORT, b""), "big"),
     )

@@ -55,6 +55,7 @@ from overlay.resources import (
 from overlay.rulesets import (
     common_chains,
     entry_chains,
+    gateway_resolver_chains,
     host_ruleset,
     host_ruleset_6,
     virtual_chains,
@@ -518,6 +519,7 @@ class _Builder:
         own = entry_chains(
             self._topology, sandbox, self._ingress_mtu_bytes, keeps_apart=self._keeps_apart
         )
+        own += gateway_resolver_chains(self._topology, sandbox)
         yield Ruleset(str(sandbox.id), self._names.table, (*common, *own))
         if common_6 is not None:
             yield Ruleset(str(sandbox.id), self._names.table_6, common_6)

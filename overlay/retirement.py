@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from operator import attrgetter
 
 from overlay.resources import HOST
-from overlay.rulesets import NOBODY, NOBODY_6
+from overlay.rulesets import NOBODY, NOBODY_6, RESOLVER_PORT
 from overlay.topology import IPAddress, IPNetwork, NetworkId, Protocol, Sandbox, Topology
 
 _NOBODIES = frozenset(map(ip_address, (NOBODY, NOBODY_6)))
@@ -28,6 +28,7 @@ class Flow:
     backend: IPAddress
     is_datagram: bool
     is_answered: bool
+    backend_port: int = 0  # 0 where the protocol has none
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +90,8 @@ class Survivors:
         """
         asked, backend = flow.asked, flow.backend
         if backend in _NOBODIES:
-            return asked != backend  # refused, not the resolver's: there may be a backend now
+            # What is not the resolver's was refused, and there may be a backend now.
+            return asked != backend and flow.backend_port != RESOLVER_PORT
         if not any(backend in subnet for subnet in self.subnets):
             return False
         if backend not in self.known:

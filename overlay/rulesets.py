@@ -27,6 +27,7 @@ In a sandbox (connections of the task, and those that come in through the mesh):
     prerouting           the entry host of a connection is remembered in its mark; two connections
                          with one port of a client, by two hosts, are kept apart
     output (route)       answers are marked likewise, and routed back to the entry host
+    output, prerouting   in a privileged one, port 53 of its gateways is the resolver's, too
 """
 
 from __future__ import annotations
@@ -322,6 +323,7 @@ def sandbox_ruleset(
     return (
         *common_chains(virtual, networks),
         *entry_chains(topology, sandbox, overlay_mtu_bytes),
+        *gateway_resolver_chains(topology, sandbox),
     )
 
 
@@ -364,6 +366,38 @@ def common_chains(
             ),
             "type filter hook input priority filter",
             tuple((str(vip), "goto refuse") for vip, chains in vips.items() if not chains),
+        ),
+    )
+
+
+def gateway_resolver_chains(topology: Topology, sandbox: Sandbox) -> tuple[Chain, ...]:
+    """Let a privileged sandbox, and the pods in it, find the resolver at its gateways.
+
+    Pods cannot reach their node's loopback. So kind, k3d and k0s write a gateway into resolv.conf,
+    and edit Docker's rules of iptables to match, which are not there. As with Docker, pods need
+    route_localnet, which the node sets.
+    """
+    if not (sandbox.privileged and sandbox.gateway):
+        return ()
+    own = {attachment.network for attachment in sandbox.attachments}
+    gateways = {
+        topology.gateway_address,
+        *(n.host_address for n in topology.networks if n.id in own),
+    }
+    # At one of its name servers the host really has one, and the resolver would ask itself.
+    free = sorted(str(a) for a in gateways - {*sandbox.name_servers} if a and a.version == 4)
+    if not free:
+        return ()
+    rule = f"ip daddr {{ {', '.join(free)} }} {_TO_RESOLVER}"
+    # A neighbour that routes by this sandbox must not learn the names of its other networks.
+    interfaces = sandbox.gateway.interface, *(a.interface for a in sandbox.attachments)
+    links = ", ".join(f'"{name}"' for name in interfaces)
+    return (
+        Chain("own_names", (rule,), "type nat hook output priority -100"),
+        Chain(
+            "pod_names",
+            (f"iifname != {{ {links} }} {rule}",),
+            "type nat hook prerouting priority dstnat",
         ),
     )
 
@@ -507,10 +541,10 @@ _REFUSE = Chain(
 _NOBODY = Chain("nobody", (f"dnat ip to {NOBODY}",))
 _REFUSE_6 = Chain("refuse", (_REFUSE.rules[0], "reject with icmpv6 type port-unreachable"))
 _NOBODY_6 = Chain("nobody", (f"dnat ip6 to {NOBODY_6}",))
-_RESOLVER = (
-    f"ip daddr {RESOLVER_ADDRESS} meta l4proto {{ tcp, udp }} th dport 53 "
-    f"dnat ip to {RESOLVER_ADDRESS}:{RESOLVER_PORT}"
+_TO_RESOLVER = (
+    f"meta l4proto {{ tcp, udp }} th dport 53 dnat ip to {RESOLVER_ADDRESS}:{RESOLVER_PORT}"
 )
+_RESOLVER = f"ip daddr {RESOLVER_ADDRESS} {_TO_RESOLVER}"
 
 
 def _example() -> tuple[Chain, ...]:

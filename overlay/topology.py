@@ -231,6 +231,7 @@ class Sandbox:
     second; 0: no limit. *name_servers* are asked, from within it, for names that are not ours;
     without any the host's own are, from the host. *aliases* are names that it alone has for others.
     In one that *manages_itself* programs may change addresses and routes (leeway.py).
+    A *privileged* one may be a node of Kubernetes, which looks for the resolver at its gateway.
     """
 
     id: SandboxId
@@ -241,6 +242,7 @@ class Sandbox:
     name_servers: tuple[IPAddress, ...] = ()
     aliases: tuple[Alias, ...] = ()
     manages_itself: bool = False
+    privileged: bool = False
 
     def __post_init__(self) -> None:
         _check_id(self.id)

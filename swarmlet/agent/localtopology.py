@@ -43,6 +43,7 @@ class LocalSandbox:
     aliases: tuple[Alias, ...] = ()  # what it alone calls others
     name_servers: tuple[IPAddress, ...] = ()
     manages_itself: bool = False
+    privileged: bool = False
     takes_ipv6: bool = True
 
     def __post_init__(self) -> None:
@@ -119,6 +120,7 @@ def local_sandbox(
         name_servers=sandbox.name_servers,
         aliases=sandbox.aliases,
         manages_itself=sandbox.manages_itself,
+        privileged=sandbox.privileged,
     )
 
 

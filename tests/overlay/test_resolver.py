@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from ipaddress import IPv4Address
+from itertools import product
 from pathlib import Path
 
 import dnslib
@@ -19,20 +20,24 @@ import trio
 import overlay.upstream
 from overlay import Resolver, dns, views
 from overlay.resolver import ASKED_PER_SANDBOX_MAX, QUESTIONS_AT_ONCE
-from overlay.topology import Name, SandboxId
+from overlay.topology import IPAddress, Name, SandboxId, Topology
 from overlay.upstream import read_resolv_conf, receive_message, send_message
 from tests.lab import eventually
 from tests.overlay.lab import (
     Lab,
     Task,
     answering,
+    ask_tcp,
     ask_udp,
     laboratory,
     reconciling,
+    rest,
+    run_in,
     socket_in,
     topology_of,
 )
 from tests.overlay.shop import OFFICE, SHOP
+from tests.overlay.test_local import HOME, at_home
 from tests.overlay.test_names import mutations
 
 pytestmark = pytest.mark.level4
@@ -40,6 +45,7 @@ pytestmark = pytest.mark.level4
 ADDRESS, PORT = "127.0.0.11", 53
 LOOPBACK = IPv4Address("127.0.0.1")
 A, B = Task("a", 0, (SHOP,), 11), Task("b", 0, (OFFICE,), 12)
+EXAMPLE = "NOERROR 192.0.2.1"
 PACKETS = 10_000
 PATIENCE = 60.0
 PORTS_TRIED_MAX = 20
@@ -163,14 +169,16 @@ async def resolver(lab: Lab, upstream: Upstream) -> AsyncIterator[Resolver]:
         nursery.cancel_scope.cancel()
 
 
-async def ask(namespace: Path, name: str, kind: str = "A", *, by_tcp: bool = False) -> str:
+async def ask(
+    namespace: Path, name: str, kind: str = "A", *, by_tcp: bool = False, at: object = ADDRESS
+) -> str:
     """Return the answer as 'rcode addresses', with +tc where it is cut off."""
     packet = dnslib.DNSRecord.question(name, kind).pack()
     sock_kind = socket.SOCK_STREAM if by_tcp else socket.SOCK_DGRAM
     with trio.fail_after(PATIENCE):
         sock = trio.socket.from_stdlib_socket(socket_in(namespace, sock_kind))
         with sock:
-            await sock.connect((ADDRESS, PORT))
+            await sock.connect((str(at), PORT))
             if by_tcp:
                 stream = trio.SocketStream(sock)
                 await send_message(stream, packet)
@@ -260,6 +268,58 @@ async def test_a_task_may_have_resolvers_of_its_own_that_only_it_reaches(
             assert await ask(a, "example.org") == "NOERROR 192.0.2.1"
             nursery.cancel_scope.cancel()
     assert (own.asked, upstream.asked) == (["example.org."], [])
+
+
+def with_node(lab: Lab, *name_servers: IPAddress) -> Topology:
+    """Of the boxes a and b, the first is privileged."""
+    topology = at_home(lab, "a", "b")
+    a, b = topology.sandboxes
+    node = replace(a, privileged=True, manages_itself=True, name_servers=name_servers)
+    return replace(topology, sandboxes=(node, replace(b, manages_itself=True)))
+
+
+async def test_a_node_of_kubernetes_and_its_pods_find_the_resolver_at_the_gateway(
+    lab: Lab, resolver: Resolver, upstream: Upstream, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """kind takes the gateway of the default route, and k3d that of the network."""
+    (host,) = lab.hosts
+    topology, node, pod = with_node(lab), host.sandbox("a"), lab.client
+    await host.reconciler.converge(topology)
+    resolver.update(views(topology))
+    gateways = topology.gateway_address, HOME.subnet[1]
+    run_in(node, "sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv4.conf.all.route_localnet=1")
+    run_in(node, "ip", "link", "add", "cni0", "type", "veth", "peer", "pod0", "netns", str(pod))
+    run_in(node, "sh", "-ec", "ip address add 10.42.0.1/24 dev cni0; ip link set cni0 up")
+    run_in(pod, "sh", "-ec", "ip address add 10.42.0.2/24 dev pod0; ip link set pod0 up")
+    for gateway in gateways:
+        run_in(pod, "ip", "route", "add", str(gateway), "via", "10.42.0.1")
+    async with answering(host.namespace, "host", PORT):
+        for gateway, client, by_tcp in product(gateways, (node, pod), (False, True)):
+            assert await ask(client, "example.org", by_tcp=by_tcp, at=gateway) == EXAMPLE
+        # Others reach the host's own server, even by way of the node.
+        other = host.sandbox("b")
+        assert (await ask_tcp(other, gateways[0], PORT)).startswith("host ")
+        run_in(other, "ip", "route", "replace", str(gateways[1]), "via", str(HOME.subnet[11]))
+        assert (await ask_tcp(other, gateways[1], PORT)).startswith("host ")
+
+        # A question outlasts the end of another box, after which flows are ended.
+        upstream.answers = trio.Event()
+        monkeypatch.setattr(overlay.upstream, "SERVER_SECONDS", PATIENCE)
+
+        async def ask_meanwhile() -> None:
+            assert await ask(node, "example.org", at=gateways[0]) == EXAMPLE
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask_meanwhile)
+            await eventually(resolver.statistics, until=lambda now: now.waiting == 1)
+            await host.reconciler.converge(replace(topology, sandboxes=topology.sandboxes[:1]))
+            await rest(host)
+            upstream.answers.set()
+
+        await host.reconciler.converge(with_node(lab, gateways[1]))  # --dns
+        assert (await ask_tcp(node, gateways[1], PORT)).startswith("host ")
+        await host.reconciler.converge(with_node(lab, *gateways))
+        assert (await ask_tcp(node, gateways[0], PORT)).startswith("host ")
 
 
 async def test_a_long_answer_is_cut_off_by_udp_and_whole_by_tcp(

@@ -7,6 +7,7 @@ import socket
 import time
 from dataclasses import replace
 from functools import partial
+from ipaddress import ip_network
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from dnslib import QTYPE, RR, A, DNSRecord
 from overlay.sockets import has_sctp
 from overlay.sublinks import knows
 from overlay.topology import IPNetwork
+from swarmlet.agent.localtopology import local_sandbox
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.errors import Conflict
 from swarmlet.agent.standalone.records import (
@@ -48,6 +50,14 @@ def test_a_network_that_was_made_anew_is_the_one_of_its_name() -> None:
     again = replace(YARD, id="b" * 64)
     (attachment,) = nets.attach(stopped, {again.id: again}, ()).config.attachments
     assert (attachment.network, attachment.address) == (again.id, "172.20.0.2")
+
+
+@pytest.mark.parametrize("privileged", [False, True])
+def test_only_a_privileged_container_is_taken_for_a_node(privileged: bool) -> None:
+    asked = record(Attachment(network=DEFAULT_NETWORK))
+    config = replace(asked.config, privileged=privileged, capabilities_add=("NET_ADMIN",))
+    (local,) = nets.topology_of([replace(asked, config=config)], {}).sandboxes
+    assert local_sandbox(local, (), ip_network("172.31.192.0/20"), 2).privileged == privileged
 
 
 def test_interfaces_are_called_as_their_networks_say() -> None:

@@ -230,6 +230,7 @@ def _sandbox(
         aliases=tuple(_aliases(attached)),
         name_servers=tuple(map(ipaddress.ip_address, record.config.dns)),
         manages_itself=is_managed or manages_network(record.config),
+        privileged=record.config.privileged,
         takes_ipv6=takes_ipv6([record.config.sysctls], {}),
     )
 
