@@ -89,7 +89,9 @@ async def test_only_running_containers_keep_a_network() -> None:
     async with box() as b:
         await b.docker("network", "create", "yard")
         await b.docker("run", "-d", "--name", "web", "--network", "yard", "busybox", "sleep", "99")
-        assert "active endpoints (web)" in await b.refused("network", "rm", "yard")
+        refusal = await b.refused("network", "rm", "yard")
+        assert "disconnect web first" in refusal
+        assert "has active endpoints\n" in refusal
         await b.docker("kill", "web")
         await b.docker("wait", "web")
         await b.docker("network", "rm", "yard")

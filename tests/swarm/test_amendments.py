@@ -38,7 +38,7 @@ async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
 
         await host.run("docker", "update", "-m", "48m", "--cpuset-cpus", "0", "web.1")
         await host.run("docker", "network", "connect", "--alias", "front", "yard", "web.1")
-        assert "active endpoints (web.1." in await refused("network", "rm", "yard")
+        assert "disconnect web.1." in await refused("network", "rm", "yard")
         await host.run("docker", "run", "-d", "--name", "db", "--network", "yard", "busybox", "top")
         assert await is_reached()
         await host.run("docker", "exec", "web.1", "ping", "-6", "-c1", "db")

@@ -343,9 +343,10 @@ class NetworkTable:
             active = [r.name for r in self.users(network.id) if _has_address(r, network.id)]
             if active:
                 names = ", ".join(active)
+                # k3d knows this refusal by its last two words.
                 raise Forbidden(
-                    f"error while removing network: network {network.name} id {network.id} has "
-                    f"active endpoints ({names}): remove or disconnect those first"
+                    f"error while removing network: remove or disconnect {names} first: "
+                    f"network {network.name} id {network.id} has active endpoints"
                 )
             before = self.table
             # At once, so that no container that starts meanwhile joins it.
