@@ -40,6 +40,9 @@ OUTPUT_BYTES_MAX = 4096
 REASON_CHARACTERS_MAX = 512
 #: Results of checks that are kept for `inspect`, as many as Docker keeps.
 CHECKS_MAX = 5
+#: Seconds beyond its timeout for a check's process to be made. After a start of the daemon all
+#: checks are due together, and the zygote makes one process at a time.
+EXEC_PATIENCE = 60.0
 
 
 class Health(enum.Enum):
@@ -155,23 +158,26 @@ async def ask(
     process = dataclasses.replace(
         spec.process, args=command_of(check.test), terminal=False, stdin=False
     )
-    code, output = await run_inside(supervisor, container, process, check.timeout)
+    code, output = await run_inside(supervisor, container, process, check.timeout, EXEC_PATIENCE)
     return code, late if code == -1 else output
 
 
 async def run_inside(
-    supervisor: Supervisor, container: str, process: Process, seconds: float
+    supervisor: Supervisor, container: str, process: Process, seconds: float, patience: float = 0.0
 ) -> tuple[int, str]:
     """Return the exit code of a further *process* in the container, and what it wrote.
 
-    After *seconds* it is killed, and the code is -1.
+    After *seconds* it is killed, and the code is -1. The time that it takes to make the process
+    counts only where it exceeds *patience*.
     """
     output = bytearray()
-    with trio.move_on_after(seconds) as scope:
+    session = None
+    with trio.move_on_after(patience + seconds) as scope:
         try:
             session = await supervisor.exec(container, process)
         except (RuntimeFailure, OSError) as exc:  # OSError: this host has no pipe left, say
             return 1, str(exc)
+        scope.deadline = min(scope.deadline, trio.current_time() + seconds)
         async with session, _ended(session):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_collect, session.stdout, output)
@@ -182,6 +188,8 @@ async def run_inside(
             text = output[:OUTPUT_BYTES_MAX].decode(errors="replace")
             return status.code, f"{text}..." if len(output) > OUTPUT_BYTES_MAX else text
     assert scope.cancelled_caught
+    if session is None:
+        return 1, f"the command could not be started within {patience + seconds:g} s"
     return -1, f"no answer within {seconds:g} s"
 
 

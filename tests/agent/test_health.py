@@ -317,3 +317,39 @@ async def test_output_is_kept_as_written_and_the_reason_is_short(
     supervisor: Any = SimpleNamespace(exec=exec_)
     assert await health.run_inside(supervisor, "c", Process(args=("check",)), 60) == (1, kept)
     assert health.reason_of(1, kept) == reason
+
+
+@pytest.mark.parametrize(
+    ("making", "running", "answer", "seconds"),
+    [
+        (15, 2, (0, ""), 17),
+        (15, 4, (-1, "Health check exceeded timeout (3s)"), 18),
+        (600, 0, (1, "the command could not be started within 63 s"), 63),
+    ],
+)
+async def test_the_timeout_of_a_check_begins_when_its_process_is_there(
+    autojump_clock: MockClock,
+    monkeypatch: pytest.MonkeyPatch,
+    making: float,
+    running: float,
+    answer: tuple[int, str],
+    seconds: float,
+) -> None:
+    class Running(nullcontext[None]):
+        stdout, stderr = trio.testing.MemoryReceiveStream(), None
+
+        async def wait(self) -> SimpleNamespace:
+            await trio.sleep(running)
+            self.stdout.put_eof()
+            return SimpleNamespace(code=0)
+
+    async def exec_(container: str, process: Process) -> Running:
+        await trio.sleep(making)
+        return Running()
+
+    monkeypatch.setattr(health, "_ended", nullcontext)  # there is no process to kill
+    supervisor: Any = SimpleNamespace(exec=exec_)
+    spec = ContainerSpec(process=Process(args=("web",)), root=Root(layers=("/nowhere",)))
+    check = Healthcheck(test=("CMD", "true"), timeout=3)
+    assert await health.ask(supervisor, "c", spec, check) == answer
+    assert trio.current_time() == seconds
