@@ -256,6 +256,47 @@ async def test_the_server_of_a_folder_is_asked_before_a_thread_is(
     assert kernel.calls == ["look /mnt/nas/data (nfs4)"]
 
 
+async def test_those_on_one_mount_share_a_look_and_wait_for_no_other_server(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mountinfo = "1 0 0:1 / /dead rw - nfs4 a:/ rw\n2 0 0:2 / /my\\040nas rw - cifs //b/c rw\n"
+    monkeypatch.setattr(Path, "read_text", lambda *_, **__: mountinfo)
+    volumes = Volumes(tmp_path)
+    monkeypatch.setattr(volumes, "file_system", lambda _: read_options(TMPFS))
+    monkeypatch.setattr(volumes, "is_mounted", lambda _: True)
+    looked: list[Path] = []
+    refused: list[str] = []
+    given_up = trio.Event()
+
+    async def without_a_thread(work: Any, *arguments: object) -> Any:
+        return work(*arguments)
+
+    async def do(_: str, place: Path) -> None:
+        looked.append(place)
+        if place == Path("/dead"):
+            await given_up.wait()
+            raise TimeoutError("no answer")
+        await trio.testing.wait_all_tasks_blocked()
+
+    async def wait_in_vain(folder: str) -> None:
+        with pytest.raises(BadVolume, match=f"{folder} .nfs4. cannot be read: no answer"):
+            await wait_for_servers([folder])
+        refused.append(folder)
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", without_a_thread)
+    monkeypatch.setattr(volumemounts, "_do", do)
+    async with trio.open_nursery() as nursery:
+        async with trio.open_nursery() as answered:
+            for number in range(20):
+                nursery.start_soon(wait_in_vain, f"/dead/{number}")
+                answered.start_soon(wait_for_servers, [f"/my nas/{number}", "/my nas/all"])
+                answered.start_soon(mount_volumes, volumes, ["shared"], f"user{number}")
+        given_up.set()
+    assert len(refused) == 20
+    assert set(looked) == {Path("/dead"), Path("/my nas"), volumes.data("shared")}
+    assert max(map(looked.count, looked)) <= 2, "one for the first, one for those that came later"
+
+
 def test_a_comma_in_a_password_is_written_twice() -> None:
     words = "username=u,password=a,,b=c,ro"
     found = read_options({"type": "cifs", "device": "//nas/x", "o": words})

@@ -31,7 +31,7 @@ from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.records import BY_OTHERS, ContainerRecord, MountKind, MountPoint
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.idranges import file_system_of, is_shared
+from swarmlet.runtime.idranges import file_system_of, is_shared, mount_point_of
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import Bell, run_long
@@ -62,13 +62,14 @@ async def mount_volumes(volumes: Volumes, names: Iterable[str], user: str) -> bo
         found = True
         volumes.ask(name)
         async with volumes.turn(name):  # a server that does not answer holds up no other volume
-            if volumes.is_mounted(name):
-                await volumemounts.look(volumemounts.named(name, source), volumes.data(name))
+            if not volumes.is_mounted(name):
+                try:
+                    await volumemounts.mount(name, source, volumes.data(name))
+                finally:
+                    volumes.note_mounts()  # also after a cancellation
                 continue
-            try:
-                await volumemounts.mount(name, source, volumes.data(name))
-            finally:
-                volumes.note_mounts()  # also after a cancellation
+        # Outside the turn, so that its users share a look. It stays mounted: *user* holds it.
+        await volumemounts.look(volumemounts.named(name, source), volumes.data(name))
     return found
 
 
@@ -79,14 +80,19 @@ async def wait_for_servers(folders: Sequence[str]) -> None:
     """
     if not folders:
         return
-    for folder, fstype in (await trio.to_thread.run_sync(_served, folders)).items():
-        await volumemounts.look(f"{folder} ({fstype})", Path(folder))
+    for place, what in (await trio.to_thread.run_sync(_served, folders)).items():
+        await volumemounts.look(what, Path(place))
 
 
 def _served(folders: Iterable[str]) -> dict[str, str]:
+    """Return the mounts with a server that *folders* are on, and what to call each."""
     mounted = Path("/proc/self/mountinfo").read_text(errors="replace")
     types = {folder: file_system_of(folder, mounted) for folder in folders}
-    return {folder: fstype for folder, fstype in types.items() if fstype in OF_SERVERS}
+    return {
+        mount_point_of(folder, mounted): f"{folder} ({fstype})"
+        for folder, fstype in types.items()
+        if fstype in OF_SERVERS
+    }
 
 
 async def remove_volume(

@@ -15,11 +15,13 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from weakref import WeakValueDictionary
 
 import trio
 
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.volumeoptions import FileSystem
+from swarmlet.waiting import Together
 
 #: Seconds that a server has to answer, and that the kernel has to let go of one.
 PATIENCE = 30.0
@@ -31,6 +33,8 @@ _PROGRAM = (
     "import sys; sys.path.insert(0, sys.argv[1]); "
     "from swarmlet.agent.standalone.mounter import main; main()"
 )
+#: The places that somebody waits to have looked at. Each has its own line: its server may be gone.
+_looks: WeakValueDictionary[Path, Together[Path, OSError]] = WeakValueDictionary()
 
 
 async def mount(name: str, source: FileSystem, place: Path) -> None:
@@ -54,12 +58,23 @@ async def mount(name: str, source: FileSystem, place: Path) -> None:
 
 
 async def look(what: str, place: Path) -> None:
-    """Return once *what*, which is mounted at *place*, has answered. Raises BadVolume."""
+    """Return once *what*, which is mounted at *place*, has answered. Raises BadVolume.
+
+    Those who ask together share a process: hundreds of tasks may start at once.
+    """
+    looks = _looks.setdefault(place, Together(_failures_at))
+    if (failure := (await looks.ask([place])).get(place)) is not None:
+        reason = failure.strerror or str(failure)
+        raise BadVolume(f"{what} cannot be read: {reason}") from failure
+
+
+async def _failures_at(places: set[Path]) -> dict[Path, OSError]:
+    (place,) = places
     try:
         await _do("look", place)
     except OSError as failure:
-        reason = failure.strerror or str(failure)
-        raise BadVolume(f"{what} cannot be read: {reason}") from failure
+        return {place: failure}
+    return {}
 
 
 async def unmount(place: Path) -> None:
