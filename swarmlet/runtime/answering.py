@@ -34,7 +34,18 @@ class Connection:
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
-        self.unsent: list[bytes] = []
+        self.unsent: list[tuple[bytes, list[int]]] = []  # with descriptors that are ours to close
+
+    def keep(self, data: bytes, descriptors: list[int]) -> None:
+        """Queue a message with duplicates of its *descriptors*. Raises OSError."""
+        duplicates: list[int] = []
+        self.unsent.append((data, duplicates))  # first: if one fails, the hang-up closes the others
+        duplicates.extend(map(os.dup, descriptors))
+
+    def drop_first(self) -> None:
+        _, descriptors = self.unsent.pop(0)
+        for fd in descriptors:
+            os.close(fd)
 
 
 class Clients:
@@ -94,6 +105,8 @@ class Clients:
         if self._connections.pop(fd, None) is not None:
             self._poller.forget(fd)
             connection.sock.close()
+            while connection.unsent:
+                connection.drop_first()
 
     def _receive(self, connection: Connection) -> None:
         descriptors: list[int] = []
@@ -151,10 +164,14 @@ class Clients:
             except OSError:
                 self._hang_up(connection)
                 return
-        if descriptors or len(connection.unsent) >= UNSENT_MAX:
+        if len(connection.unsent) >= UNSENT_MAX:
             self._hang_up(connection)
             return
-        connection.unsent.append(data)
+        try:
+            connection.keep(data, descriptors)
+        except OSError:
+            self._hang_up(connection)
+            return
         fd = connection.sock.fileno()
         self._poller.watch(
             fd, select.EPOLLIN | select.EPOLLOUT, lambda events: self._flush(connection, events)
@@ -163,8 +180,9 @@ class Clients:
     def _flush(self, connection: Connection, events: int) -> None:
         try:
             while connection.unsent:
-                connection.sock.send(connection.unsent[0])
-                connection.unsent.pop(0)
+                data, descriptors = connection.unsent[0]
+                socket.send_fds(connection.sock, [data], descriptors)
+                connection.drop_first()
         except BlockingIOError:
             pass
         except OSError:

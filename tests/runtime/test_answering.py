@@ -1,0 +1,53 @@
+"""The zygote's side of its socket, with a client that is behind."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from typing import Any
+
+import pytest
+
+from swarmlet.runtime.answering import UNSENT_MAX, Clients
+from swarmlet.runtime.birth import Reply
+from swarmlet.runtime.pump import Poller
+
+
+@pytest.mark.parametrize("reads", [True, False])
+def test_an_answer_with_descriptors_waits_behind_unread_events(reads: bool) -> None:
+    reader, writer = os.pipe2(os.O_NONBLOCK)
+
+    def attach(request: dict[str, Any], _: list[int], reply: Reply) -> None:
+        for _number in range(UNSENT_MAX - 1):
+            clients.tell({"event": "x" * 1000})
+        clients.answer(reply, {}, [writer])
+        os.close(writer)
+
+    kind = socket.AF_UNIX, socket.SOCK_SEQPACKET
+    with (
+        socket.socket(*kind) as listener,
+        socket.socket(*kind) as client,
+        open(reader, "rb") as pipe,
+    ):
+        listener.bind("")  # the kernel chooses a name
+        listener.listen()
+        poller = Poller()
+        clients = Clients(listener, poller, lambda _: attach)
+        client.connect(listener.getsockname())
+        client.send(b'{"op": "attach", "seq": 1}')
+        client.setblocking(False)
+        poller.turn(0)
+        poller.turn(0)
+        if reads:
+            for _ in range(UNSENT_MAX):
+                poller.turn(0)
+                data, descriptors, _flags, _address = socket.recv_fds(client, 2000, 1)
+            assert data, "the zygote has hung up"
+            assert json.loads(data) == {"seq": 1}
+            os.write(descriptors[0], b"through")
+            os.close(descriptors[0])
+            assert os.read(pipe.fileno(), 100) == b"through"
+        client.close()
+        poller.turn(0)
+        assert os.read(pipe.fileno(), 100) == b"", "no duplicate is left open"
