@@ -21,7 +21,7 @@ import trio
 
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.answering import DESCRIPTORS_MAX, MESSAGE_BYTES_MAX, UNANSWERED
-from swarmlet.runtime.failures import ZygoteLost
+from swarmlet.runtime.failures import RuntimeFailure, ZygoteLost
 from swarmlet.runtime.zygote import SOCKET, VERSION
 
 logger = logging.getLogger(__name__)
@@ -114,7 +114,10 @@ class Client:
     async def request(
         self, operation: str, descriptors: Sequence[int] = (), **fields: Any
     ) -> Answer:
-        """Ask and wait for the answer, which may say `failed`; raise ZygoteLost without one."""
+        """Ask and wait for the answer, which may say `failed`; raise ZygoteLost without one.
+
+        Raises RuntimeFailure for a request that is too large.
+        """
         self._sequence += 1
         sequence = self._sequence
         pending = self._pending[sequence] = _Pending()
@@ -138,6 +141,8 @@ class Client:
         if self._lost:
             raise _lost(request)
         data = json.dumps(request).encode()
+        if len(data) > MESSAGE_BYTES_MAX:  # the zygote would hang up, and fail all other requests
+            raise _too_large(request, len(data))
         rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, _array(descriptors))]
         try:
             if self._sending.locked() or not self._try_send(data, rights if descriptors else []):
@@ -158,6 +163,12 @@ class Client:
 def _lost(fields: dict[str, Any]) -> ZygoteLost:
     advice = "the daemon starts another; try again"
     return ZygoteLost(fields.get("id", ""), "the zygote is gone", advice=advice)
+
+
+def _too_large(request: dict[str, Any], size: int) -> RuntimeFailure:
+    text = f"its request to the zygote has {size} bytes, and at most {MESSAGE_BYTES_MAX} are taken"
+    advice = "have the log options env, env-regex, labels and labels-regex select less"
+    return RuntimeFailure(request.get("id", ""), text, advice=advice if request.get("log") else "")
 
 
 def _array(descriptors: Sequence[int]) -> bytes:

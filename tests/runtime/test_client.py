@@ -12,6 +12,7 @@ import trio.testing
 
 from swarmlet.runtime import client as module
 from swarmlet.runtime.client import Client
+from swarmlet.runtime.failures import RuntimeFailure
 
 
 async def test_what_is_handed_to_a_task_that_gives_up_is_closed() -> None:
@@ -46,3 +47,15 @@ async def test_a_zygote_may_take_a_minute_to_start(
     monkeypatch.setattr(module, "_try_connect", lambda _: listening.pop() if listening else None)
     with ours, theirs:
         assert isinstance(await module.connect(tmp_path), Client)
+
+
+async def test_a_request_that_the_zygote_would_hang_up_on_is_refused_alone(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+    with ours, theirs, trio.fail_after(1):
+        client = Client(ours)
+        with pytest.raises(RuntimeFailure, match=r"at most 65536 .*env-regex"):
+            await client.request("create", id="c", log={"attributes": {"A": "x" * 70_000}})
+        await client.tell("forget", id="c")
+        assert b"forget" in theirs.recv(100)
