@@ -21,6 +21,7 @@ from swarmlet.transport.errors import BROKEN, EndOfStream, StreamBroken
 from swarmlet.transport.protocols import (
     CLOSE_TIMEOUT,
     FRAME_TIMEOUT,
+    PROGRESS_BYTES,
     QUEUE_BYTES_MAX,
     RULES,
     WRITE_TIMEOUT,
@@ -149,7 +150,10 @@ class FrameStream:
         whole = False
         try:
             with trio.move_on_after(self._write_timeout) as scope:
-                await self._stream.send_all(batch)
+                await self._stream.send_all(batch[:PROGRESS_BYTES])
+                for start in range(PROGRESS_BYTES, len(batch), PROGRESS_BYTES):
+                    scope.deadline = trio.current_time() + self._write_timeout
+                    await self._stream.send_all(batch[start : start + PROGRESS_BYTES])
                 whole = True
         except BROKEN as exc:
             self._failure = str(exc) or "the peer hung up"
@@ -185,9 +189,10 @@ class FrameStream:
             self._misread = "it sent a frame of a forbidden length"
             raise BadMessage(f"a frame of {length} bytes; 1 to {self._frame_bytes_max} are read")
         end = HEADER_BYTES + length
-        if len(received) < end:
+        while len(received) < end:
             deadline = trio.current_time() + self._frame_timeout
-            while len(received) < end:
+            goal = min(end, len(received) + PROGRESS_BYTES)
+            while len(received) < goal:
                 await self._fill(deadline - trio.current_time())
         if self._at_once:
             await self._yield()

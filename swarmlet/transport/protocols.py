@@ -65,7 +65,10 @@ NEWS_TIMEOUT, NEWS_LOOK = 2.0, 0.05
 HANDSHAKE_TIMEOUT = 10.0
 #: Seconds that connect() waits for TCP, TLS and the verdict together.
 CONNECT_TIMEOUT = 10.0
-#: Seconds for a frame that has begun: 1 MiB over a line of 10 kB/s.
+#: The next two times begin again after so many bytes: enough for a slow line, not for a trickle.
+#: No frame of a stranger is larger.
+PROGRESS_BYTES = 64 * 1024
+#: Seconds for a frame that has begun.
 FRAME_TIMEOUT = 120.0
 #: Seconds for one write to be taken by the kernel and the peer.
 WRITE_TIMEOUT = 60.0

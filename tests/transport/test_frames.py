@@ -17,7 +17,7 @@ from swarmlet.identity import Issued, JoinPending, JoinRefused, TrustBundle, Tru
 from swarmlet.identity.messages import JoinFault
 from swarmlet.transport import EndOfStream, FrameStream, Peer, Protocol, StreamBroken
 from swarmlet.transport.framing import AT_ONCE_MAX
-from swarmlet.transport.protocols import QUEUE_BYTES_MAX, RULES
+from swarmlet.transport.protocols import PROGRESS_BYTES, QUEUE_BYTES_MAX, RULES
 from tests.identity.test_certificates import mutated
 
 PEER = Peer(protocol=Protocol.SESSION, address=("192.0.2.7", 7947), node="n" * 26)
@@ -225,6 +225,25 @@ async def test_peer_that_takes_nothing_is_given_up(autojump_clock: MockClock) ->
         await stream.send(MESSAGES[0])
     with pytest.raises(StreamBroken, match="took nothing"):
         await stream.send(MESSAGES[0])
+
+
+async def test_large_frame_gets_its_time_on_a_slow_line(autojump_clock: MockClock) -> None:
+    ours, theirs = memory_stream_pair()
+
+    class Slow(Stuck):
+        async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+            for start in range(0, len(data), 5000):
+                await trio.sleep(1)
+                await ours.send_all(data[start : start + 5000])
+
+    body = random.Random(1).randbytes(1000 * 1024)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(FrameStream(Slow(), PEER, wire).send_bodies, [body])
+        assert await FrameStream(theirs, PEER, wire).receive_body() == body
+
+
+def test_a_strangers_frame_gets_no_more_time() -> None:
+    assert RULES[Protocol.CA].frame_bytes_max <= PROGRESS_BYTES
 
 
 async def test_last_words_are_heard_although_we_cannot_answer(
