@@ -20,7 +20,7 @@ from typing import TypeAlias
 import trio
 
 from swarmlet.boundary import Boundary
-from swarmlet.codec import BadMessage
+from swarmlet.codec import BadMessage, pack
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
 from swarmlet.session import (
     PROTOCOL,
@@ -58,7 +58,10 @@ STAGGER = 0.25
 REPORT_INTERVAL = 0.05
 #: Reports that a node may send without that wait after a quiet time: enough for a task's start.
 REPORT_BURST = 8
-WELCOME_PATIENCE = 15.0
+#: Seconds for the answer to a Hello, beyond its own time on a line of so many bytes a second.
+WELCOME_PATIENCE, SLOW_LINE = 15.0, 2000
+#: Characters of a task's error that a Hello keeps at most, if its reports are too large.
+ERROR_CHARACTERS_MAX = 2048
 #: A session without a word from the leader for so many heartbeats is given up.
 HEARTBEATS_MISSED_MAX = 3
 REDIRECTS_MAX = 3
@@ -303,16 +306,13 @@ class Link:
         """All that there is to say of this node now."""
         epoch, index = self._position()
         reports = tuple(Report(t, o) for t, o in self._observations().items())
-        if sum(report.bytes_max for report in reports) > RECORDS_BYTES_MAX:
-            # One message has to hold all reports; the last output of the containers follows.
-            reports = tuple(Report(r.task, replace(r.seen, log_tail=())) for r in reports)
         return Hello(
             protocol_min=PROTOCOL,
             protocol_max=PROTOCOL,
             facts=self._facts(),
             epoch=epoch,
             index=index,
-            reports=reports,
+            reports=_shortened(reports),
             images=self._images(),
             life=self._life,
             clock=time.time(),
@@ -320,12 +320,15 @@ class Link:
 
     async def _greet(self, stream: FrameStream, hello: Hello) -> Welcome | Redirect:
         await stream.send(hello)
-        with trio.move_on_after(WELCOME_PATIENCE):
+        # The kernel has it now, and may need long to get it across.
+        patience = WELCOME_PATIENCE + len(pack(hello)) // SLOW_LINE
+        stream.idle_timeout = math.inf
+        with trio.move_on_after(patience):
             answer = await stream.receive()
             if isinstance(answer, Welcome | Redirect):
                 return answer
             raise BadMessage(f"a manager answered Hello with {type(answer).__name__}")
-        raise OSError(f"no welcome within {WELCOME_PATIENCE:g} s")
+        raise OSError(f"no welcome within {patience:g} s")
 
     async def _live(self, stream: FrameStream, welcome: Welcome) -> None:
         stream.idle_timeout = welcome.heartbeat * HEARTBEATS_MISSED_MAX
@@ -393,3 +396,18 @@ class Link:
             earliest = trio.current_time() - REPORT_BURST * REPORT_INTERVAL
             due = max(due, earliest) + REPORT_INTERVAL
             await trio.sleep_until(due)
+
+
+def _shortened(reports: tuple[Report, ...]) -> tuple[Report, ...]:
+    """Return *reports* so that one message holds them all. What is left out follows as news."""
+    if sum(report.bytes_max for report in reports) <= RECORDS_BYTES_MAX:
+        return reports
+    reports = tuple(Report(r.task, replace(r.seen, log_tail=())) for r in reports)
+    # Errors are cut no more than needed: the leader may store a task's end before the rest comes.
+    length = ERROR_CHARACTERS_MAX
+    while length and sum(len(pack(report)) for report in reports) > RECORDS_BYTES_MAX:
+        reports = tuple(
+            Report(r.task, replace(r.seen, ends=(), error=r.seen.error[:length])) for r in reports
+        )
+        length //= 2
+    return reports

@@ -83,6 +83,7 @@ logger = logging.getLogger(__name__)
 PUSH_INTERVAL = 0.05
 #: The pause in times of what it took to work them out: with few tasks there is next to none.
 PUSH_PAUSE = 4.0
+#: Seconds for a Hello to begin. The rest has the time of any frame: the line may be slow.
 HELLO_PATIENCE = 10.0
 #: Nodes that are asked to reach one that this leader cannot hear.
 WITNESSES = 3
@@ -176,11 +177,9 @@ class Dispatcher:
 
     async def serve(self, stream: FrameStream) -> None:
         """Serve one agent until its stream ends."""
-        hello: Hello | None = None
-        with trio.move_on_after(HELLO_PATIENCE):
-            message = await stream.receive()
-            hello = message if isinstance(message, Hello) else None
-        if hello is None:
+        stream.idle_timeout = HELLO_PATIENCE
+        hello = await stream.receive()
+        if not isinstance(hello, Hello):
             return
         assert stream.peer.node is not None
         node = NodeId(stream.peer.node)

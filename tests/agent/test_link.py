@@ -21,6 +21,7 @@ from swarmlet.agent.link import (
 )
 from swarmlet.boundary import Boundary
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId, TaskState
+from swarmlet.model.status import End
 from swarmlet.session import (
     Assign,
     Farewell,
@@ -262,3 +263,25 @@ async def test_a_manager_that_moves_while_it_is_dialled_is_found_at_once(
         with trio.fail_after(2 * STAGGER):
             assert (await managers.next())[0] == LEADER.node
         nursery.cancel_scope.cancel()
+
+
+async def test_many_failed_tasks_on_a_slow_line_get_a_session(autojump_clock: MockClock) -> None:
+    managers = Managers()
+    ends = (End(attempt=0, at=1.0, error="e" * 600, last_words="w" * 200),) * 3
+    failed = Observation(state=TaskState.FAILED, error="why " * 500, ends=ends, log_tail=("x",))
+    seen = {TaskId(f"web{number}"): failed for number in range(350)}
+    link = make_link(managers, lambda: seen, [LEADER])
+    with trio.fail_after(600):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(link.run)
+            _, stream = await managers.next()
+            hello = await stream.receive()
+            heard = {report.task: report.seen for report in hello.reports}
+            assert heard.keys() == seen.keys()
+            assert all(one.error.startswith("why why") for one in heard.values())
+            await trio.sleep(len(wire.encode(hello)) / 2500)
+            await stream.send(WELCOME)
+            while heard != seen:
+                if isinstance(message := await stream.receive(), Status):
+                    heard |= {report.task: report.seen for report in message.reports}
+            nursery.cancel_scope.cancel()

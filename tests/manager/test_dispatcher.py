@@ -104,6 +104,19 @@ def hello(*reports: Report, **facts: object) -> Hello:
     return Hello(protocol_min=1, protocol_max=1, facts=own, reports=reports)
 
 
+async def test_a_hello_may_take_long_once_it_has_begun(autojump_clock: MockClock) -> None:
+    ours, theirs = memory_stream_pair()
+    peer = Peer(protocol=Protocol.SESSION, address=("192.0.2.1", 1), node=WORKER)
+    body = wire.encode(hello())
+    async with leading(World(2)) as (_, dispatcher), trio.open_nursery() as nursery:
+        nursery.start_soon(dispatcher.serve, FrameStream(theirs, peer, wire))
+        await ours.send_all(len(body).to_bytes(4, "big") + body[:5])
+        await trio.sleep(30)
+        await ours.send_all(body[5:])
+        assert isinstance(await FrameStream(ours, peer, wire).receive(), Welcome)
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_worker_speaks_for_its_own_tasks_only(autojump_clock: MockClock) -> None:
     world = World(2)
     world.add_service(service_spec(replicas=2))
