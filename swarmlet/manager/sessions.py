@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from itertools import zip_longest
-from typing import Any
-
 import trio
 
 from swarmlet.manager.assignments import NOTHING, Assignments
 from swarmlet.manager.draining import Position
 from swarmlet.model import Cluster, NodeId
-from swarmlet.session import Assign, Item, in_pieces
+from swarmlet.session import Assign, Item, ItemKey, in_pieces
 from swarmlet.transport import FrameStream
 
 #: Sessions that work out their news at one time. Trio runs all that are woken before anything else.
@@ -42,12 +39,10 @@ class Session:
         if not puts and not removes and not full:
             self.position.told = index
             return
-        records = [Item(key.kind, key.id, body) for key, body in puts.items()]
-        put_pieces = in_pieces(records, lambda item: 64 + len(item.id) + len(item.body))
-        remove_pieces = in_pieces(removes, lambda key: 32 + len(key.id))
-        nothing: tuple[Any, ...] = ()
-        pieces = list(zip_longest(put_pieces, remove_pieces, fillvalue=nothing))
-        for number, (some, gone) in enumerate(pieces, 1):
+        records: list[Item | ItemKey] = [Item(key.kind, key.id, body) for key, body in puts.items()]
+        records += removes
+        pieces = list(in_pieces(records, _bytes_max))
+        for number, piece in enumerate(pieces, 1):
             self._sequence += 1
             assign = Assign(
                 sequence=self._sequence,
@@ -55,9 +50,13 @@ class Session:
                 index=index,
                 full=full,
                 done=number == len(pieces),
-                puts=some,
-                removes=gone,
+                puts=tuple(one for one in piece if isinstance(one, Item)),
+                removes=tuple(one for one in piece if isinstance(one, ItemKey)),
                 past_epochs=cluster.past_epochs if cluster is not None else (),
             )
             await self.stream.send(assign)
         self.position.told = self.position.changed = index
+
+
+def _bytes_max(record: Item | ItemKey) -> int:
+    return 64 + len(record.id) + (len(record.body) if isinstance(record, Item) else 0)
