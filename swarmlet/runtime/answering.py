@@ -32,8 +32,10 @@ UNSENT_MAX = 1024
 class Connection:
     """A daemon, or another client of the same user."""
 
-    def __init__(self, sock: socket.socket) -> None:
+    def __init__(self, sock: socket.socket, number: int) -> None:
         self.sock = sock
+        # Not its descriptor: the next daemon gets that, and would get late answers to this one.
+        self.number = number
         self.unsent: list[tuple[bytes, list[int]]] = []  # with descriptors that are ours to close
 
     def keep(self, data: bytes, descriptors: list[int]) -> None:
@@ -65,6 +67,7 @@ class Clients:
         self._poller = poller
         self._operation = operation
         self._connections: dict[int, Connection] = {}
+        self._accepted = 0
         listener.setblocking(False)
         poller.watch(listener.fileno(), select.EPOLLIN, lambda _: self._accept())
 
@@ -96,14 +99,13 @@ class Clients:
             sock.close()
             return
         sock.setblocking(False)
-        connection = Connection(sock)
-        self._connections[sock.fileno()] = connection
+        self._accepted += 1
+        connection = self._connections[self._accepted] = Connection(sock, self._accepted)
         self._poller.watch(sock.fileno(), select.EPOLLIN, lambda _: self._receive(connection))
 
     def _hang_up(self, connection: Connection) -> None:
-        fd = connection.sock.fileno()
-        if self._connections.pop(fd, None) is not None:
-            self._poller.forget(fd)
+        if self._connections.pop(connection.number, None) is not None:
+            self._poller.forget(connection.sock.fileno())
             connection.sock.close()
             while connection.unsent:
                 connection.drop_first()
@@ -126,7 +128,7 @@ class Clients:
                 self._hang_up(connection)
                 return
             request = json.loads(data)
-            reply = Reply(connection.sock.fileno(), int(request["seq"]))
+            reply = Reply(connection.number, int(request["seq"]))
             operation = self._operation(request["op"])
         except Exception:
             # No client of ours sends this; it has lost its way.

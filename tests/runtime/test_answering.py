@@ -51,3 +51,30 @@ def test_an_answer_with_descriptors_waits_behind_unread_events(reads: bool) -> N
         client.close()
         poller.turn(0)
         assert os.read(pipe.fileno(), 100) == b"", "no duplicate is left open"
+
+
+def test_a_late_answer_does_not_reach_the_next_daemon() -> None:
+    waiting: list[Reply] = []
+    kind = socket.AF_UNIX, socket.SOCK_SEQPACKET
+    with (
+        socket.socket(*kind) as listener,
+        socket.socket(*kind) as old,
+        socket.socket(*kind) as new,
+    ):
+        listener.bind("")
+        listener.listen()
+        poller = Poller()
+        clients = Clients(listener, poller, lambda _: lambda _r, _d, reply: waiting.append(reply))
+        for daemon in (old, new):  # the second gets the descriptor of the first
+            daemon.connect(listener.getsockname())
+            daemon.send(b'{"op": "create", "seq": 1}')
+            poller.turn(0)
+            poller.turn(0)
+            if daemon is old:
+                old.shutdown(socket.SHUT_RDWR)
+                poller.turn(0)
+        for reply, name in zip(waiting, ("old", "new"), strict=True):
+            clients.answer(reply, {"for": name})
+        assert json.loads(new.recv(100)) == {"seq": 1, "for": "new"}
+        new.close()
+        poller.turn(0)
