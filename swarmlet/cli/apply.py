@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from swarmlet.cli.app import App, Failure, Misuse, progress
@@ -77,7 +78,9 @@ def apply(
         except Unreadable as exc:
             findings.add(exc.finding)
     present = look_around(app, filters={"label": [CONFIG_MAP]})
-    stacks = read_manifests(documents, findings, namespace, earlier_of(present))
+    specs = {name: row["Spec"] for name, row in present.service.items()}
+    earlier = replace(earlier_of(present), services=specs)
+    stacks = read_manifests(documents, findings, namespace, earlier)
     if findings.refusals:
         raise Failure("\n".join(map(str, findings.refusals)))
     for stack in stacks:

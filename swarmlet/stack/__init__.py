@@ -11,7 +11,8 @@ The life of one file
     5. cli/stack.py compares that with what the swarm has, and sends the difference.
 
 Manifests share yamltext.py and tree.py: manifests.py sorts the objects and writes services, whose
-tasks pods.py makes. partial.py keeps what manifests that are not applied this time gave them.
+tasks pods.py makes. partial.py keeps what manifests that are not applied this time gave them,
+and claims.py finds their volumes.
 
 The way back: exporting.py writes a Compose file of what runs, and kubeexporting.py manifests, with
 an annotation for what they cannot say (remainder.py).

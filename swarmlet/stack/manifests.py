@@ -22,6 +22,7 @@ from swarmlet.ingress.routes import LABEL as ROUTES
 from swarmlet.model import NAMESPACE
 from swarmlet.model.specs import ORDINAL, OUTSIDE
 from swarmlet.numerals import is_number
+from swarmlet.stack.claims import bind, bind_in_order
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack
 from swarmlet.stack.ingresses import Backend, add_routes, certificate_in
@@ -78,13 +79,16 @@ def read_manifests(
     for one in found:  # a stack may have a name that a namespace may not
         one.namespace = behind.get(one.namespace, one.namespace)
     remainders = [(m.namespace, said) for m in found if (said := m.remainder()) is not None]
+    claims = {(m.namespace, m.name): m.spot for m in found if m.kind == "PersistentVolumeClaim"}
+    volumes = {m.name: m.spot for m in found if m.kind == "PersistentVolume"}
     known = Known(
         {
             kind: {(m.namespace, m.name): _data(m) for m in found if m.kind == kind}
             for kind in ("ConfigMap", "Secret")
         },
         earlier or Earlier(),
-        volumes=_bind(found),
+        volumes=bind(claims, volumes),
+        in_order=bind_in_order(claims, volumes),
         placed={
             (kind, at, name): file
             for at, one in remainders
@@ -267,6 +271,8 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
     spot.at("selector")
     if one.kind == "StatefulSet":
         _claim(one, spot, template)
+    full = scoped(one.namespace, one.name)
+    known = replace(known, running=known.earlier.services.get(full))
     task, own = write_task(one.namespace, template, known)
     image = task["ContainerSpec"]["Image"]
     for container in all_containers({"TaskTemplate": task, "Swarmlet": own}):
@@ -275,7 +281,6 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
     if one.kind == "StatefulSet":  # each task has a name for good
         for container in all_containers({"TaskTemplate": task, "Swarmlet": own}):
             container.setdefault("Hostname", f"{one.name}-{ORDINAL}")
-    full = scoped(one.namespace, one.name)
     if "Networks" not in task:
         aliases = [one.name]
         task["Networks"] = [{"Target": scoped(one.namespace, DEFAULT), "Aliases": aliases}]
@@ -314,26 +319,6 @@ def _schedule(spot: Spot) -> Document:
     if not text:
         spot.refuse("has no schedule; write for example schedule: '0 3 * * *'")
     return {"Schedule": {key: value for key, value in schedule.items() if value}}
-
-
-def _bind(found: Iterable[Manifest]) -> dict[tuple[str, str], Spot]:
-    """The PersistentVolume of each claim that has one: by name, or the first of its class."""
-    free = {one.name: one.spot.at("spec") for one in found if one.kind == "PersistentVolume"}
-    for spot in free.values():
-        for key in ("capacity", "accessModes", "volumeMode", "persistentVolumeReclaimPolicy"):
-            spot.at(key)
-        spot.at("storageClassName"), spot.at("claimRef")
-    bound = {}
-    for claim in (one for one in found if one.kind == "PersistentVolumeClaim"):
-        asked, kind = claim.spot.at("spec", "volumeName").text(), "storageClassName"
-        for name, spot in free.items():
-            owner = spot.at("claimRef", "name").text()
-            wanted = claim.spot.at("spec", kind).text()
-            is_like = not asked and not owner and wanted and wanted == spot.at(kind).text()
-            if name == asked or owner == claim.name or is_like:
-                bound[claim.namespace, claim.name] = free.pop(name)
-                break
-    return bound
 
 
 def _claim(one: Manifest, spot: Spot, template: Spot) -> None:

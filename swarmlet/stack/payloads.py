@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import field
 from typing import Any
 
-from swarmlet.model import CERTIFICATE, NAMESPACE
+from swarmlet.model import CERTIFICATE, CONTAINER_NAME, NAMESPACE
 from swarmlet.quickclass import dataclass
 from swarmlet.stack.container import encode
 from swarmlet.stack.naming import labelled, scoped
@@ -35,6 +35,8 @@ class Earlier:
     config_maps: Mapping[Key, Mapping[str, bytes]] = field(default_factory=dict)
     #: the name of the swarm's secret for each key
     secrets: Mapping[Key, Mapping[str, str]] = field(default_factory=dict)
+    #: the specs of the swarm's services, by their names
+    services: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
 
 
 def read_earlier(configs: Iterable[Any], secrets: Iterable[Any]) -> Earlier:
@@ -68,10 +70,25 @@ class Known:
     )
     #: what PersistentVolumeClaims stand for, if a PersistentVolume says it
     volumes: Mapping[Key, Spot] = field(default_factory=dict)
+    #: what they stood for with earlier releases (claims.py)
+    in_order: Mapping[Key, Spot] = field(default_factory=dict)
+    #: the spec of the service of the workload that is being read, if that runs
+    running: Mapping[str, Any] | None = None
     #: names of secrets that are there and stay
     kept: dict[str, None] = field(default_factory=dict)
     #: kind, namespace, name -> the config or secret of the swarm that it stands for (remainder.py)
     placed: Mapping[tuple[str, str, str], Mapping[str, Any]] = field(default_factory=dict)
+
+    def as_it_runs(self, container: Spot) -> Mapping[str, Any]:
+        """The ContainerSpec that *container* of the workload has in the swarm; empty if none."""
+        if self.running is None:
+            return {}
+        first = self.running["TaskTemplate"]["ContainerSpec"]
+        others = (self.running.get("Swarmlet") or {}).get("Containers") or ()
+        named = {one["Name"]: one["ContainerSpec"] for one in others}
+        named[(first.get("Labels") or {}).get(CONTAINER_NAME)] = first
+        is_first = container.path[-2:] == ("containers", 0)
+        return dict(named.get(container.at("name").text(), first if is_first else {}))
 
     def find(self, kind: str, namespace: str, spot: Spot, name: str) -> Mapping[str, bytes]:
         key = namespace, name

@@ -5,11 +5,13 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from decimal import Decimal, InvalidOperation
 from typing import Any
 
 from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.model import ACCESS, ALL, CONTAINER_NAME, TEMPLATED
+from swarmlet.stack.claims import volumes_of
 from swarmlet.stack.companions import as_companion
 from swarmlet.stack.naming import labelled, scoped
 from swarmlet.stack.nodeaffinity import node_label, read_constraints
@@ -63,6 +65,7 @@ def write_task(namespace: str, spot: Spot, known: Known) -> tuple[Document, Docu
     if not containers:
         pod.at("containers").refuse("is missing; write what to run")
         return {"ContainerSpec": {"Image": ""}}, {}
+    known = replace(known, volumes=volumes_of(namespace, pod, known))
     meta = spot.at("metadata")
     labels = meta.at("labels").pairs()
     marks = {
@@ -395,7 +398,7 @@ def _files(
             written[f"{kind}s"].append(reference)
         if all(some is None for some in found):
             claim = volume.at("persistentVolumeClaim", "claimName").text()
-            known_as = known.volumes.get((namespace, claim), volume)
+            known_as = known.volumes.get((namespace, claim)) or volume
             written["Mounts"].append(_mount(namespace, mount, known_as, pod, claim or name))
     return written
 

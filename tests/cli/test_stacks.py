@@ -22,6 +22,7 @@ from swarmlet.model import Config, Service, ServiceId, ServiceSpec, UpdatePhase,
 from swarmlet.stack.naming import OWN_ROUTES
 from swarmlet.state import Draft
 from tests.cli.world import Shell, open_shell
+from tests.stack.test_claims import HOST, claim, user, volume
 
 
 @pytest.fixture
@@ -313,6 +314,12 @@ def test_a_workload_that_is_applied_alone_keeps_what_other_objects_gave_it(
     out, said = apply(shell, newer, PAGE, *others, words="--plan")
     assert (out, said) == ("Nothing would change.\n", "")
     assert "all.default.svc" in apply(shell, newer, PAGE, words="--plan --prune")[0]
+
+
+def test_a_workload_that_is_applied_alone_keeps_the_folder_of_its_claim(shell: Shell) -> None:
+    apply(shell, user(), claim("volumeName: a"), volume("a", HOST))
+    out, said = apply(shell, user(), words="--plan --prune")
+    assert (out, "stays at /srv" in said) == ("Nothing would change.\n", True)
 
 
 OWN = DEPLOYMENT.replace("{name: web}", "{name: web, annotations: {swarmlet.routes: a/b 81}}")
