@@ -90,9 +90,11 @@ def volumes_of(namespace: str, pod: Spot, known: Known) -> dict[Key, Spot]:
     """The PersistentVolumes for the claims of *pod*, with those that only its service tells of."""
     found, seen = dict(known.volumes), set()
     unknown: dict[Key, Spot] = {}
-    for claim, mount, mounted in _mounts(pod, known):
-        key = namespace, claim.text()
-        had = _volume_behind(mounted, scoped(*key), mount.at("subPath").text())
+    mounts = list(_mounts(pod, known))
+    written = {claim.text() for claim, _, one in mounts if one and not one.get("ReadOnly")}
+    for claim, mount, mounted in mounts:
+        key, part = (namespace, claim.text()), mount.at("subPath").text()
+        had = _volume_behind(mounted, scoped(*key), part, is_read=claim.text() not in written)
         if had is None and key not in found:
             unknown[key] = claim
         if had is None or key in seen:
@@ -142,7 +144,7 @@ def _unmounted(pod: Spot, known: Known) -> list[str]:
     return sorted(places - {""})
 
 
-def _volume_behind(mount: Document, name: str, part: str) -> Spot | None:
+def _volume_behind(mount: Document, name: str, part: str, *, is_read: bool = False) -> Spot | None:
     """What a PersistentVolume says that gives *mount*; None if the claim *name* cannot have."""
     options = ((mount.get("VolumeOptions") or {}).get("DriverConfig") or {}).get("Options") or {}
     spec: Document
@@ -154,7 +156,7 @@ def _volume_behind(mount: Document, name: str, part: str) -> Spot | None:
         return None
     elif options.get("type") == "nfs" and options.get("o", "").startswith("addr="):
         server, path = options["o"].removeprefix("addr="), options.get("device", "")
-        spec = {"nfs": {"server": server, "path": path.removeprefix(":")}}
+        spec = {"nfs": {"server": server, "path": path.removeprefix(":"), "readOnly": is_read}}
     else:
         spec = {}
     return Spot(spec, Findings())

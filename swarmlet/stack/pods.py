@@ -310,7 +310,7 @@ def _devices(one: Spot, pod: Spot) -> Document:
     spot = one.at("resources")
     nodes = {v.at("name").text(): v for v in pod.at("volumes").each() if _is_node(v)}
     mounted = [
-        f"{nodes[name].at('hostPath', 'path').text()}:{mount.at('mountPath').text()}:rwm"
+        _device(nodes[name].at("hostPath"), mount)
         for mount in one.at("volumeMounts").each()
         if (name := mount.at("name").text()) in nodes
     ]
@@ -319,6 +319,12 @@ def _devices(one: Spot, pod: Spot) -> Document:
     for kind in kinds:
         spot.at("requests", kind)  # the same, or Kubernetes would refuse it
     return {"Devices": found} if found else {}
+
+
+def _device(node: Spot, mount: Spot) -> str:
+    # With Kubernetes readOnly does not keep a pod from writing to a modem, and pods rely on that.
+    is_read = mount.at("readOnly").flag() and node.at("type").text() == "BlockDevice"
+    return f"{node.at('path').text()}:{mount.at('mountPath').text()}:{'r' if is_read else 'rwm'}"
 
 
 def _resources(spot: Spot) -> Document:
@@ -399,7 +405,10 @@ def _files(
         if all(some is None for some in found):
             claim = volume.at("persistentVolumeClaim", "claimName").text()
             known_as = known.volumes.get((namespace, claim)) or volume
-            written["Mounts"].append(_mount(namespace, mount, known_as, pod, claim or name))
+            made = _mount(namespace, mount, known_as, pod, claim or name)
+            saying = (mount, volume.at("persistentVolumeClaim"), known_as.at("nfs"))
+            flags = [spot.at("readOnly").flag() for spot in saying]
+            written["Mounts"].append(made | ({"ReadOnly": True} if any(flags) else {}))
     return written
 
 
@@ -487,8 +496,6 @@ def _driven(namespace: str, options: Document, labels: Mapping[str, str]) -> Doc
 def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> Document:
     """*volume* is one of the pod, or a PersistentVolume, which has the same fields."""
     written: Document = {"Type": "volume", "Target": mount.at("mountPath").text()}
-    if mount.at("readOnly").flag():
-        written["ReadOnly"] = True
     part = mount.at("subPath").text()
     if (claim := volume.at("persistentVolumeClaim")).is_given:
         written["Source"] = scoped(namespace, claim.at("claimName").text())

@@ -104,3 +104,32 @@ def test_a_claim_stays_where_it_got_without_its_selector(kind: str, disks: str) 
     again, said = applied(text + disks, first)
     assert again == first
     assert "stays at" in said
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        user("persistentVolumeClaim: {claimName: data, readOnly: true}"),
+        user("persistentVolumeClaim: {claimName: data, readOnly: true}")
+        + claim("volumeName: a")
+        + volume("a", HOST),
+        user("nfs: {server: nas, path: /a, readOnly: true}"),
+    ],
+    ids=["claim", "bound", "share"],
+)
+def test_a_volume_that_is_only_to_be_read_is_mounted_so(text: str) -> None:
+    spec, said = applied(text)
+    assert (mount_of(spec).get("ReadOnly"), said) == (True, "")
+
+
+def test_a_share_that_is_only_to_be_read_stays_so_without_its_file() -> None:
+    share = volume("a", "nfs: {server: nas, path: /a, readOnly: true}")
+    first, _ = applied(user() + claim("volumeName: a") + share)
+    assert mount_of(first).get("ReadOnly")
+    assert applied(user(), first)[0] == first
+
+
+@pytest.mark.parametrize(("kind", "access"), [("BlockDevice", "r"), ("CharDevice", "rwm")])
+def test_a_disk_that_is_only_to_be_read_cannot_be_written(kind: str, access: str) -> None:
+    text = user(f"hostPath: {{path: /dev/a, type: {kind}}}", "mountPath: /dev/b, readOnly: true")
+    assert applied(text)[0]["Swarmlet"]["Devices"] == [f"/dev/a:/dev/b:{access}"]
