@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import math
 import re
 from collections.abc import Mapping
@@ -405,7 +406,7 @@ def _files(
         if all(some is None for some in found):
             claim = volume.at("persistentVolumeClaim", "claimName").text()
             known_as = known.volumes.get((namespace, claim)) or volume
-            made = _mount(namespace, mount, known_as, pod, claim or name)
+            made = _mount(namespace, mount, known_as, pod, claim)
             saying = (mount, volume.at("persistentVolumeClaim"), known_as.at("nfs"))
             flags = [spot.at("readOnly").flag() for spot in saying]
             written["Mounts"].append(made | ({"ReadOnly": True} if any(flags) else {}))
@@ -494,7 +495,7 @@ def _driven(namespace: str, options: Document, labels: Mapping[str, str]) -> Doc
 
 
 def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> Document:
-    """*volume* is one of the pod, or a PersistentVolume, which has the same fields."""
+    """*volume* is one of the pod, or, with the same fields, that of the claim *name*."""
     written: Document = {"Type": "volume", "Target": mount.at("mountPath").text()}
     part = mount.at("subPath").text()
     if (claim := volume.at("persistentVolumeClaim")).is_given:
@@ -533,7 +534,9 @@ def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> D
             "o": f"addr={share.at('server').text()}",
             "device": f":{share.at('path').text()}",
         }
-        written["Source"] = scoped(namespace, name)
+        # What a pod calls a share holds in that pod alone, and a volume's name in the whole node.
+        digest = hashlib.sha256(f"{options['o']}{options['device']}".encode()).hexdigest()
+        written["Source"] = scoped(namespace, name or f"nfs-{digest[:12]}")
         written["VolumeOptions"] = _driven(namespace, options, {})
         written["VolumeOptions"] |= {"Subpath": part, "NoCopy": True} if part else {}
     else:

@@ -133,3 +133,10 @@ def test_a_share_that_is_only_to_be_read_stays_so_without_its_file() -> None:
 def test_a_disk_that_is_only_to_be_read_cannot_be_written(kind: str, access: str) -> None:
     text = user(f"hostPath: {{path: /dev/a, type: {kind}}}", "mountPath: /dev/b, readOnly: true")
     assert applied(text)[0]["Swarmlet"]["Devices"] == [f"/dev/a:/dev/b:{access}"]
+
+
+def test_a_share_of_a_pod_is_called_by_what_it_is() -> None:
+    others = [CLAIMED, SHARE, SHARE.replace("/a", "/b"), SHARE.replace("nas", "other")]
+    names = [mount_of(applied(user(one))[0])["Source"] for one in others]
+    assert len(set(names)) == len(others)
+    assert mount_of(applied(user(SHARE).replace("name: data", "name: b"))[0])["Source"] == names[1]
