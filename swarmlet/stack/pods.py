@@ -205,12 +205,13 @@ def _user(own: Spot, shared: Spot) -> str:
 
 def _seccomp(own: Spot, shared: Spot) -> Document:
     """RuntimeDefault is what every task has."""
-    for profile in (own.at("seccompProfile"), shared.at("seccompProfile")):
-        match profile.at("type").text():
-            case "Unconfined":
-                return {"Seccomp": {"Mode": "unconfined"}}
-            case "Localhost":
-                profile.refuse("profiles of a node are not read; write RuntimeDefault")
+    first, second = own.at("seccompProfile"), shared.at("seccompProfile")
+    profile = first if first.at("type") else second
+    match profile.at("type").text():
+        case "Unconfined":
+            return {"Seccomp": {"Mode": "unconfined"}}
+        case "Localhost":
+            profile.refuse("profiles of a node are not read; write RuntimeDefault")
     return {}
 
 

@@ -109,3 +109,21 @@ def test_a_part_of_a_volume_of_files_is_mounted_alone() -> None:
         ("/etc/pod", 0o400),
         ("/etc/app/a", 0o644),
     ]
+
+
+@pytest.mark.parametrize(
+    ("own", "shared", "is_free"),
+    [
+        ("RuntimeDefault", "Unconfined", False),
+        ("Unconfined", "RuntimeDefault", True),
+        ("", "Unconfined", True),
+    ],
+)
+def test_a_container_s_seccomp_profile_comes_before_the_pod_s(
+    own: str, shared: str, is_free: bool
+) -> None:
+    container, pod = (
+        f"securityContext: {{seccompProfile: {{type: '{t}'}}}}" for t in (own, shared)
+    )
+    spec = one(workload(container=container, pod=pod))
+    assert ("Seccomp" in spec["TaskTemplate"]["ContainerSpec"]["Privileges"]) == is_free
