@@ -244,16 +244,17 @@ def _each(documents: Iterable[Any], findings: Findings) -> Iterator[Spot]:
 
 def _data(one: Manifest) -> dict[str, bytes]:
     """The content of a ConfigMap or Secret, by the names of its files."""
-    found = {}
+    found: dict[str, bytes] = {}
     for key, is_coded in (
-        ("stringData", False),
+        ("stringData", False),  # the first that has a name holds
         ("binaryData", True),
         ("data", one.kind == "Secret"),
     ):
         for name, text in one.spot.at(key).pairs().items():
             try:
                 coded = "".join(text.split())
-                found[name] = base64.b64decode(coded, validate=True) if is_coded else text.encode()
+                content = base64.b64decode(coded, validate=True) if is_coded else text.encode()
+                found.setdefault(name, content)
             except binascii.Error:
                 one.spot.at(key, name).refuse("is not base64; write the text into stringData")
     for key in ("type", "immutable"):

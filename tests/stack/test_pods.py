@@ -127,3 +127,9 @@ def test_a_container_s_seccomp_profile_comes_before_the_pod_s(
     )
     spec = one(workload(container=container, pod=pod))
     assert ("Seccomp" in spec["TaskTemplate"]["ContainerSpec"]["Privileges"]) == is_free
+
+
+def test_the_string_data_of_a_secret_comes_before_its_data() -> None:
+    secret = "{kind: Secret, metadata: {name: s}, data: {A: b2xk}, stringData: {A: new}}"
+    spec = one(workload(container="envFrom: [{secretRef: {name: s}}]") + secret)
+    assert spec["TaskTemplate"]["ContainerSpec"]["Env"] == ["A=new"]
