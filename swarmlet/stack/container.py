@@ -302,6 +302,9 @@ def _tmpfs(_: str, source: str, spot: Spot, __: Spot) -> dict[str, Any]:
 
 def _volume(stack: str, source: str, spot: Spot, volumes: Spot) -> dict[str, Any]:
     if not source:
+        for key in ("nocopy", "subpath", "labels"):  # `docker stack deploy` drops them, too
+            if (option := spot.at("volume", key)).value:
+                option.remark("is left out of a volume without a name; write a source")
         return {}
     known = volumes.at(source)
     if known.value is None:

@@ -427,6 +427,11 @@ def _service(
         for network in spec["TaskTemplate"]["Networks"]:
             if "Aliases" in network:
                 network["Aliases"] = list(dict.fromkeys([*network["Aliases"], *names, *own]))
+            else:
+                spot.at("selector").remark(
+                    f"{spec['Name']} has hostNetwork, so this name does not lead to it; use the "
+                    "address of its node"
+                )
         for port in spot.at("ports").each():
             number, target = port.at("port").number(), port.at("targetPort")
             wanted = target.text(str(number))

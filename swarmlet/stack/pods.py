@@ -352,6 +352,12 @@ def _placement(pod: Spot, labels: Mapping[str, str]) -> Document:
     apart = [_topology(one, labels) for one in hard]
     if any("hostname" in key for key in apart):
         placement["MaxReplicas"] = 1
+    for term, key in zip(hard, apart, strict=True):
+        if key and "hostname" not in key:
+            term.at("topologyKey").remark(
+                "is not kept: tasks can be required to differ only in their host; write "
+                "topologySpreadConstraints to spread them"
+            )
     soft_keys = [_topology(one, labels) for one in soft]
     # Tasks are spread over hosts anyway.
     spread = [key for key in dict.fromkeys(soft_keys) if key and "hostname" not in key]
@@ -474,6 +480,11 @@ def _payload_files(
         items = {i.at("key").text(): i.at("path").text() for i in volume.at("items").each()}
         mode = volume.at("defaultMode").number(usual)
         modes = {i.at("key").text(): i.at("mode").number(mode) for i in volume.at("items").each()}
+        is_optional = volume.at("optional").flag()
+        for wanted in (item.at("key") for item in volume.at("items").each()):
+            if wanted.text() not in names and not is_optional:
+                text = f"is not in it, so there is no such file; there are {list(names)}"
+                wanted.remark(f"{wanted.text()!r} {text}")
         files = []
         for file, path in (items or {one: one for one in names}).items():
             if (reference := _file(mount, path, modes.get(file, mode))) and file in names:

@@ -13,7 +13,7 @@ import yaml
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.model import Healthcheck
 from swarmlet.stack.companions import references
-from tests.stack.test_manifests import one, read, workload
+from tests.stack.test_manifests import one, read, service, workload
 
 
 @pytest.mark.parametrize(
@@ -133,3 +133,30 @@ def test_the_string_data_of_a_secret_comes_before_its_data() -> None:
     secret = "{kind: Secret, metadata: {name: s}, data: {A: b2xk}, stringData: {A: new}}"
     spec = one(workload(container="envFrom: [{secretRef: {name: s}}]") + secret)
     assert spec["TaskTemplate"]["ContainerSpec"]["Env"] == ["A=new"]
+
+
+@pytest.mark.parametrize("source", ["configMap: {name: c", "secret: {secretName: c"])
+@pytest.mark.parametrize("optional", ["true", "false"])
+def test_an_item_that_is_not_there_is_named(source: str, optional: str) -> None:
+    items = "items: [{key: b, path: b}]"
+    text = workload(
+        container="volumeMounts: [{name: c, mountPath: /c}]",
+        pod=f"volumes: [{{name: c, {source}, optional: {optional}, {items}}}}}]",
+    )
+    for kind, field in (("ConfigMap", "data"), ("Secret", "stringData")):
+        text += f"{{kind: {kind}, metadata: {{name: c}}, {field}: {{a: x}}}}\n---\n"
+    said = [line.partition("items[0].key: ")[2] for line in read(text)[1]]
+    wanted = "'b' is not in it, so there is no such file; there are ['a']"
+    assert said == ([] if optional == "true" else [wanted])
+
+
+def test_a_service_has_no_name_for_a_pod_in_the_network_of_its_node() -> None:
+    _, (said,) = read(workload(pod="hostNetwork: true") + service(selector={"app": "web"}))
+    assert "selector: default_web has hostNetwork" in said
+
+
+def test_pods_that_must_be_in_different_zones_are_not_kept_so_in_silence() -> None:
+    term = "{topologyKey: topology.kubernetes.io/zone, labelSelector: {matchLabels: {app: web}}}"
+    rule = f"requiredDuringSchedulingIgnoredDuringExecution: [{term}]"
+    _, (said,) = read(workload(pod=f"affinity: {{podAntiAffinity: {{{rule}}}}}"))
+    assert "topologyKey: is not kept" in said

@@ -354,3 +354,9 @@ def test_a_side_car_that_is_to_end_is_not_started_again_and_again() -> None:
     (init,) = stack.services["shop_vpn"]["Swarmlet"]["Containers"]
     assert init["Restart"] == "on-failure"
     assert "web does not wait" in said
+
+
+def test_what_a_volume_without_a_name_loses_is_named() -> None:
+    mount = "{type: volume, target: /a, volume: {nocopy: true, subpath: b}}"
+    _, said = read(f"services: {{web: {{image: a, volumes: [{mount}]}}}}")
+    assert [line.split(": ")[1].rpartition(".")[2] for line in said] == ["nocopy", "subpath"]
