@@ -24,6 +24,8 @@ OF_THE_TASK = (
     "deploy.rollback_config",
     "deploy.update_config",
 )
+#: Runtimes that give a container a kernel of its own.
+MACHINES = ("vm", "vm-emulated")
 Document = dict[str, Any]
 
 
@@ -74,11 +76,30 @@ def partner_of(spot: Spot, services: Spot) -> str:
         spot = services.at(name)
 
 
-def tell_left_out(spot: Spot, partner: Spot) -> None:
-    """Name what the service at *spot* says otherwise than the one in whose tasks it lives."""
+def tell_left_out(spot: Spot, partner: Spot, spec: Document) -> None:
+    """Name what the service at *spot* cannot have as it says in the tasks of *partner*.
+
+    *spec* is the service of those tasks, with all its containers.
+    """
+    name = partner.path[-1]
     for keys in (path.split(".") for path in OF_THE_TASK):
         if (own := spot.at(*keys)) and own.value != partner.at(*keys).value:
-            own.remark(f"is left out: that of {partner.path[-1]} holds for all of its task")
+            own.remark(f"is left out: that of {name} holds for all of its task")
+    comes_first = spot.at("x-swarmlet", "init").flag()  # before there is anything to share
+    for key, kind in SHARED.items():
+        is_asked = spot.at(key).text().startswith(SERVICE)
+        if kind in spec["Swarmlet"]["Shares"] and not is_asked and not comes_first:
+            spot.at(key).remark(
+                f"is {SERVICE}{name} here, too: what one side car shares with {name}, all do"
+            )
+    has_resolver = partner.at("network_mode").text() not in ("host", "none")
+    if has_resolver and spot.at("dns").texts() not in ([], partner.at("dns").texts()):
+        spot.at("dns").remark(f"is left out: that of {name} holds for all of its task")
+    if partner.at("runtime").text() in MACHINES and not spot.at("runtime"):
+        spot.at("runtime").remark(
+            f"is not that of {name}: this side car runs outside its virtual machine, on the node's "
+            "kernel and with the node's users"
+        )
 
 
 def join(spec: Document, name: str, companion: Document, spot: Spot) -> None:

@@ -102,11 +102,13 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
     for short, partner in partners.items():
         full, other = f"{name}_{short}", f"{name}_{partner}"
         join(services[other], short, services.pop(full), root.at("services", short))
-        tell_left_out(root.at("services", short), root.at("services", partner))
         waits[other] |= waits.pop(full)
         for known in waits.values():
             if full in known:
                 known.setdefault(other, known.pop(full))
+    for short, partner in partners.items():
+        spec = services[f"{name}_{partner}"]
+        tell_left_out(root.at("services", short), root.at("services", partner), spec)
     for full, known in waits.items():
         known.pop(full, None)  # a companion waits for the one that it lives with
     for _, spot in root.at("services").entries():

@@ -360,3 +360,25 @@ def test_what_a_volume_without_a_name_loses_is_named() -> None:
     mount = "{type: volume, target: /a, volume: {nocopy: true, subpath: b}}"
     _, said = read(f"services: {{web: {{image: a, volumes: [{mount}]}}}}")
     assert [line.split(": ")[1].rpartition(".")[2] for line in said] == ["nocopy", "subpath"]
+
+
+@pytest.mark.parametrize(
+    ("web", "side", "other", "paths"),
+    [
+        ("", "pid: 'service:web', ipc: 'service:web'", "ipc: 'service:web'", ["other.pid"]),
+        ("", "pid: 'service:web'", "x-swarmlet: {init: true}", []),
+        ("", "dns: 10.0.0.1", "", ["side.dns"]),
+        ("dns: 10.0.0.1", "dns: [10.0.0.1]", "", []),
+        ("network_mode: host", "dns: 10.0.0.1", "", []),
+        ("runtime: vm", "", "runtime: vm", ["side.runtime"]),
+    ],
+)
+def test_what_a_side_car_has_otherwise_than_its_file_says_is_named(
+    web: str, side: str, other: str, paths: list[str]
+) -> None:
+    beside = "image: a, network_mode: 'service:web'"
+    _, said = read(
+        f"services: {{web: {{image: a, {web}}}, side: {{{beside}, {side}}},"
+        f" other: {{{beside}, {other}}}}}"
+    )
+    assert [line.split(": ")[1].removeprefix("services.") for line in said] == paths
