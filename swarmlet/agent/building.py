@@ -30,6 +30,7 @@ from swarmlet.fields.paths import plain_path
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.model import HOST_GATEWAY, PortConfig, Ulimit
 from swarmlet.model.attachments import takes_ipv6
+from swarmlet.model.specs import IMAGE_USER
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import (
@@ -102,13 +103,16 @@ def merge(config: ContainerConfig, image: ImageConfig) -> ContainerConfig:
     elif entrypoint == ("",):  # `--entrypoint ""` takes both away
         entrypoint = None
     env = config_env((DEFAULT_PATH, *image.env, *config.env))
+    user = config.user or image.user
+    if IMAGE_USER in config.labels and config.user.startswith(":"):
+        user = image.user.partition(":")[0] + config.user
     merged = replace(
         config,
         entrypoint=entrypoint,
         command=command or None,
         env=env,
         labels={**image.labels, **config.labels},
-        user=config.user or image.user,
+        user=user,
         directory=config.directory or image.working_dir,
         stop_signal=config.stop_signal or image.stop_signal,
         healthcheck=merge_healthcheck(config.healthcheck, image),

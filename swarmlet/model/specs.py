@@ -66,6 +66,8 @@ NAMESPACE = "com.docker.stack.namespace"
 CERTIFICATE = "swarmlet.tls"
 #: A container's label: its command and arguments have templates, too.
 TEMPLATED = "swarmlet.templated"
+#: A container's label: the user `:GROUP` is that of its image, and not root as with Docker.
+IMAGE_USER = "swarmlet.image-user"
 #: A container's label with the name that it has in the manifest of its pod.
 CONTAINER_NAME = "io.kubernetes.container.name"
 

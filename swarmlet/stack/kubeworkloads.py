@@ -12,7 +12,7 @@ from typing import Any
 from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.ingress.routes import LABEL, read_routes
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
-from swarmlet.model.specs import ACCESS, ALL, ORDINAL, OUTSIDE
+from swarmlet.model.specs import ACCESS, ALL, IMAGE_USER, ORDINAL, OUTSIDE
 from swarmlet.numerals import is_number
 from swarmlet.stack.companions import all_containers
 from swarmlet.stack.exporting import GRACE, given
@@ -133,7 +133,7 @@ class Writer:
         labels = {
             key: value
             for key, value in (first.get("Labels") or {}).items()
-            if key not in (NAMESPACE, CONTAINER_NAME, TEMPLATED)
+            if key not in (NAMESPACE, CONTAINER_NAME, TEMPLATED, IMAGE_USER)
         }
         marked = _marked(labels)
         marked.setdefault("labels", {SELECTED: name})  # a Deployment needs one

@@ -12,6 +12,7 @@ from typing import Any
 
 from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.model import ACCESS, ALL, CONTAINER_NAME, TEMPLATED
+from swarmlet.model.specs import IMAGE_USER
 from swarmlet.stack.claims import volumes_of
 from swarmlet.stack.companions import as_companion
 from swarmlet.stack.naming import labelled, scoped
@@ -154,7 +155,8 @@ def _container(
         return [_expand(_literal(text) if is_templated else text, env) for text in texts]
 
     own, shared = one.at("securityContext"), pod.at("securityContext")
-    user = _user(own, shared)
+    user = _user(own, shared, known.as_it_runs(one).get("User", ""))
+    notes = {TEMPLATED: is_templated, IMAGE_USER: user.startswith(":")}
     for context in (own, shared):
         if context.at("runAsNonRoot").flag() and user.partition(":")[0] in ("", "0"):
             context.at("runAsNonRoot").remark("is not checked; write runAsUser")
@@ -168,7 +170,7 @@ def _container(
         "Image": image if re.search(r"[:@][^/]*\Z", image) else f"{image}:latest",
         "Command": expanded(command),
         "Args": expanded(args),
-        "Labels": {TEMPLATED: ""} if is_templated else {},
+        "Labels": {label: "" for label, holds in notes.items() if holds},
         "Dir": one.at("workingDir").text(),
         "Env": [f"{name}={value}" for name, value in env.items()],
         "Hostname": pod.at("hostname").text(),
@@ -196,11 +198,16 @@ def _container(
     return written
 
 
-def _user(own: Spot, shared: Spot) -> str:
-    user, group = (
-        own.at(key).text() or shared.at(key).text() for key in ("runAsUser", "runAsGroup")
-    )
-    return f"{user or 0}:{group}" if group else user
+def _user(own: Spot, shared: Spot, before: str) -> str:
+    """*before* is the user of the container that runs."""
+    user, group = (own.at(key) or shared.at(key) for key in ("runAsUser", "runAsGroup"))
+    if group and not user and before.startswith("0:"):  # as earlier releases read a group alone
+        group.remark(
+            "the service goes on as root, who may own its files; for the user of the image write "
+            "runAsUser, or remove the service first"
+        )
+        return f"0:{group.text()}"
+    return f"{user.text()}:{group.text()}" if group else user.text()
 
 
 def _seccomp(own: Spot, shared: Spot) -> Document:

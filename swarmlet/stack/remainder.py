@@ -186,7 +186,10 @@ def _put(spec: Document, path: Path, mark: str, value: Any) -> bool:
         parent: Any = spec
         for step in way:
             parent = parent[step]
-        if _checksum(parent.get(key)) != mark or not isinstance(key, str):
+        readings = [parent.get(key)]
+        if key == "User" and parent.get(key, "").startswith(":"):
+            readings.append(f"0{parent[key]}")  # as earlier releases read a group alone
+        if mark not in map(_checksum, readings) or not isinstance(key, str):
             return False
     except (ValueError, TypeError, LookupError, AttributeError):
         return False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -10,9 +11,12 @@ from typing import Any
 import pytest
 import yaml
 
+from swarmlet.agent.container import configure
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.model import Healthcheck
 from swarmlet.stack.companions import references
+from tests.agent.test_one_description import HOST, IMAGE, task_of
+from tests.stack.test_claims import applied
 from tests.stack.test_manifests import one, read, service, workload
 
 
@@ -160,3 +164,30 @@ def test_pods_that_must_be_in_different_zones_are_not_kept_so_in_silence() -> No
     rule = f"requiredDuringSchedulingIgnoredDuringExecution: [{term}]"
     _, (said,) = read(workload(pod=f"affinity: {{podAntiAffinity: {{{rule}}}}}"))
     assert "topologyKey: is not kept" in said
+
+
+GROUP = workload(pod="securityContext: {runAsGroup: 1000}")
+
+
+def test_a_group_alone_leaves_the_user_of_the_image() -> None:
+    spec, _ = applied(GROUP)
+    assert configure(task_of(spec), IMAGE, HOST).user == "web:1000"
+    assert applied(GROUP, spec) == (spec, "")
+    # As `service create --user :1000` has it, which is root with Docker.
+    spec["TaskTemplate"]["ContainerSpec"]["Labels"] = {}
+    assert configure(task_of(spec), IMAGE, HOST).user == ":1000"
+
+
+def test_what_has_written_its_files_as_root_stays_root() -> None:
+    first, _ = applied(workload(pod="securityContext: {runAsUser: 0, runAsGroup: 1000}"))
+    again, said = applied(GROUP, first)
+    assert (again, "goes on as root" in said) == (first, True)
+
+
+def test_an_earlier_export_keeps_a_user_with_a_name() -> None:
+    mark = f"{zlib.crc32(json.dumps('0:1000').encode()):08x}"
+    field = [["TaskTemplate", "ContainerSpec", "User"], mark, "me:1000"]
+    note = json.dumps({"stack": "default", "service": "default_web", "fields": [field]})
+    document = next(yaml.safe_load_all(GROUP))
+    document["metadata"]["annotations"] = {"swarmlet.remainder": note}
+    assert one(json.dumps(document))["TaskTemplate"]["ContainerSpec"]["User"] == "me:1000"
