@@ -19,7 +19,7 @@ from swarmlet.stack.exporting import given, own_options
 from swarmlet.stack.kubefiles import Files
 from swarmlet.stack.kubeworkloads import CLAIM, Writer
 from swarmlet.stack.manifests import read_manifests
-from swarmlet.stack.naming import DEFAULT, dns_label, scoped
+from swarmlet.stack.naming import DEFAULT, dns_label, scoped, share_name
 from swarmlet.stack.payloads import Earlier
 from swarmlet.stack.remainder import ANNOTATION, find_fields, write_remainder
 from swarmlet.stack.tree import Findings
@@ -72,9 +72,18 @@ def write_manifests(
 
 def _annotate(document: Document, remainder: Document) -> None:
     stack = remainder["stack"]
-    if given(remainder).keys() - {"stack", "service"} or stack != dns_label(stack):
+    says_more = given(remainder).keys() - {"stack", "service"}
+    if says_more or stack != dns_label(stack) or _names_a_share(document):
         text = write_remainder(given(remainder))
         document["metadata"].setdefault("annotations", {})[ANNOTATION] = text
+
+
+def _names_a_share(document: Document) -> bool:
+    """Whether a workload has one with a name of its own, which counts only beside a remainder."""
+    spec = document["spec"].get("jobTemplate", document)["spec"]
+    volumes = spec["template"]["spec"].get("volumes", ()) if "template" in spec else ()
+    shares = (one for one in volumes if "nfs" in one)
+    return any(one["name"] != share_name(**one["nfs"]) for one in shares)
 
 
 def _networks(stack: str, spec: Document, rows: Mapping[str, Document]) -> list[Document]:

@@ -273,7 +273,8 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
     if one.kind == "StatefulSet":
         _claim(one, spot, template)
     full = scoped(one.namespace, one.name)
-    known = replace(known, running=known.earlier.services.get(full))
+    running = known.earlier.services.get(full)
+    known = replace(known, running=running, is_exported=ANNOTATION in one.annotations)
     task, own = write_task(one.namespace, template, known)
     image = task["ContainerSpec"]["Image"]
     for container in all_containers({"TaskTemplate": task, "Swarmlet": own}):

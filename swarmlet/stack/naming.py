@@ -5,6 +5,7 @@ Pure.
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Container, Mapping
 from typing import Any
@@ -30,6 +31,11 @@ DEFAULT = "default"
 
 def scoped(stack: str, name: str) -> str:
     return f"{stack}_{name}"
+
+
+def share_name(server: str, path: str) -> str:
+    """The volume of a pod's NFS share: what the pod calls it holds in that pod alone."""
+    return "nfs-" + hashlib.sha256(f"{server}:{path}".encode()).hexdigest()[:12]
 
 
 def dns_label(text: str) -> str:

@@ -74,6 +74,8 @@ class Known:
     in_order: Mapping[Key, Spot] = field(default_factory=dict)
     #: the spec of the service of the workload that is being read, if that runs
     running: Mapping[str, Any] | None = None
+    #: whether that has a remainder: export calls its shares as the swarm does
+    is_exported: bool = False
     #: names of secrets that are there and stay
     kept: dict[str, None] = field(default_factory=dict)
     #: kind, namespace, name -> the config or secret of the swarm that it stands for (remainder.py)

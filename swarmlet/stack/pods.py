@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import math
 import re
 from collections.abc import Mapping
@@ -15,7 +14,7 @@ from swarmlet.model import ACCESS, ALL, CONTAINER_NAME, TEMPLATED
 from swarmlet.model.specs import IMAGE_USER
 from swarmlet.stack.claims import volumes_of
 from swarmlet.stack.companions import as_companion
-from swarmlet.stack.naming import labelled, scoped
+from swarmlet.stack.naming import labelled, scoped, share_name
 from swarmlet.stack.nodeaffinity import node_label, read_constraints
 from swarmlet.stack.payloads import Known
 from swarmlet.stack.probes import LIVENESS, PROBES, read_probe
@@ -420,7 +419,9 @@ def _files(
         if all(some is None for some in found):
             claim = volume.at("persistentVolumeClaim", "claimName").text()
             known_as = known.volumes.get((namespace, claim)) or volume
-            made = _mount(namespace, mount, known_as, pod, claim)
+            made = _mount(
+                namespace, mount, known_as, pod, claim or (name if known.is_exported else "")
+            )
             saying = (mount, volume.at("persistentVolumeClaim"), known_as.at("nfs"))
             flags = [spot.at("readOnly").flag() for spot in saying]
             written["Mounts"].append(made | ({"ReadOnly": True} if any(flags) else {}))
@@ -514,7 +515,7 @@ def _driven(namespace: str, options: Document, labels: Mapping[str, str]) -> Doc
 
 
 def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> Document:
-    """*volume* is one of the pod, or, with the same fields, that of the claim *name*."""
+    """*volume* is one of the pod, or a PersistentVolume. *name* is for a share that has one."""
     written: Document = {"Type": "volume", "Target": mount.at("mountPath").text()}
     part = mount.at("subPath").text()
     if (claim := volume.at("persistentVolumeClaim")).is_given:
@@ -553,9 +554,8 @@ def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> D
             "o": f"addr={share.at('server').text()}",
             "device": f":{share.at('path').text()}",
         }
-        # What a pod calls a share holds in that pod alone, and a volume's name in the whole node.
-        digest = hashlib.sha256(f"{options['o']}{options['device']}".encode()).hexdigest()
-        written["Source"] = scoped(namespace, name or f"nfs-{digest[:12]}")
+        usual = share_name(share.at("server").text(), share.at("path").text())
+        written["Source"] = scoped(namespace, name or usual)
         written["VolumeOptions"] = _driven(namespace, options, {})
         written["VolumeOptions"] |= {"Subpath": part, "NoCopy": True} if part else {}
     else:

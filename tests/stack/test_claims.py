@@ -6,8 +6,10 @@ from typing import Any
 
 import pytest
 
+from swarmlet.cli.exporting import kubernetes_text
 from swarmlet.stack.payloads import Earlier
-from swarmlet.stack.remainder import completed
+from swarmlet.stack.remainder import ANNOTATION, completed
+from tests.stack.reading import deployed
 from tests.stack.test_manifests import read, workload
 
 HOST = "hostPath: {path: /srv/, type: DirectoryOrCreate}"
@@ -140,3 +142,16 @@ def test_a_share_of_a_pod_is_called_by_what_it_is() -> None:
     names = [mount_of(applied(user(one))[0])["Source"] for one in others]
     assert len(set(names)) == len(others)
     assert mount_of(applied(user(SHARE).replace("name: data", "name: b"))[0])["Source"] == names[1]
+
+
+def test_an_exported_share_is_read_with_its_name() -> None:
+    """Notes of earlier exports hold only for the mounts as they were read then."""
+    note = """annotations: {swarmlet.remainder: '{"stack":"default","service":"default_web"}'}"""
+    text = user(SHARE).replace("\nmetadata:\n", f"\nmetadata:\n  {note}\n")
+    first, _ = applied(text)
+    assert mount_of(first)["Source"] == "default_data"
+    for source in (text, user(SHARE)):
+        present = deployed(read(source)[0][0])
+        exported = kubernetes_text("default", dict(present.service), present)
+        assert applied(exported) == applied(source)
+        assert (ANNOTATION in exported) == (ANNOTATION in source)
