@@ -82,6 +82,9 @@ async def test_a_limit_is_lifted_and_none_is_more_than_there_is() -> None:
             target = [] if words[0] == "run" else ["web"]
             done = await b.docker(*words, *target, check=False)
             assert "range of CPUs is from 0.01 to" in done.stderr
+        await b.docker("create", "--name", "still", "busybox", "true")
+        assert "at least 1000" in await b.refused("update", "--cpu-quota", "500", "still")
+        assert "like 0-2,4" in await b.refused("update", "--cpuset-cpus", "all", "still")
 
 
 async def test_no_more_memory_is_reserved_than_there_may_be() -> None:

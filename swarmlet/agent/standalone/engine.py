@@ -51,7 +51,7 @@ from swarmlet.images.reference import Digest, Reference
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.logs import Entries, read_logs
 from swarmlet.runtime.sessions import Session
-from swarmlet.runtime.spec import signal_number
+from swarmlet.runtime.spec import signal_number, validate_resources
 from swarmlet.runtime.state import ContainerState
 
 logger = logging.getLogger(__name__)
@@ -485,6 +485,7 @@ class Engine(Holdings):
                 config = replace(config, restart=restart)
             if limits is not None and limits != config.limits:
                 check_cpus(limits)
+                validate_resources(resources_of(limits))  # or its next start would refuse them
                 await self._limit(container, limits)
                 config = replace(config, limits=limits)
             container.record = container.record.changed(config=config)
