@@ -16,7 +16,7 @@ from swarmlet.agent.standalone.records import IoLimit
 from swarmlet.api.cluster.masking import mask_service
 from swarmlet.api.convert.cluster import write_cluster
 from swarmlet.api.convert.containerspec import read_container, write_container
-from swarmlet.api.convert.limits import discarded, read_limits
+from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
 from swarmlet.api.convert.network import read_network_spec, write_network
 from swarmlet.api.convert.node import read_node_spec, write_node_spec
 from swarmlet.api.convert.service import read_service_spec, write_service, write_service_spec
@@ -550,6 +550,21 @@ def test_who_never_swaps_has_no_swap() -> None:
     assert read_limits(Fields(asked | {"MemorySwappiness": -1})).memory_swap_bytes == 0
     with pytest.raises(SpecError, match="MemorySwappiness"):
         read_limits(Fields({"MemorySwappiness": 101}))
+
+
+@pytest.mark.parametrize(
+    ("asked", "quota"),
+    [
+        ({"CpuPeriod": 50_000}, 25_000),
+        ({"CpuPeriod": 1000}, 1000),
+        ({"CpuPeriod": 50_000, "CpuQuota": 5000}, 5000),
+        ({"CpuPeriod": 50_000, "CpuQuota": -1}, -1),
+    ],
+)
+def test_another_period_alone_keeps_the_share_of_cpus(asked: dict[str, int], quota: int) -> None:
+    half = read_limits(Fields({"NanoCpus": 500_000_000}))
+    merged = merge_limits(half, read_limits(Fields(asked)))
+    assert (merged.nano_cpus, merged.cpu_quota_us) == (0, quota)
 
 
 def test_what_this_kernel_lacks_is_discarded_with_a_warning() -> None:

@@ -20,6 +20,8 @@ from swarmlet.model.validation import check_bandwidth
 
 #: Docker's minimum: with less no process can start.
 MEMORY_BYTES_MIN = 6 << 20
+#: The least that the kernel takes.
+CPU_QUOTA_US_MIN = 1000
 #: A page size as the kernel's control files name it.
 PAGE_SIZE = re.compile(r"[1-9][0-9]*[KMG]B")
 
@@ -135,6 +137,9 @@ def merge_limits(limits: Limits, asked: Limits) -> Limits:
         given |= {"cpu_quota_us": 0, "cpu_period_us": 0}
     elif "cpu_quota_us" in given or "cpu_period_us" in given:
         given["nano_cpus"] = 0
+        if limits.nano_cpus:  # a period alone limits nothing: keep the share that it has
+            quota = limits.nano_cpus * asked.cpu_period_us // 1_000_000_000
+            given.setdefault("cpu_quota_us", max(quota, CPU_QUOTA_US_MIN))
     merged = replace(limits, **given)
     if merged.memory_swap_bytes > 0 and not merged.memory_bytes:
         reason = "You should always set the Memory limit when using Memoryswap limit"
