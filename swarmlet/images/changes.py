@@ -58,6 +58,7 @@ def apply_changes(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
     Raises:
         BadChange: Names the instruction and what is wrong with it.
     """
+    command = config.cmd
     if any(change.strip().partition(" ")[0].upper() == "ENTRYPOINT" for change in changes):
         config = replace(config, cmd=None)  # as in a Dockerfile: it was for the one before
     for change in changes:
@@ -68,6 +69,8 @@ def apply_changes(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
             if word.upper() not in INSTRUCTIONS:
                 raise
             raise BadChange(f"{change.strip()[:SHOWN]!r}: {error}") from None
+    if config.cmd is None and not config.entrypoint:  # as with Docker, or nothing would be run
+        return replace(config, cmd=command)
     return config
 
 

@@ -136,3 +136,10 @@ def test_another_entrypoint_drops_the_command_that_was_there_before() -> None:
     shell = apply_changes(PLAIN, ['CMD ["sh"]'])
     assert not apply_changes(shell, ['ENTRYPOINT ["/x"]']).cmd
     assert apply_changes(shell, ['CMD ["y"]', 'ENTRYPOINT ["/x"]']).cmd == ("y",)
+
+
+def test_taking_the_entrypoint_away_leaves_the_command() -> None:
+    both = apply_changes(PLAIN, ['ENTRYPOINT ["/x"]', 'CMD ["sh"]'])
+    assert apply_changes(both, ["ENTRYPOINT []"]).argv == ("sh",)
+    assert apply_changes(both, ["ENTRYPOINT []", 'CMD ["y"]']).argv == ("y",)
+    assert apply_changes(both, ["ENTRYPOINT []", "CMD []"]).argv == ()
