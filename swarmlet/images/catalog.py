@@ -233,6 +233,24 @@ class Catalog:
             owners.update(dict.fromkeys(image.names, image.digest))
         return Catalog(images)
 
+    def new_of(self, loaded: Iterable[ImageRecord]) -> list[ImageRecord]:
+        """Return what is to be added of the images of an archive.
+
+        `save` writes one platform's part of an index. Where that index is here with the part, it
+        keeps its names: it would be left without any, and hold on to the layers.
+        """
+        found = []
+        for image in loaded:
+            names = tuple(name for name in image.names if not self._has_part(name, image))
+            if names or not image.names:
+                found.append(replace(image, names=names))
+        return found
+
+    def _has_part(self, name: Reference, part: ImageRecord) -> bool:
+        owner = self._named(name)
+        below = owner.content[1:] if owner else ()
+        return not part.variants and any(blob.digest == part.digest for blob in below)
+
     def with_name(self, digest: Digest, name: Reference, at: float) -> Catalog:
         return self.with_image(replace(self.images[digest], names=(name,), tagged_at=at))
 

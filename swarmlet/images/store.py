@@ -271,7 +271,7 @@ class ImageStore:
             if platforms:
                 chosen = choose_loaded(images, platforms, self.catalog)
                 images = [await self._intake.without(*one) for one in chosen]
-            await self._add(images)
+            await self._add(self.catalog.new_of(images))
         return tuple(text for image in images for text in (image.references or (image.id,)))
 
     async def fetch(

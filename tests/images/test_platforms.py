@@ -186,7 +186,8 @@ async def test_of_two_images_with_one_id_the_nameless_goes_first(
     store: ImageStore, id_: str
 ) -> None:
     await store.load(stream(ARCHIVE))
-    await store.load(store.save(["x:1"]))  # this host's part takes the name from the index
+    await store.load(store.save([id_]))
+    await store.tag(THREE["amd64"].digest, "x:1")  # this host's part takes the name from the index
     assert (await store.remove(id_)).untagged == ()
     assert store.is_complete(store.resolve("x:1").digest)
     assert (await store.remove(id_)).untagged == ("x:1",)
@@ -195,10 +196,31 @@ async def test_of_two_images_with_one_id_the_nameless_goes_first(
 async def test_force_leaves_no_image_of_an_id_unless_one_of_them_runs(store: ImageStore) -> None:
     await store.load(stream(ARCHIVE))
     index = store.resolve("x:1")
-    await store.load(store.save(["x:1"]))
+    await store.load(store.save([index.id]))
     with pytest.raises(ImageInUse, match="cannot be forced"):
         await store.remove(index.id, force=True, running=[index.digest])
     assert len(store.images()) == 2
     removal = await store.remove(index.id, force=True)
     assert (removal.untagged, removal.deleted, store.images()) == (("x:1",), (index.id,), ())
     assert store.disk_usage().blob_bytes == 0
+
+
+@pytest.mark.parametrize("platforms", [[], [Platform("linux", "arm64")]])
+async def test_a_part_that_is_loaded_leaves_the_name_with_its_index(
+    store: ImageStore, platforms: list[Platform]
+) -> None:
+    await store.load(stream(ARCHIVE))
+    assert await store.load(store.save(["x:1"], platforms=platforms)) == ("x:1",)
+    assert [image.digest for image in store.images()] == [INDEX.digest]
+    assert store.is_complete(store.resolve("x:1").digest)
+    await store.remove("x:1")
+    assert store.disk_usage().blob_bytes == 0
+
+
+async def test_a_part_that_its_index_lacks_is_loaded_with_its_names(store: ImageStore) -> None:
+    await store.load(stream(ARCHIVE), [AMD64])
+    await store.load(stream(oci_archive(THREE["amd64"], "x:1", "y:1")))
+    assert store.resolve("x:1").digest == INDEX.digest
+    assert store.resolve("y:1").digest == THREE["amd64"].digest
+    await store.load(stream(oci_archive(THREE["arm64"], "x:1")))
+    assert store.resolve("x:1").digest == THREE["arm64"].digest
