@@ -7,7 +7,7 @@ was worked out for those.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field, replace
 from functools import cached_property
@@ -30,6 +30,8 @@ SHORT_ID = 12
 PREFIX_MIN = 4
 #: The words by which Docker's clients know that they may pull.
 NO_SUCH = "No such image"
+#: What a refusal names if it knows no container of the image.
+ANY_USER = "a container, or by a service's current or previous version"
 
 
 @dataclass(frozen=True)
@@ -335,42 +337,60 @@ def _is_prefix(text: str) -> bool:
 
 
 def plan_removal(
-    image: ImageRecord,
+    images: Sequence[ImageRecord],
     text: str,
     pins: Collection[Digest],
     running: Collection[Digest],
+    users: Mapping[Digest, str],
     *,
     force: bool,
-) -> tuple[tuple[Reference, ...], bool]:
-    """Return the names that `image rm` of *text* takes from *image*, and whether that goes too.
+) -> tuple[list[Reference], list[ImageRecord]]:
+    """Return the names that `image rm` of *text* takes from *images*, and those that go too.
+
+    *users* says in words which containers have an image.
 
     Raises:
         ImageInUse: With Docker's words.
     """
-    name = image.name_in(text)
-    gone = (name,) if name else image.names
-    stays = name is not None and any(kept.tag and kept != name for kept in image.names)
-    if name is None and len(image.references) > 1 and not force:
-        raise ImageInUse(
-            f"conflict: unable to delete {text} (must be forced) - image is referenced"
-            f" in multiple repositories, as {', '.join(image.references)};"
-            " remove those, or use force to remove all"
-        )
-    if name is None and is_pinned(image, running):
-        raise ImageInUse(
-            f"conflict: unable to delete {text} (cannot be forced) - image is being used by"
-            " running container; stop it first, or remove single names"
-        )
-    pinned = is_pinned(image, pins)
-    if pinned and not stays and not force:
-        what = f'remove repository reference "{text}" (must force)'
-        what = what if name else f"delete {text} (must be forced)"
-        raise ImageInUse(
-            f"conflict: unable to {what} - it is needed by a container, or by a service's"
-            " current or previous version; remove those first, or use force to take the name"
-            " away only"
-        )
-    return gone, not (stays or pinned)
+    gone: list[Reference] = []
+    deleted = []
+    for image in images:
+        name, user = image.name_in(text), _user_of(image, users)
+        if name is None and is_pinned(image, running):
+            raise _cannot_be_forced(text, user or "running container")
+        if name is None and len(image.references) > 1 and not force:
+            raise ImageInUse(
+                f"conflict: unable to delete {text} (must be forced) - image is referenced"
+                f" in multiple repositories, as {', '.join(image.references)};"
+                " remove those, or use force to remove all"
+            )
+        gone += (name,) if name else image.names
+        if name and any(kept.tag and kept != name for kept in image.names):
+            continue
+        if not is_pinned(image, pins):
+            deleted.append(image)
+        elif image.names and not force:
+            what = f'remove repository reference "{text}" (must force)'
+            what = what if name else f"delete {text} (must be forced)"
+            needed = f"image is being used by {user}" if user else f"it is needed by {ANY_USER}"
+            raise ImageInUse(
+                f"conflict: unable to {what} - {needed}; remove that first, or use force to take"
+                " the name away only"
+            )
+    if not gone and not deleted:  # force takes only names from an image that is needed
+        raise _cannot_be_forced(text, _user_of(images[0], users) or ANY_USER)
+    return gone, deleted
+
+
+def _user_of(image: ImageRecord, users: Mapping[Digest, str]) -> str:
+    return next((user for digest, user in users.items() if is_pinned(image, (digest,))), "")
+
+
+def _cannot_be_forced(text: str, user: str) -> ImageInUse:
+    return ImageInUse(
+        f"conflict: unable to delete {text} (cannot be forced) - image is being used by {user};"
+        " remove that first"
+    )
 
 
 def read_new_name(text: str) -> Reference:

@@ -431,6 +431,7 @@ class ImageStore:
         force: bool = False,
         pins: Collection[Digest] = (),
         running: Collection[Digest] = (),
+        users: Mapping[Digest, str] | None = None,
         platforms: Sequence[Platform] = (),
     ) -> Removal:
         """Take a name away, and with its last name the image, as `docker image rm` does.
@@ -438,7 +439,7 @@ class ImageStore:
         *pins* are the images that something on this node or in the cluster's specs needs. With
         *force* a pinned image loses its names only, and an id may stand for all of its names; not
         for those of an image that is *running*, as in Docker. With *platforms* it loses those
-        alone, if it has others.
+        alone, if it has others. *users* names the containers of an image, for a refusal.
 
         Raises:
             ImageNotFound, ImageInUse, NoPlatform: Nothing was done.
@@ -453,9 +454,7 @@ class ImageStore:
                     self.catalog.without(others).with_image(rest), removes=True
                 )
             else:
-                plans = [plan_removal(one, text, pins, running, force=force) for one in meant]
-                gone = [name for names, _ in plans for name in names]
-                deleted = [one for one, (_, goes) in zip(meant, plans, strict=True) if goes]
+                gone, deleted = plan_removal(meant, text, pins, running, users or {}, force=force)
                 catalog = self.catalog.without_names(gone).without([one.digest for one in deleted])
                 await self._ledger.commit(catalog, removes=True)
         if parts:

@@ -7,6 +7,7 @@ import random
 import tempfile
 from pathlib import Path
 
+import pytest
 import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -14,7 +15,14 @@ from hypothesis import strategies as st
 from swarmlet.images.catalog import Catalog, ImageRecord
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import ImageInUse, ImageNotFound
-from swarmlet.images.manifest import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, Descriptor, Manifest
+from swarmlet.images.manifest import (
+    OCI_CONFIG,
+    OCI_LAYER,
+    OCI_MANIFEST,
+    Descriptor,
+    Manifest,
+    Platform,
+)
 from swarmlet.images.reference import Reference, digest_of, parse_reference
 from swarmlet.images.store import ImageStore
 from tests.images.making import make_image, oci_archive, stream, tar_of
@@ -151,3 +159,15 @@ def _check_disk(store: ImageStore, root: Path) -> None:
 
 def _on_disk(folder: Path) -> set[str]:
     return set(os.listdir(folder))
+
+
+async def test_a_removal_that_would_do_nothing_says_why(tmp_path: Path) -> None:
+    store = ImageStore(tmp_path / "images", platform=Platform("linux", "amd64"))
+    await store.open()
+    image = make_image(tar_of(("a", b"1")))
+    await store.load(stream(oci_archive(image, "x:1")))
+    used = {image.digest: "stopped container c1"}
+    assert (await store.remove(image.id, force=True, pins=used)).untagged == ("x:1",)
+    for force in (True, False):
+        with pytest.raises(ImageInUse, match=r"cannot be forced.*stopped container c1"):
+            await store.remove(image.id, force=force, pins=used, users=used)

@@ -103,7 +103,7 @@ def test_removing_all_tags_does_not_compare_each_with_each(monkeypatch: pytest.M
     image = record("a", *(f"app:{number}" for number in range(100)))
     images = Catalog().with_image(image)
     compared = count(monkeypatch, Reference, "__eq__")
-    names, goes = plan_removal(image, image.id, (), (), force=True)
+    names, goes = plan_removal([image], image.id, (), (), {}, force=True)
     assert goes
     assert images.without_names(names).resolve(image.id).names == ()
     assert compared.call_count < 10 * len(names)

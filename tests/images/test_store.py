@@ -478,8 +478,9 @@ async def test_remove_by_id_leaves_the_image_of_a_running_container(store: Image
     image = make_image(tar_of(("a", b"1")))
     await store.load(stream(oci_archive(image, "x:1", "y:1")))
     used = {image.digest}
-    with pytest.raises(ImageInUse, match="cannot be forced"):
-        await store.remove(image.id, force=True, pins=used, running=used)
+    for force in (True, False):
+        with pytest.raises(ImageInUse, match="cannot be forced"):
+            await store.remove(image.id, force=force, pins=used, running=used)
     assert store.images()[0].references == ("x:1", "y:1")
     assert (await store.remove("x:1", force=True, pins=used, running=used)).untagged == ("x:1",)
 

@@ -201,7 +201,8 @@ async def test_diff_export_and_commit_say_what_a_container_changed(tmp_path: Pat
         assert "NONSENSE" in said
         assert "made" in await b.out("image", "ls")
         said = await b.refused("rmi", "made:1")
-        assert "needed by a container" in said
+        assert "is being used by running container" in said
+        assert "(live)" in said
 
 
 async def test_the_deepest_tree_that_is_committed_runs() -> None:

@@ -50,7 +50,7 @@ async def test_an_image_is_mounted_to_read_and_kept_for_the_container() -> None:
             ("image", "model", False)
         ]
         assert shown["HostConfig"]["Mounts"][1]["ImageOptions"] == {"Subpath": "link/f"}
-        assert "needed by a container" in await b.refused("image", "rm", "model")
+        assert "used by stopped container" in await b.refused("image", "rm", "model")
 
         await make_model(b, "two")
         await b.docker("image", "prune", "--all", "--force")

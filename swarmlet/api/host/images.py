@@ -340,14 +340,24 @@ async def tag_image(call: Call) -> Answer:
 
 async def remove_image(call: Call) -> Answer:
     query = call.request.query
+    users = users_of_images(call.node)
     removal = await call.node.images.remove(
         call.params["name"],
         force=query.flag("force"),
         pins=call.node.needed_images(),
         running=users_of_images(call.node, running=True).keys(),
+        users={digest: _in_words(found) for digest, found in users.items()},
         platforms=_read_platforms(call, "platforms"),
     )
     return json_response(write_removal(call, removal))
+
+
+def _in_words(users: Sequence[Found]) -> str:
+    """Name one of the containers of an image as Docker does, a running one if there is any."""
+    one = max(users, key=lambda found: found.runs)
+    more = f" and {len(users) - 1} more" if len(users) > 1 else ""
+    state = "running" if one.runs else "stopped"
+    return f"{state} container {one.id[:SHORT_ID]} ({one.name}){more}"
 
 
 def write_removal(call: Call, removal: Removal) -> list[dict[str, Any]]:
