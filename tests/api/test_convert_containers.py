@@ -24,6 +24,23 @@ def test_a_volume_that_nobody_named_has_no_mode_as_in_docker() -> None:
     assert [entry["Mode"] for entry in shown] == ["", "z", "z"]
 
 
+def test_the_mode_of_a_mount_is_shown_as_it_was_given() -> None:
+    def mode(point: MountPoint) -> object:
+        return write_points([point], "/volumes")[0]["Mode"]
+
+    given = {"/a:/a:ro,z": "ro,z", "/a:/a:rw": "rw", "/a:/a": "", "v:/a:rw": "rw", "v:/a": "z"}
+    assert {text: mode(read_bind(text, "Binds")) for text in given} == given
+    for kind, source, shown in (("bind", "/a", ""), ("volume", "v", "z"), ("tmpfs", "", "")):
+        asked = {"Type": kind, "Source": source, "Target": "/a", "ReadOnly": True}
+        assert mode(read_mount(Fields(asked))) == shown
+
+
+def test_the_mode_of_a_tmpfs_may_begin_with_zeros() -> None:
+    assert read_tmpfs("/tmp", "mode=01777").mode == 0o1777
+    with pytest.raises(SpecError, match="is not a mode"):
+        read_tmpfs("/tmp", "mode=11777")
+
+
 def test_a_tmpfs_takes_the_options_that_people_give_every_mount() -> None:
     given = read_tmpfs("/tmp", "defaults,noatime,size=1m,rprivate")
     assert (given.size_bytes, given.options) == (1 << 20, read_tmpfs("/tmp", "").options)

@@ -250,7 +250,7 @@ def _tmpfs_option(point: MountPoint, word: str, path: str) -> MountPoint:
             return replace(point, size_bytes=parse_size(value))
         except ValueError as refused:
             raise SpecError(path, f"tmpfs option size: {refused}") from None
-    if key == "mode" and re.fullmatch(r"[0-7]{1,4}", value):
+    if key == "mode" and re.fullmatch(r"0*[0-7]{1,4}", value):
         return replace(point, mode=int(value, 8))
     if word in ("ro", "rw"):
         return replace(point, read_only=word == "ro")
@@ -292,15 +292,22 @@ def write_points(mounts: Iterable[MountPoint], volumes: str) -> list[dict[str, A
             entry |= {"Name": point.source, "Source": point.image, "Destination": point.target}
         else:
             entry |= {"Source": point.source, "Destination": point.target}
-        of_image = point.anonymous and point.asked != BY_MOUNT  # or of `-v /data`
-        usual = "z" if point.kind is MountKind.VOLUME and not of_image else ""
-        mode = "ro" if point.read_only else usual
         private = "rprivate" if point.kind is MountKind.BIND else ""
         propagation = point.propagation_beside(volumes) or private
         writable = not point.read_only and point.kind is not MountKind.IMAGE
-        entry |= {"Mode": mode, "RW": writable, "Propagation": propagation}
+        entry |= {"Mode": _mode_of(point), "RW": writable, "Propagation": propagation}
         shown.append(entry)
     return shown
+
+
+def _mode_of(point: MountPoint) -> str:
+    """The last part of its `-v`, as in Docker: whether it can be written to is said by RW."""
+    if given := point.asked.split(":")[2:]:
+        return given[0]
+    if point.read_only and point.asked in ("", BY_OTHERS):  # its `-v` is not known
+        return "ro"
+    of_image = point.anonymous and point.asked != BY_MOUNT  # or of `-v /data`
+    return "z" if point.kind is MountKind.VOLUME and not of_image else ""
 
 
 def write_binds(mounts: Iterable[MountPoint]) -> list[str] | None:
