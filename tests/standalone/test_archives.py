@@ -6,6 +6,7 @@ import errno
 import io
 import os
 import struct
+import subprocess
 import tarfile
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
@@ -95,6 +96,54 @@ def test_what_went_out_comes_in_the_same(root: tuple[int, Path], tmp_path: Path)
     assert tree(place) == tree(source)
     assert (place / "sparse").stat().st_blocks * 512 < 1 << 20
     assert (place / "again").stat().st_ino == (place / "folder" / "file").stat().st_ino
+
+
+def overwrite(root: int, name: str, kind: bytes = tarfile.REGTYPE) -> None:
+    member = tarfile.TarInfo(name)
+    member.type = kind
+    extract(root, "/", io.BytesIO(member.tobuf() + bytes(1024)).read, keep_kinds=False)
+
+
+def test_a_file_takes_the_place_of_a_full_folder(root: tuple[int, Path]) -> None:
+    fd, place = root
+    (place / "a/b").mkdir(parents=True)
+    (place / "kept").mkdir()
+    (place / "kept/file").touch()
+    (place / "a/b/link").symlink_to("../../kept")
+    before = tree(place)
+    with pytest.raises(Invalid, match="cannot overwrite directory"):
+        take(fd, tarfile.TarInfo("a").tobuf() + bytes(1024))
+    with pytest.raises(Invalid, match="device nodes"):
+        overwrite(fd, "a", tarfile.CHRTYPE)
+    assert tree(place) == before
+    overwrite(fd, "a")
+    assert list(tree(place)) == ["a", "kept", "kept/file"]
+    assert (place / "a").is_file()
+
+
+@pytest.mark.parametrize("mounted", ["", "file"], ids=["a folder", "a file"])
+def test_a_folder_with_a_mount_in_it_stays_whole(root: tuple[int, Path], mounted: str) -> None:
+    fd, place = root
+    for name in ("volume", "a/1", "a/2", "a/3"):
+        (place / name).mkdir(parents=True)
+        (place / name / "file").touch()
+    before, target = tree(place), place / "a/2" / mounted
+    subprocess.run(["mount", "--bind", place / "volume" / mounted, target], check=True)
+    try:
+        with pytest.raises(Invalid, match="is mounted in it"):
+            overwrite(fd, "a")
+    finally:
+        subprocess.run(["umount", target], check=True)
+    assert tree(place) == before
+
+
+def test_a_folder_that_is_too_deep_to_look_through_stays(root: tuple[int, Path]) -> None:
+    fd, place = root
+    deepest = place.joinpath(*"a" * (DEPTH_MAX + 2))
+    deepest.mkdir(parents=True)
+    with pytest.raises(Invalid, match="too deep"):
+        overwrite(fd, "a")
+    assert deepest.is_dir()
 
 
 def test_owners_are_the_containers_in_the_archive(root: tuple[int, Path], tmp_path: Path) -> None:

@@ -10,14 +10,15 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, suppress
 
 from swarmlet.agent.standalone.errors import Forbidden, Invalid
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.rootfs import (
     PATH_DIRECTORY,
     READ_DIRECTORY,
+    RESOLVE_NO_XDEV,
     is_mounted,
     make_folders,
     open_in,
@@ -28,7 +29,7 @@ from swarmlet.agent.standalone.tarout import volume_keeps_xattr
 from swarmlet.images.compression import decompress
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import keeps_xattr, write_part
-from swarmlet.images.tarstream import Blocks, Entry, Kind, TarReader, split_path
+from swarmlet.images.tarstream import DEPTH_MAX, Blocks, Entry, Kind, TarReader, split_path
 
 #: Members of one archive.
 ENTRIES_MAX = 2_000_000
@@ -56,8 +57,9 @@ def extract(
 ) -> None:
     """Put what *read* gives into the folder *path* below *root*.
 
-    With *keep_kinds* a folder never takes the place of a file, nor a file a folder's. *owner* is
-    the container's user and group for every file; without it the archive's own hold.
+    With *keep_kinds* a folder never takes the place of a file, nor a file a folder's; without
+    it such a folder goes with all that is in it. *owner* is the container's user and group for
+    every file; without it the archive's own hold.
 
     Raises:
         Invalid: the archive is none, or *path* is not a folder.
@@ -150,6 +152,9 @@ class _Extractor:
             if entry.kind is Kind.DIRECTORY:
                 self._make_folder(folder, name, path, entry)
                 return
+            if entry.kind is Kind.DEVICE:  # nothing is removed for one that is not made
+                self._make_device(folder, name, entry)
+                return
             self._make_room(folder, name, entry)
             match entry.kind:
                 case Kind.FILE:
@@ -162,8 +167,6 @@ class _Extractor:
                 case Kind.FIFO:
                     os.mkfifo(name, 0o600, dir_fd=folder)
                     self._dress(folder, name, entry)
-                case Kind.DEVICE:
-                    self._make_device(folder, name, entry)
 
     def _make_device(self, folder: int, name: str, entry: Entry) -> None:
         raise Invalid(f"{entry.name}: device nodes are given with --device, not copied")
@@ -199,7 +202,7 @@ class _Extractor:
             elif self._keep_kinds:
                 raise Invalid(f"cannot overwrite directory {entry.name!r} with non-directory")
             else:
-                os.rmdir(name, dir_fd=folder)
+                _remove_folder(folder, name, entry)
 
     def _make_file(self, folder: int, name: str, entry: Entry, reader: TarReader) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -269,10 +272,47 @@ class _Restorer(_Extractor):
     def _make_device(self, folder: int, name: str, entry: Entry) -> None:
         """Only overlayfs's mark of a deleted file: any other would be a device of this host."""
         if entry.is_whiteout:
+            self._make_room(folder, name, entry)
             os.mknod(name, stat.S_IFCHR, os.makedev(0, 0), dir_fd=folder)
             self._dress(folder, name, entry)
         else:
             self.devices += 1
+
+
+def _remove_folder(folder: int, name: str, entry: Entry) -> None:
+    """Remove the folder *name* to make room for *entry*; nothing, if there is a mount in it."""
+    for _ in _inside_out(folder, name, entry):
+        pass  # it refuses before the first file is gone
+    with closing(_inside_out(folder, name, entry)) as found:
+        for parent, child, is_folder in found:
+            with suppress(FileNotFoundError):  # the container has removed it
+                (os.rmdir if is_folder else os.unlink)(child, dir_fd=parent)
+
+
+def _inside_out(
+    parent: int, name: str, entry: Entry, depth: int = 0
+) -> Generator[tuple[int, str, bool], None, None]:
+    """Yield all that is in *name*, and then itself: where, its name, and whether it is a folder.
+
+    No link is followed and no mount is entered. Raises Invalid.
+    """
+    if depth > DEPTH_MAX:
+        raise Invalid(f"cannot replace {entry.name!r}: its folders are too deep; remove it first")
+    try:
+        if is_mounted(parent, name):
+            raise Invalid(f"cannot replace {entry.name!r}: {name!r} is mounted in it")
+        folder = open_in(parent, name, READ_DIRECTORY | os.O_NOFOLLOW, resolve=RESOLVE_NO_XDEV)
+    except FileNotFoundError:
+        return
+    except NotADirectoryError:
+        yield parent, name, False
+        return
+    try:
+        for child in os.listdir(folder):
+            yield from _inside_out(folder, child, entry, depth + 1)
+    finally:
+        os.close(folder)
+    yield parent, name, True
 
 
 def _text(parts: tuple[bytes, ...]) -> str:
