@@ -173,16 +173,22 @@ def mount_refusal(host: Host, source: str, fstype: str = "") -> str:
     if not fstype:
         source = os.path.realpath(source)
         mountinfo = Path("/proc/self/mountinfo").read_text(errors="replace")
-        found = {source: file_system_of(source, mountinfo)}
-        for line in mountinfo.splitlines():
-            left, _, right = line.partition(" - ")
-            target = left.split()[4].replace("\\040", " ")
-            if target.startswith(f"{source.rstrip('/')}/"):
-                found[target] = right.split()[0]
+        found = {source: file_system_of(source, mountinfo), **mounts_below(source, mountinfo)}
     for place, kind in found.items():
         if host.kernel < MOUNTS_MAPPED_SINCE.get(kind, (999, 0)) and kind not in KERNELS_OWN:
             return f"{place} is on {kind}, whose owners this kernel cannot map"
     return ""
+
+
+def mounts_below(path: str, mountinfo: str) -> dict[str, str]:
+    """Return the type of each file system that is mounted below *path*, by its place."""
+    found = {}
+    for line in mountinfo.splitlines():
+        left, _, right = line.partition(" - ")
+        target = left.split()[4].replace("\\040", " ")
+        if target.startswith(f"{path.rstrip('/')}/"):
+            found[target] = right.split()[0]
+    return found
 
 
 def is_visible(fstype: str, mountinfo: str) -> bool:

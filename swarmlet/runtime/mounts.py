@@ -132,9 +132,14 @@ def taken(mount: MountPoint) -> list[BirthStep]:
     return steps
 
 
-def entry_of(mount: MountPoint, source: str = "") -> dict[str, Any]:
-    """Return *mount* as config.json has it (config.md, "Mounts"); a tree may be at *source*."""
+def entry_of(mount: MountPoint, source: str = "", *, below: bool = False) -> dict[str, Any]:
+    """Return *mount* as config.json has it (config.md, "Mounts"); a tree may be at *source*.
+
+    With *below* it has the words for what is mounted below it, such as `rro`.
+    """
     words = [word for word, flag in SETS.items() if (mount.flags | mount.all_flags) & flag]
+    if below and mount.recursive:
+        words += [f"r{word}" for word, flag in SETS.items() if mount.all_flags & flag]
     words += mount.data.split(",") if mount.data else []
     if mount.bind or source:
         kind = mount.propagation or linux.MS_PRIVATE

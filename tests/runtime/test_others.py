@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 from hypothesis import assume, given, settings
 
 from swarmlet.fields.errors import SpecError
@@ -112,6 +113,16 @@ def test_the_host_is_cut_off_before_anything_is_mounted() -> None:
     assert kinds.index("SetPropagation") < min(kinds.index("Mount"), kinds.index("MountOverlay"))
     (document,) = [step for step in made.birth if isinstance(step, WriteDocument)]
     assert "'content'" not in repr(document.document), "secrets are on a tmpfs only"
+
+
+def test_only_runtimes_that_pass_over_unknown_words_are_told_rro() -> None:
+    def options(runtime: str) -> list[str]:
+        spec = spec_of(runtime=runtime, mounts=(Mount(target="/x", source="/y", readonly=True),))
+        mounts = config_of(spec, UNIFIED, PLACE, cgroup="c", seccomp=None, nested=["/y"])["mounts"]
+        return next(list(mount["options"]) for mount in mounts if mount["destination"] == "/x")
+
+    assert options("/usr/sbin/runc") == ["rbind", "rprivate", "ro", "rro"]
+    assert options("/usr/bin/runsc") == ["rbind", "rprivate", "ro"]
 
 
 def test_the_runtimes_of_a_host(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -238,6 +249,31 @@ async def test_users_secrets_and_names_are_the_images(lab: Lab, program: str) ->
             "uid=1000(app) gid=1000(app) groups=1000(app),2000(extra)\n1000 400\nhorse\n"
             "127.0.0.1 localhost\nbox\nyard\nhello\n",
         )
+
+
+@level4
+async def test_what_is_mounted_below_a_read_only_bind_is_read_only(lab: Lab, program: str) -> None:
+    source = lab.base / "source"
+    (source / "below").mkdir(parents=True)
+    (source / "inner").mkdir()
+    (source / "file").touch()
+    mounts = (
+        Mount(target="/all", source=str(source), readonly=True, options=("noexec",)),
+        Mount(target="/file", source=str(source / "file"), readonly=True),
+        Mount(target="/top", source=str(source), readonly=True, writable_below=True),
+        Mount(target="/all/inner", source=str(source / "inner")),
+    )
+    await trio.run_process(["mount", "-t", "tmpfs", "none", source / "below"])
+    try:
+        async with lab.supervisor() as supervisor:
+            spec = lab.spec("cat", "/proc/self/mountinfo", runtime=program, mounts=mounts)
+            _, said = await run(supervisor, spec)
+    finally:
+        await trio.run_process(["umount", source / "below"])
+    found = {line.split()[4]: line.split()[5].split(",") for line in said.splitlines()}
+    places = ("/all", "/all/below", "/file", "/top", "/top/below", "/all/inner")
+    assert [found[place][0] for place in places] == ["ro", "ro", "ro", "ro", "rw", "rw"]
+    assert "noexec" in found["/all/below"]
 
 
 @level4

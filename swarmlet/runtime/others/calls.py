@@ -68,16 +68,20 @@ def create(
     place: Place,
     seccomp: Mapping[str, Any] | None,
     init: str = "",
+    nested: Sequence[str] = (),
 ) -> Plan:
     """Return the plan that has `spec.runtime` create the container, under the program *init*.
 
-    Raises SpecError for what is invalid, or what another runtime cannot do.
+    *nested* is as for config_of(). Raises SpecError for what is invalid, or what another runtime
+    cannot do.
     """
     validate(spec)
     check(spec)
     check_host(spec.process, host)
     cgroup = driver.name(place.id)
-    document = config_of(spec, host, place, cgroup=cgroup, seccomp=seccomp, init=init)
+    document = config_of(
+        spec, host, place, cgroup=cgroup, seccomp=seccomp, init=init, nested=nested
+    )
     birth: list[BirthStep] = [
         NewSession(host.keyrings),
         rootfs.stdio(spec, place),

@@ -7,6 +7,7 @@ that writes the file has it at hand. Limits are not in it: the groups have them 
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -23,6 +24,9 @@ from swarmlet.runtime.spec import ContainerSpec, IdMapping, Process, User
 VERSION = "1.0.2"
 #: Where an init is seen: in memory, so that no layer has a file of it.
 INIT = "/dev/init"
+#: Runtimes that can be told `rro` and the like, which are of version 1.1: their older releases pass
+#: over a word of a bind that they do not know. Others may refuse it.
+WITH_RRO = ("crun", "runc")
 
 
 def check(spec: ContainerSpec) -> None:
@@ -62,11 +66,13 @@ def config_of(
     cgroup: str,
     seccomp: Mapping[str, Any] | None,
     init: str = "",
+    nested: Sequence[str] = (),
 ) -> dict[str, Any]:
     """Return config.json, whose process has no user yet.
 
     *cgroup* is the container's group from the root of the hierarchies; *seccomp* is the filter in
-    the specification's form; *init* is a program of the host's for the command to run under.
+    the specification's form; *init* is a program of the host's for the command to run under;
+    *nested* are the sources of binds below which the host has mounted something.
     """
     namespaces = [{"type": "mount"}]
     for kind in ("pid", "network", "ipc", "uts", "cgroup"):
@@ -110,7 +116,7 @@ def config_of(
         "ociVersion": VERSION,
         "process": process_of(spec.process, host),
         "root": {"path": f"{place.workshop}/root", "readonly": spec.root.readonly},
-        "mounts": list(_mounts(spec, place)),
+        "mounts": list(_mounts(spec, place, nested)),
         "annotations": dict(spec.annotations),
         "linux": confinement,
     }
@@ -178,7 +184,7 @@ def _device_rules(spec: ContainerSpec) -> list[dict[str, Any]]:
     return rules
 
 
-def _mounts(spec: ContainerSpec, place: Place) -> list[dict[str, Any]]:
+def _mounts(spec: ContainerSpec, place: Place, nested: Sequence[str]) -> list[dict[str, Any]]:
     """Return the mounts in the order in which they are made."""
     trees: dict[str, str] = {}  # that are there to be bound, with their options and owners
     if spec.own_users:
@@ -186,7 +192,10 @@ def _mounts(spec: ContainerSpec, place: Place) -> list[dict[str, Any]]:
         held += [slot for slot, _, _ in rootfs.made_by_zygote(spec)]
         trees = {slot: f"{users.folder(place)}/{slot}" for slot in held}
     mounts = [*rootfs.system_mounts(spec), *rootfs.user_mounts(spec, place)]
-    found = [entry_of(mount, trees.get(mount.slot, "")) for mount in mounts]
+    # Only where it is needed: with `rro` crun 1.8 cannot bind a file, nor make a mount point in it.
+    if spec.own_users or posixpath.basename(spec.runtime) not in WITH_RRO:
+        nested = ()
+    found = [entry_of(m, trees.get(m.slot, ""), below=m.source in nested) for m in mounts]
     for index, device in enumerate(spec.devices):
         if source := trees.get(f"device{index}"):
             found.append(entry_of(MountPoint(target=device.path), source))

@@ -18,6 +18,7 @@ import trio
 from swarmlet.runtime.calls import RUNTIME_FAILED
 from swarmlet.runtime.client import Answer
 from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.idranges import mounts_below
 from swarmlet.runtime.makers import Zygote, plan_file
 from swarmlet.runtime.others import calls
 from swarmlet.runtime.others.calls import LOG, Call
@@ -45,6 +46,11 @@ NO_PROGRAM = re.compile(r'exec: (?P<runc>"[^"]+"): permission denied|open execut
 EXECUTE = wire_name(Execute)
 
 
+def _with_mounts_below(paths: Sequence[str]) -> list[str]:
+    mountinfo = Path("/proc/self/mountinfo").read_text(errors="surrogateescape")
+    return [path for path in paths if mounts_below(os.path.realpath(path), mountinfo)]
+
+
 class Other:
     """Containers by the runtime *program*."""
 
@@ -56,7 +62,9 @@ class Other:
         host, driver = self._zygote.host, self._zygote.driver
         filter_ = document_for(spec.seccomp, host, spec.process.capabilities.bounding)
         init = find_init() if spec.process.init else ""
-        return calls.create(spec, host, driver, place, filter_, init)
+        guarded = [m.source for m in spec.mounts if m.source and (m.readonly or m.options)]
+        nested = await trio.to_thread.run_sync(_with_mounts_below, guarded) if guarded else []
+        return calls.create(spec, host, driver, place, filter_, init, nested)
 
     async def create(
         self, place: Place, made: Plan, trees: Sequence[int], *, start: bool, **streams: Any
