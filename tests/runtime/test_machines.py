@@ -210,6 +210,16 @@ def test_the_kernel_of_a_machine_gets_the_sysctls_and_the_domain() -> None:
     assert wire([SetDomainname("plant")])[0] in setup["steps"]
 
 
+def test_a_tmpfs_below_dev_is_mounted_in_the_machine() -> None:
+    def steps(target: str) -> list[Any]:
+        tmpfs = Mount(target=target, type="tmpfs", size_bytes=12345)
+        return list(setup_of(changed(SPEC, mounts=(tmpfs,)))["steps"])
+
+    (last,) = [step for step in steps("/dev/shm") if "size=12345" in repr(step)]
+    assert "/dev/shm" in repr(last)
+    assert steps("/devel") == list(setup_of(SPEC)["steps"])
+
+
 @pytest.fixture
 def terminal() -> Iterator[tuple[int, int]]:
     """Its master and its slave."""
@@ -320,7 +330,10 @@ async def test_a_machine_is_a_container(lab: Lab, networks: tuple[str, str]) -> 
         stop_signal="SIGWINCH",
         sysctls={"net.core.somaxconn": "99"},
         files=(File(path="/run/secret", content=b"secret\n"),),
-        mounts=(Mount(target="/data", source=str(lab.base / "data"), type="volume"),),
+        mounts=(
+            Mount(target="/data", source=str(lab.base / "data"), type="volume"),
+            Mount(target="/dev/shm", type="tmpfs", size_bytes=12 << 20),
+        ),
         namespaces=Namespaces(network=f"/run/netns/{inside}"),
         resources=Resources(memory_bytes=300 << 20),
     )
@@ -335,12 +348,13 @@ async def test_a_machine_is_a_container(lab: Lab, networks: tuple[str, str]) -> 
                 if said.stdout:
                     break
         assert said.stdout == b"served\n"
-        script = "echo $(id -un; cd /proc/sys/net; cat core/somaxconn ipv4/ip_unpriv*); exit 3"
+        script = "echo $(id -un; cd /proc/sys/net; cat core/somaxconn ipv4/ip_unpriv*"
+        script += "; stat -fc %b /dev/shm); exit 3"
         process = lab.spec("sh", "-c", script, user=User(user="app")).process
         session = await supervisor.exec("c", process)
         assert session.stdout is not None
         assert (await session.wait()).code == 3
-        assert (await session.stdout.receive_some()).splitlines()[0] == b"app 99 0"
+        assert (await session.stdout.receive_some()).splitlines()[0] == b"app 99 0 3072"
         assert (await supervisor.stop("c", grace=30)).code == 9
         assert await output(supervisor, "c") == "secret\nready\nbye\n"
         await supervisor.remove("c")

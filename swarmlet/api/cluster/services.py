@@ -22,6 +22,7 @@ from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.masking import mask_service
+from swarmlet.api.convert.machines import discarded_in_machines
 from swarmlet.api.convert.resources import discarded_of_service
 from swarmlet.api.convert.service import read_service_spec, write_service
 from swarmlet.api.convert.task import state_of
@@ -87,7 +88,8 @@ async def create_service(call: Call) -> Sequence[str]:
 
 
 def _without_effect(spec: ServiceSpec, body: Any) -> list[str]:
-    return [*spread_faults(spec.task.placement.spread), *discarded_of_service(body)]
+    discarded = [*discarded_of_service(body), *discarded_in_machines(spec.task)]
+    return [*spread_faults(spec.task.placement.spread), *discarded]
 
 
 async def inspect_service(call: Call) -> Answer:

@@ -28,6 +28,7 @@ from swarmlet.api.containers.found import Found, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.create import read_create, read_restart
 from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
+from swarmlet.api.convert.machines import discarded_in_machine
 from swarmlet.api.host.images import read_asked_platform
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
@@ -67,7 +68,7 @@ async def create_container(call: Call) -> Answer:
         # 404 means the image to that client, and nothing else.
         raise ApiError(400, str(exc)) from exc
     warnings = discarded(config.limits, call.node.supervisor.host.controls)
-    warnings += notices(config.runtime)
+    warnings += notices(config.runtime) + discarded_in_machine(config)
     if platform is None:
         warnings += platform_notices(images.platform, images.resolve(container.record.image))
     if any(point.propagation for point in config.mounts):

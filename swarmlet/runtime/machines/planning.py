@@ -245,6 +245,11 @@ def inner_birth(spec: ContainerSpec, host: Host) -> list[BirthStep]:
     for mount in rootfs.system_mounts(changed(spec, namespaces=Namespaces(), shm_of="")):
         if mount.fstype not in CGROUPS:
             steps += mounted(mount, groups)
+    # The machine's own /dev covers what is mounted there around it.
+    asked = [rootfs.tmpfs_of(mount) for mount in spec.mounts if mount.type == "tmpfs"]
+    for mount in sorted(asked, key=lambda mount: mount.target):
+        if mount.target.startswith("/dev/"):
+            steps += mounted(mount, groups)
     steps += rootfs.devices((), own_users=False)
     steps += [SetHostname(spec.hostname)] if spec.hostname else []
     steps += [SetDomainname(spec.domainname)] if spec.domainname else []
