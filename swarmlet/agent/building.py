@@ -34,6 +34,7 @@ from swarmlet.model.specs import IMAGE_USER
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import (
+    APPARMOR_PROFILE,
     CAPABILITIES,
     MACHINES,
     MASKED_PATHS,
@@ -274,9 +275,15 @@ def process_of(record: ContainerRecord, hostname: str) -> runtime.Process:
         stdin=config.open_stdin,
         oom_score_adj=config.oom_score_adj,
         init=config.init,
-        apparmor=config.apparmor or (UNCONFINED if config.privileged else ""),
+        apparmor=_apparmor_of(config),
         landlock=path_rules(config.landlock),
     )
+
+
+def _apparmor_of(config: ContainerConfig) -> str:
+    if config.privileged and config.apparmor == APPARMOR_PROFILE:
+        return ""  # the usual one, where this host could load it
+    return config.apparmor or (UNCONFINED if config.privileged else "")
 
 
 def capabilities_of(config: ContainerConfig) -> runtime.Capabilities:

@@ -11,12 +11,12 @@ import subprocess
 
 import trio
 
-from swarmlet.runtime.defaults import UNCONFINED
+from swarmlet.runtime.defaults import APPARMOR_PROFILE, UNCONFINED
 from swarmlet.runtime.spec import ContainerSpec
 
 logger = logging.getLogger(__name__)
 
-NAME = "swarmlet-default"
+NAME = APPARMOR_PROFILE
 #: Seconds for loading the profile.
 LOAD_TIMEOUT = 30.0
 PROFILE = f"""

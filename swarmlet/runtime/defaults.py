@@ -8,6 +8,8 @@ from __future__ import annotations
 
 #: What a profile of AppArmor or seccomp is called when there is none.
 UNCONFINED = "unconfined"
+#: The profile of AppArmor that containers have unless they name another.
+APPARMOR_PROFILE = "swarmlet-default"
 
 #: <linux/capability.h>, by number.
 _CAPABILITIES = (

@@ -241,6 +241,8 @@ def test_a_privileged_container_keeps_the_profiles_that_it_names() -> None:
     assert profiles() == ("unconfined", "unconfined")
     named = profiles("apparmor=own", 'seccomp={"defaultAction": "SCMP_ACT_ALLOW"}')
     assert named == ("own", "custom")
+    assert profiles("apparmor=docker-default", "seccomp=builtin") == ("", "default")
+    assert profiles("apparmor=", "seccomp=") == profiles()
 
 
 def test_a_privileged_container_with_a_profile_runs_on_a_host_without_apparmor() -> None:

@@ -9,11 +9,12 @@ from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model.validation import check_landlock
+from swarmlet.runtime.defaults import APPARMOR_PROFILE
 from swarmlet.runtime.seccomp_profile import read_profile
 
 UNCONFINED = "unconfined"
 #: Docker's name for its own, and ours.
-DEFAULT_PROFILES = ("", "docker-default", "swarmlet-default")
+DEFAULT_PROFILES = ("", "docker-default", APPARMOR_PROFILE)
 #: What a label of SELinux may begin with.
 LABELS = ("disable", "nested", "user", "role", "type", "level", "filetype")
 
@@ -32,9 +33,9 @@ def read_security(config: ContainerConfig, host: Fields) -> ContainerConfig:
             case "writable-cgroups", ("" | "true" | "false"):
                 config = replace(config, writable_cgroups=value != "false")
             case "seccomp", _:
-                config = replace(config, seccomp=_seccomp(value, path))
+                config = replace(config, seccomp=_seccomp(value, path, config.privileged))
             case "apparmor", _:
-                config = replace(config, apparmor="" if value in DEFAULT_PROFILES else value)
+                config = replace(config, apparmor=_apparmor(value, config.privileged))
             case "landlock", _:
                 config = replace(config, landlock=_landlock(value, path))
             case "label", _ if value.partition(":")[0] in LABELS:
@@ -51,9 +52,17 @@ def read_security(config: ContainerConfig, host: Fields) -> ContainerConfig:
     return config
 
 
-def _seccomp(value: str, path: str) -> str:
+def _apparmor(value: str, privileged: bool) -> str:
+    """The usual profile is noted only for a privileged container, which else has none."""
+    if value in DEFAULT_PROFILES:
+        return APPARMOR_PROFILE if value and privileged else ""
+    return value
+
+
+def _seccomp(value: str, path: str, privileged: bool) -> str:
+    """As _apparmor()."""
     if value in ("", "builtin", "default"):
-        return ""
+        return "default" if value and privileged else ""
     return value if value == UNCONFINED else read_seccomp(value, path)
 
 
