@@ -357,7 +357,10 @@ def plan_removal(
     for image in images:
         name, user = image.name_in(text), _user_of(image, users)
         if name is None and is_pinned(image, running):
-            raise _cannot_be_forced(text, user or "running container")
+            raise ImageInUse(
+                f"conflict: unable to delete {text} (cannot be forced) - image is being used by"
+                f" {user or 'running container'}; remove that first"
+            )
         if name is None and len(image.references) > 1 and not force:
             raise ImageInUse(
                 f"conflict: unable to delete {text} (must be forced) - image is referenced"
@@ -369,7 +372,7 @@ def plan_removal(
             continue
         if not is_pinned(image, pins):
             deleted.append(image)
-        elif image.names and not force:
+        elif not force:
             what = f'remove repository reference "{text}" (must force)'
             what = what if name else f"delete {text} (must be forced)"
             needed = f"image is being used by {user}" if user else f"it is needed by {ANY_USER}"
@@ -377,20 +380,11 @@ def plan_removal(
                 f"conflict: unable to {what} - {needed}; remove that first, or use force to take"
                 " the name away only"
             )
-    if not gone and not deleted:  # force takes only names from an image that is needed
-        raise _cannot_be_forced(text, _user_of(images[0], users) or ANY_USER)
     return gone, deleted
 
 
 def _user_of(image: ImageRecord, users: Mapping[Digest, str]) -> str:
     return next((user for digest, user in users.items() if is_pinned(image, (digest,))), "")
-
-
-def _cannot_be_forced(text: str, user: str) -> ImageInUse:
-    return ImageInUse(
-        f"conflict: unable to delete {text} (cannot be forced) - image is being used by {user};"
-        " remove that first"
-    )
 
 
 def read_new_name(text: str) -> Reference:

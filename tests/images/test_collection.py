@@ -161,13 +161,13 @@ def _on_disk(folder: Path) -> set[str]:
     return set(os.listdir(folder))
 
 
-async def test_a_removal_that_would_do_nothing_says_why(tmp_path: Path) -> None:
+async def test_a_nameless_image_stays_for_its_stopped_container(tmp_path: Path) -> None:
     store = ImageStore(tmp_path / "images", platform=Platform("linux", "amd64"))
     await store.open()
     image = make_image(tar_of(("a", b"1")))
     await store.load(stream(oci_archive(image, "x:1")))
     used = {image.digest: "stopped container c1"}
     assert (await store.remove(image.id, force=True, pins=used)).untagged == ("x:1",)
-    for force in (True, False):
-        with pytest.raises(ImageInUse, match=r"cannot be forced.*stopped container c1"):
-            await store.remove(image.id, force=force, pins=used, users=used)
+    with pytest.raises(ImageInUse, match=r"must be forced.*stopped container c1"):
+        await store.remove(image.id, pins=used, users=used)
+    assert not (await store.remove(image.id, force=True, pins=used)).deleted

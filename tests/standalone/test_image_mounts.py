@@ -52,7 +52,10 @@ async def test_an_image_is_mounted_to_read_and_kept_for_the_container() -> None:
         assert shown["HostConfig"]["Mounts"][1]["ImageOptions"] == {"Subpath": "link/f"}
         assert "used by stopped container" in await b.refused("image", "rm", "model")
 
+        first = (await b.out("image", "ls", "-q", "model")).strip()
         await make_model(b, "two")
+        kept = await b.host.run("swarmlet", "rmi", "--force", first)
+        assert "the image stays" in kept.stderr
         await b.docker("image", "prune", "--all", "--force")
         await b.restart_daemon()
         assert await b.out("start", "--attach", "box") == "one"

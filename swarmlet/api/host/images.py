@@ -13,7 +13,15 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
+from swarmlet.api.calls.exchange import (
+    Answer,
+    ApiError,
+    Response,
+    Send,
+    Streamed,
+    json_response,
+    with_warning,
+)
 from swarmlet.api.calls.filters import parse_filters
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, users_of_images
@@ -29,7 +37,7 @@ from swarmlet.api.host.progress import progress
 from swarmlet.api.host.turns import in_turns
 from swarmlet.api.sharing import write_shared
 from swarmlet.fields.reader import Fields
-from swarmlet.images.catalog import SHORT_ID, ImageRecord
+from swarmlet.images.catalog import ANY_USER, SHORT_ID, ImageRecord
 from swarmlet.images.config import moment_of
 from swarmlet.images.errors import (
     BlobNotFound,
@@ -349,7 +357,11 @@ async def remove_image(call: Call) -> Answer:
         users={digest: _in_words(found) for digest, found in users.items()},
         platforms=_read_platforms(call, "platforms"),
     )
-    return json_response(write_removal(call, removal))
+    rows = write_removal(call, removal)
+    if rows or query.text("platforms"):
+        return json_response(rows)
+    # Docker succeeds here, and scripts that clean up count on it.
+    return with_warning(json_response(rows), f"the image stays: it is needed by {ANY_USER}")
 
 
 def _in_words(users: Sequence[Found]) -> str:
