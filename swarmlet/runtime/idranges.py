@@ -215,11 +215,6 @@ def file_system_of(path: str, mountinfo: str) -> str:
     return right.split()[0] if right else ""
 
 
-def mount_point_of(path: str, mountinfo: str) -> str:
-    """Return where the file system that *path* is on is mounted; it must be on one."""
-    return _target_of(_mount_of(path, mountinfo))
-
-
 def is_shared(path: str, mountinfo: str, *, or_slave: bool = False) -> bool:
     """Whether what is mounted below *path* can reach other mount namespaces.
 
@@ -230,15 +225,11 @@ def is_shared(path: str, mountinfo: str, *, or_slave: bool = False) -> bool:
     return any(word.startswith(kinds) for word in left.split()[6:])
 
 
-def _target_of(line: str) -> str:
-    return line.split()[4].replace("\\040", " ")
-
-
 def _mount_of(path: str, mountinfo: str) -> str:
     """Return the line of the mount that *path* is on; "" if there is none."""
     best, found = "", ""
     for line in mountinfo.splitlines():
-        target = _target_of(line)
+        target = line.split()[4].replace("\\040", " ")
         inside = f"{path}/".startswith(f"{target.rstrip('/')}/")
         if inside and len(target) >= len(best):
             best, found = target, line

@@ -256,7 +256,7 @@ async def test_the_server_of_a_folder_is_asked_before_a_thread_is(
     assert kernel.calls == ["look /mnt/nas/data (nfs4)"]
 
 
-async def test_those_on_one_mount_share_a_look_and_wait_for_no_other_server(
+async def test_those_with_one_folder_share_a_look_and_wait_for_no_other_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mountinfo = "1 0 0:1 / /dead rw - nfs4 a:/ rw\n2 0 0:2 / /my\\040nas rw - cifs //b/c rw\n"
@@ -288,13 +288,34 @@ async def test_those_on_one_mount_share_a_look_and_wait_for_no_other_server(
     async with trio.open_nursery() as nursery:
         async with trio.open_nursery() as answered:
             for number in range(20):
-                nursery.start_soon(wait_in_vain, f"/dead/{number}")
-                answered.start_soon(wait_for_servers, [f"/my nas/{number}", "/my nas/all"])
+                nursery.start_soon(wait_in_vain, "/dead")
+                answered.start_soon(wait_for_servers, ["/my nas/all"])
                 answered.start_soon(mount_volumes, volumes, ["shared"], f"user{number}")
         given_up.set()
     assert len(refused) == 20
-    assert set(looked) == {Path("/dead"), Path("/my nas"), volumes.data("shared")}
+    assert set(looked) == {Path("/dead"), Path("/my nas/all"), volumes.data("shared")}
     assert max(map(looked.count, looked)) <= 2, "one for the first, one for those that came later"
+
+
+async def test_who_comes_during_a_look_at_a_dead_server_waits_no_longer(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    async def do(*_: object) -> None:
+        await trio.sleep(volumemounts.PATIENCE)
+        raise TimeoutError("no answer")
+
+    async def look_in_vain(at: float) -> None:
+        await trio.sleep(at)
+        with (
+            trio.fail_after(volumemounts.PATIENCE + 2),
+            pytest.raises(BadVolume, match="no answer"),
+        ):
+            await volumemounts.look("the share", Path("/dead"))
+
+    monkeypatch.setattr(volumemounts, "_do", do)
+    async with trio.open_nursery() as nursery:
+        for at in (0, 1):
+            nursery.start_soon(look_in_vain, at)
 
 
 def test_a_comma_in_a_password_is_written_twice() -> None:

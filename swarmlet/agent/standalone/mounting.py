@@ -31,7 +31,7 @@ from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.records import BY_OTHERS, ContainerRecord, MountKind, MountPoint
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.idranges import file_system_of, is_shared, mount_point_of
+from swarmlet.runtime.idranges import file_system_of, is_shared
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import Bell, run_long
@@ -80,19 +80,15 @@ async def wait_for_servers(folders: Sequence[str]) -> None:
     """
     if not folders:
         return
-    for place, what in (await trio.to_thread.run_sync(_served, folders)).items():
-        await volumemounts.look(what, Path(place))
+    for folder, fstype in (await trio.to_thread.run_sync(_served, folders)).items():
+        await volumemounts.look(f"{folder} ({fstype})", Path(folder))
 
 
 def _served(folders: Iterable[str]) -> dict[str, str]:
-    """Return the mounts with a server that *folders* are on, and what to call each."""
+    """Return those of *folders* that are on a server, each with its type of file system."""
     mounted = Path("/proc/self/mountinfo").read_text(errors="replace")
     types = {folder: file_system_of(folder, mounted) for folder in folders}
-    return {
-        mount_point_of(folder, mounted): f"{folder} ({fstype})"
-        for folder, fstype in types.items()
-        if fstype in OF_SERVERS
-    }
+    return {folder: fstype for folder, fstype in types.items() if fstype in OF_SERVERS}
 
 
 async def remove_volume(

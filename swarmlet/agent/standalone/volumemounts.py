@@ -63,9 +63,16 @@ async def look(what: str, place: Path) -> None:
     Those who ask together share a process: hundreds of tasks may start at once.
     """
     looks = _looks.setdefault(place, Together(_failures_at))
-    if (failure := (await looks.ask([place])).get(place)) is not None:
+    failure: OSError | None = _no_answer()
+    with trio.move_on_after(PATIENCE + DEATH_SECONDS):  # the wait for the look before counts
+        failure = (await looks.ask([place])).get(place)
+    if failure is not None:
         reason = failure.strerror or str(failure)
         raise BadVolume(f"{what} cannot be read: {reason}") from failure
+
+
+def _no_answer() -> TimeoutError:
+    return TimeoutError(errno.ETIMEDOUT, f"no answer within {PATIENCE:g} s")
 
 
 async def _failures_at(places: set[Path]) -> dict[Path, OSError]:
@@ -136,7 +143,7 @@ async def _do(what: str, place: Path, **more: Any) -> None:
         if process.returncode is None:
             trio.lowlevel.spawn_system_task(process.wait)
     if scope.cancelled_caught:
-        raise TimeoutError(errno.ETIMEDOUT, f"no answer within {PATIENCE:g} s")
+        raise _no_answer()
     try:
         answer = json.loads(said)
     except ValueError:
