@@ -178,9 +178,12 @@ class Dispatcher:
     async def serve(self, stream: FrameStream) -> None:
         """Serve one agent until its stream ends."""
         stream.idle_timeout = HELLO_PATIENCE
+        began = trio.current_time()
         hello = await stream.receive()
         if not isinstance(hello, Hello):
             return
+        if trio.current_time() - began > HELLO_PATIENCE:
+            hello = dataclasses.replace(hello, clock=0.0)  # too old to say what time it is
         assert stream.peer.node is not None
         node = NodeId(stream.peer.node)
         if not hello.protocol_min <= PROTOCOL <= hello.protocol_max:

@@ -104,16 +104,21 @@ def hello(*reports: Report, **facts: object) -> Hello:
     return Hello(protocol_min=1, protocol_max=1, facts=own, reports=reports)
 
 
-async def test_a_hello_may_take_long_once_it_has_begun(autojump_clock: MockClock) -> None:
+async def test_a_hello_may_take_long_once_it_has_begun(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ours, theirs = memory_stream_pair()
     peer = Peer(protocol=Protocol.SESSION, address=("192.0.2.1", 1), node=WORKER)
-    body = wire.encode(hello())
-    async with leading(World(2)) as (_, dispatcher), trio.open_nursery() as nursery:
+    body = wire.encode(dataclasses.replace(hello(), clock=1000.0))
+    async with leading(World(2)) as (leadership, dispatcher), trio.open_nursery() as nursery:
+        heard: list[float] = []
+        monkeypatch.setattr(leadership.time, "hear", lambda _, clock: heard.append(clock))
         nursery.start_soon(dispatcher.serve, FrameStream(theirs, peer, wire))
         await ours.send_all(len(body).to_bytes(4, "big") + body[:5])
         await trio.sleep(30)
         await ours.send_all(body[5:])
         assert isinstance(await FrameStream(ours, peer, wire).receive(), Welcome)
+        assert heard == [0.0], "its clock has gone on meanwhile"
         nursery.cancel_scope.cancel()
 
 
