@@ -150,8 +150,9 @@ class FrameStream:
         whole = False
         try:
             with trio.move_on_after(self._write_timeout) as scope:
-                await self._stream.send_all(batch[:PROGRESS_BYTES])
-                for start in range(PROGRESS_BYTES, len(batch), PROGRESS_BYTES):
+                first = RULES[self.peer.protocol].first_bytes or PROGRESS_BYTES
+                await self._stream.send_all(batch[:first])
+                for start in range(first, len(batch), PROGRESS_BYTES):
                     scope.deadline = trio.current_time() + self._write_timeout
                     await self._stream.send_all(batch[start : start + PROGRESS_BYTES])
                 whole = True

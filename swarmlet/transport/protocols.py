@@ -42,12 +42,15 @@ class Rule:
     #: Seconds without a byte after which the other side counts as gone. Every protocol but the
     #: API sends heartbeats; the slowest preset (edge) one in 30 s, and three may be lost.
     idle_timeout: float = 120.0
+    #: If set, a write begins with a TLS record of so many bytes. A record is read when it is whole,
+    #: and on a slow line one of 16 KiB takes longer than a session may be silent.
+    first_bytes: int = 0
 
 
 RULES: Mapping[Protocol, Rule] = MappingProxyType(
     {
         Protocol.RAFT: Rule(caller=Role.MANAGER, served_by=Role.MANAGER, rights=frozenset(Rights)),
-        Protocol.SESSION: Rule(caller=Role.WORKER, served_by=Role.MANAGER),
+        Protocol.SESSION: Rule(caller=Role.WORKER, served_by=Role.MANAGER, first_bytes=1024),
         Protocol.API: Rule(caller=Role.WORKER, served_by=Role.WORKER, by_role=True),
         Protocol.SYNC: Rule(caller=Role.WORKER, served_by=Role.WORKER),
         # A stranger's frame: a request with its token and facts is below 2 KB, a trust bundle

@@ -242,6 +242,26 @@ async def test_large_frame_gets_its_time_on_a_slow_line(autojump_clock: MockCloc
         assert await FrameStream(theirs, PEER, wire).receive_body() == body
 
 
+async def test_a_session_is_not_silent_while_a_record_is_on_its_way(
+    autojump_clock: MockClock,
+) -> None:
+    ours, theirs = memory_stream_pair()
+
+    class InRecords(Stuck):
+        async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+            for start in range(0, len(data), 16384):
+                record = data[start : start + 16384]
+                await trio.sleep(len(record) / 2000)
+                await ours.send_all(record)
+
+    peer = Peer(protocol=Protocol.SESSION, address=("192.0.2.1", 1), node=None)
+    receiver, body = FrameStream(theirs, peer, wire), bytes(40_000)
+    receiver.idle_timeout = 6
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(FrameStream(InRecords(), peer, wire).send_bodies, [body])
+        assert await receiver.receive_body() == body
+
+
 def test_a_strangers_frame_gets_no_more_time() -> None:
     assert RULES[Protocol.CA].frame_bytes_max <= PROGRESS_BYTES
 
