@@ -155,6 +155,9 @@ class _Extractor:
             if entry.kind is Kind.DEVICE:  # nothing is removed for one that is not made
                 self._make_device(folder, name, entry)
                 return
+            if entry.kind is Kind.HARDLINK:
+                self._make_link(folder, name, path, entry)
+                return
             self._make_room(folder, name, entry)
             match entry.kind:
                 case Kind.FILE:
@@ -162,8 +165,6 @@ class _Extractor:
                 case Kind.SYMLINK:
                     os.symlink(os.fsdecode(entry.link), name, dir_fd=folder)
                     self._dress(folder, name, entry)
-                case Kind.HARDLINK:
-                    self._make_link(folder, name, entry)
                 case Kind.FIFO:
                     os.mkfifo(name, 0o600, dir_fd=folder)
                     self._dress(folder, name, entry)
@@ -224,9 +225,14 @@ class _Extractor:
                 with suppress(OSError):
                     os.setxattr(file, key, value)
 
-    def _make_link(self, folder: int, name: str, entry: Entry) -> None:
+    def _make_link(self, folder: int, name: str, path: str, entry: Entry) -> None:
+        """The target is looked up first, so that nothing is removed for a link to none."""
         target = f"{self._base}/{_text(split_path(entry.link))}"
         with parent_of(self._root, target) as (other, target_name):
+            found = os.stat(target_name, dir_fd=other, follow_symlinks=False)
+            if stat.S_ISDIR(found.st_mode) or f"{target}/".startswith(f"{path}/"):
+                raise Invalid(f"{entry.name!r} is a hard link to a folder, or to what it replaces")
+            self._make_room(folder, name, entry)
             os.link(target_name, name, src_dir_fd=other, dst_dir_fd=folder, follow_symlinks=False)
 
     def _owner_of(self, entry: Entry) -> tuple[int, int]:
