@@ -27,6 +27,7 @@ from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model import NAMESPACE
+from swarmlet.model.specs import IMAGE_USER
 from swarmlet.quickclass import dataclass
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.naming import IMAGE, dns_label, is_same_image, labelled, tagged
@@ -186,10 +187,11 @@ def _put(spec: Document, path: Path, mark: str, value: Any) -> bool:
         parent: Any = spec
         for step in way:
             parent = parent[step]
-        readings = [parent.get(key)]
-        if key == "User" and parent.get(key, "").startswith(":"):
-            readings.append(f"0{parent[key]}")  # as earlier releases read a group alone
-        if mark not in map(_checksum, readings) or not isinstance(key, str):
+        found = parent.get(key)
+        if key == "User" and found and found.startswith(":") and mark == _checksum(f"0{found}"):
+            # Earlier releases read a group alone so, and their services lack the label.
+            parent["Labels"].pop(IMAGE_USER, None)
+        elif _checksum(found) != mark or not isinstance(key, str):
             return False
     except (ValueError, TypeError, LookupError, AttributeError):
         return False

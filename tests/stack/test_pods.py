@@ -14,6 +14,7 @@ import yaml
 from swarmlet.agent.container import configure
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.model import Healthcheck
+from swarmlet.model.specs import IMAGE_USER
 from swarmlet.stack.companions import references
 from tests.agent.test_one_description import HOST, IMAGE, task_of
 from tests.stack.test_claims import applied
@@ -184,10 +185,12 @@ def test_what_has_written_its_files_as_root_stays_root() -> None:
     assert (again, "goes on as root" in said) == (first, True)
 
 
-def test_an_earlier_export_keeps_a_user_with_a_name() -> None:
+@pytest.mark.parametrize("user", ["me:1000", "root:1000", ":1000"])
+def test_an_earlier_export_keeps_its_user_and_gets_no_label(user: str) -> None:
     mark = f"{zlib.crc32(json.dumps('0:1000').encode()):08x}"
-    field = [["TaskTemplate", "ContainerSpec", "User"], mark, "me:1000"]
+    field = [["TaskTemplate", "ContainerSpec", "User"], mark, user]
     note = json.dumps({"stack": "default", "service": "default_web", "fields": [field]})
     document = next(yaml.safe_load_all(GROUP))
     document["metadata"]["annotations"] = {"swarmlet.remainder": note}
-    assert one(json.dumps(document))["TaskTemplate"]["ContainerSpec"]["User"] == "me:1000"
+    container = one(json.dumps(document))["TaskTemplate"]["ContainerSpec"]
+    assert (container["User"], IMAGE_USER in container["Labels"]) == (user, False)
