@@ -1,7 +1,7 @@
 """Which PersistentVolume a claim of Kubernetes stands for. Pure.
 
-The swarm has no object for either: only the mounts of a service that runs tell where the data of
-its claims is. Kubernetes binds a claim for good, so those count where the files leave it open.
+The swarm has no object for either, so the files alone decide. The mounts of a service tell where
+its data is, but not of which claim: they only serve to notice that an apply would move it.
 """
 
 from __future__ import annotations
@@ -9,11 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from swarmlet.stack.companions import all_containers
 from swarmlet.stack.naming import scoped
 from swarmlet.stack.payloads import Key, Known
-from swarmlet.stack.tree import Findings, Spot
+from swarmlet.stack.tree import Spot
 
 Document = dict[str, Any]
+#: How the place of a claim without a PersistentVolume begins.
+OF_NODE = "the volume "
 
 
 def bind(claims: Mapping[Key, Spot], volumes: Mapping[str, Spot]) -> dict[Key, Spot]:
@@ -32,21 +35,21 @@ def bind(claims: Mapping[Key, Spot], volumes: Mapping[str, Spot]) -> dict[Key, S
         asked = claim.at("spec", "volumeName") or claim.at("spec", "selector")
         if asked and key not in bound:
             asked.remark(
-                "no PersistentVolume in these files is free for it, so what does not have one "
-                "already gets a folder of its node"
+                "no PersistentVolume in these files is free for it, so it is a node's volume"
             )
     return bound
 
 
-def bind_in_order(claims: Mapping[Key, Spot], volumes: Mapping[str, Spot]) -> dict[Key, Spot]:
-    """As earlier releases did, whose services have their data there: the first of its class."""
-    free, bound = dict(volumes), {}
-    for key, claim in claims.items():
-        for name, volume in free.items():
-            if _is_named(claim, volume) or (_class_of(claim) and _is_like(claim, volume)):
-                bound[key] = free.pop(name).at("spec")
-                break
-    return bound
+def find_settled(
+    claims: Mapping[Key, Spot], volumes: Mapping[str, Spot], bound: Mapping[Key, Spot]
+) -> set[Key]:
+    """The claims whose place is beyond doubt: they have a volume by name, or ask for none."""
+    return {
+        key
+        for key, claim in claims.items()
+        if (key in bound and any(_is_named(claim, one) for one in volumes.values()))
+        or not any(claim.at("spec", how) for how in ("volumeName", "selector", "storageClassName"))
+    }
 
 
 def _is_named(claim: Spot, volume: Spot) -> bool:
@@ -86,83 +89,91 @@ def _holds(rule: Spot, labels: Mapping[str, str]) -> bool:
     }.get(rule.at("operator").text(), False)
 
 
-def volumes_of(namespace: str, pod: Spot, known: Known) -> dict[Key, Spot]:
-    """The PersistentVolumes for the claims of *pod*, with those that only its service tells of."""
-    found, seen = dict(known.volumes), set()
-    unknown: dict[Key, Spot] = {}
-    mounts = list(_mounts(pod, known))
-    written = {claim.text() for claim, _, one in mounts if one and not one.get("ReadOnly")}
-    for claim, mount, mounted in mounts:
+def check_places(namespace: str, pod: Spot, known: Known) -> None:
+    """Remark where a claim of *pod* gets another place; refuse it if that may be an accident."""
+    for claim, mount, before in _claimed(pod, known):
         key, part = (namespace, claim.text()), mount.at("subPath").text()
-        had = _volume_behind(mounted, scoped(*key), part, is_read=claim.text() not in written)
-        if had is None and key not in found:
-            unknown[key] = claim
-        if had is None or key in seen:
+        persistent = _place_of_volume(known.volumes.get(key))
+        root = persistent or f"{OF_NODE}{scoped(*key)}"
+        place = f"{root}/{part}" if part else root
+        if place in before:
             continue
-        seen.add(key)
-        place, asked = _place(had), _place(found.get(key))
-        if place != asked and (key not in found or place == _place(known.in_order.get(key))):
-            found[key] = had
-            claim.remark(
-                f"stays at {place or 'a folder of its node'}, where the service has its data; to "
-                f"have {asked or 'a folder of its node'} instead, remove the service first"
-            )
-    for key, claim in unknown.items():
-        if key not in seen and (lost := _unmounted(pod, known)):
-            claim.remark(
-                f"is a folder of its node, and the service no longer has {', '.join(lost)}; if "
-                "that is its PersistentVolume, apply all the files together"
-            )
-    return found
+        if persistent and (others := _other_users(root, known)):
+            claim.remark(f"shares {root} with {', '.join(others)}")
+        is_of_node = not persistent and all(one.startswith(OF_NODE) for one in before)
+        if not before or (is_of_node and known.is_exported):  # its remainder names the volume
+            continue
+        had = " or ".join(before)
+        if is_of_node or key in known.settled or any(_is_in(one, root) for one in before):
+            claim.remark(f"changes from {had} to {place}; no data is copied")
+            continue
+        advice = (
+            "write volumeName into the claim to say which PersistentVolume is meant"
+            if persistent
+            else "apply the claim and its PersistentVolume too"
+        )
+        claim.refuse(
+            f"the service has its data at {had}, and would get {place}; {advice}, or remove the "
+            "service first to go on without that data"
+        )
 
 
-def _containers(pod: Spot) -> list[Spot]:
-    return [*pod.at("containers").each(), *pod.at("initContainers").each()]
+def _claimed(pod: Spot, known: Known) -> Iterator[tuple[Spot, Spot, list[str]]]:
+    """Each claimName that is mounted, its volumeMount, and where the service may have its data.
 
-
-def _mounts(pod: Spot, known: Known) -> Iterator[tuple[Spot, Spot, Document]]:
-    """Each claimName that is mounted, its volumeMount, and what the service has at that path."""
+    That is the place at the same path, or for a new path those that the service would lose.
+    """
     volumes = {volume.at("name").text(): volume for volume in pod.at("volumes").each()}
-    for container in _containers(pod):
+    pairs = []
+    for container in (*pod.at("containers").each(), *pod.at("initContainers").each()):
         there = {one["Target"]: one for one in known.as_it_runs(container).get("Mounts") or ()}
-        for mount in container.at("volumeMounts").each():
-            if (volume := volumes.get(mount.at("name").text())) is None:
-                continue
-            claim = volume.at("persistentVolumeClaim", "claimName")
-            if claim and "{{" not in claim.text():  # not one that each task has for itself
-                yield claim, mount, there.get(mount.at("mountPath").text(), {})
+        mounts = container.at("volumeMounts").each()
+        pairs += [(mount, there.get(mount.at("mountPath").text())) for mount in mounts]
+    kept = [mounted for _, mounted in pairs]
+    lost = [one for one in _mounts(known.running) if one not in kept] if known.running else []
+    for mount, mounted in pairs:
+        if (volume := volumes.get(mount.at("name").text())) is None:
+            continue
+        claim = volume.at("persistentVolumeClaim", "claimName")
+        if claim and "{{" not in claim.text():  # not one that each task has for itself
+            places = {_place_of_mount(one) for one in ([mounted] if mounted else lost)}
+            yield claim, mount, sorted(places - {""})
 
 
-def _unmounted(pod: Spot, known: Known) -> list[str]:
-    """The folders and shares of the service at paths where *pod* has nothing."""
-    places = set()
-    for container in _containers(pod):
-        paths = {mount.at("mountPath").text() for mount in container.at("volumeMounts").each()}
-        for one in known.as_it_runs(container).get("Mounts") or ():
-            if one["Target"] not in paths:
-                places.add(_place(_volume_behind(one, one.get("Source", ""), "")))
-    return sorted(places - {""})
+def _other_users(root: str, known: Known) -> list[str]:
+    """The other services that have the folder or share *root*, or a part of it."""
+    return sorted(
+        name
+        for name, spec in known.earlier.services.items()
+        if spec is not known.running
+        and any(_is_in(_place_of_mount(one), root) for one in _mounts(spec))
+    )
 
 
-def _volume_behind(mount: Document, name: str, part: str, *, is_read: bool = False) -> Spot | None:
-    """What a PersistentVolume says that gives *mount*; None if the claim *name* cannot have."""
-    options = ((mount.get("VolumeOptions") or {}).get("DriverConfig") or {}).get("Options") or {}
-    spec: Document
+def _mounts(service: Mapping[str, Any]) -> list[Document]:
+    return [one for container in all_containers(service) for one in container.get("Mounts") or ()]
+
+
+def _is_in(place: str, root: str) -> bool:
+    return place == root or place.startswith(f"{root}/")
+
+
+def _place_of_mount(mount: Document) -> str:
+    """`/srv`, `nas:/export` or `the volume NAME`, with its subPath; "" if it goes with its task."""
+    source: str = mount.get("Source") or ""
     if mount.get("Type") == "bind":
-        is_made = (mount.get("BindOptions") or {}).get("CreateMountpoint")
-        path = mount["Source"].removesuffix(f"/{part}")
-        spec = {"hostPath": {"path": path, "type": "DirectoryOrCreate" if is_made else ""}}
-    elif mount.get("Source") != name:
-        return None
-    elif options.get("type") == "nfs" and options.get("o", "").startswith("addr="):
-        server, path = options["o"].removeprefix("addr="), options.get("device", "")
-        spec = {"nfs": {"server": server, "path": path.removeprefix(":"), "readOnly": is_read}}
-    else:
-        spec = {}
-    return Spot(spec, Findings())
+        return source
+    if not source or source.startswith("{{.Task.ID}}"):
+        return ""
+    volume = mount.get("VolumeOptions") or {}
+    options = (volume.get("DriverConfig") or {}).get("Options") or {}
+    root = f"{OF_NODE}{source}"
+    if options.get("type") == "nfs" and options.get("o", "").startswith("addr="):
+        root = options["o"].removeprefix("addr=") + options.get("device", "")
+    return f"{root}/{part}" if (part := volume.get("Subpath")) else root
 
 
-def _place(volume: Spot | None) -> str:
+def _place_of_volume(volume: Spot | None) -> str:
     """`/srv` or `nas:/export`; "" for a folder that the node chooses."""
     if volume is None:
         return ""

@@ -22,7 +22,7 @@ from swarmlet.ingress.routes import LABEL as ROUTES
 from swarmlet.model import NAMESPACE
 from swarmlet.model.specs import ORDINAL, OUTSIDE
 from swarmlet.numerals import is_number
-from swarmlet.stack.claims import bind, bind_in_order
+from swarmlet.stack.claims import bind, find_settled
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack
 from swarmlet.stack.ingresses import Backend, add_routes, certificate_in
@@ -81,14 +81,15 @@ def read_manifests(
     remainders = [(m.namespace, said) for m in found if (said := m.remainder()) is not None]
     claims = {(m.namespace, m.name): m.spot for m in found if m.kind == "PersistentVolumeClaim"}
     volumes = {m.name: m.spot for m in found if m.kind == "PersistentVolume"}
+    bound = bind(claims, volumes)
     known = Known(
         {
             kind: {(m.namespace, m.name): _data(m) for m in found if m.kind == kind}
             for kind in ("ConfigMap", "Secret")
         },
         earlier or Earlier(),
-        volumes=bind(claims, volumes),
-        in_order=bind_in_order(claims, volumes),
+        volumes=bound,
+        settled=find_settled(claims, volumes, bound),
         placed={
             (kind, at, name): file
             for at, one in remainders

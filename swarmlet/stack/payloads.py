@@ -10,7 +10,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import field
 from typing import Any
 
@@ -70,8 +70,8 @@ class Known:
     )
     #: what PersistentVolumeClaims stand for, if a PersistentVolume says it
     volumes: Mapping[Key, Spot] = field(default_factory=dict)
-    #: what they stood for with earlier releases (claims.py)
-    in_order: Mapping[Key, Spot] = field(default_factory=dict)
+    #: those whose place the files leave in no doubt (claims.py)
+    settled: Collection[Key] = ()
     #: the spec of the service of the workload that is being read, if that runs
     running: Mapping[str, Any] | None = None
     #: whether that has a remainder: export calls its shares as the swarm does

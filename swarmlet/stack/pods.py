@@ -5,14 +5,13 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping
-from dataclasses import replace
 from decimal import Decimal, InvalidOperation
 from typing import Any
 
 from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.model import ACCESS, ALL, CONTAINER_NAME, TEMPLATED
 from swarmlet.model.specs import IMAGE_USER
-from swarmlet.stack.claims import volumes_of
+from swarmlet.stack.claims import check_places
 from swarmlet.stack.companions import as_companion
 from swarmlet.stack.naming import labelled, scoped, share_name
 from swarmlet.stack.nodeaffinity import node_label, read_constraints
@@ -66,7 +65,7 @@ def write_task(namespace: str, spot: Spot, known: Known) -> tuple[Document, Docu
     if not containers:
         pod.at("containers").refuse("is missing; write what to run")
         return {"ContainerSpec": {"Image": ""}}, {}
-    known = replace(known, volumes=volumes_of(namespace, pod, known))
+    check_places(namespace, pod, known)
     meta = spot.at("metadata")
     labels = meta.at("labels").pairs()
     marks = {

@@ -316,10 +316,13 @@ def test_a_workload_that_is_applied_alone_keeps_what_other_objects_gave_it(
     assert "all.default.svc" in apply(shell, newer, PAGE, words="--plan --prune")[0]
 
 
-def test_a_workload_that_is_applied_alone_keeps_the_folder_of_its_claim(shell: Shell) -> None:
-    apply(shell, user(), claim("volumeName: a"), volume("a", HOST))
-    out, said = apply(shell, user(), words="--plan --prune")
-    assert (out, "stays at /srv" in said) == ("Nothing would change.\n", True)
+def test_a_workload_is_not_applied_without_the_folder_of_its_claim(shell: Shell) -> None:
+    files = user(), claim("volumeName: a"), volume("a", HOST)
+    apply(shell, *files)
+    Path("web.yaml").write_text(user())
+    code, _, said = shell.type("swarmlet apply -d --prune -f web.yaml")
+    assert (code, "has its data at /srv" in said) == (1, True)
+    assert apply(shell, *files, words="--plan") == ("Nothing would change.\n", "")
 
 
 OWN = DEPLOYMENT.replace("{name: web}", "{name: web, annotations: {swarmlet.routes: a/b 81}}")

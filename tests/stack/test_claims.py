@@ -7,8 +7,11 @@ from typing import Any
 import pytest
 
 from swarmlet.cli.exporting import kubernetes_text
+from swarmlet.stack.manifests import read_manifests
 from swarmlet.stack.payloads import Earlier
 from swarmlet.stack.remainder import ANNOTATION, completed
+from swarmlet.stack.tree import Findings
+from swarmlet.stack.yamltext import read_documents
 from tests.stack.reading import deployed
 from tests.stack.test_manifests import read, workload
 
@@ -44,32 +47,43 @@ def mount_of(spec: dict[str, Any]) -> dict[str, Any]:
     return dict(mount)
 
 
-@pytest.mark.parametrize("beside", ["", claim("volumeName: a")])
-@pytest.mark.parametrize("mount", ["mountPath: /data", "mountPath: /data, subPath: shop"])
-@pytest.mark.parametrize(("source", "place"), [(HOST, "/srv"), (SHARE, "nas:/a")])
-def test_a_claim_keeps_a_volume_that_is_not_in_the_files(
-    source: str, place: str, mount: str, beside: str
+def refusals(text: str, before: dict[str, Any]) -> str:
+    findings, earlier = Findings(), Earlier(services={"default_web": before})
+    read_manifests(read_documents(text.encode(), "a.yaml"), findings, earlier=earlier)
+    return "\n".join(map(str, findings.refusals))
+
+
+@pytest.mark.parametrize("beside", ["", claim("volumeName: a"), claim("storageClassName: x")])
+@pytest.mark.parametrize("path", ["/data, subPath: one", "/data, subPath: two", "/other"])
+@pytest.mark.parametrize(("source", "place"), [(HOST, "/srv/one"), (SHARE, "nas:/a/one")])
+def test_a_claim_is_not_applied_without_the_volume_that_has_its_data(
+    source: str, place: str, path: str, beside: str
 ) -> None:
-    first, _ = applied(user(mount=mount) + claim("volumeName: a") + volume("a", source))
-    again, said = applied(user(mount=mount) + beside, first)
-    assert again == first
-    assert f"stays at {place}," in said
+    files = claim("volumeName: a") + volume("a", source)
+    first, _ = applied(user(mount="mountPath: /data, subPath: one") + files)
+    said = refusals(user(mount=f"mountPath: {path}") + beside, first)
+    assert f"data at {place}," in said
+    assert "apply the claim and its PersistentVolume too" in said
 
 
-def test_a_claim_follows_what_the_files_say_of_its_volume() -> None:
+def test_a_claim_follows_the_volume_that_it_names() -> None:
     named = user() + claim("volumeName: a")
     local, said = applied(named)
     assert "volumeName: no PersistentVolume in these files" in said
-    first, _ = applied(named + volume("a", HOST), local)
-    moved, said = applied(named + volume("a", "hostPath: {path: /new}"), first)
-    assert (mount_of(first)["Source"], mount_of(moved)["Source"], said) == ("/srv", "/new", "")
     assert applied(user(), local) == (local, "")
+    first, said = applied(named + volume("a", HOST), local)
+    assert "from the volume default_data to /srv" in said
+    moved, said = applied(named + volume("a", "hostPath: {path: /new}"), first)
+    assert (mount_of(moved)["Source"], "from /srv to /new" in said) == ("/new", True)
 
 
-def test_a_volume_that_cannot_be_told_from_the_files_is_named() -> None:
-    first, _ = applied(user() + claim("volumeName: a") + volume("a", HOST))
-    _, said = applied(user(mount="mountPath: /other"), first)
-    assert "no longer has /srv" in said
+@pytest.mark.parametrize("before", [CLAIMED, HOST])
+def test_a_new_claim_does_not_take_over_what_was_at_its_path(before: str) -> None:
+    files = claim("volumeName: a") + volume("a", HOST) + claim("", "fresh")
+    first, _ = applied(user(before) + files)
+    again, said = applied(user(CLAIMED.replace("data", "fresh")) + files, first)
+    assert mount_of(again)["Source"] == "default_fresh"
+    assert "from /srv to the volume default_fresh" in said
 
 
 DISKS = "".join(volume(n, f"storageClassName: x, local: {{path: /{n}}}") for n in "ab")
@@ -98,14 +112,47 @@ def test_a_volume_that_is_named_is_not_given_to_another_claim() -> None:
     assert mount_of(applied(text)[0])["Source"] == "/b"
 
 
-@pytest.mark.parametrize(("kind", "disks"), [("x", DISKS), ("''", volume("b", HOST))])
-def test_a_claim_stays_where_it_got_without_its_selector(kind: str, disks: str) -> None:
-    first, _ = applied(user() + claim(f"storageClassName: {kind}") + disks)
-    text = user() + claim(f"storageClassName: {kind}, selector: {{matchLabels: {{disk: b}}}}")
-    assert applied(text + disks)[0] != first
-    again, said = applied(text + disks, first)
-    assert again == first
-    assert "stays at" in said
+OF_CLASS = claim("storageClassName: x")
+SELECTING = claim("storageClassName: x, selector: {matchLabels: {disk: b}}")
+OTHER = claim("storageClassName: x, selector: {matchLabels: {disk: a}}", "other")
+DB = user(CLAIMED.replace("data", "other")).replace("name: web", "name: db")
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        SELECTING + OTHER + DISKS + DB,
+        SELECTING + volume("b", "storageClassName: x, local: {path: /b}"),
+        claim("storageClassName: x", "other") + OF_CLASS + DISKS,
+    ],
+    ids=["selector", "one volume", "another claim"],
+)
+def test_neither_class_nor_selector_moves_a_claim(files: str) -> None:
+    first, _ = applied(user() + OF_CLASS + DISKS)
+    said = refusals(user() + files, first)
+    assert "data at /a, and would get /b; write volumeName" in said
+    assert applied(user() + claim("volumeName: a") + DISKS, first)[0] == first
+
+
+def test_a_selector_does_not_move_a_claim_out_of_a_volume_of_the_node() -> None:
+    text = user() + claim("selector: {matchLabels: {disk: b}}") + volume("b", HOST)
+    assert "would get /srv" in refusals(text, applied(user())[0])
+
+
+def test_a_claim_may_be_mounted_otherwise_within_its_volume() -> None:
+    first, _ = applied(user(mount="mountPath: /data, subPath: one") + OF_CLASS + DISKS)
+    _, said = applied(user(mount="mountPath: /other, subPath: one") + OF_CLASS + DISKS, first)
+    assert "claimName" not in said
+    again, said = applied(user(mount="mountPath: /data, subPath: two") + OF_CLASS + DISKS, first)
+    assert (mount_of(again)["Source"], "from /a/one to /a/two" in said) == ("/a/two", True)
+
+
+def test_a_workload_is_told_once_whose_folder_it_gets() -> None:
+    services = {"default_web": applied(user() + OF_CLASS + DISKS)[0]}
+    (stack,), said = read(DB + OTHER + DISKS, Earlier(services=services))
+    assert "shares /a with default_web" in str(said)
+    services["default_db"] = completed(dict(stack.services["default_db"]))
+    assert "shares" not in str(read(DB + OTHER + DISKS, Earlier(services=services))[1])
 
 
 @pytest.mark.parametrize(
@@ -124,11 +171,13 @@ def test_a_volume_that_is_only_to_be_read_is_mounted_so(text: str) -> None:
     assert (mount_of(spec).get("ReadOnly"), said) == (True, "")
 
 
-def test_a_share_that_is_only_to_be_read_stays_so_without_its_file() -> None:
+def test_only_the_files_say_whether_a_share_may_be_written() -> None:
     share = volume("a", "nfs: {server: nas, path: /a, readOnly: true}")
     first, _ = applied(user() + claim("volumeName: a") + share)
     assert mount_of(first).get("ReadOnly")
-    assert applied(user(), first)[0] == first
+    assert refusals(user(), first)
+    again, _ = applied(user() + claim("volumeName: a") + volume("a", SHARE), first)
+    assert not mount_of(again).get("ReadOnly")
 
 
 @pytest.mark.parametrize(("kind", "access"), [("BlockDevice", "r"), ("CharDevice", "rwm")])
