@@ -114,16 +114,16 @@ async def test_who_shares_a_network_has_the_same_files_for_names(
 
 
 async def test_files_can_be_copied_to_the_working_directory_before_a_start(engine: Engine) -> None:
-    script = "test -d new -a $(stat -c %a .) = 755 && cd / && rm -r /work"
-    app = await create(engine, script, directory="/work/here")
+    script = "test -d new -a $(stat -c %a .) = 755 && cd / && rm -r /job"
+    app = await create(engine, script, directory="/job/here")
     async with engine.files(app) as subject:
-        await stat_path(subject, "/work/here/")
+        await stat_path(subject, "/job/here/")
     async with engine.files(app, writes=True) as subject:
-        look(subject.view, lambda root: os.mkdir("work/here/new", dir_fd=root), writes=True)
+        look(subject.view, lambda root: os.mkdir("job/here/new", dir_fd=root), writes=True)
     assert await succeeds(engine, app)
     async with engine.files(app) as subject:
         with pytest.raises(LocalError):
-            await stat_path(subject, "/work")
+            await stat_path(subject, "/job")
 
 
 async def test_a_relative_volume_of_an_image_is_below_the_root(engine: Engine) -> None:
