@@ -111,12 +111,10 @@ def all_containers(node: LocalNode) -> list[Found]:
     return sorted(found, key=lambda container: container.created_at, reverse=True)
 
 
-def users_of_images(node: LocalNode, *, running: bool = False) -> dict[Digest, list[Found]]:
-    """The containers of this node by the digests of their images; *running*: those that run."""
+def users_of_images(node: LocalNode) -> dict[Digest, list[Found]]:
+    """The containers of this node by the digests of their images."""
     users: dict[Digest, list[Found]] = {}
     for found in reversed(all_containers(node)):
-        if running and not found.runs:
-            continue
         for image in found.record.images:
             users.setdefault(Digest(image), []).append(found)
     return users

@@ -353,7 +353,7 @@ async def remove_image(call: Call) -> Answer:
         call.params["name"],
         force=query.flag("force"),
         pins=call.node.needed_images(),
-        running=users_of_images(call.node, running=True).keys(),
+        running={digest for digest, found in users.items() if any(one.runs for one in found)},
         users={digest: _in_words(found) for digest, found in users.items()},
         platforms=_read_platforms(call, "platforms"),
     )
