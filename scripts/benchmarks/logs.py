@@ -8,6 +8,7 @@ the cost grows. 10 is in proportion; what does not depend on the size has 1.
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -48,8 +49,27 @@ async def measure(report: Report, side: str, *, quick: bool) -> None:
         await bench.read("the last tenth of the lines", f"tail={lines // 10}")
         await bench.read("the last second", f"since={bench.written_at - 1:.3f}")
         await bench.read("everything", "tail=all")
+        await bench.read_cold()
         await bench.read_service(TASKS // share, lines)
         await bench.beside(WRITERS // share, RUNS_QUICK if quick else RUNS)
+
+
+def _read_from_disk(path: str) -> tuple[int, float]:
+    """Return the file's bytes and the seconds to read them. It is left out of the page cache."""
+    with open(path, "rb", buffering=0) as file:
+        _evict(file.fileno())
+        watch = Stopwatch()
+        while file.read(RECEIVE_BYTES):
+            pass
+        seconds = watch.seconds()
+        _evict(file.fileno())
+        return file.tell(), seconds
+
+
+def _evict(descriptor: int) -> None:
+    """Take a file out of the page cache, which keeps what is not written yet."""
+    os.fsync(descriptor)
+    os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 class Bench:
@@ -59,6 +79,7 @@ class Bench:
         self._cluster = cluster
         self._host = cluster.first
         self.written_at = 0.0
+        self._file = ""
 
     def _add(self, row: str, unit: str, value: float) -> None:
         self._report.add(self._side, row, unit, value)
@@ -83,6 +104,19 @@ class Bench:
             await self._call("POST", "/containers/writer/wait")
         document = await self._call("GET", "/containers/writer/json")
         self.written_at = parse_time(document["State"]["FinishedAt"]).timestamp()
+        self._file = document["LogPath"]
+
+    async def read_cold(self) -> None:
+        """The whole log when none of it is in memory, beside a plain read of its file."""
+        size, seconds = _read_from_disk(self._file)
+        megabytes = size / 1e6
+        self._add_rate("its file, read from the disk", megabytes / seconds)
+        watch = Stopwatch()
+        await self._receive("containers/writer", "tail=all")
+        self._add_rate("logs: everything, from the disk", megabytes / watch.seconds())
+
+    def _add_rate(self, row: str, value: float) -> None:
+        self._report.add(self._side, row, "MB/s", value, better="more")
 
     async def read_service(self, tasks: int, lines: int) -> None:
         await self._host.run("swarmlet", "init")
@@ -95,12 +129,15 @@ class Bench:
 
     async def read(self, row: str, query: str, what: str = "containers/writer") -> None:
         async with self._costs(f"logs: {row}", what.partition("/")[0]):
-            target = f"/{what}/logs?stdout=1&stderr=1&{query}"
-            request = f"GET {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
-            async with await trio.open_unix_socket(str(self._host.socket)) as stream:
-                await stream.send_all(request.encode())
-                while await stream.receive_some(RECEIVE_BYTES):
-                    pass
+            await self._receive(what, query)
+
+    async def _receive(self, what: str, query: str) -> None:
+        target = f"/{what}/logs?stdout=1&stderr=1&{query}"
+        request = f"GET {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
+        async with await trio.open_unix_socket(str(self._host.socket)) as stream:
+            await stream.send_all(request.encode())
+            while await stream.receive_some(RECEIVE_BYTES):
+                pass
 
     @contextlib.asynccontextmanager
     async def _costs(self, row: str, listed: str = "containers") -> AsyncIterator[None]:
