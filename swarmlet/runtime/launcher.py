@@ -107,6 +107,7 @@ class Linux:
     sethostname = staticmethod(syscalls.sethostname)
     setdomainname = staticmethod(syscalls.setdomainname)
     prctl = staticmethod(syscalls.prctl)
+    capget = staticmethod(syscalls.capget)
     capset = staticmethod(syscalls.capset)
     load_seccomp = staticmethod(syscalls.load_seccomp)
     landlock = staticmethod(syscalls.landlock)
@@ -220,7 +221,14 @@ class Launcher:
             self.kernel.dup2(fd, number, inheritable=True)
 
     def change_directory(self, path: str) -> None:
-        self.kernel.chdir(path)
+        try:
+            self.kernel.chdir(path)
+        except PermissionError:
+            # As with runc, a user may start in a folder that only root can enter: `-u 1000` for an
+            # image with WORKDIR /root. The change of user has left root's capabilities permitted.
+            _, permitted, inheritable = self.kernel.capget()
+            self.kernel.capset(permitted, permitted, inheritable)
+            self.kernel.chdir(path)
         # CVE-2024-21626: a working directory that is outside of the root has no path here.
         if not self.kernel.getcwd().startswith("/"):
             raise OSError(errno.EACCES, "the working directory lies outside of the root", path)

@@ -370,7 +370,7 @@ def launch(
         # landlock(7): without no_new_privs it needs CAP_SYS_ADMIN.
         steps.append(_landlock(process, host))
     steps.append(BecomeUser(user.umask))
-    # As the user, so that its rights decide; before the capabilities, as runc.
+    # As the user, whom an NFS server may admit where it refuses root; before the capabilities go.
     steps.append(ChangeDirectory(process.cwd))
     # seccomp(2): so does a filter. The bounding set has lost it, so execve takes it away.
     kept = ("CAP_SYS_ADMIN",) if seccomp is not None and not process.no_new_privileges else ()

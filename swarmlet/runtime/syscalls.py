@@ -139,6 +139,7 @@ BPF_F_ALLOW_MULTI = 2
 NUMBERS = {
     "x86_64": {
         "pivot_root": 155,
+        "capget": 125,
         "capset": 126,
         "seccomp": 317,
         "bpf": 321,
@@ -148,6 +149,7 @@ NUMBERS = {
     },
     "aarch64": {
         "pivot_root": 41,
+        "capget": 90,
         "capset": 91,
         "seccomp": 277,
         "bpf": 280,
@@ -432,6 +434,15 @@ def set_process_title(name: str) -> None:
     start, end = _title
     text = name.encode()[: end - start - 1]
     ctypes.memmove(start, text.ljust(end - start, b"\0"), end - start)
+
+
+def capget() -> tuple[int, int, int]:
+    """Return the effective, permitted and inheritable capabilities of the calling thread."""
+    header, data = struct.pack("=Ii", CAPABILITY_VERSION_3, 0), ctypes.create_string_buffer(24)
+    if _syscall(NUMBERS["capget"], header, data) < 0:
+        _fail("capget")
+    words = struct.unpack("=6I", data.raw)
+    return words[0] | words[3] << 32, words[1] | words[4] << 32, words[2] | words[5] << 32
 
 
 def capset(effective: int, permitted: int, inheritable: int) -> None:

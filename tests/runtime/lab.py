@@ -44,6 +44,7 @@ def make_layer(path: Path) -> Path:
     for folder in ("bin", "etc", "root", "tmp", "home/app"):
         (path / folder).mkdir(parents=True)
     (path / "tmp").chmod(0o1777)
+    (path / "root").chmod(0o700)
     shutil.copy(BUSYBOX, path / "bin/busybox")
     for applet in APPLETS:
         (path / "bin" / applet).symlink_to("busybox")

@@ -75,7 +75,7 @@ def test_launch_gives_up_rights_in_the_only_order_that_works() -> None:
         "take_stdio",  # root gives the streams to the user
         "drop_bounding",  # needs CAP_SETPCAP
         "become_user",
-        "change_directory",  # the user's rights decide
+        "change_directory",  # as the user, and failing that with root's capabilities
         "set_capabilities",
         "set_no_new_privileges",
         "execute",  # loads the filter, which judges nothing of ours

@@ -164,6 +164,11 @@ async def test_exec_as_a_user_in_a_folder_with_its_environment(lab: Lab) -> None
         )
         async with await supervisor.exec("c", process) as session:
             assert await read_all(session.stdout) == "1000\n/tmp\nb\n"
+        # In a folder that only root can enter it starts, and has no more rights than elsewhere.
+        script = "pwd -P; ls 2>/dev/null || grep CapEff /proc/self/status"
+        process = Process(args=("sh", "-c", script), user=User(user="app"), cwd="/root")
+        async with await supervisor.exec("c", process) as session:
+            assert await read_all(session.stdout) == f"/root\nCapEff:\t{0:016x}\n"
         await supervisor.remove("c", force=True)
 
 
