@@ -30,7 +30,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "swarmlet.streams": {"swarmlet.waiting"},
     "swarmlet.swim": set(),
     "swarmlet.runtime": {"swarmlet", "swarmlet.fields", "swarmlet.files", "swarmlet.plainjson"}
-    | {"swarmlet.waiting"},
+    | {"swarmlet.docker", "swarmlet.waiting"},
     "swarmlet.h11stream": set(),
     "swarmlet.images": {
         "swarmlet.fields",

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import sys
-import time
 
 from swarmlet import VERSION as SWARMLET_VERSION
 from swarmlet.fields.errors import SpecError
@@ -121,7 +120,7 @@ ABOUT = {
     "pause": "ID: freeze every process",
     "resume": "ID: thaw them",
     "update": "ID: change limits, by flags or --resources FILE",
-    "events": "ID: print statistics each --interval, once with --stats",
+    "events": "ID: print OOM kills, and statistics each --interval; once with --stats",
     "features": "print what this runtime can do",
     "spec": "write a config.json to begin with",
     "list": "print the containers",
@@ -262,27 +261,17 @@ class Command:
             document = read_file(options["resources"])
         for name, (part, field) in UPDATE.items():
             if name in options:
-                text = part == "cpu" and field in ("cpus", "mems")
-                value = options[name] if text else options.number(name, 0)
-                document.setdefault(part, {})[field] = value
+                document.setdefault(part, {})[field] = limit_of(options, name)
         self.runtime.update(container_id, Field(document, "resources"))
         return 0
 
     def do_events(self, words: list[str]) -> int:
-        from swarmlet.runtime.oci.reports import stats_event
-
         options, container_id = self._one(words, {"stats": "stats", "interval": "interval="})
         seconds = seconds_of(options.get("interval", "5s"))
-        runtime = self.runtime
-        record = self.store.read(container_id)
-        if not record.alive:
-            raise RuntimeFailure(container_id, "container not running")
-        while record.alive:
-            stats = record.driver(runtime.host).read_stats(record.group)
-            print(dumps(stats_event(container_id, stats)), flush=True)
+        for event in self.runtime.events(container_id, seconds):
+            print(dumps(event, tight=True), flush=True)
             if options.flag("stats"):
                 break
-            time.sleep(seconds)  # noqa: TID251 (a command of its own)
         return 0
 
     def do_features(self, words: list[str]) -> int:
@@ -351,6 +340,20 @@ def seconds_of(text: str) -> float:
     if unit not in SECONDS or not number.replace(".", "", 1).isdecimal():
         raise UsageError(f"--interval: must be like 5s or 500ms, not {text!r}")
     return float(number) * SECONDS[unit]
+
+
+def limit_of(options: Options, name: str) -> int | str:
+    """Return the value of a flag of update: a list of processors, a size, or a number."""
+    if name.startswith("cpuset-"):
+        return options[name]
+    if not name.startswith("memory") or options[name] in ("", "-1"):
+        return options.number(name, 0)
+    from swarmlet.docker.sizes import parse_size
+
+    try:
+        return parse_size(options[name])
+    except ValueError as failure:
+        raise UsageError(f"--{name}: {failure}") from None
 
 
 def bundle_of(options: Options) -> str:

@@ -22,7 +22,7 @@ from swarmlet.runtime.steps import KillCgroup, RemoveCgroup, RemoveTree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
     from typing import Any
 
     from swarmlet.fields.reader import Field
@@ -184,6 +184,27 @@ class Runtime:
     def processes(self, container_id: str) -> list[int]:
         record = self.store.read(container_id)
         return record.driver(self.host).processes(record.group)
+
+    def events(self, container_id: str, seconds: float) -> Iterator[dict[str, Any]]:
+        """Yield statistics every *seconds* and each kill for lack of memory, until its end."""
+        import select
+
+        from swarmlet.runtime.oci.reports import stats_event
+
+        record = self.store.read(container_id)
+        driver = record.driver(self.host)
+        with open(self._pidfd(record), "rb") as first:
+            kills, ended = driver.oom_kills(record.group), False
+            while not ended:
+                try:
+                    stats = driver.read_stats(record.group)
+                except FileNotFoundError:
+                    return  # deleted meanwhile
+                yield stats_event(container_id, stats)
+                ended = bool(select.select([first], [], [], seconds)[0])
+                before, kills = kills, driver.oom_kills(record.group)
+                for _ in range(before, kills):
+                    yield {"type": "oom", "id": container_id}
 
     def update(self, container_id: str, asked: Field) -> None:
         """Change the limits that *asked* names, of the running container."""
