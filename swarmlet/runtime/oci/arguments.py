@@ -39,17 +39,24 @@ class Options(dict[str, str]):
 
 
 def parse(
-    words: Sequence[str], flags: Mapping[str, str], *, many: frozenset[str] = frozenset()
+    words: Sequence[str],
+    flags: Mapping[str, str],
+    *,
+    many: frozenset[str] = frozenset(),
+    anywhere: bool = False,
 ) -> tuple[Options, list[str]]:
-    """Return the options in front of *words*, and what follows them.
+    """Return the options in front of *words*, or *anywhere* among them, and the other words.
 
     *flags* maps each spelling to "name" or, where a value follows, "name=".
     """
     options = Options()
     rest = list(words)
-    while rest and rest[0].startswith("-") and rest[0] != "-":
-        word = rest.pop(0)
-        if word == "--":
+    others: list[str] = []
+    while rest and (word := rest.pop(0)) != "--":
+        if not word.startswith("-") or word == "-":
+            others.append(word)
+            if anywhere:
+                continue
             break
         spelling, equals, value = word.partition("=")
         meaning = flags.get(spelling.lstrip("-"))
@@ -63,4 +70,4 @@ def parse(
                     raise UsageError(f"--{name} needs a value")
                 value = rest.pop(0)
         options[name] = f"{options[name]}\0{value}" if name in many and name in options else value
-    return options, rest
+    return options, others + rest

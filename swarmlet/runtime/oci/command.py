@@ -180,9 +180,7 @@ class Command:
         return 0
 
     def do_kill(self, words: list[str]) -> int:
-        # runc takes --all also after the id.
-        options, _ = parse([w for w in words if w.startswith("-")], {"all": "all", "a": "all"})
-        named = [word for word in words if not word.startswith("-")]
+        options, named = parse(words, {"all": "all", "a": "all"}, anywhere=True)
         if not 1 <= len(named) <= 2:
             raise UsageError("kill: give an id, and perhaps a signal")
         name = named[1] if len(named) > 1 else "SIGTERM"
@@ -324,7 +322,7 @@ class Command:
 
     def _one(self, words: list[str], flags: dict[str, str]) -> tuple[Options, str]:
         """Return the options and the id of a command that takes nothing else."""
-        options, rest = parse(words, flags)
+        options, rest = parse(words, flags, anywhere=True)
         if len(rest) != 1:
             raise UsageError("give the id of one container")
         if not is_container_id(rest[0].replace("+", "_")):
