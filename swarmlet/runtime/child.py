@@ -152,6 +152,7 @@ class Child(Launcher):
         self.kernel.close(fd)
 
     def attach_tree(self, slot: str, target: str) -> None:
+        self._refuse_linked_view(target)
         fd = self.trees.pop(slot)
         # Links resolve inside the root, also a dangling /etc/resolv.conf.
         target = self.kernel.realpath(target)
@@ -176,7 +177,14 @@ class Child(Launcher):
         self.kernel.mount(f"/proc/self/fd/{self.trees[slot]}", target, "", syscalls.MS_BIND, "")
 
     def mount(self, source: str, target: str, fstype: str, flags: int, data: str) -> None:
+        self._refuse_linked_view(target)
         self.kernel.mount(source, target, fstype, flags, data)
+
+    def _refuse_linked_view(self, target: str) -> None:
+        # CVE-2023-28642: AppArmor guards the kernel's files by their paths.
+        if target in ("/proc", "/sys") and self.kernel.realpath(target) != target:
+            text = "is a link in the image, and must be an ordinary directory"
+            raise LaunchError(errno.ENOTDIR, f"{target} {text}", target)
 
     def mount_overlay(
         self,

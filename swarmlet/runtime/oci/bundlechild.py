@@ -30,6 +30,7 @@ from swarmlet.runtime.oci.records import GO
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
     from typing import Any
 
     from swarmlet.runtime.oci.steps import HookCall
@@ -67,6 +68,22 @@ class BundleChild(Child):
     def call_hooks(self, kind: str, hooks: list[HookCall]) -> None:
         for hook in hooks:
             call_hook(kind, hook, self.state)
+
+    def call_start_hooks(self, hooks: list[HookCall], seccomp: bytes | None) -> None:
+        def spawn(path: str, args: Sequence[str], variables: dict[str, str], stdin: int) -> int:
+            pid = self.kernel.fork()
+            if pid == 0:
+                try:
+                    self.kernel.dup2(stdin, 0)
+                    self._become(path, [*args], variables, seccomp)
+                except OSError as failure:
+                    os.write(2, f"{failure.strerror}\n".encode())
+                finally:
+                    os._exit(EXIT_FAILED)
+            return pid
+
+        for hook in hooks:
+            call_hook("startContainer", hook, self.state, spawn)
 
     def enter_mounts(self, path: str) -> None:
         fd = self.kernel.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -179,15 +196,18 @@ def copy_folder(source: str, target: str) -> None:
         shutil.copystat(old, new, follow_symlinks=False)
 
 
-def call_hook(kind: str, hook: HookCall, state: bytes) -> None:
+def _spawn(path: str, args: Sequence[str], variables: dict[str, str], stdin: int) -> int:
+    return os.posix_spawn(path, [*args], variables, file_actions=[(os.POSIX_SPAWN_DUP2, stdin, 0)])
+
+
+def call_hook(kind: str, hook: HookCall, state: bytes, spawn: Callable[..., int] = _spawn) -> None:
     """Run *hook* with *state* on its standard input; raise HookFailure unless it exits with 0."""
     path, arguments, environment, seconds = hook
     reader, writer = os.pipe2(os.O_CLOEXEC)
     try:
         variables = dict(entry.split("=", 1) for entry in environment)
-        actions = [(os.POSIX_SPAWN_DUP2, reader, 0)]
         try:
-            pid = os.posix_spawn(path, arguments or (path,), variables, file_actions=actions)
+            pid = spawn(path, arguments or (path,), variables, reader)
         except OSError as failure:
             text = f"{kind} hook {path}: {failure.strerror}"
             raise HookFailure(failure.errno, text, path) from None

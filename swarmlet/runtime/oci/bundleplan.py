@@ -24,6 +24,7 @@ from swarmlet.runtime.oci.mounts import VIEWS
 from swarmlet.runtime.oci.resources import ControlFile
 from swarmlet.runtime.oci.steps import (
     CallHooks,
+    CallStartHooks,
     ChangeRoot,
     CheckCommand,
     EnterBeside,
@@ -252,10 +253,10 @@ def birth(
 
 
 def launch(config: Config, process: Process, host: Host, seccomp: bytes | None) -> list[Any]:
-    steps: list[Any] = []
+    steps: list[Any] = [*containers.launch(grantable(process), host, seccomp)]
     if config.hooks.get("startContainer"):
-        steps.append(CallHooks("startContainer", calls(config.hooks["startContainer"])))
-    return steps + containers.launch(grantable(process), host, seccomp)
+        steps.insert(-1, CallStartHooks(calls(config.hooks["startContainer"]), seccomp))
+    return steps
 
 
 def grantable(process: Process) -> Process:

@@ -25,6 +25,14 @@ class CallHooks:
 
 
 @value
+class CallStartHooks:
+    """Run each hook as the command will run: its program is the image's, and not to be trusted."""
+
+    hooks: tuple[HookCall, ...]
+    seccomp: bytes | None
+
+
+@value
 class MountCopy:
     """Mount a tmpfs that holds what was at *target* before (the option tmpcopyup)."""
 
