@@ -64,7 +64,8 @@ async def test_a_containers_limits_change_while_it_runs() -> None:
 
 async def test_a_limit_is_lifted_and_none_is_more_than_there_is() -> None:
     async with box() as b:
-        await b.docker("run", "-d", "--name", "web", "--pids-limit", "30", "busybox", "sleep", "99")
+        options = ("--name", "web", "--pids-limit", "30", "--restart", "on-failure:3")
+        await b.docker("run", "-d", *options, "busybox", "sleep", "99")
         limit = ("inspect", "-f", "{{.HostConfig.PidsLimit}}", "web")
         assert await b.out(*limit) == "30"
         for version, shown in (("1.39", "30"), ("1.40", "<nil>")):
@@ -73,6 +74,11 @@ async def test_a_limit_is_lifted_and_none_is_more_than_there_is() -> None:
         await b.docker("update", "--pids-limit", "30", "web")
         await b.docker("update", "--pids-limit", "-1", "web")
         assert await b.out(*limit) == "<nil>"
+        # With each update Docker's client has sent a restart policy whose name is empty.
+        policy = ("inspect", "-f", "{{json .HostConfig.RestartPolicy}}", "web")
+        assert json.loads(await b.out(*policy)) == {"Name": "on-failure", "MaximumRetryCount": 3}
+        await b.docker("update", "--restart", "no", "web")
+        assert json.loads(await b.out(*policy))["Name"] == "no"
         await b.docker("exec", "web", "sh", "-c", "for i in $(seq 40); do sleep 5 & done")
         for option, kind in (("--cpuset-cpus", "CPUs"), ("--cpuset-mems", "memory nodes")):
             for verb, target in (("create", ["busybox", "true"]), ("update", ["web"])):

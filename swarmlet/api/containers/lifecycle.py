@@ -238,11 +238,12 @@ async def rename_container(call: Call) -> Answer:
 
 async def update_container(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
-    fields = Fields(await call.request.body.json())
-    policy = fields.child("RestartPolicy")
-    # An update of limits comes with an empty restart policy.
-    says = policy is not None and policy.has("Name")
-    restart = read_restart(policy)
+    body = await call.request.body.json()
+    fields = Fields(body)
+    # An update of limits comes with a restart policy whose name is empty.
+    policy = Fields(body).child("RestartPolicy")
+    says = policy is not None and bool(policy.text("Name"))
+    restart = read_restart(fields.child("RestartPolicy"))
     # Clients of an older API send a PidsLimit of 0 with every update.
     asked = read_limits(fields, zero_lifts_pids=not call.request.is_before(1, 40))
     changed = merge_limits(found.config.limits, asked)
