@@ -31,8 +31,8 @@ async def create(b: Box, name: str, mode: str = "", on: Any = None, **body: Any)
     return await shown(b, name)
 
 
-async def shown(b: Box, name: str) -> Any:
-    return json.loads((await b.host.api("GET", f"/containers/{name}/json")).body)
+async def shown(b: Box, name: str, version: str = "") -> Any:
+    return json.loads((await b.host.api("GET", f"{version}/containers/{name}/json")).body)
 
 
 def networks(container: Any) -> Any:
@@ -63,6 +63,12 @@ async def test_a_container_is_on_the_networks_that_its_endpoints_name() -> None:
         assert (await post(b, "/networks/front/connect", **again))[0] == 200
         await b.docker("start", "web")
         assert networks(await shown(b, "web"))["front"]["Aliases"] == ["www"]
+        # Compose 1 connects it again if it does not find the short id there.
+        old = await shown(b, "web", "/v1.44")
+        assert networks(old)["front"]["Aliases"] == ["www", old["Id"][:12]]
+        assert networks(await shown(b, "by-id", "/v1.44"))["front"]["Aliases"] is None
+        await b.docker("start", "plain")
+        assert networks(await shown(b, "plain", "/v1.44"))["bridge"]["Aliases"] is None
         assert (await post(b, "/networks/front/connect", **again))[0] == 403
 
         # The MAC that it had is asked for, and another container gets its address first.

@@ -43,8 +43,8 @@ async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
         assert await is_reached()
         await host.run("docker", "exec", "web.1", "ping", "-6", "-c1", "db")
         await host.run("curl", "-fsm5", f"http://{host.address}:8080/")
-        shown = "{{.HostConfig.CpusetCpus}} {{.NetworkSettings.Networks.yard.Aliases}}"
-        assert await out("inspect", "-f", shown, "web.1") == "0 [front]"
+        shown = "{{.HostConfig.CpusetCpus}} {{index .NetworkSettings.Networks.yard.Aliases 0}}"
+        assert await out("inspect", "-f", shown, "web.1") == "0 front"
         assert await out("network", "inspect", "-f", "{{len .Containers}}", "yard") == "2"
 
         assert "its restart policy" in await refused("update", "--restart", "always", "web.1")

@@ -13,6 +13,7 @@ from typing import Any
 from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.entry import attempt_of, companion_of
 from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.networks import SHORT_ID
 from swarmlet.agent.standalone.ports import expand_exposed
 from swarmlet.agent.standalone.records import BUILT_IN_IDS
 from swarmlet.api.backend import LocalNode
@@ -177,6 +178,12 @@ async def write_found(call: Call, found: Found) -> dict[str, Any]:
     main = on_main_network(found.config)
     if main and main.asked_mac and call.request.is_before(1, 52):
         document["Config"]["MacAddress"] = main.asked_mac
+    # Not before its first start: Compose 1 would take it for connected with all its settings.
+    if found.record.started_at and call.request.is_before(1, 45):
+        own = found.id[:SHORT_ID], document["Config"]["Hostname"]
+        for endpoint in document["NetworkSettings"]["Networks"].values():
+            if endpoint["DNSNames"]:
+                endpoint["Aliases"] = list(dict.fromkeys((*(endpoint["Aliases"] or ()), *own)))
     if call.request.query.flag("size"):
         document |= (await sizes_of(node, [found]))[found.id]
     return document
