@@ -124,6 +124,7 @@ async def test_exit_codes_say_why_a_command_did_not_run(client: str) -> None:
         assert await b.names("-a") == ["bad"]
         await b.docker("run", "-d", "--name", "web", "busybox", "sleep", "1000")
         await b.refused("exec", "web", "nosuch", code=127)
+        assert "stream broken off" not in b.host.last_words(100)
 
 
 async def test_stop_and_start_keep_the_files_and_the_log() -> None:

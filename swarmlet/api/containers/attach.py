@@ -93,11 +93,10 @@ async def _follow(
     call: Call, found: Found, session: Session, wanted: Wanted, raw: RawStream
 ) -> None:
     try:
-        end = await carry(raw, session, wanted)
-    except RuntimeFailure:
-        return  # it was removed: its streams are over
-    if end is None:
-        tell(call.node, found, "detach")
+        if await carry(raw, session, wanted) is None:
+            tell(call.node, found, "detach")
+    except* RuntimeFailure:
+        pass  # it was removed, or its start has failed: its streams are over
 
 
 def _input_of(found: Found) -> tuple[bool, bool]:
