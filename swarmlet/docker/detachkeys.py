@@ -18,6 +18,8 @@ def parse_keys(text: str) -> bytes:
         lower = word.lower()
         if len(word) == 1 and word.isascii():
             keys += word.encode()
+        elif word == "DEL":
+            keys.append(0x7F)
         elif lower.startswith("ctrl-") and len(lower) == 6 and lower[5] in _CONTROLS:
             keys.append(_CONTROLS.index(lower[5]))
         else:

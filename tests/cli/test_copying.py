@@ -17,7 +17,7 @@ from swarmlet.api.client import Unreachable
 from swarmlet.cli.app import Failure
 from swarmlet.cli.archives import write_archive
 from swarmlet.cli.copying import _reading, pack, split_place, unpack
-from swarmlet.docker.detachkeys import KeyScan
+from swarmlet.docker.detachkeys import KeyScan, parse_keys
 
 NAMES = st.sampled_from(
     ["top", "top/a", "top/a/b", "../x", "/etc/x", "top/../../x", "top/link", "top/link/x", "."]
@@ -158,6 +158,10 @@ def test_no_half_archive_is_left(tmp_path: Path) -> None:
 )
 def test_a_path_with_a_colon_is_told_from_a_containers(text: str, place: tuple[str, str]) -> None:
     assert split_place(text) == place
+
+
+def test_detach_keys_have_dockers_names() -> None:
+    assert parse_keys("ctrl-a,x,DEL") == b"\x01x\x7f"
 
 
 @given(st.lists(st.binary(max_size=4), max_size=8))
