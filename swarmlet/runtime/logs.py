@@ -19,6 +19,7 @@ import re
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
+from itertools import dropwhile
 from typing import BinaryIO, ClassVar, TypeAlias, cast
 
 import trio
@@ -78,12 +79,15 @@ async def read_logs(
     wanted = {name for name, on in (("stdout", stdout), ("stderr", stderr)) if on}
     # Python knows microseconds: entries of the whole last one are included.
     last_moment = until.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f999Z") if until else ""
+    first_moment = sortable_time(since) if since else ""
     timed = timed or bool(last_moment)
     reader = _Reader(path, follow=follow)
     # Before the first read: what is written after it wakes us.
     changes = watching(os.path.dirname(path)) if follow else contextlib.nullcontext()
     with contextlib.closing(reader), changes as watch:
-        await run_stoppable(partial(reader.start, tail, sortable_time(since) if since else ""))
+        await run_stoppable(partial(reader.start, tail, first_moment))
+        # That time may be still to come. From its first entry on all count: clocks are set back.
+        is_early = follow and since is not None
         while True:
             # The order matters: what is written before the end is read after it was seen.
             over = not follow or ended() or _has_exited(path)
@@ -94,7 +98,10 @@ async def read_logs(
                 texts = await trio.to_thread.run_sync(reader.read_some)
             for text in texts:
                 # Here, not in the thread: that would hold Python's lock each time others need it.
-                piece = parse_entries(text, timed=timed)
+                piece = parse_entries(text, timed=timed or is_early)
+                if is_early:
+                    piece = list(dropwhile(lambda one: _time_of(one) < first_moment, piece))
+                    is_early = not piece
                 if len(wanted) < 2:
                     piece = [entries for entries in piece if entries[0] in wanted]
                 if last_moment:

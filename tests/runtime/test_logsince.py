@@ -1,0 +1,37 @@
+"""Following a log from a time on that has not come yet."""
+
+from __future__ import annotations
+
+from contextlib import aclosing
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from swarmlet.runtime.logfile import JsonFileLog
+from swarmlet.runtime.logs import read_logs
+from tests.runtime.lab import lines_of
+
+SECOND = 1_000_000_000
+
+
+@pytest.mark.parametrize("timed", [True, False])
+async def test_a_follower_gets_nothing_from_before_its_time(tmp_path: Path, timed: bool) -> None:
+    path = str(tmp_path / "log")
+    log = JsonFileLog(path, 1 << 20, 2)
+    log.append("stdout", [b"1\n"], SECOND)
+    # The reader asks whether the container has ended before each read. The last line is from
+    # after the clock was set back: it is new all the same.
+    writes = [[2], [3, 4, 5, 6], [1]]
+
+    def write_more() -> bool:
+        for second in writes.pop(0) if writes else ():
+            log.append("stdout", [b"%d\n" % second], second * SECOND)
+        return not writes
+
+    since = datetime.fromtimestamp(5, UTC)
+    pieces = read_logs(path, follow=True, since=since, timed=timed, ended=write_more)
+    async with aclosing(pieces):
+        lines = await lines_of(pieces)
+    log.close()
+    assert [int(line.data) for line in lines] == [5, 6, 1]
