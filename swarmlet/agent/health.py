@@ -159,7 +159,9 @@ async def ask(
         spec.process, args=command_of(check.test), terminal=False, stdin=False
     )
     code, output = await run_inside(supervisor, container, process, check.timeout, EXEC_PATIENCE)
-    return code, late if code == -1 else output
+    if code == -1:
+        return code, f"{late}: {output}" if output else late
+    return code, output
 
 
 async def run_inside(
@@ -185,12 +187,16 @@ async def run_inside(
                     nursery.start_soon(_collect, session.stderr, output)
                 status = await session.wait()
                 nursery.cancel_scope.deadline = trio.current_time() + 0.5
-            text = output[:OUTPUT_BYTES_MAX].decode(errors="replace")
-            return status.code, f"{text}..." if len(output) > OUTPUT_BYTES_MAX else text
+            return status.code, _text_of(output)
     assert scope.cancelled_caught
     if session is None:
         return 1, f"the command could not be started within {patience + seconds:g} s"
-    return -1, f"no answer within {seconds:g} s"
+    return -1, _text_of(output)
+
+
+def _text_of(output: bytearray) -> str:
+    text = output[:OUTPUT_BYTES_MAX].decode(errors="replace")
+    return f"{text}..." if len(output) > OUTPUT_BYTES_MAX else text
 
 
 def reason_of(code: int, output: str) -> str:

@@ -41,6 +41,8 @@ async def run_hooks(
         )
         left = max(0.0, deadline - trio.current_time())
         code, output = await run_inside(supervisor, container, process, left)
+        if code == -1:
+            output = f"no answer within {left:g} s"
         if code:
             return f"{' '.join(hook.command)[:100]!r} failed: {reason_of(code, output)[-200:]}"
     return ""

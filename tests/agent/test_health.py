@@ -320,11 +320,12 @@ async def test_output_is_kept_as_written_and_the_reason_is_short(
 
 
 @pytest.mark.parametrize(
-    ("making", "running", "answer", "seconds"),
+    ("making", "running", "written", "answer", "seconds"),
     [
-        (15, 2, (0, ""), 17),
-        (15, 4, (-1, "Health check exceeded timeout (3s)"), 18),
-        (600, 0, (1, "the command could not be started within 63 s"), 63),
+        (15, 2, b"", (0, ""), 17),
+        (15, 4, b"", (-1, "Health check exceeded timeout (3s)"), 18),
+        (0, 4, b"asking db\n", (-1, "Health check exceeded timeout (3s): asking db\n"), 3),
+        (600, 0, b"", (1, "the command could not be started within 63 s"), 63),
     ],
 )
 async def test_the_timeout_of_a_check_begins_when_its_process_is_there(
@@ -332,6 +333,7 @@ async def test_the_timeout_of_a_check_begins_when_its_process_is_there(
     monkeypatch: pytest.MonkeyPatch,
     making: float,
     running: float,
+    written: bytes,
     answer: tuple[int, str],
     seconds: float,
 ) -> None:
@@ -339,6 +341,7 @@ async def test_the_timeout_of_a_check_begins_when_its_process_is_there(
         stdout, stderr = trio.testing.MemoryReceiveStream(), None
 
         async def wait(self) -> SimpleNamespace:
+            self.stdout.put_data(written)
             await trio.sleep(running)
             self.stdout.put_eof()
             return SimpleNamespace(code=0)
