@@ -14,6 +14,7 @@ import pytest
 import trio
 import trio.testing
 
+from swarmlet.runtime.state import Status
 from tests.api.fake import H1
 from tests.api.serving import Api, open_api, open_sockets
 from tests.lab import eventually
@@ -104,6 +105,8 @@ class TestInAContainer:
         ):
             found, out, _ = await box.docker("exec", *words)
             assert (found, out.startswith(began + text)) == (code, True), out
+            found, _, err = await box.docker("exec", "--detach", *words)
+            assert (found, began + text in err) == (1, True), err
         code, out, _ = await box.docker("exec", "-u", "who", "box", "true")
         assert (code, out.startswith("unable to find user who: no matching entries")) == (126, True)
 
@@ -208,3 +211,27 @@ async def test_calls_refuse_what_cannot_be(api: Api) -> None:
     reply = await api.call("POST", target, {"Cmd": ["true"]})
     assert (reply.status, "is not running" in reply.message) == (409, True)
     assert json.dumps(shown)
+
+
+async def test_an_exec_that_was_not_started_goes_with_the_run_of_its_container(api: Api) -> None:
+    supervisor = api.fake.nodes[H1].supervisor
+    state = supervisor.add("t1", "web.1.t1")
+    id_ = (await api.call("POST", f"/containers/{state.id}/exec", {"Cmd": ["true"]})).json["Id"]
+
+    async def answers() -> set[tuple[int, str]]:
+        replies = (
+            await api.call("POST", f"/exec/{id_}/start", {"Detach": True}),
+            await api.call("GET", f"/exec/{id_}/json"),
+        )
+        return {(reply.status, reply.message) for reply in replies}
+
+    gone = {(404, f"No such exec instance: {id_}")}
+    supervisor.containers[state.id] = state.changed(status=Status.PAUSED)
+    reply = await api.call("POST", f"/exec/{id_}/start", {"Detach": True})
+    assert (reply.status, "is paused, unpause" in reply.message) == (409, True)
+    supervisor.end(state.id, 0)
+    assert await answers() == gone
+    supervisor.containers[state.id] = state.changed(pid=state.pid + 1)
+    assert await answers() == gone
+    del supervisor.containers[state.id]
+    assert await answers() == gone

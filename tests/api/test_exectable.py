@@ -19,7 +19,7 @@ from swarmlet.runtime.spec import Process
 
 
 def add(table: ExecTable) -> Exec:
-    return table.add("c", Process(args=("true",)), with_stdin=False, outputs=(True, True))
+    return table.add("c", 7, Process(args=("true",)), with_stdin=False, outputs=(True, True))
 
 
 async def test_an_exec_is_kept_until_its_client_had_time_to_ask(autojump_clock: MockClock) -> None:

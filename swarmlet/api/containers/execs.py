@@ -49,6 +49,8 @@ from swarmlet.runtime.state import ExitStatus
 #: What a process may write after its client has gone. Then its pipe breaks: `exec box yes | head`
 #: must not keep the daemon busy for ever.
 UNHEARD_BYTES_MAX = 64 << 20
+#: Steps of a launch that fail for what the client has asked: a user, a folder, a command.
+ASKED_STEPS = ("resolve_user", "change_directory", "execute")
 
 
 async def create_exec(call: Call) -> Answer:
@@ -66,8 +68,7 @@ async def create_exec(call: Call) -> Answer:
     if not found.runs or found.state is None:
         raise not_running(call.params["id"], found.status)
     if found.status == "paused":
-        advice = "unpause the container before exec"
-        raise ApiError(409, f"Container {call.params['id']} is paused, {advice}")
+        raise _paused(call.params["id"])
     own = found.state.spec.process
     # As in Docker, every user has the groups of --group-add, and the umask.
     named = User.parse(user) if user else own.user
@@ -86,6 +87,7 @@ async def create_exec(call: Call) -> Answer:
     )
     exec_ = call.execs.add(
         found.id,
+        found.pid,
         process,
         with_stdin=stdin,
         outputs=outputs,
@@ -96,9 +98,28 @@ async def create_exec(call: Call) -> Answer:
     return json_response({"Id": exec_.id}, 201)
 
 
-async def start_exec(call: Call) -> Answer:
+def _paused(name: str) -> ApiError:
+    return ApiError(409, f"Container {name} is paused, unpause the container before exec")
+
+
+def _find(call: Call) -> Exec:
+    """One that was not started goes when its container ends. Raises NoSuch.
+
+    One that was stays: its client asks how it ended, also if `--rm` took the container meanwhile.
+    """
     exec_ = call.execs.find(call.params["id"])
+    with suppress(NoSuch):
+        if (
+            exec_.was_started
+            or find_container(call.node, exec_.container).pid == exec_.container_pid
+        ):
+            return exec_
+    raise NoSuch("exec instance", exec_.id)
+
+
+async def start_exec(call: Call) -> Answer:
     fields = Fields(await call.request.body.json())
+    exec_ = _find(call)
     detach = fields.flag("Detach")
     process = exec_.process
     rows, columns = read_console(fields, (process.console_rows, process.console_columns))
@@ -117,12 +138,17 @@ async def start_exec(call: Call) -> Answer:
         # Docker says it in the stream. Many programs in Go rely on that: they attach, which
         # starts the command, then call start as well, and look only at its status.
         return Upgraded(partial(refuse, reason), kind)
-    if find_container(call.node, exec_.container).status != "running":
-        raise ApiError(409, f"container {exec_.container} is not running")
+    if find_container(call.node, exec_.container).status == "paused":
+        raise _paused(exec_.container)
     exec_.was_started = exec_.is_starting = True
     exec_.process = dataclasses.replace(process, console_rows=rows, console_columns=columns)
     if detach:
-        call.start_soon(_drain, call, exec_, await _begin(call, exec_))
+        try:
+            call.start_soon(_drain, call, exec_, await _begin(call, exec_))
+        except RuntimeFailure as failure:
+            if failure.step not in ASKED_STEPS:
+                raise
+            raise ApiError(400, exec_refusal(failure, process.args[0])) from failure
         return Response(200)
 
     async def run(raw: RawStream) -> None:
@@ -236,7 +262,7 @@ def terminal_size(call: Call) -> tuple[int, int]:
 
 
 async def resize_exec(call: Call) -> Answer:
-    exec_ = call.execs.find(call.params["id"])
+    exec_ = _find(call)
     rows, columns = terminal_size(call)
     exec_.process = dataclasses.replace(exec_.process, console_rows=rows, console_columns=columns)
     if exec_.session is not None:
@@ -245,7 +271,7 @@ async def resize_exec(call: Call) -> Answer:
 
 
 async def inspect_exec(call: Call) -> Answer:
-    exec_ = call.execs.find(call.params["id"])
+    exec_ = _find(call)
     process = exec_.process
     document: dict[str, Any] = {
         "ID": exec_.id,

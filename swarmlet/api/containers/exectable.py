@@ -30,6 +30,7 @@ class Exec:
 
     id: str
     container: str
+    container_pid: int  # tells the run of the container that it was made for from later ones
     process: Process
     with_stdin: bool
     #: Whether stdout and stderr go to the client that starts it.
@@ -58,6 +59,7 @@ class ExecTable:
     def add(
         self,
         container: str,
+        container_pid: int,
         process: Process,
         *,
         with_stdin: bool,
@@ -66,9 +68,8 @@ class ExecTable:
         privileged: bool = False,
     ) -> Exec:
         self._make_room()
-        exec_ = Exec(
-            secrets.token_hex(32), container, process, with_stdin, outputs, keys, privileged
-        )
+        id_ = secrets.token_hex(32)
+        exec_ = Exec(id_, container, container_pid, process, with_stdin, outputs, keys, privileged)
         self._execs[exec_.id] = exec_
         return exec_
 
