@@ -1,4 +1,4 @@
-"""Converters of containers that are run by hand: their mounts and commands."""
+"""Converters of containers that are run by hand: their mounts, commands and limits."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 
 from swarmlet.agent.standalone.records import BY_MOUNT, MountKind, MountPoint
 from swarmlet.api.convert.containers import command_text
+from swarmlet.api.convert.limits import LIFTED, read_limits
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs, write_mount, write_points
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
@@ -64,3 +65,8 @@ def test_a_subpath_says_nothing_about_copying(options: dict[str, Any]) -> None:
     mount = {"Type": "volume", "Source": "data", "Target": "/data", "VolumeOptions": options}
     point = read_mount(Fields(mount))
     assert (point.no_copy, write_mount(point)) == ("NoCopy" in options, mount)
+
+
+@pytest.mark.parametrize("asked", [-1, -2, -(2**31)])
+def test_every_negative_limit_of_processes_is_none(asked: int) -> None:
+    assert read_limits(Fields({"PidsLimit": asked})).pids == LIFTED

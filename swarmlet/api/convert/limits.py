@@ -37,7 +37,7 @@ LIFTED = -1
 
 def read_limits(host: Fields, *, zero_lifts_pids: bool = False) -> Limits:
     """What a HostConfig, or the body of `update`, asks for: to be merged. Raises SpecError."""
-    pids = host.field("PidsLimit").integer_or_none(least=LIFTED, most=INTEGER_MAX)
+    pids = host.field("PidsLimit").integer_or_none(most=INTEGER_MAX)
     limits = Limits(
         memory_bytes=host.integer("Memory", least=0),
         memory_swap_bytes=host.integer("MemorySwap", least=-1),
@@ -48,7 +48,7 @@ def read_limits(host: Fields, *, zero_lifts_pids: bool = False) -> Limits:
         cpu_shares=host.integer("CpuShares", least=0),
         cpuset_cpus=host.text("CpusetCpus"),
         cpuset_mems=host.text("CpusetMems"),
-        pids=LIFTED if pids == 0 and zero_lifts_pids else pids or 0,
+        pids=LIFTED if pids == 0 and zero_lifts_pids else max(pids or 0, LIFTED),
         io=_read_io(host),
         network_in=read_bandwidth(host, "NetworkIn"),
         network_out=read_bandwidth(host, "NetworkOut"),
