@@ -56,11 +56,12 @@ async def test_ping_tells_versions_and_the_swarm(api: Api) -> None:
         reply = await api.call(method, "/_ping", node=H3)
         assert (reply.status, reply.text) == (200, body)
         assert reply.headers["api-version"] == "1.57"
-        assert reply.headers["swarm"] == "active/worker"
+        assert (reply.headers["swarm"], reply.headers["pragma"]) == ("active/worker", "no-cache")
 
 
 async def test_unknown_paths_and_methods(api: Api) -> None:
     assert (await api.call("GET", "/nothing")).status == 404
+    assert (await api.call("POST", "/containers/web/nothing")).status == 404
     reply = await api.call("PATCH", "/services")
     assert (reply.status, reply.message) == (405, "PATCH is not a method of /services")
     reply = await api.call("POST", "/grpc", {})

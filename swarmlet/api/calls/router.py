@@ -144,7 +144,8 @@ class Router:
                     continue
                 if route.method == method or (route.method == "GET" and method == "HEAD"):
                     return route, {name: unquote(text) for name, text in found.groupdict().items()}
-                known = True
+                # A name at the end fits any word, also that of a call that we do not have.
+                known = known or not route.pattern.endswith("}")
         if missing := UNSUPPORTED.fullmatch(path):
             what = missing[1] or missing[2]
             raise ApiError(501, f"{what} are not supported ({method[:20]} {path[:100]})")

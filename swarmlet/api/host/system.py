@@ -80,6 +80,7 @@ async def ping(call: Call) -> Answer:
     headers = (
         ("Content-Type", "text/plain; charset=utf-8"),
         ("Cache-Control", "no-cache, no-store, must-revalidate"),
+        ("Pragma", "no-cache"),
         ("Builder-Version", "1"),
         ("Swarm", swarm),
     )
