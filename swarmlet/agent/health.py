@@ -26,6 +26,7 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import address_of, command_of
 from swarmlet.agent.urlchecks import ask_url
 from swarmlet.docker.times import duration
+from swarmlet.fields.errors import SpecError
 from swarmlet.model import Healthcheck
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import RuntimeFailure
@@ -177,7 +178,7 @@ async def run_inside(
     with trio.move_on_after(patience + seconds) as scope:
         try:
             session = await supervisor.exec(container, process)
-        except (RuntimeFailure, OSError) as exc:  # OSError: this host has no pipe left, say
+        except (RuntimeFailure, SpecError, OSError) as exc:  # OSError: no pipe is left, say
             return 1, str(exc)
         scope.deadline = min(scope.deadline, trio.current_time() + seconds)
         async with session, _ended(session):

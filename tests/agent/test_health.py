@@ -19,12 +19,14 @@ from swarmlet.agent import health
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import Health, Verdict, watch_health
 from swarmlet.agent.healthcheck import address_of
+from swarmlet.agent.hooks import run_hooks
 from swarmlet.agent.probes import Gate, Probes
-from swarmlet.model import ContainerTemplate, Healthcheck
+from swarmlet.model import ContainerTemplate, Healthcheck, Hook
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.runtime.validation import validate_process
 from tests.lab import eventually
 from tests.runtime.lab import Lab, make_layer, wait_for_output
 
@@ -356,3 +358,26 @@ async def test_the_timeout_of_a_check_begins_when_its_process_is_there(
     check = Healthcheck(test=("CMD", "true"), timeout=3)
     assert await health.ask(supervisor, "c", spec, check) == answer
     assert trio.current_time() == seconds
+
+
+@pytest.mark.parametrize(
+    ("directory", "reason"),
+    [("data", "process.cwd: must be an absolute path, not 'data'"), ("/", "no answer within 3 s")],
+)
+async def test_a_hook_that_is_invalid_or_late_has_failed_and_no_more(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, directory: str, reason: str
+) -> None:
+    class Hanging(nullcontext[None]):
+        stdout, stderr = trio.testing.MemoryReceiveStream(), None
+        wait = staticmethod(trio.sleep_forever)
+
+    async def exec_(container: str, process: Process) -> Hanging:
+        validate_process(process)
+        return Hanging()
+
+    monkeypatch.setattr(health, "_ended", nullcontext)  # there is no process to kill
+    spec = ContainerSpec(process=Process(args=("web",)), root=Root(layers=("/nowhere",)))
+    state = ContainerState(id="c", spec=spec, status=Status.RUNNING, created_at=0)
+    supervisor: Any = SimpleNamespace(exec=exec_, state_of=lambda _: state)
+    hook = Hook(command=("seed",), directory=directory)
+    assert await run_hooks(supervisor, "c", [hook], 3) == f"'seed' failed: {reason}"

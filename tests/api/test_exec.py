@@ -109,6 +109,9 @@ class TestInAContainer:
             assert (found, began + text in err) == (1, True), err
         code, out, _ = await box.docker("exec", "-u", "who", "box", "true")
         assert (code, out.startswith("unable to find user who: no matching entries")) == (126, True)
+        for option, value, said in (("-w", "tmp", "an absolute path"), ("-u", "a:b:c", "a user")):
+            code, out, _ = await box.docker("exec", option, value, "box", "true")
+            assert (code, said in out) == (126, True), out
 
     async def test_terminal_has_its_size_and_its_signals(self, box: Box) -> None:
         leader, follower = pty.openpty()

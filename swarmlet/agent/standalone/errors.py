@@ -8,7 +8,7 @@ from swarmlet.runtime.failures import RuntimeFailure
 
 #: What a shell says of a command that is not there, that cannot be run, of all else.
 NOT_FOUND, NOT_EXECUTABLE, FAILED = 127, 126, 128
-_EXEC_FAILED = "OCI runtime exec failed: exec failed: unable to start container process"
+EXEC_FAILED = "OCI runtime exec failed: exec failed: unable to start container process"
 
 
 def command_failure(failure: RuntimeFailure) -> tuple[str, int]:
@@ -38,7 +38,7 @@ def exec_refusal(failure: RuntimeFailure, command: str) -> str:
             stated = f"stat {command}: no such file or directory"
             why = stated if "/" in command else "executable file not found in $PATH"
         why = f'exec: "{command}": {why}'
-    return f"{_EXEC_FAILED}: {why}: unknown"
+    return f"{EXEC_FAILED}: {why}: unknown"
 
 
 class LocalError(Exception):

@@ -21,7 +21,14 @@ from typing import Any
 import trio
 
 from swarmlet.agent.building import all_capabilities, exec_env
-from swarmlet.agent.standalone.errors import NoSuch, command_failure, exec_refusal, not_running
+from swarmlet.agent.standalone.errors import (
+    EXEC_FAILED,
+    NOT_EXECUTABLE,
+    NoSuch,
+    command_failure,
+    exec_refusal,
+    not_running,
+)
 from swarmlet.agent.standalone.records import CONSOLE
 from swarmlet.api.calls.call import Call, Handler, Route
 from swarmlet.api.calls.exchange import (
@@ -40,6 +47,7 @@ from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import CHUNK_BYTES, ClientLeft, Wanted, carry, read_keys
 from swarmlet.api.convert.create import CONSOLE_SIDE_MAX, read_console
 from swarmlet.docker.multiplexing import STDOUT, content_type, encode_frame
+from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.sessions import Session
@@ -158,6 +166,9 @@ async def start_exec(call: Call) -> Answer:
         except RuntimeFailure as failure:
             await refuse(exec_refusal(failure, exec_.process.args[0]), raw)
             return
+        except (SpecError, OSError) as refusal:
+            await refuse(f"{EXEC_FAILED}: {refusal}", raw)
+            return
         if not (exec_.with_stdin or any(exec_.outputs)):
             call.start_soon(_drain, call, exec_, session)
             return
@@ -191,12 +202,15 @@ async def start_exec(call: Call) -> Answer:
 
 
 async def _begin(call: Call, exec_: Exec) -> Session:
-    """Start the process. Raises RuntimeFailure."""
+    """Start the process. Raises RuntimeFailure, SpecError, OSError."""
     process = exec_.process
     try:
         session = await call.node.supervisor.exec(exec_.container, process, exec_id=exec_.id)
     except RuntimeFailure as failure:
         exec_.exit = ExitStatus(command_failure(failure)[1])
+        raise
+    except (SpecError, OSError):
+        exec_.exit = ExitStatus(NOT_EXECUTABLE)  # Docker's client ends with 0 if there is none
         raise
     finally:
         exec_.is_starting = False
