@@ -8,6 +8,7 @@ import os
 import pty
 import shutil
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -179,6 +180,13 @@ async def test_a_detached_exec_outlives_the_daemon(tmp_path: Path, terminal: boo
             id_ = (await api.call("POST", "/containers/box/exec", asked)).json["Id"]
             await api.call("POST", f"/exec/{id_}/start", {"Detach": True})
             await trio.testing.wait_all_tasks_blocked()
+            quick = (await api.call("POST", "/containers/box/exec", {"Cmd": ["true"]})).json["Id"]
+            await api.call("POST", f"/exec/{quick}/start", {"Detach": True})
+            ended = await eventually(
+                partial(api.call, "GET", f"/exec/{quick}/json"),
+                until=lambda reply: not reply.json["Running"],
+            )
+            assert ended.json["Pid"] > 1, "also of one that ended before its client could ask"
             inside = trio.Path(f"/proc/{supervisor.containers['box'].pid}/root/tmp")
         await (inside / "go").touch()
         await eventually((inside / "done").exists)

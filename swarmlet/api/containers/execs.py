@@ -216,7 +216,7 @@ async def _begin(call: Call, exec_: Exec) -> Session:
         exec_.is_starting = False
     if exec_.process is not process:  # its terminal got another size while it was made
         session.resize(exec_.process.console_rows, exec_.process.console_columns)
-    exec_.session = session
+    exec_.session, exec_.pid = session, session.pid
     _tell(call, exec_, "exec_start")
     return session
 
@@ -305,7 +305,7 @@ async def inspect_exec(call: Call) -> Answer:
         "CanRemove": False,
         "ContainerID": exec_.container,
         "DetachKeys": base64.b64encode(exec_.keys).decode(),
-        "Pid": exec_.session.pid if exec_.session is not None else 0,
+        "Pid": exec_.pid,
     }
     return json_response(document)
 

@@ -38,6 +38,7 @@ class Exec:
     keys: bytes = b""  # that detach, if its client has named any
     privileged: bool = False
     session: Session | None = None
+    pid: int = 0  # stays after its end, as with Docker
     is_starting: bool = False  # its process is being made
     exit: ExitStatus | None = None
     was_started: bool = False
