@@ -30,7 +30,7 @@ from swarmlet.agent.standalone.rootfs import (
     parent_of,
     stat_in,
 )
-from swarmlet.agent.standalone.tarin import extract
+from swarmlet.agent.standalone.tarin import extract_for_build
 from swarmlet.agent.standalone.users import find_user
 from swarmlet.build.errors import BuildError
 from swarmlet.build.modes import apply_mode
@@ -482,7 +482,7 @@ class Copier:
         self._make_way(place)
         with open(os.open(name, os.O_RDONLY | os.O_CLOEXEC, dir_fd=folder), "rb") as file:
             try:
-                extract(self._root, place, file.read, keep_kinds=False, owner=self._owner)
+                extract_for_build(self._root, place, file.read, self._owner)
             except LocalError as error:
                 raise BuildError(f"{name}: {error}") from error
 

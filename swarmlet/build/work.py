@@ -18,7 +18,7 @@ from swarmlet.agent.standalone.changes import RUNTIME_PLACES
 from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.layerfile import store_layer
 from swarmlet.agent.standalone.rootfs import Folder, Stored, look, open_in, opened_in, parent_of
-from swarmlet.agent.standalone.tarin import extract
+from swarmlet.agent.standalone.tarin import extract_for_build
 from swarmlet.build.copying import (
     USTAR,
     Copier,
@@ -71,10 +71,7 @@ class Packed:
 def receive_context(pipe: int, folder: str) -> None:
     """Unpack into *folder* the tar, compressed or not, that comes through *pipe*."""
     try:
-        look(
-            Folder(folder),
-            lambda root: extract(root, "/", partial(os.read, pipe), keep_kinds=False),
-        )
+        look(Folder(folder), lambda root: extract_for_build(root, "/", partial(os.read, pipe)))
     except LocalError as error:
         raise BuildError(f"the build context cannot be used: {error}") from error
     finally:

@@ -211,6 +211,18 @@ def test_file_with_two_names_is_one_file(context: Path, disk: Stored) -> None:
     assert "y/x.c" in copy(context, disk, "more", "src", target="/y/")
 
 
+def test_devices_of_an_archive_or_a_context_are_left_out(context: Path, disk: Stored) -> None:
+    kinds = {"null": tarfile.CHRTYPE, "again": tarfile.LNKTYPE, "sda": tarfile.BLKTYPE}
+    with tarfile.open(context / "root.tar", "w") as tar:
+        for name, kind in (kinds | {"plain": tarfile.REGTYPE}).items():
+            entry = tarfile.TarInfo(f"dev/{name}")
+            entry.type, entry.linkname, entry.devmajor = kind, "dev/null", 1
+            tar.addfile(entry)
+    assert copy(context, disk, "root.tar", target="/", unpack=True) == ["dev/plain"]
+    work.open_archive(str(context / "root.tar"), str(context))
+    assert os.listdir(context / "dev") == ["plain"]
+
+
 def test_folder_is_made_where_a_link_leads(context: Path, disk: Stored) -> None:
     (Path(disk.layers[0]) / "gone").symlink_to("usr/../opt/new")
     assert copy(context, disk, "a.txt", target="/gone/in/") == ["opt/new/in/a.txt"]

@@ -73,6 +73,13 @@ def extract(
     _run(_Extractor(root, path.rstrip("/"), keep_kinds, owner, owners), read)
 
 
+def extract_for_build(
+    root: int, path: str, read: Callable[[int], bytes], owner: tuple[int, int] | None = None
+) -> None:
+    """As extract() into a folder that is there, but devices are left out, as in any image."""
+    _run(_DeviceSkipper(root, path, owner), read)
+
+
 def restore(root: int, read: Callable[[int], bytes]) -> int:
     """Put the backup of a volume into the folder *root*; return how many devices were left out.
 
@@ -246,6 +253,20 @@ class _Extractor:
             set_mode(folder, name, entry.mode & 0o7777)
         times = (entry.mtime_ns, entry.mtime_ns)
         os.utime(name, ns=times, dir_fd=folder, follow_symlinks=False)
+
+
+class _DeviceSkipper(_Extractor):
+    def __init__(self, root: int, path: str, owner: tuple[int, int] | None) -> None:
+        super().__init__(root, path.rstrip("/"), False, owner, HOST_OWNERS)
+        self._devices: set[tuple[bytes, ...]] = set()
+
+    def _place(self, entry: Entry, reader: TarReader) -> None:
+        is_second_name = entry.kind is Kind.HARDLINK and split_path(entry.link) in self._devices
+        if entry.kind is Kind.DEVICE or is_second_name:
+            self._devices.add(entry.path)
+        else:
+            self._devices.discard(entry.path)
+            super()._place(entry, reader)
 
 
 class _Restorer(_Extractor):
