@@ -196,6 +196,18 @@ def digest_of(root: int, transfer: Transfer) -> str:
     return total.hexdigest()
 
 
+def check_sums(root: int, transfer: Transfer, checksum: str) -> None:
+    """Raises BuildError unless all that *transfer* means are files with *checksum*."""
+    for piece in find_pieces(root, transfer):
+        shown = piece.path.strip("/") or "."
+        if not stat.S_ISREG(piece.found.st_mode):
+            raise BuildError(f"{shown}: --checksum is for a file or an address")
+        with parent_of(root, _followed(root, piece.path)) as (folder, own):
+            digest = f"sha256:{_content_of(folder, own, piece.found)}"
+        if digest != checksum:
+            raise BuildError(f"{shown}: digest mismatch: {checksum} was wanted, it has {digest}")
+
+
 def _content_of(folder: int, name: str, found: os.stat_result) -> str:
     if stat.S_ISLNK(found.st_mode):
         return os.readlink(name, dir_fd=folder)

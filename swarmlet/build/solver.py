@@ -399,6 +399,8 @@ class Solver:
             unpacks = copy.unpack is True and bool(links)
             inline = replace(plain, origin=FolderView(str(made)), sources=names, unpack=unpacks)
             found.append(replace(inline, is_one_of_many=many, names_owners=False))
+        if copy.checksum and not links:  # else it is theirs, and was checked as they came
+            await self._hands.call(work.verify, found, copy.checksum)
         return tuple(found)
 
     async def _run(

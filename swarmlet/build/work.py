@@ -23,6 +23,7 @@ from swarmlet.build.copying import (
     USTAR,
     Copier,
     Transfer,
+    check_sums,
     digest_of,
     digests,
     earlier,
@@ -154,6 +155,12 @@ def digest(transfers: Sequence[Transfer]) -> str:
         look(one.origin, lambda root, one=one: digest_of(root, one))  # type: ignore[misc]
         for one in transfers
     )
+
+
+def verify(transfers: Sequence[Transfer], checksum: str) -> None:
+    """Raises BuildError unless each file that *transfers* bring has *checksum*."""
+    for one in transfers:
+        look(one.origin, partial(check_sums, transfer=one, checksum=checksum))
 
 
 def copy(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import socket
@@ -158,6 +159,16 @@ async def test_add_unpacks_archives_and_nothing_else(yard: Yard) -> None:
     found = await yard.files(await yard.build(text, files))
     assert (found["in/src/f"], found["in/b.tar"]) == ("one", "not an archive")
     assert found["whole"] == files["a.tar"]
+
+
+async def test_checksum_holds_for_a_file_of_the_context_too(yard: Yard) -> None:
+    add = f"FROM scratch\nADD --checksum=sha256:{hashlib.sha256(b'1').hexdigest()}"
+    await yard.build(f"{add} a /", {"a": "1"})
+    await yard.build("FROM scratch\nADD a /", {"a": "2"})  # now the step is known
+    with pytest.raises(DockerfileError, match="a: digest mismatch"):
+        await yard.build(f"{add} a /", {"a": "2"})
+    with pytest.raises(DockerfileError, match="d: --checksum is for a file"):
+        await yard.build(f"{add} d /", {"d/a": "1"})
 
 
 async def test_what_is_mounted_for_a_command_is_in_no_layer(yard: Yard) -> None:
