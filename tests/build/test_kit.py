@@ -269,6 +269,8 @@ async def test_what_cannot_be_built_is_said_to_the_client(yard: Yard) -> None:
         assert "did you mean RUN?" in await refusal(connection, f"{CONTROL}Solve", solve)
         solve = control["SolveRequest"](Ref="r", Session="s", Frontend="gateway.v0")
         assert "only Dockerfiles" in await refusal(connection, f"{CONTROL}Solve", solve)
+        graph = control["SolveRequest"].FromString(b"\x0a\x01r\x12\x00")  # with a Definition
+        assert "only Dockerfiles" in await refusal(connection, f"{CONTROL}Solve", graph)
         exporter = control["Exporter"](Type="gcr")
         solve = control["SolveRequest"](Ref="r", Exporters=[exporter])
         assert "output type gcr is not" in await refusal(connection, f"{CONTROL}Solve", solve)

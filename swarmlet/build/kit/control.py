@@ -208,6 +208,8 @@ class Control:
         solving = self._solving(request.Ref)
         solving.session, solving.entitlements = request.Session, tuple(request.Entitlements)
         try:
+            if request.HasField("Definition") and not request.Frontend:
+                raise Status(Code.UNIMPLEMENTED, "only Dockerfiles are built, no graphs of LLB")
             solving.caches = tuple(_read_cache(one) for one in request.Cache.Exports)
             asked = [(one.Type, one.Attrs) for one in request.Exporters]
             asked = asked or [(request.Exporter, request.ExporterAttrs)]

@@ -13,9 +13,10 @@ control = make_messages(
         "Exporter": "1 Type string, 2 Attrs map:string",
         "CacheEntry": "1 Type string, 2 Attrs map:string",
         "CacheOptions": "4 Exports CacheEntry*, 5 Imports CacheEntry*",
-        "SolveRequest": "1 Ref string, 3 Exporter string, 4 ExporterAttrs map:string, "
-        "5 Session string, 6 Frontend string, 7 FrontendAttrs map:string, 8 Cache CacheOptions, "
-        "9 Entitlements string*, "
+        "Definition": "",
+        "SolveRequest": "1 Ref string, 2 Definition Definition, 3 Exporter string, "
+        "4 ExporterAttrs map:string, 5 Session string, 6 Frontend string, "
+        "7 FrontendAttrs map:string, 8 Cache CacheOptions, 9 Entitlements string*, "
         "13 Exporters Exporter*",
         "SolveResponse": "1 ExporterResponse map:string",
         "StatusRequest": "1 Ref string",
