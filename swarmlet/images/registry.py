@@ -113,7 +113,7 @@ def decode_credentials_untrusted(header: str) -> Credentials | None:
     Raises:
         RegistryDenied: It cannot be read.
     """
-    if header.rstrip("=") in ("null", "bnVsbA"):  # "no login" from Java and Go, plain or in base64
+    if header.rstrip("=") in ("null", "bnVsbA", "{}"):  # "no login" from Java and Go
         return None
     try:
         text = header.translate(str.maketrans("-_", "+/")) + "=" * (-len(header) % 4)

@@ -93,7 +93,7 @@ async def test_queries_are_taken_as_libraries_of_other_languages_write_them() ->
         assert (await b.host.api("GET", f"{logs}since=-1")).body.startswith(b"one")
 
 
-@pytest.mark.parametrize("header", ["null", "bnVsbA==", "e30="])
+@pytest.mark.parametrize("header", ["null", "bnVsbA==", "{}", "e30="])
 def test_clients_have_several_words_for_no_login(header: str) -> None:
     assert decode_credentials_untrusted(header) is None
 
