@@ -119,7 +119,7 @@ class Solver:
             config = replace(config, architecture=own.architecture, variant=own.variant)
         config = replace(
             config,
-            created=snapshot.created or self._moment(),
+            created=snapshot.created or await self._first_made(snapshot),
             labels={**config.labels, **self._request.labels},
             diff_ids=snapshot.diff_ids,
             history=snapshot.history,
@@ -145,6 +145,12 @@ class Solver:
         if self._latest is not None:
             now = datetime.fromtimestamp(self._latest, UTC)
         return now.isoformat().replace("+00:00", "Z")
+
+    async def _first_made(self, snapshot: Snapshot) -> str:
+        """The time of an image that no step gives one: kept, so that it has the same id again."""
+        key = self._key("made", snapshot.chain, [entry.created_by for entry in snapshot.history])
+        done = self._known(self._plan.target, key) or await self._keep(key, snapshot, None)
+        return done.created
 
     # Before the first step.
 

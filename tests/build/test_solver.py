@@ -65,6 +65,13 @@ async def test_only_what_follows_a_change_is_done_again(yard: Yard) -> None:
     assert len(yard.done) == 5
 
 
+async def test_image_without_a_layer_is_the_same_the_next_time(yard: Yard) -> None:
+    text = "FROM scratch\nEXPOSE 80\n"
+    first = await yard.build(text)
+    assert (await yard.build(text)).id == first.id
+    assert (await yard.build(text, no_cache=True)).id != first.id
+
+
 STAGES = """FROM busybox AS one
 RUN mkdir /out && echo 1 > /out/x
 FROM busybox AS never
