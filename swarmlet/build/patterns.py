@@ -164,6 +164,13 @@ def _plain(pattern: str) -> str:
     return mark + posixpath.normpath(pattern.removeprefix("!").strip()).lstrip("/")
 
 
+def dockerfile_names(dockerfile: str) -> Sequence[str]:
+    """The names that *dockerfile* may have, the first that is there counts."""
+    folder, name = posixpath.split(dockerfile)
+    small = (posixpath.join(folder, "dockerfile"),) if name == "Dockerfile" else ()
+    return (dockerfile, *small)
+
+
 def ignore_files(dockerfile: str) -> Sequence[str]:
     """The names that a .dockerignore may have for *dockerfile*, the first that is there counts."""
     return (f"{dockerfile}{IGNORE_FILE}", IGNORE_FILE)

@@ -37,6 +37,7 @@ from swarmlet.build.patterns import (
     IGNORE_FILE,
     BadPattern,
     Ignored,
+    dockerfile_names,
     ignore_files,
     read_ignore_file,
     read_patterns,
@@ -94,7 +95,7 @@ def read_dockerfile(context: str, path: str, text: bytes | None) -> bytes:
     """
 
     def read(root: int) -> bytes:
-        found = text if text is not None else _read(root, path)
+        own, found = (path, text) if text is not None else _find_dockerfile(root, path)
         for name in ignore_files(path):
             listed = _read(root, name)
             if listed is None:
@@ -103,7 +104,7 @@ def read_dockerfile(context: str, path: str, text: bytes | None) -> bytes:
                 ignored = read_ignore_file(listed)
             except BadPattern as error:
                 raise BuildError(f"{name}: {error}") from None
-            for one in (path, *ignore_files(path)):
+            for one in (own, *ignore_files(path)):
                 _leave_out(root, os.path.normpath(one).lstrip("/"), ignored)
             break
         if found is None:
@@ -111,6 +112,14 @@ def read_dockerfile(context: str, path: str, text: bytes | None) -> bytes:
         return found
 
     return look(Folder(context), read)
+
+
+def _find_dockerfile(root: int, path: str) -> tuple[str, bytes | None]:
+    """Return the name that it has, and its text."""
+    for name in dockerfile_names(path):
+        if (found := _read(root, name)) is not None:
+            return name, found
+    return path, None
 
 
 def _leave_out(root: int, path: str, ignored: Ignored) -> None:

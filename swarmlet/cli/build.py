@@ -368,6 +368,8 @@ def _find_context(
     if not root.is_dir():
         raise Failure(f"{context}: this is not a folder; name the one that the Dockerfile is in")
     path = Path(dockerfile) if dockerfile else root / DOCKERFILE
+    if not dockerfile and not path.exists() and (root / DOCKERFILE.lower()).exists():
+        path = root / DOCKERFILE.lower()
     always: list[str] = []
     document["ShownAs"] = DOCKERFILE if dockerfile == "-" else str(path)
     if dockerfile == "-":

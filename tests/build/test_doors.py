@@ -113,6 +113,7 @@ async def test_our_client_builds_and_gives_files_out(yard: tuple[Box, Path]) -> 
     await b.swarmlet("build", "--platform", "amd64,arm64", "-o", f"{folder}.both", str(folder))
     for platform in ("linux_amd64", "linux_arm64"):
         assert read(folder, f"both/{platform}/srv/menu") == "soup\n"
+    (folder / "Dockerfile").rename(folder / "dockerfile")  # that name is found, too
     asked = await b.swarmlet("build", "--call", "outline", "--target", "kitchen", str(folder))
     assert "\nDISH        soup" in asked.stdout
 

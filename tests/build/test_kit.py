@@ -31,6 +31,8 @@ PLUGINS = Path(__file__).parents[2] / "build" / "plugins"
 needs_buildx = pytest.mark.skipif(
     not (PLUGINS / "docker-buildx").exists(), reason="no buildx: see scripts/test"
 )
+#: What the client sends when it is asked for a few files by their names.
+FOLLOWED = ("Dockerfile", "Web")
 
 
 class Client:
@@ -70,7 +72,7 @@ class Client:
             await call.send(session["Packet"](**packet).SerializeToString())
 
         only = call.metadata.get("followpaths")  # of several the last one
-        names = [name for name in sorted(files) if only is None or name in ("Dockerfile", "Web")]
+        names = [name for name in sorted(files) if only is None or name.title() in FOLLOWED]
         for name in names:
             mode = IS_FOLDER | 0o755 if name.endswith("/") else 0o644
             found = session["Stat"](path=name.rstrip("/"), mode=mode, size=len(files[name]))
@@ -257,7 +259,7 @@ async def test_agent_of_the_client_is_behind_a_socket(yard: Yard) -> None:
 
 @pytest.mark.level4
 async def test_what_cannot_be_built_is_said_to_the_client(yard: Yard) -> None:
-    client = Client(yard, {"dockerfile": {"Dockerfile": b"RNU x"}, "context": {}})
+    client = Client(yard, {"dockerfile": {"dockerfile": b"RNU x"}, "context": {}})
 
     async def refusal(connection: Connection, method: str, message: Any) -> str:
         with pytest.raises(Status) as caught:

@@ -173,6 +173,13 @@ def test_what_only_came_to_be_read_is_not_in_the_context(tmp_path: Path) -> None
     assert sorted(path.name for path in tmp_path.rglob("*")) == ["a", "src"]
 
 
+def test_dockerfile_may_have_a_small_d(tmp_path: Path) -> None:
+    (tmp_path / "dockerfile").write_text("FROM small")
+    assert work.read_dockerfile(str(tmp_path), "Dockerfile", None) == b"FROM small"
+    (tmp_path / "Dockerfile").write_text("FROM capital")
+    assert work.read_dockerfile(str(tmp_path), "Dockerfile", None) == b"FROM capital"
+
+
 def test_owner_and_mode_are_as_asked(context: Path, disk: Stored) -> None:
     copy(context, disk, "a.txt", target="/plain")
     copy(context, disk, "a.txt", target="/mine", owner="me", mode="u=rw,go=")

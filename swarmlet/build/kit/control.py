@@ -29,7 +29,7 @@ from swarmlet.build.kit.sessions import UPLOADS, Client, Sessions
 from swarmlet.build.kit.status import Status as Steps
 from swarmlet.build.kit.status import now
 from swarmlet.build.outputs import send_files
-from swarmlet.build.patterns import ignore_files, read_patterns
+from swarmlet.build.patterns import dockerfile_names, ignore_files, read_patterns
 from swarmlet.build.pruning import IDS, Pruning, kinds_of
 from swarmlet.build.questions import Answered, write_answer
 from swarmlet.build.reading import read_dockerfile
@@ -433,16 +433,17 @@ class Control:
         self, solving: Solving, client: Client, request: BuildRequest
     ) -> tuple[BuildRequest, Tar]:
         """Read the client's Dockerfile; return the request with it, and the context."""
-        names = [request.dockerfile, *ignore_files(request.dockerfile)]
-        files = await read_files(client.connection, "dockerfile", names)
-        if (text := files.get(request.dockerfile)) is None:
+        names = dockerfile_names(request.dockerfile)
+        beside, usual = ignore_files(request.dockerfile)
+        files = await read_files(client.connection, "dockerfile", [*names, beside, usual])
+        if (text := next((files[name] for name in names if name in files), None)) is None:
             raise BuildError(f"the Dockerfile {request.dockerfile} is not there")
         request = replace(request, text=text)
         if request.question:
             return request, _no_files()
-        if (left_out := files.get(names[1])) is None:
-            found = await read_files(client.connection, "context", names[2:])
-            left_out = found.get(names[2], b"")
+        if (left_out := files.get(beside)) is None:
+            found = await read_files(client.connection, "context", [usual])
+            left_out = found.get(usual, b"")
         with suppress(BuildError):  # the build tells of it
             if hints := find_hints(read_dockerfile(text, request.file)):
                 solving.tell(warn_of(hints))
