@@ -114,10 +114,10 @@ def make_plan(
         names = ", ".join(stage.title for stage in stages)
         raise BuildError(f"target stage {target!r} could not be found; these are there: {names}")
     used = asked | {name for stage in stages for name in _declared(stage)} | PROXIES | {EPOCH}
-    unused = sorted(set(arguments) - used)
+    unused = " ".join(sorted(set(arguments) - used))
     warnings = list(dockerfile.warnings)
     if unused:
-        warnings.append(f"[Warning] One or more build-args {unused} were not consumed")
+        warnings.append(f"[Warning] One or more build-args [{unused}] were not consumed")
     return Plan(
         stages=tuple(stages),
         target=found,

@@ -219,5 +219,5 @@ def test_unknown_target_names_those_that_are_there() -> None:
 
 def test_arguments_that_nothing_asks_for_are_told() -> None:
     assert plan("FROM a\nARG X", X="1", HTTP_PROXY="p").warnings == ()
-    (warning,) = plan("FROM a\nARG X", Y="1").warnings
-    assert "['Y'] were not consumed" in warning
+    (warning,) = plan("FROM a\nARG X", Y="1", Z="2").warnings
+    assert "[Y Z] were not consumed" in warning
