@@ -185,7 +185,7 @@ async def test_what_is_mounted_for_a_command_is_in_no_layer(yard: Yard) -> None:
         "--mount=target=/ctx --mount=from=tools,source=/tool,target=/opt/tool,rw "
         "--mount=type=cache,target=/cache "
         "cat /run/secrets/token /ctx/a /opt/tool && echo x >> /opt/tool && touch /cache/n /tmp/t/n "
-        "&& if touch /ctx/b; then exit 1; fi; mkdir /made\n"
+        "&& if touch /ctx/b 2>&1; then exit 1; fi; mkdir /made\n"
     )
     image = await yard.build(text, {"a": "file\n"}, secrets={"token": b"hush\n"})
     assert "hush\nfile\nt\n" in yard.said
