@@ -96,13 +96,24 @@ class ImageRecord:
         """What it is for: an index knows better than configurations, which builders copy."""
         return self.target.platform or self.config.platform
 
-    def name_in(self, text: str) -> Reference | None:
-        """Return the name of the image that *text* is; None when it is an id or a digest."""
-        with suppress(BadReference):
+    def names_meant(self, text: str) -> list[Reference]:
+        """Return the names that `image rm` of *text* takes; none when it is an id or a digest.
+
+        The last tag of a repository takes the repository's name with a digest along. Each
+        repository is listed with the digest, so that form means its tags where it is no name of
+        its own. Raises ImageNotFound: the image is of other repositories only.
+        """
+        try:
             name = parse_reference(text)
-            if name in self.names:
-                return name
-        return None
+        except BadReference:
+            return []
+        own = [one for one in self.names if one.name == name.name]
+        if name in own:
+            others = [one for one in own if one != name]
+            return [name] if any(one.tag for one in others) else [name, *others]
+        if name.digest and self.names and not own:
+            raise ImageNotFound(f"{NO_SUCH}: {text}; the image with that digest has other names")
+        return own if name.digest else []
 
     def on(self, platform: Platform) -> ImageRecord:
         """Return the image as hosts with *platform* use it. Raises NoPlatform: it is not here."""
@@ -193,7 +204,7 @@ class Catalog:
         An index and its manifest, or two manifests, may have one id. With *force* it means all of
         them. Else it means one without a tag: scripts remove dangling images by their ids.
         """
-        if image.name_in(text) or not image.has_id(text):
+        if image.names_meant(text) or not image.has_id(text):
             return [image]
         twins = [one for one in self if one.id == image.id]
         return (twins if force else [one for one in twins if not one.references][:1]) or [image]
@@ -355,26 +366,27 @@ def plan_removal(
     gone: list[Reference] = []
     deleted = []
     for image in images:
-        name, user = image.name_in(text), _user_of(image, users)
-        if name is None and is_pinned(image, running):
+        names, user = image.names_meant(text), _user_of(image, users)
+        if not names and is_pinned(image, running):
             raise ImageInUse(
                 f"conflict: unable to delete {text} (cannot be forced) - image is being used by"
                 f" {user or 'running container'}; remove that first"
             )
-        if name is None and len(image.references) > 1 and not force:
+        if not names and len(image.references) > 1 and not force:
             raise ImageInUse(
                 f"conflict: unable to delete {text} (must be forced) - image is referenced"
                 f" in multiple repositories, as {', '.join(image.references)};"
                 " remove those, or use force to remove all"
             )
-        gone += (name,) if name else image.names
-        if name and any(kept.tag and kept != name for kept in image.names):
+        gone += names or image.names
+        left = {*image.names} - {*gone}
+        if any(name.tag or image.kept_at for name in left):
             continue
         if not is_pinned(image, pins):
             deleted.append(image)
         elif not force:
             what = f'remove repository reference "{text}" (must force)'
-            what = what if name else f"delete {text} (must be forced)"
+            what = what if names else f"delete {text} (must be forced)"
             needed = f"image is being used by {user}" if user else f"it is needed by {ANY_USER}"
             raise ImageInUse(
                 f"conflict: unable to {what} - {needed}; remove that first, or use force to take"

@@ -14,7 +14,7 @@ from swarmlet.agent.imaging import Images
 from swarmlet.api.calls.exchange import Response
 from swarmlet.api.distribution.mirroring import Mirror
 from swarmlet.images import pressure, registry
-from swarmlet.images.errors import RegistryDenied, RegistryUnavailable
+from swarmlet.images.errors import ImageNotFound, RegistryDenied, RegistryUnavailable
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.registry import pull
@@ -157,3 +157,34 @@ async def test_a_bundle_invents_no_tag_and_gives_none_twice(
     await other.load(store.save(texts, whole=True))
     await other.collect((), by_hand=False)
     assert [image.references for image in other.images()] == names
+
+
+@pytest.mark.parametrize("force", [False, True])
+@pytest.mark.parametrize("name", ["copy", "copy:1"])
+async def test_a_name_with_a_digest_is_removed_without_those_of_other_repositories(
+    store: ImageStore, name: str, force: bool
+) -> None:
+    await store.load(stream(oci_archive(OLD, "app:1", "copy:1", "copy:2")))
+    removal = await store.remove(f"{name}@{OLD.digest}", force=force)
+    assert (removal.untagged, removal.deleted) == (("copy:1", "copy:2"), ())
+    with pytest.raises(ImageNotFound):
+        await store.remove(f"{name}@{OLD.digest}", force=force)
+    assert (await store.remove(f"app@{OLD.digest}")).deleted == (OLD.id,)
+
+
+async def test_a_repository_goes_with_its_last_tag(store: ImageStore, outside: Outside) -> None:
+    await pull(store, parse_reference("app:1"))
+    for name in ("app:2", "copy:1"):
+        await store.tag("app:1", name)
+    assert (await store.remove("app:1")).untagged == ("app:1",)
+    assert (await store.remove("app:2")).untagged == ("app:2", f"app@{OLD.digest}")
+    assert [image.repositories for image in store.images()] == [("copy",)]
+
+
+async def test_an_image_that_was_pulled_by_its_digest_outlives_a_tag_of_another_repository(
+    store: ImageStore, outside: Outside
+) -> None:
+    await pull(store, parse_reference(f"app@{OLD.digest}"))
+    await store.tag(OLD.digest, "copy:1")
+    assert (await store.remove("copy:1")).deleted == ()
+    assert (await store.remove(f"app@{OLD.digest}")).deleted == (OLD.id,)
