@@ -42,6 +42,7 @@ from swarmlet.images.manifest import (
     OCI_MANIFEST,
     Descriptor,
     Manifest,
+    decode_manifest_untrusted,
     encode_manifest,
     is_attestation,
     read_descriptor,
@@ -84,7 +85,7 @@ def load_archive(
     contents = _Contents(blobs, hold, pulse)
     try:
         contents.read(source)
-        if contents.find("index.json") is not None:
+        if contents.find("index.json") is not None and not _is_index_faulty(contents):
             return _read_oci(contents)
         if contents.find("manifest.json") is not None:
             return _read_docker(contents, blobs, hold)
@@ -159,6 +160,36 @@ class _Contents:
 
     def holds(self, digest: Digest) -> bool:
         return BLOBS_FOLDER + digest.removeprefix("sha256:") in self._files
+
+
+def _is_index_faulty(contents: _Contents) -> bool:
+    """Whether index.json lacks or garbles images that manifest.json lists. Docker reads the latter.
+
+    `docker save` leaves images without a tag out of its index, and 25.0 wrote wrong layers there.
+    An index that has anything else is believed: another tool has changed the layout since.
+    """
+    try:
+        images = read_json(contents.document("manifest.json"), what="manifest.json")
+        listed = {
+            tuple(
+                contents.require(path.text())
+                for path in (image["Config"], *image["Layers"].items(most=FILES_MAX))
+            )
+            for image in images.items(most=IMAGES_MAX)
+        }
+    except (BadArchive, BadManifest):
+        return False
+    indexed = set()
+    try:
+        for one in _read_oci(contents):
+            if one.target.media_type in INDEXES:
+                return False
+            found = decode_manifest_untrusted(contents.document(_blob_path(one.target)))
+            if isinstance(found, Manifest):
+                indexed.add(tuple((b.digest, b.size) for b in (found.config, *found.layers)))
+    except BadManifest:
+        return True
+    return not listed <= indexed and {one[0] for one in indexed} <= {one[0] for one in listed}
 
 
 def _read_oci(contents: _Contents) -> list[Loaded]:

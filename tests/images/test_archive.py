@@ -1,4 +1,4 @@
-"""What is in an archive of images, beside what loads again."""
+"""What is in an archive of images, and which of its two lists is read."""
 
 from __future__ import annotations
 
@@ -7,8 +7,15 @@ import json
 import tarfile
 from pathlib import Path
 
+import pytest
+
+from swarmlet.images.manifest import OCI_MANIFEST
+from swarmlet.images.reference import digest_of
 from swarmlet.images.store import ImageStore
-from tests.images.making import make_image, oci_archive, stream, tar_of
+from tests.images.making import describe, make_image, oci_archive, stream, tar_of
+from tests.images.test_store import open_store
+
+ONE, TWO, THREE = (make_image(tar_of((n, b"1")), tar_of((n, b"2"))) for n in "abc")
 
 
 async def test_a_saved_archive_lists_names_with_their_last_layers(tmp_path: Path) -> None:
@@ -30,3 +37,58 @@ async def test_a_saved_archive_lists_names_with_their_last_layers(tmp_path: Path
     named = {"x": {"1": layer}, "registry.example:5000/team/x": {"2": layer}}
     assert json.loads(files["repositories"]) == named
     assert "repositories" not in await saved(image.id)  # it has no name there
+
+
+def with_both_lists(indexed: list[bytes] | None) -> bytes:
+    """An archive whose manifest.json lists ONE and TWO, and whose index.json these manifests."""
+
+    def path(digest: str) -> str:
+        return f"blobs/sha256/{digest[7:]}"
+
+    blobs = ONE.blobs | TWO.blobs | THREE.blobs | {digest_of(one): one for one in indexed or ()}
+    entries = indexed and [describe(one, OCI_MANIFEST) for one in indexed]
+    listed = [
+        {
+            "Config": path(image.id),
+            "Layers": [path(layer["digest"]) for layer in json.loads(image.manifest)["layers"]],
+        }
+        for image in (ONE, TWO)
+    ]
+    return tar_of(
+        *((path(digest), data) for digest, data in blobs.items()),
+        ("index.json", json.dumps({"schemaVersion": 2, "manifests": entries}).encode()),
+        ("manifest.json", json.dumps(listed).encode()),
+    )
+
+
+def garbled(**members: object) -> list[bytes]:
+    return [json.dumps(json.loads(ONE.manifest) | members).encode(), TWO.manifest]
+
+
+@pytest.mark.parametrize(
+    "indexed",
+    [
+        None,
+        [TWO.manifest],
+        garbled(schemaVersion=0),
+        garbled(layers=[]),
+        garbled(layers=json.loads(ONE.manifest)["layers"][::-1]),
+    ],
+    ids=["no image", "one of two", "no version", "no layers", "layers in another order"],
+)
+async def test_a_faulty_index_gives_way_to_dockers_list(
+    tmp_path: Path, indexed: list[bytes] | None
+) -> None:
+    store = await open_store(tmp_path)
+    assert await store.load(stream(with_both_lists(indexed))) == (ONE.id, TWO.id)
+    layers = [layer["digest"] for layer in json.loads(ONE.manifest)["layers"]]
+    assert [layer.digest for layer in store.resolve(ONE.id).manifest.layers] == layers
+
+
+@pytest.mark.parametrize("indexed", [[ONE.manifest, TWO.manifest], [THREE.manifest]], ids=len)
+async def test_an_index_that_agrees_or_has_other_images_is_believed(
+    tmp_path: Path, indexed: list[bytes]
+) -> None:
+    store = await open_store(tmp_path)
+    await store.load(stream(with_both_lists(indexed)))
+    assert [image.digest for image in store.images()] == [*map(digest_of, indexed)]
