@@ -250,19 +250,15 @@ class Catalog:
         """Return what is to be added of the images of an archive.
 
         `save` writes one platform's part of an index. Where that index is here with the part, it
-        keeps its names: it would be left without any, and hold on to the layers.
+        keeps its names: it would be left without any, and hold on to the layers. A part without a
+        name is no second image beside an index that stays.
         """
-        found = []
+        found, staying = [], [one for one in self if one.references or one.kept_at]
         for image in loaded:
-            names = tuple(name for name in image.names if not self._has_part(name, image))
-            if names or not image.names:
+            names = tuple(name for name in image.names if not _has_part(self._named(name), image))
+            if names or not (image.names or any(_is_shown_as(one, image) for one in staying)):
                 found.append(replace(image, names=names))
         return found
-
-    def _has_part(self, name: Reference, part: ImageRecord) -> bool:
-        owner = self._named(name)
-        below = owner.content[1:] if owner else ()
-        return not part.variants and any(blob.digest == part.digest for blob in below)
 
     def with_name(self, digest: Digest, name: Reference, at: float) -> Catalog:
         return self.with_image(replace(self.images[digest], names=(name,), tagged_at=at))
@@ -313,6 +309,16 @@ class Catalog:
 
 def is_pinned(image: ImageRecord, pins: Collection[Digest]) -> bool:
     return image.digest in pins or image.manifest_digest in pins or image.id in pins
+
+
+def _has_part(index: ImageRecord | None, part: ImageRecord) -> bool:
+    below = index.content[1:] if index else ()
+    return not part.variants and any(blob.digest == part.digest for blob in below)
+
+
+def _is_shown_as(index: ImageRecord, part: ImageRecord) -> bool:
+    """Whether the id of *part*, by which `load` names it, finds *index*."""
+    return index.manifest_digest == part.digest and _has_part(index, part)
 
 
 def _merged(image: ImageRecord, known: ImageRecord | None) -> ImageRecord:

@@ -186,17 +186,18 @@ async def test_of_two_images_with_one_id_the_nameless_goes_first(
     store: ImageStore, id_: str
 ) -> None:
     await store.load(stream(ARCHIVE))
-    await store.load(store.save([id_]))
-    await store.tag(THREE["amd64"].digest, "x:1")  # this host's part takes the name from the index
+    await store.load(stream(oci_archive(THREE["amd64"], "y:1")))
+    await store.tag("y:1", "x:1")  # this host's part takes the name from the index
+    await store.remove("y:1")
     assert (await store.remove(id_)).untagged == ()
     assert store.is_complete(store.resolve("x:1").digest)
     assert (await store.remove(id_)).untagged == ("x:1",)
 
 
 async def test_force_leaves_no_image_of_an_id_unless_one_of_them_runs(store: ImageStore) -> None:
+    await store.load(stream(oci_archive(THREE["amd64"])))
     await store.load(stream(ARCHIVE))
     index = store.resolve("x:1")
-    await store.load(store.save([index.id]))
     with pytest.raises(ImageInUse, match="cannot be forced"):
         await store.remove(index.id, force=True, running=[index.digest])
     assert len(store.images()) == 2
@@ -215,6 +216,17 @@ async def test_a_part_that_is_loaded_leaves_the_name_with_its_index(
     assert store.is_complete(store.resolve("x:1").digest)
     await store.remove("x:1")
     assert store.disk_usage().blob_bytes == 0
+
+
+async def test_an_image_that_was_saved_by_its_id_is_not_loaded_beside_itself(
+    store: ImageStore,
+) -> None:
+    await store.load(stream(ARCHIVE))
+    id_ = store.resolve("x:1").id
+    assert await store.load(store.save([id_])) == (id_,)
+    assert [image.digest for image in store.images()] == [INDEX.digest]
+    (other,) = await store.load(store.save([id_], platforms=[Platform("linux", "arm64")]))
+    assert store.resolve(other).digest == THREE["arm64"].digest
 
 
 async def test_a_part_that_its_index_lacks_is_loaded_with_its_names(store: ImageStore) -> None:
