@@ -101,3 +101,8 @@ def test_stars_stand_for_all_but_a_slash(name: str, begin: str) -> None:
 
 def test_no_pattern_takes_long() -> None:
     assert not _is_meant("a" * 250, [_read_pattern("*a" * 200 + "b")])
+
+
+def test_of_images_with_one_time_the_last_to_come_is_first() -> None:
+    came = [image(100, "base:1"), image(100, "built:1")]
+    assert choose(came, {}, float, NOW) == came[::-1]

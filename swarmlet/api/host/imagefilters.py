@@ -58,7 +58,8 @@ def choose(
         if dangling is not None and dangling is bool(image.references):
             continue
         found.append(image)
-    return sorted(found, key=lambda image: image.created_at, reverse=True)
+    # A build that adds no layer keeps the time of its base: of those the last to come is first.
+    return sorted(found, key=lambda image: image.created_at)[::-1]
 
 
 def _is_meant(name: str, patterns: Iterable[Pattern]) -> bool:
