@@ -298,7 +298,7 @@ def _where_into(app: App, container: str, path: str, source: str, follow: bool) 
     from swarmlet.api.client import Refused
 
     is_folder = os.path.isdir(source) and (follow or not os.path.islink(source.rstrip("/")))
-    content_alone = source.endswith("/.") or source == "."
+    content_alone = os.path.basename(source.rstrip("/")) == "."
     name = "." if content_alone else os.path.basename(os.path.normpath(source))
     try:
         found = _stat(app, container, path)

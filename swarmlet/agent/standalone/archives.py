@@ -154,7 +154,7 @@ def _follows(path: str) -> bool:
 
 def _shown(path: str) -> str:
     """The name that the archive of *path* begins with: "." for a folder's content (`cp a/. …`)."""
-    return "." if path.endswith("/.") or path == "." else basename(normpath(path)) or "/"
+    return "." if basename(path.rstrip("/")) == "." else basename(normpath(path)) or "/"
 
 
 def go_mode(mode: int) -> int:
