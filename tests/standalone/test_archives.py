@@ -137,6 +137,25 @@ def test_a_folder_with_a_mount_in_it_stays_whole(root: tuple[int, Path], mounted
     assert tree(place) == before
 
 
+@pytest.mark.parametrize("mounted", ["", "file"], ids=["a folder", "a file"])
+def test_nothing_is_removed_for_a_hard_link_to_another_mount(
+    root: tuple[int, Path], mounted: str
+) -> None:
+    fd, place = root
+    for name in ("a", "volume"):
+        (place / name).mkdir()
+        (place / name / "file").touch()
+    before, target, link = tree(place), place / "volume" / mounted, tarfile.TarInfo("a")
+    link.type, link.linkname = tarfile.LNKTYPE, "volume/file"
+    subprocess.run(["mount", "--bind", target, target], check=True)
+    try:
+        with pytest.raises(Invalid, match="another mount"):
+            extract(fd, "/", io.BytesIO(link.tobuf() + bytes(1024)).read, keep_kinds=False)
+    finally:
+        subprocess.run(["umount", target], check=True)
+    assert tree(place) == before
+
+
 def test_a_folder_that_is_too_deep_to_look_through_stays(root: tuple[int, Path]) -> None:
     fd, place = root
     deepest = place.joinpath(*"a" * (DEPTH_MAX + 2))

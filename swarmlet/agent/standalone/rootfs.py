@@ -361,6 +361,12 @@ def is_mounted(folder: int, name: str) -> bool:
     return False
 
 
+def mount_of(file: int) -> int:
+    """Return the id of the mount that *file* is in: volumes of one disk have the same st_dev."""
+    facts = Path(f"/proc/self/fdinfo/{file}").read_text()
+    return int(facts.partition("mnt_id:")[2].split()[0])
+
+
 def set_mode(folder: int, name: str, mode: int) -> None:
     """As chmod(2), but not through a link that has taken the name meanwhile."""
     file = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)

@@ -21,6 +21,7 @@ from swarmlet.agent.standalone.rootfs import (
     RESOLVE_NO_XDEV,
     is_mounted,
     make_folders,
+    mount_of,
     open_in,
     parent_of,
     set_mode,
@@ -239,6 +240,11 @@ class _Extractor:
             found = os.stat(target_name, dir_fd=other, follow_symlinks=False)
             if stat.S_ISDIR(found.st_mode) or f"{target}/".startswith(f"{path}/"):
                 raise Invalid(f"{entry.name!r} is a hard link to a folder, or to what it replaces")
+            if mount_of(other) != mount_of(folder) or is_mounted(other, target_name):
+                raise Invalid(
+                    f"{entry.name!r} is a hard link to a file of another mount: put both into "
+                    "one volume, or make the archive with `tar --hard-dereference`"
+                )
             self._make_room(folder, name, entry)
             os.link(target_name, name, src_dir_fd=other, dst_dir_fd=folder, follow_symlinks=False)
 
