@@ -106,7 +106,7 @@ def decode_manifest_untrusted(data: bytes, media_type: str | None = None) -> Man
 
     *media_type* is what the one who pointed here said; where the document says something else,
     or reads as both kinds, it is refused: its meaning must not depend on the reader
-    (CVE-2021-41190).
+    (CVE-2021-41190). Docker's manifest and OCI's mean the same, and one may stand for the other.
 
     Raises:
         BadManifest: With the path of what is wrong.
@@ -119,7 +119,7 @@ def decode_manifest_untrusted(data: bytes, media_type: str | None = None) -> Man
             "the manifest is of Docker's schema 1, which no longer proves its content;"
             " push the image again with a client from 2017 or later"
         )
-    if inner and media_type and inner != media_type:
+    if inner and media_type and inner != media_type and not {inner, media_type} <= MANIFESTS:
         raise BadManifest(f"mediaType: {inner} was announced as {media_type}")
     has_manifests, has_layers = document["manifests"].is_given, document["layers"].is_given
     if has_manifests and (has_layers or document["config"].is_given):

@@ -89,7 +89,8 @@ def _read_index(
             continue
         place = rank(host, entry.platform or config.platform)
         lacks = any(blobs.size(layer.digest) is None for layer in manifest.layers)
-        found.append(((LAST if place is None else place, lacks), entry, manifest, config))
+        typed = replace(entry, media_type=manifest.media_type)
+        found.append(((LAST if place is None else place, lacks), typed, manifest, config))
     if not found:
         raise NoPlatform(f"{target.digest} is an index, but no image of it is here")
     best = min(found, key=lambda item: item[0])
@@ -120,9 +121,11 @@ def _read_index(
 
 def _entries(blobs: Blobs, index: Index, seen: set[Digest], depth: int = 0) -> Iterator[Descriptor]:
     """Yield the images of *index* that are here, and the indexes in it before their images."""
-    for entry in index.manifests:
-        if entry.digest in seen or blobs.size(entry.digest) is None or is_attestation(entry):
+    for listed in index.manifests:
+        size = blobs.size(listed.digest)
+        if listed.digest in seen or size is None or is_attestation(listed):
             continue
+        entry = replace(listed, size=size)  # a wrong one would break the archives of `save`
         seen.add(entry.digest)
         if entry.media_type in MANIFESTS:
             yield entry

@@ -71,7 +71,7 @@ def test_manifest_is_read() -> None:
         ({"schemaVersion": 1}, "schema 1"),
         ({"schemaVersion": 3}, "schemaVersion"),
         ({"schemaVersion": True}, "schemaVersion: must be a whole number, not True"),
-        ({"mediaType": DOCKER_MANIFEST}, "announced as"),
+        ({"mediaType": OCI_INDEX}, "announced as"),
         ({"manifests": []}, "both an index and a manifest"),
         ({"config": None}, "config.digest: is required"),
         ({"config": {"mediaType": OCI_CONFIG, "digest": A, "size": 1 << 30}}, "config: 10737"),

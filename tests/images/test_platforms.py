@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarmlet.images.errors import ImageInUse, NoPlatform
-from swarmlet.images.manifest import OCI_INDEX, OCI_MANIFEST, Platform
+from swarmlet.images.manifest import DOCKER_MANIFEST, OCI_INDEX, OCI_MANIFEST, Platform
 from swarmlet.images.parcel import pack
 from swarmlet.images.store import ImageStore
 from tests.images.making import (
@@ -41,6 +41,21 @@ async def test_index_brings_the_image_of_this_host_only(store: ImageStore) -> No
     foreign = make_index((other, "arm64/v8"))
     with pytest.raises(NoPlatform, match="it is for linux/arm64/v8"):
         await store.fetch(foreign.digest, Shelf(foreign.blobs))
+
+
+@pytest.mark.parametrize("slip", [{"mediaType": DOCKER_MANIFEST}, {"size": 3000}])
+async def test_a_manifest_is_what_it_is_whatever_its_index_says(
+    store: ImageStore, tmp_path: Path, slip: dict[str, object]
+) -> None:
+    image = make_image(tar_of(("a", b"1")))
+    document = json.loads(make_index((image, "amd64")).manifest)
+    document["manifests"][0] |= slip
+    index = json.dumps(document).encode()
+    found = await store.fetch(digest_of(index), Shelf(image.blobs | {digest_of(index): index}))
+    target = found.on(AMD64).target
+    assert (target.media_type, target.size) == (OCI_MANIFEST, len(image.manifest))
+    other = await open_store(tmp_path / "other")
+    assert await other.load(store.save([found.id])) == (image.id,)
 
 
 async def test_archive_for_all_platforms_serves_every_node(tmp_path: Path) -> None:
