@@ -25,6 +25,7 @@ from functools import partial
 from typing import TypeAlias
 from urllib.parse import urlencode, urljoin
 
+from swarmlet.images.answers import read_refusal
 from swarmlet.images.errors import (
     ImageNotFound,
     RegistryDenied,
@@ -36,7 +37,7 @@ from swarmlet.images.manifest import Descriptor, Platform
 from swarmlet.images.parcel import Document, Parcel, Piece, open_piece, pack
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import NO_REGISTRY, Digest, Reference, parse_reference
-from swarmlet.images.registry import Credentials, Registry, read_refusal
+from swarmlet.images.registry import Credentials, Registry
 from swarmlet.images.store import ImageStore
 from swarmlet.quickclass import dataclass
 from swarmlet.waiting import for_each

@@ -21,12 +21,12 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import field
-from email.utils import parsedate_to_datetime
 from ipaddress import ip_address
 from urllib.parse import urlencode
 
 import trio
 
+from swarmlet.images.answers import ANSWER_BYTES_MAX, read_count, seconds_until, words_of
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.challenges import read_challenges_untrusted
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document
@@ -82,12 +82,6 @@ REFUSED = BUSY | {403, 405}
 WAIT_MAX = 5.0
 #: What to do when an image cannot be pulled.
 LOAD_IT = "; `swarmlet image load` takes the image from an archive that `docker save` wrote"
-#: Characters of a registry's own words that are passed on.
-WORDS_MAX = 300
-#: Bytes of a token's or an error's document.
-ANSWER_BYTES_MAX = 64 * 1024
-#: Digits of a number in a header: more than any size has.
-DIGITS_MAX = 18
 #: Seconds that a token is believed to live when its maker does not say.
 TOKEN_LIFE = 60
 #: Tags of a repository that are fetched at most, and where the next page of a list of them is.
@@ -197,7 +191,7 @@ class Registry:
             kind = response.headers.get("content-type", "").partition(";")[0]
             size = response.headers.get("content-length", "0")
         if is_digest(digest) and self._reference.digest in (None, digest):
-            return Descriptor(Digest(digest), _count(size) or 0, kind)
+            return Descriptor(Digest(digest), read_count(size) or 0, kind)
         async with self.ask("GET", path, headers) as response:
             await self._check(response, wanted)
             data = await response.read(DOCUMENT_BYTES_MAX)
@@ -239,7 +233,7 @@ class Registry:
             await self._check(response, digest)
             start = offset if response.status == 206 else 0
             length = response.headers.get("content-length", "")
-            left = _count(length)
+            left = read_count(length)
             size = None if left is None else start + left
             async with aclosing(self._going_on(response, path, start, size)) as chunks:
                 yield BlobStream(size, start, chunks, response.pour)
@@ -323,7 +317,7 @@ class Registry:
                 f"manifest for {name}:{what} not found: manifest unknown at {self._host}; check "
                 "the name and the tag"
             )
-        words = await _words_of(response)
+        words = await words_of(response)
         if response.status in (401, 403):
             raise RegistryDenied(
                 f"{self._host} does not give {name} ({response.status}{words}): it does not exist"
@@ -375,7 +369,7 @@ class Registry:
             if response.status in BUSY:
                 when = f"in {math.ceil(wait)} s" if wait else "later"
                 raise RegistryUnavailable(
-                    f"{self._host} refuses for now ({response.status}{await _words_of(response)});"
+                    f"{self._host} refuses for now ({response.status}{await words_of(response)});"
                     f" try again {when}"
                 )
             yield response
@@ -555,45 +549,9 @@ async def pull(
         )
 
 
-async def read_refusal(response: Response) -> tuple[str, str]:
-    """Return the registry's code ("DENIED") and its sentence, each "" if it does not say it."""
-    try:
-        data = await response.read(ANSWER_BYTES_MAX)
-        errors = read_document(data, what="the answer")["errors"]
-        said = next(((e["code"].text(""), e["message"].text("")) for e in errors.items()), ("", ""))
-    except (RegistryError, BadManifest):
-        return "", ""
-    code, message = (
-        "".join(letter if letter.isprintable() else " " for letter in text[:WORDS_MAX]).strip()
-        for text in said
-    )
-    return code, message
-
-
-async def _words_of(response: Response) -> str:
-    """Return ", " and what the registry itself says about a refusal; "" if it says nothing."""
-    code, message = await read_refusal(response)
-    return f", {message or code}" if message or code else ""
-
-
-def seconds_until(retry_after: str, now: float) -> float | None:
-    """Return how long `Retry-After`, a number or a date, asks to wait; None if it does not say."""
-    if (seconds := _count(retry_after.strip())) is not None:
-        return float(seconds)
-    try:
-        return max(parsedate_to_datetime(retry_after).timestamp() - now, 0.0)
-    except (ValueError, OverflowError, TypeError):
-        return None
-
-
 def _is_loopback(host: str) -> bool:
     name = host.rpartition(":")[0] if re.search(r":[0-9]+\Z", host) else host
     try:
         return ip_address(name.strip("[]")).is_loopback
     except ValueError:
         return name == "localhost"
-
-
-def _count(text: str) -> int | None:
-    """The number in a header of a registry; None if it holds no valid one."""
-    return int(text) if text.isdecimal() and len(text) <= DIGITS_MAX else None

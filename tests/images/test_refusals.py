@@ -18,13 +18,14 @@ from pathlib import Path
 import pytest
 import trio
 
+from swarmlet.images.answers import seconds_until
 from swarmlet.images.challenges import read_challenges_untrusted
 from swarmlet.images.errors import RegistryDenied, RegistryError, RegistryUnavailable
 from swarmlet.images.http import Origin
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.proxies import find_proxy
 from swarmlet.images.reference import digest_of, parse_reference
-from swarmlet.images.registry import Registry, open_sources, resolve_by_first, seconds_until
+from swarmlet.images.registry import Registry, open_sources, resolve_by_first
 from swarmlet.images.trust import Trust
 from tests.images.registries import free_port, make_certificate, running_server
 
