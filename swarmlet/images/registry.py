@@ -351,10 +351,10 @@ class Registry:
                         await stack.aclose()
                         continue
                     if response.status == 401 and not is_authorized:
-                        is_authorized = True
                         challenge = response.headers.get("www-authenticate", "")
                         await stack.aclose()
                         await self._authorize(challenge)
+                        is_authorized = True  # not before: a token service may be away just now
                         continue
                     if response.status not in BUSY or attempt >= attempts:
                         break
@@ -440,15 +440,17 @@ class Registry:
             query = urlencode(asked | {"scope": scope.split()}, doseq=True)
             request = self._client.request("GET", realm + separator + query, headers)
         async with request as response:
-            data = await response.read(ANSWER_BYTES_MAX)
             if response.status in (400, 401, 403):
                 word = "denied" if response.status == 403 else "unauthorized"  # Docker's
                 raise RegistryDenied(
-                    f"{word}: {self._host} does not accept the credentials; log in with"
+                    f"{word}: {self._host} does not accept the credentials"
+                    f" ({response.status}{await words_of(response)}); log in with"
                     f" `swarmlet login {self._host}`"
                 )
             if response.status != 200:
-                raise RegistryUnavailable(f"{realm} gave no token ({response.status})")
+                words = await words_of(response)
+                raise RegistryUnavailable(f"{realm} gave no token ({response.status}{words})")
+            data = await response.read(ANSWER_BYTES_MAX)
         try:
             document = read_document(data, what="the token")
             token = document["token"].text("") or document["access_token"].text()

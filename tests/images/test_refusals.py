@@ -127,6 +127,25 @@ async def test_each_challenge_counts(order: int) -> None:
         assert await resolve(port) == digest_of(MANIFEST)
 
 
+async def test_a_token_service_is_asked_again_and_quoted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("swarmlet.images.registry.PAUSE", 0.0)
+    tokens = [Answer(503), Answer(body=b'{"token": "abc"}'), Answer(401, [], refusal("expired"))]
+
+    def answer(path: str, sent: Mapping[str, str]) -> Answer:
+        if path.startswith("/token"):
+            return tokens.pop(0) if tokens else Answer(429, [], refusal("too often"))
+        if sent.get("authorization") == "Bearer abc":
+            return Answer()
+        return Answer(401, [("WWW-Authenticate", f'Bearer realm="http://127.0.0.1:{port}/token"')])
+
+    with answering(answer) as port:
+        assert await resolve(port) == digest_of(MANIFEST)
+        with pytest.raises(RegistryDenied, match="401, expired"):
+            await resolve(port)
+        with pytest.raises(RegistryUnavailable, match="429, too often"):
+            await resolve(port)
+
+
 def test_forms_of_challenges() -> None:
     assert read_challenges_untrusted(
         r'Negotiate abc==, basic Realm = "a \"b\", c" , BEARER realm=https://x/t, service="s"'
