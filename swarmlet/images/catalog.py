@@ -391,9 +391,12 @@ def plan_removal(
         if not is_pinned(image, pins):
             deleted.append(image)
         elif not force:
-            what = f'remove repository reference "{text}" (must force)'
-            what = what if names else f"delete {text} (must be forced)"
-            needed = f"image is being used by {user}" if user else f"it is needed by {ANY_USER}"
+            what, needed = f"delete {text} (must be forced)", f"image is being used by {user}"
+            if names:
+                what = f'remove repository reference "{text}" (must force)'
+                needed = f"{user} is using its referenced image {image.id[7 : 7 + SHORT_ID]}"
+            if not user:
+                needed = f"it is needed by {ANY_USER}"
             raise ImageInUse(
                 f"conflict: unable to {what} - {needed}; remove that first, or use force to take"
                 " the name away only"

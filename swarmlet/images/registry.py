@@ -302,7 +302,8 @@ class Registry:
         """
         async with self.ask("GET", "", {}) as response:
             if response.status in (401, 403):
-                raise RegistryDenied(f"{self._host} does not take this user and password")
+                status = "401 Unauthorized" if response.status == 401 else "403 Forbidden"
+                raise RegistryDenied(f"{self._host} does not take this user and password: {status}")
             if response.status != 200:
                 raise RegistryError(f"{self._host} is not a registry: it answers {response.status}")
 
@@ -311,6 +312,10 @@ class Registry:
             return
         name = self._reference.familiar_name
         if response.status == 404:
+            if what == self._reference.digest:
+                raise BlobNotFound(
+                    f"manifest for {name}@{what} not found: manifest unknown at {self._host}"
+                )
             if is_digest(what):
                 raise BlobNotFound(f"{self._host} has no {what} of {name}")
             raise ImageNotFound(

@@ -20,7 +20,7 @@ import trio
 
 from swarmlet.images.answers import seconds_until
 from swarmlet.images.challenges import read_challenges_untrusted
-from swarmlet.images.errors import RegistryDenied, RegistryError, RegistryUnavailable
+from swarmlet.images.errors import BlobNotFound, RegistryDenied, RegistryError, RegistryUnavailable
 from swarmlet.images.http import Origin
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.proxies import find_proxy
@@ -101,6 +101,14 @@ async def test_denial_is_quoted() -> None:
         pytest.raises(RegistryDenied, match=r"licence of team/web has ended.*swarmlet login"),
     ):
         await resolve(port)
+
+
+async def test_a_digest_that_the_registry_lacks_is_an_unknown_manifest() -> None:
+    with answering(lambda path, sent: Answer(404)) as port:
+        name = parse_reference(f"127.0.0.1:{port}/web@{digest_of(MANIFEST)}")
+        async with Registry(name) as registry:
+            with pytest.raises(BlobNotFound, match=f"for {name} not found: manifest unknown"):
+                await registry.resolve()
 
 
 def test_time_to_wait_is_a_number_or_a_date() -> None:

@@ -209,7 +209,7 @@ async def test_password(store: ImageStore, tmp_path: Path, archives: tuple[Path,
                 await pull(store, named(registry), credentials=credentials)
         image = await pull(store, named(registry), credentials=MAX)
         await check_login(registry, MAX)
-        with pytest.raises(RegistryDenied, match="does not take this user and password"):
+        with pytest.raises(RegistryDenied, match="user and password: 401 Unauthorized"):
             await check_login(registry, Credentials("max", "wrong"))
     assert image.digest == IMAGE.digest
 

@@ -57,7 +57,8 @@ async def test_cp_carries_files_folders_and_links_both_ways(client: str, tmp_pat
         # A volume is the container's at its place, running or not.
         await b.docker("cp", str(source / "run.sh"), "live:/data/in-volume")
         assert (b.host.state_dir / "volumes" / "data" / "_data" / "in-volume").exists()
-        assert "Could not find the file /nosuch in" in await b.refused("cp", "live:/nosuch", "-")
+        said = await b.refused("cp", "live:/nosuch", "-")
+        assert "Could not find the file /nosuch in container live" in said
         for more in ((), ("-L",)):
             assert "No such container: nosuch" in await b.refused("cp", *more, "nosuch:/x", "-")
         await b.docker("exec", "live", "ln", "-s", "loop", "/loop")
@@ -202,8 +203,7 @@ async def test_diff_export_and_commit_say_what_a_container_changed(tmp_path: Pat
         assert "NONSENSE" in said
         assert "made" in await b.out("image", "ls")
         said = await b.refused("rmi", "made:1")
-        assert "is being used by running container" in said
-        assert "(live)" in said
+        assert "(live) is using its referenced image" in said
 
 
 async def test_the_deepest_tree_that_is_committed_runs() -> None:

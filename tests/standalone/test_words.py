@@ -37,7 +37,7 @@ async def test_refusals_of_containers_images_and_networks() -> None:
             "cp /etc/passwd web:/": "container rootfs is marked read-only",
             "rmi busybox": 'unable to remove repository reference "busybox" (must force)',
             f"rmi -f {id_}": "(cannot be forced) - image is being used by running container",
-            f"rmi {id_}": ") and 1 more; remove",
+            f"rmi {id_}": ", and 1 more); remove",
             "history UPPER": "invalid reference format",
             f"{run} busybox true": "no available IPv4 addresses",
             f"{run} --ip 10.5.0.2 busybox true": "Address already in use",

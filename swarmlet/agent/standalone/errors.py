@@ -50,7 +50,7 @@ _NO_SUCH = {
     "network": "network {} not found",
     "volume": "get {}: no such volume",
     "plugin": 'plugin "{}" not found',
-    "path": "Could not find the file {} in the container",
+    "path": "Could not find the file {}",
 }
 
 

@@ -14,6 +14,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING
 
 from swarmlet.agent.building import as_image
+from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.rootfs import Subject
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -42,12 +43,18 @@ STAT_HEADER = "X-Docker-Container-Path-Stat"
 
 @asynccontextmanager
 async def _files(call: Call, found: Found, *, writes: bool = False) -> AsyncIterator[Subject]:
-    if found.standalone is not None:
-        async with call.node.standalone.files(found.standalone, writes=writes) as subject:
-            yield subject
-    else:
-        assert found.state is not None
-        yield call.node.standalone.files_of_task(found.state)
+    try:
+        if found.standalone is not None:
+            async with call.node.standalone.files(found.standalone, writes=writes) as subject:
+                yield subject
+        else:
+            assert found.state is not None
+            yield call.node.standalone.files_of_task(found.state)
+    except NoSuch as exc:
+        if exc.kind != "path":
+            raise
+        # Docker's words, which scripts search for.
+        raise ApiError(404, f"{exc} in container {call.params['id']}") from exc
 
 
 def _path(call: Call) -> str:

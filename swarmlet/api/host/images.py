@@ -367,9 +367,9 @@ async def remove_image(call: Call) -> Answer:
 def _in_words(users: Sequence[Found]) -> str:
     """Name one of the containers of an image as Docker does, a running one if there is any."""
     one = max(users, key=lambda found: found.runs)
-    more = f" and {len(users) - 1} more" if len(users) > 1 else ""
+    more = f", and {len(users) - 1} more" if len(users) > 1 else ""
     state = "running" if one.runs else "stopped"
-    return f"{state} container {one.id[:SHORT_ID]} ({one.name}){more}"
+    return f"{state} container {one.id[:SHORT_ID]} ({one.name}{more})"
 
 
 def write_removal(call: Call, removal: Removal) -> list[dict[str, Any]]:
