@@ -113,6 +113,10 @@ async def test_a_prune_takes_only_what_its_filters_name(api: Api, kind: str) -> 
         assert there == set(left.split()), filters
 
 
+async def test_a_wrong_filter_is_refused_though_there_is_no_volume(api: Api) -> None:
+    assert (await api.call("GET", with_filters("/volumes", {"dangling": ["odd"]}))).status == 400
+
+
 async def test_a_prune_of_the_swarms_networks_has_the_same_filters(api: Api) -> None:
     for name in THINGS:
         await add(api, "networks", name, Driver="overlay")

@@ -51,19 +51,18 @@ async def _all_volumes(node: LocalNode) -> dict[str, VolumeRecord]:
 
 async def list_volumes(call: Call) -> Answer:
     filters = parse_filters(call.request.query, FILTERS)
+    dangling = wants_true(filters, "dangling") if "dangling" in filters else None
     found = await _all_volumes(call.node)
     used = call.node.standalone.volumes_in_use()
     rows = [
         write_volume(call.node, record)
         for record in found.values()
-        if _matches(record, filters, record.name in used)
+        if dangling is not (record.name in used) and _matches(record, filters)
     ]
     return json_response({"Volumes": rows, "Warnings": None})
 
 
-def _matches(record: VolumeRecord, filters: Filters, is_used: bool) -> bool:
-    if "dangling" in filters and wants_true(filters, "dangling") is is_used:
-        return False
+def _matches(record: VolumeRecord, filters: Filters) -> bool:
     return (
         matches_pattern(filters, "name", record.name)
         and matches_exactly(filters, "driver", DRIVER)
