@@ -176,11 +176,17 @@ class Layers:
                     (layer.path.parent / "settled").touch(mode=0o600)
                 self._unsettled.discard(layer.chain_id)
 
-    def discard(self, keep: Collection[Digest]) -> tuple[list[Path], int]:
-        """Take all layers but *keep* out of use; return what is left to remove, and its bytes."""
-        doomed, freed = [], 0
+    def discard(self, keep: Collection[Digest], *, most: int) -> tuple[list[Path], int]:
+        """Take at *most* so many layers out of use, none of *keep*.
+
+        Returns what is left to remove, and its bytes.
+        """
+        doomed: list[Path] = []
+        freed = 0
         with self._lock:
             for chain_id in self._layers.keys() - set(keep):
+                if len(doomed) == most:
+                    break
                 layer = self._layers.pop(chain_id)
                 self._unsettled.discard(chain_id)
                 path = self._folder / f"old-{os.getpid()}-{next(self._names)}"

@@ -35,12 +35,12 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.files.trees import remove_tree
 from swarmlet.images.archive import saved_of
 from swarmlet.images.blobs import Blobs, holding
 from swarmlet.images.builds import Builds
 from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal, read_new_name
 from swarmlet.images.config import ImageConfig
+from swarmlet.images.discarding import discard
 from swarmlet.images.errors import ImageError, ImageInUse, ImageNotFound
 from swarmlet.images.intake import Hold, Intake
 from swarmlet.images.layers import Layers
@@ -59,7 +59,7 @@ from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Worke
 from swarmlet.images.unpacking import Unpacking
 from swarmlet.images.uploads import Uploads
 from swarmlet.images.variants import choose_loaded, choose_saved, plan_partial_removal
-from swarmlet.waiting import Bell, run_long
+from swarmlet.waiting import Bell
 
 logger = logging.getLogger(__name__)
 
@@ -509,21 +509,12 @@ class ImageStore:
 
     async def _discard(self, candidates: Collection[Digest]) -> int:
         """Drop those blobs, and all layers, that no image needs. Slow, so not under the lock."""
-        needed = self._needed()
-        files, blob_bytes = self._blobs.discard([d for d in candidates if d not in needed])
-        chains = self.catalog.chains() | self.builds.chains() | self._unpacking.held_chains
-        folders, layer_bytes = self._layers.discard(chains)
-
-        def remove() -> None:
-            for file in files:
-                file.unlink(missing_ok=True)
-            for folder in folders:
-                remove_tree(folder)
-
-        if files or folders:
-            await run_long(remove)
+        freed = await discard(self._blobs, self._layers, candidates, self._needed, self._chains)
         await self._ledger.catch_up()
-        return blob_bytes + layer_bytes
+        return freed
+
+    def _chains(self) -> set[Digest]:
+        return self.catalog.chains() | self.builds.chains() | self._unpacking.held_chains
 
     def _needed(self) -> set[Digest]:
         return self.catalog.blobs() | self.builds.blobs() | self.shelf.blobs()

@@ -9,11 +9,12 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+import trio
 
 from swarmlet.images import catalog, table
 from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal
 from swarmlet.images.errors import ImageNotFound
-from swarmlet.images.reference import Reference
+from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.store import ImageStore
 from swarmlet.images.variants import choose_saved
 from tests.images.making import make_image, oci_archive, stream, tar_of
@@ -73,6 +74,26 @@ async def test_a_change_works_nothing_out_again_for_other_images(
     again = ImageStore(tmp_path)
     await again.open()
     assert [one.references for one in again.images()] == [one.references for one in store.images()]
+
+
+async def test_a_prune_lets_other_work_go_on_and_spares_what_is_needed_meanwhile(
+    store: ImageStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("swarmlet.images.discarding.AT_ONCE", 1)
+    blobs = store.catalog.blobs()
+    left: set[Digest] = set()
+
+    async def need_what_is_left() -> None:
+        while all(map(store.has, blobs)):
+            await trio.lowlevel.checkpoint()
+        left.update(filter(store.has, blobs))
+        monkeypatch.setattr(store.builds, "blobs", lambda: left)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(need_what_is_left)
+        await store.collect((), tagged_too=True)
+    assert left
+    assert all(map(store.has, left))
 
 
 def _find_each(images: Catalog) -> None:
