@@ -19,7 +19,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import aclosing, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
 from dataclasses import field
 from functools import partial
 from typing import TypeAlias
@@ -241,7 +241,19 @@ class _Push:
         for document in parcel.documents:
             await self._send_document(document, is_last=document is parcel.documents[-1])
 
+    def _turn(self, digest: Digest) -> AbstractAsyncContextManager[None]:
+        """Pushes of one repository send what they share one after the other.
+
+        The second then finds a blob there. And while the distribution project's registry stores a
+        digest again, it may refuse manifests that name it.
+        """
+        return self.store.sending.take(f"{self.name.name}@{digest}")
+
     async def _send_blob(self, piece: Piece) -> None:
+        async with self._turn(piece.blob.digest):
+            await self._send_if_missing(piece)
+
+    async def _send_if_missing(self, piece: Piece) -> None:
         if await self._has(piece):
             self.departures.note(piece, "Layer already exists")
             return
@@ -351,7 +363,10 @@ class _Push:
         reference = self.name.tag if is_last else document.digest
         path = f"{self.name.repository}/manifests/{reference}"
         headers = {"content-type": document.media_type}
-        async with self.registry.ask("PUT", path, headers, document.data) as response:
+        async with (
+            self._turn(document.digest),
+            self.registry.ask("PUT", path, headers, document.data) as response,
+        ):
             await self._check(response, 201)
             stored = response.headers.get("docker-content-digest", document.digest)
         if stored != document.digest:

@@ -55,7 +55,7 @@ from swarmlet.images.shelf import Shelf
 from swarmlet.images.sizes import Sizes
 from swarmlet.images.summaries import DiskUsage, ImageSummary, Removal
 from swarmlet.images.tags import Tags
-from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Workers
+from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Turns, Workers
 from swarmlet.images.unpacking import Unpacking
 from swarmlet.images.uploads import Uploads
 from swarmlet.images.variants import choose_loaded, choose_saved, plan_partial_removal
@@ -92,6 +92,8 @@ class ImageStore:
         self.tags = Tags(self.registries)
         #: What plain layers are when they are compressed for a registry (parcel.py).
         self.packed: dict[Digest, Descriptor] = {}
+        #: By repository and digest: what a push sends just now (pushing.py).
+        self.sending = Turns()
         self.platform = platform or host_platform(os.uname().machine)
         self._root = root
         #: Rung when images or names came or went.

@@ -26,6 +26,7 @@ from swarmlet.images.pushing import Departures, Pushed, find_address, find_names
 from swarmlet.images.reference import Reference, parse_reference
 from swarmlet.images.registry import Credentials, pull
 from swarmlet.images.store import ImageStore
+from swarmlet.waiting import for_each
 from tests.images.making import (
     MadeImage,
     digest_of,
@@ -125,6 +126,18 @@ async def test_what_the_registry_has_is_not_sent(
     await push(store, named(registry, "team/twice:2"), departures=departures)
     assert states(departures) == ["Layer already exists"] * 3
     assert not [line for line in registry.requests()[before:] if "uploads" in line]
+
+
+async def test_pushes_at_the_same_time_send_a_blob_once(
+    store: ImageStore, registry: RunningRegistry
+) -> None:
+    names = [named(registry, f"team/together:{tag}") for tag in "123"]
+    for name in names:
+        await load(store, name)
+    before = len(registry.requests())
+    await for_each(names, lambda name: push(store, name), at_once=len(names))
+    sent = [line for line in registry.requests()[before:] if line.startswith("PATCH")]
+    assert len(sent) == len(IMAGE.blobs) - 1  # all but the manifest
 
 
 async def test_blobs_of_another_repository_are_mounted(
