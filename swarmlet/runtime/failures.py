@@ -34,22 +34,23 @@ UNMAPPED = (
     "the container's user namespace has no such user or group (ids end at 65535 by default): "
     "use a lower id, or --userns host"
 )
-LEADS_OUT = "a link in a subpath must be relative, and stay within the volume"
+#: errno: why a subpath cannot be mounted, and what to do.
+OF_SUBPATH = {
+    errno.ENOENT: ("it does not exist", "make it first, or mount the volume without a subpath"),
+    errno.ELOOP: (
+        "a link leads out",
+        "those in a subpath must be relative and stay in the volume",
+    ),
+}
 #: step (None is any), errno: what to do. The first that fits is said.
 ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
-    (
-        CloneTree,
-        errno.ENOENT,
-        "make the source of the mount on this host, or use a volume; a subpath must exist in it",
-    ),
+    (CloneTree, errno.ENOENT, "make the source of the mount on this host, or use a volume"),
     (
         HoldTree,
         errno.ENOENT,
         "make the source of the mount on this host, or use a volume; pull the image again if it "
         "is a layer",
     ),
-    (CloneTree, errno.ELOOP, LEADS_OUT),
-    (HoldTree, errno.ELOOP, LEADS_OUT),
     (AttachTree, errno.ENOTDIR, "mount a folder on a folder, and a file on a file"),
     (MountOverlay, errno.ENOENT, "a layer of the image is missing on this host: pull it again"),
     (
@@ -172,6 +173,10 @@ def of_step(container_id: str, step: Step, code: int, text: str, path: str) -> R
         if kind:
             text = f"this host has no {kind} {step.value} for containers"
             return RuntimeFailure(container_id, text, name, code, path, f"see {listed}")
+    if isinstance(step, CloneTree | HoldTree) and step.subpath and code in OF_SUBPATH:
+        why, advice = OF_SUBPATH[code]
+        text = f"cannot access path {step.subpath} in {step.source}: {why}"
+        return RuntimeFailure(container_id, text, name, code, path, advice)
     fits = (a for kind, number, a in ADVICE if number == code and kind in (None, type(step)))
     advice = next(fits, "")
     is_said = isinstance(step, AttachTree) and code == errno.ENOTDIR

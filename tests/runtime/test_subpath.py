@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.runtime.failures import of_step
+from swarmlet.runtime.steps import CloneTree
 from swarmlet.runtime.subpath import make_part, part_of
 
 
@@ -48,3 +50,11 @@ def test_a_link_that_leads_out_is_refused(volume: Path, subpath: str) -> None:
 def test_no_link_is_followed_if_none_may_be(volume: Path) -> None:
     with pytest.raises(OSError, match="link"), part_of(str(volume), "current", links_max=0):
         pass
+
+
+@pytest.mark.parametrize(
+    ("code", "why"), [(errno.ENOENT, "it does not exist"), (errno.ELOOP, "a link leads out")]
+)
+def test_a_start_says_what_is_wrong_with_a_subpath(code: int, why: str) -> None:
+    failure = of_step("c", CloneTree("slot", "/volume", False, "a/b"), code, "", "/volume/a/b")
+    assert failure.text == f"cannot access path a/b in /volume: {why}"
