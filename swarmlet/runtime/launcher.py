@@ -452,7 +452,7 @@ class Launcher:
         if "/" in command:
             return command
         denied = False
-        for folder in search.split(":"):
+        for folder in search.split(":") if command else ():
             path = posixpath.join(folder or ".", command)
             try:
                 mode = self.kernel.stat(path).st_mode

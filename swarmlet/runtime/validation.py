@@ -53,7 +53,8 @@ def is_container_id(text: str) -> bool:
 
 def validate_process(process: Process, path: str = "process") -> None:
     """Raise SpecError for the first thing in *process* that is invalid."""
-    require(bool(process.args) and bool(process.args[0]), f"{path}.args", "must not be empty")
+    # The command "" fails at the start: `create IMAGE ""` is how files are got out of an image.
+    require(bool(process.args), f"{path}.args", "must not be empty")
     for name, values in (("args", process.args), ("env", process.env)):
         for index, value in enumerate(values):
             require("\0" not in value, f"{path}.{name}[{index}]", "holds a NUL byte")
