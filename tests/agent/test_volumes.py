@@ -6,6 +6,7 @@ import socket
 import threading
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -15,6 +16,7 @@ from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone import mounter, mounting, volumemounts
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.mounting import mount_volumes, remove_volume, wait_for_servers
+from swarmlet.agent.standalone.store import read_record
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.volumeoptions import FileSystem, read_options, read_size
 from swarmlet.runtime import syscalls as linux
@@ -164,6 +166,14 @@ async def test_no_mounted_file_is_removed_though_a_link_leads_to_the_volumes(
     finally:
         for place in volumemounts.mounted_below(tmp_path):
             mounter.unmount(str(place))
+
+
+def test_a_record_is_read_once_to_learn_the_file_system(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path)
+    volumes.create("data", labels={}, options=TMPFS)
+    with patch("swarmlet.agent.standalone.volumes.read_record", wraps=read_record) as read:
+        assert volumes.file_system("data") == read_options(TMPFS)
+    assert read.call_count == 1
 
 
 def test_who_asks_for_a_volume_that_is_being_removed_gets_one_that_stays(tmp_path: Path) -> None:

@@ -92,8 +92,11 @@ class Volumes:
                 found[path.name] = record
         return found
 
+    def _has(self, name: str) -> bool:
+        return bool(NAME.match(name)) and (self.folder / name).is_dir()
+
     def find(self, name: str) -> VolumeRecord | None:
-        if not NAME.match(name) or not (self.folder / name).is_dir():
+        if not self._has(name):
             return None
         with contextlib.suppress(FileNotFoundError):  # removed in this moment
             return self._read(name)
@@ -165,10 +168,13 @@ class Volumes:
 
     def file_system(self, name: str) -> FileSystem | None:
         """What the volume is, if it is not a folder. Raises BadVolume."""
-        record = self.find(name)
-        if record is not None and (damage := self.damage(name)):
+        if not self._has(name):
+            return None
+        try:
+            record = read_record(self.folder / name / RECORD, VolumeRecord)
+        except DamagedRecord as damage:
             # Its empty folder must not stand in for a server's files.
-            raise BadVolume(f"what volume {name} is, is not known: {damage}")
+            raise BadVolume(f"what volume {name} is, is not known: {damage}") from damage
         return None if record is None else read_options(record.options)
 
     def damage(self, name: str) -> str:
