@@ -100,8 +100,8 @@ class ImageRecord:
         """Return the names that `image rm` of *text* takes; none when it is an id or a digest.
 
         The last tag of a repository takes the repository's name with a digest along. Each
-        repository is listed with the digest, so that form means its tags where it is no name of
-        its own. Raises ImageNotFound: the image is of other repositories only.
+        repository is listed with the digest, so that form means its tags unless the image has that
+        very name. Raises ImageNotFound: the image is of other repositories only.
         """
         try:
             name = parse_reference(text)
@@ -251,7 +251,7 @@ class Catalog:
 
         `save` writes one platform's part of an index. Where that index is here with the part, it
         keeps its names: it would be left without any, and hold on to the layers. A part without a
-        name is no second image beside an index that stays.
+        name is left out if an index that stays has it.
         """
         found, staying = [], [one for one in self if one.references or one.kept_at]
         for image in loaded:
@@ -413,4 +413,6 @@ def read_new_name(text: str) -> Reference:
     name = parse_reference(text)
     if name.digest:
         raise BadReference(f"{text!r}: a name that is given to an image has no digest")
+    if name.familiar_name == "sha256" and _is_prefix(name.tag or ""):
+        raise BadReference(f"{text!r} reads as the id of an image, and would hide that image")
     return name

@@ -46,7 +46,7 @@ def with_both_lists(indexed: list[bytes] | None) -> bytes:
         return f"blobs/sha256/{digest[7:]}"
 
     blobs = ONE.blobs | TWO.blobs | THREE.blobs | {digest_of(one): one for one in indexed or ()}
-    entries = indexed and [describe(one, OCI_MANIFEST) for one in indexed]
+    entries = [describe(one, OCI_MANIFEST) for one in indexed or ()] or None
     listed = [
         {
             "Config": path(image.id),

@@ -14,7 +14,7 @@ from swarmlet.agent.imaging import Images
 from swarmlet.api.calls.exchange import Response
 from swarmlet.api.distribution.mirroring import Mirror
 from swarmlet.images import pressure, registry
-from swarmlet.images.errors import ImageNotFound, RegistryDenied, RegistryUnavailable
+from swarmlet.images.errors import BadReference, ImageNotFound, RegistryDenied, RegistryUnavailable
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.registry import pull
@@ -188,3 +188,9 @@ async def test_an_image_that_was_pulled_by_its_digest_outlives_a_tag_of_another_
     await store.tag(OLD.digest, "copy:1")
     assert (await store.remove("copy:1")).deleted == ()
     assert (await store.remove(f"app@{OLD.digest}")).deleted == (OLD.id,)
+
+
+async def test_no_name_is_given_that_reads_as_an_id(store: ImageStore) -> None:
+    await store.load(stream(oci_archive(OLD, "app:1")))
+    with pytest.raises(BadReference, match="reads as the id"):
+        await store.tag("app:1", NEW.id[:19])
