@@ -21,7 +21,7 @@ from swarmlet.images.builds import draft_of
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import BadReference, BlobNotFound, ImageError, ImageNotFound, NoPlatform
 from swarmlet.images.manifest import Platform, rank
-from swarmlet.images.reference import is_digest, parse_reference
+from swarmlet.images.reference import NO_REGISTRY, is_digest, parse_reference
 from swarmlet.images.whole import complete_image, find_image
 
 IMAGE, LAYOUT, LOCAL = "docker-image://", "oci-layout://", "local:"
@@ -83,7 +83,7 @@ class Bases:
 
     async def _resolve(self, name: str, platform: Platform) -> ImageRecord:
         is_own = rank(self._images.platform, platform) is not None
-        if not self._request.pull or is_digest(name):  # no registry knows an image by that alone
+        if not self._request.pull or _has_no_registry(name):
             try:
                 image = await find_image(self._images, name)
                 with suppress(BlobNotFound):  # its registry is asked then
@@ -168,6 +168,11 @@ class Bases:
         self._site.hold(packed.layer.digest)
         await self._images.take_layer(Path(packed.path), packed.layer.digest)
         return draft_of((packed.layer,), (packed.diff_id,), platform.architecture)
+
+
+def _has_no_registry(name: str) -> bool:
+    """No registry knows an image by its digest alone, nor one that is made on the site."""
+    return is_digest(name) or parse_reference(name).registry == NO_REGISTRY
 
 
 async def _write(path: Path, pieces: AsyncIterable[bytes]) -> None:

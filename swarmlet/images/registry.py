@@ -505,8 +505,8 @@ def check_registry(reference: Reference) -> None:
     """Raise ImageNotFound if the name is one that no registry has: such images stay on the site."""
     if reference.registry == NO_REGISTRY:
         raise ImageNotFound(
-            f"{reference.familiar}: images named {NO_REGISTRY}/… are made on the site, and no node "
-            "has this one; load it with `swarmlet image load`, or check the name"
+            f"{reference.familiar}: images named {NO_REGISTRY}/… are made on the site and never "
+            "pulled; if no node has this one, load it with `swarmlet image load` or check the name"
         )
 
 

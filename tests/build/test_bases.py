@@ -109,6 +109,16 @@ async def test_only_the_result_that_was_asked_for_is_kept_without_a_tag(
     assert nameless == {one.digest, both.digest}
 
 
+@pytest.mark.level4
+async def test_pull_leaves_a_base_of_the_site_as_it_is(yard: Yard) -> None:
+    base = yard.images.resolve("busybox")
+    await yard.images.tag(base.digest, "localhost/base")
+    image = await yard.build("FROM localhost/base\nLABEL a=1\n", pull=True)
+    assert image.manifest.layers == base.manifest.layers
+    with pytest.raises(BuildError, match="never pulled"):
+        await yard.build("FROM localhost/other\n", pull=True)
+
+
 def test_platforms_as_people_write_them() -> None:
     pi = Platform("linux", "arm64", "v8")
     for text in ("linux", "linux/arm64", "arm64", "linux/arm64/v8", "aarch64"):
