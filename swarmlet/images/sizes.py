@@ -31,7 +31,7 @@ class Sizes:
         return ImageSummary(
             image.id,
             image.digest,
-            image.references,
+            tuple(name.familiar for name in sorted(image.names, key=str) if name.tag),
             sum(layers.values()),
             sum(layer.size for layer in unpacked if layer) if all(unpacked) else None,
             image.config.created_at,

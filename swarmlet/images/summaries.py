@@ -21,7 +21,7 @@ class ImageSummary:
 
     id: Digest
     digest: Digest
-    references: tuple[str, ...]
+    references: tuple[str, ...]  # sorted by their long form, as in Docker
     size: int
     unpacked_size: int | None
     created_at: float

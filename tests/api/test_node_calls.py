@@ -328,6 +328,15 @@ async def test_image_is_imported_listed_tagged_saved_and_removed(api: Api) -> No
     assert {attributes.get("a") for _, _, attributes in told} == {"b"}
 
 
+async def test_tags_are_in_the_order_of_their_long_form(api: Api) -> None:
+    await api.call("POST", "/images/create?fromSrc=-&repo=box&tag=1", body=rootfs())
+    for name in ("team/box", "docker/box"):
+        await api.call("POST", f"/images/box:1/tag?repo={name}&tag=1")
+    (row,) = (await api.call("GET", "/images/json")).json
+    shown = (await api.call("GET", "/images/box:1/json")).json
+    assert row["RepoTags"] == shown["RepoTags"] == ["docker/box:1", "box:1", "team/box:1"]
+
+
 async def test_older_clients_count_images_by_their_virtual_size(api: Api) -> None:
     await api.call("POST", "/images/create?fromSrc=-&repo=box", body=rootfs())
     (row,) = (await api.call("GET", "/v1.41/system/df?type=image")).json["Images"]

@@ -16,7 +16,7 @@ from swarmlet.images.summaries import ImageSummary
 
 
 def write_image_row(image: ImageSummary, containers: int) -> dict[str, Any]:
-    names = sorted(image.references)
+    names = list(image.references)
     return {
         "Id": image.id,
         "ParentId": "",
@@ -81,7 +81,7 @@ def disk_usage_of(image: ImageRecord, summary_of: Callable[[ImageRecord], ImageS
 
 def write_image(image: ImageRecord, summary: ImageSummary) -> dict[str, Any]:
     config = image.config
-    names = sorted(image.references)
+    names = list(summary.references)
     return {
         "Id": image.id,
         "RepoTags": names,
