@@ -24,7 +24,7 @@ from raft.membership import (
 from raft.messages import CHANGE, NOBODY, Entry, HardState, ServerId, SnapshotMeta
 from raft.outline import Outline
 from raft.records import Write
-from raft.scan import Contents, LogDamaged, current_segments, read_behind, segment_names
+from raft.scan import Behind, Contents, LogDamaged, current_segments, read_behind, segment_names
 from raft.snapshots import SnapshotDamaged, SnapshotFile, SnapshotStore, index_of, is_damage
 from raft.wal import SEGMENT_BYTES, WAL
 from raft.walframes import Keys
@@ -135,7 +135,7 @@ def load(
 ) -> Booted:
     """Read a server's log and its newest good snapshot.
 
-    Damaged segments that the snapshot covers are removed. If something else is lost in the middle,
+    Damaged parts that the snapshot covers are removed. If something else is lost in the middle,
     the server starts as one that recovers: it has no vote and acknowledges nothing until the others
     have made it whole.
 
@@ -152,28 +152,44 @@ def load(
     except LogDamaged as damage:
         logger.error("log damaged %s", damage)
         if found := behind_damage(snapshots, damage):
-            covered, _ = found
-            for name in covered:  # the oldest first: a power cut leaves no gap
-                disk.remove(name)
-            logger.warning("nothing lost: a snapshot covers the damage segments=%d", len(covered))
+            _drop_covered(disk, keys, found, segment_bytes)
+            logger.warning(
+                "nothing lost: a snapshot covers the damage index=%d", found.snapshot.index
+            )
         else:
             _salvage(disk, keys, snapshots, damage, segment_bytes)
         return _load_whole(disk, keys, cluster, snapshots, segment_bytes)
 
 
-def behind_damage(
-    snapshots: SnapshotStore, damage: LogDamaged
-) -> tuple[list[str], Contents] | None:
-    """If the newest good snapshot covers *damage*: the segments that may go, and the log then."""
+def behind_damage(snapshots: SnapshotStore, damage: LogDamaged) -> Behind | None:
+    """Return the log behind *damage*, if the newest good snapshot covers that."""
     snapshot, _ = newest_good(snapshots, damage.contents)
     found = snapshot and read_behind(snapshots.directory, snapshots.keys, snapshot)
-    if not found or found[1].cluster != snapshots.cluster:
+    if not found or found.contents.cluster != snapshots.cluster:
         return None
     try:
-        log_for(snapshot, found[1])
+        log_for(snapshot, found.contents)
     except LogDamaged:
         return None
     return found
+
+
+def _drop_covered(disk: DurableDir, keys: Keys, found: Behind, segment_bytes: int) -> None:
+    """Leave a log that has only what was *found*, also after a power cut in between."""
+    if not found.has_damage:
+        for name in found.covered:  # the oldest first: a power cut leaves no gap
+            disk.remove(name)
+        return
+    snapshot, contents = found.snapshot, found.contents
+    kept = contents.entries(disk, keys, snapshot.index + 1) if log_for(snapshot, contents) else ()
+    WAL.rebuild(
+        disk,
+        keys,
+        cluster=contents.cluster,
+        server=contents.server,
+        state=(contents.hard_state, [Write(snapshot=snapshot), Write(tuple(kept))]),
+        segment_bytes=segment_bytes,
+    )
 
 
 def _load_whole(

@@ -76,7 +76,7 @@ def _look(disk: DurableDir, keys: Keys, cluster: bytes) -> _Found:
         contents = Reader(disk, keys).read().contents
     except LogDamaged as damaged:
         if found := behind_damage(snapshots, damaged):
-            _, contents = found
+            contents = found.contents
         else:
             contents, damage = damaged.contents, str(damaged)
     snapshot, _ = newest_good(snapshots, contents)

@@ -26,6 +26,7 @@ from raft.walframes import (
     Chain,
     Keys,
     Kind,
+    LooseFrame,
     SegmentHeader,
     Verdict,
     WrongKey,
@@ -131,14 +132,18 @@ class Reader:
         self._contents = Contents(b"", ServerId(0))
         self._highest: dict[str, int] = {}
 
-    def read(self, *, skip: int = 0) -> Scanned:
-        """Read all segments but the first *skip*. Raises: LogMissing, LogDamaged, WrongKey."""
+    def read(self, *, skip: int = 0, start: LooseFrame | None = None) -> Scanned:
+        """Read all segments but the first *skip*; the next one from its frame *start* on.
+
+        Raises: LogMissing, LogDamaged, WrongKey.
+        """
         names = current_segments(self._directory)[skip:]
         if not names:
             raise LogMissing("there is no log here")
         chain, header, offset = None, None, 0
         for position in range(len(names)):
-            chain, header, offset = self._read_segment(names[position:], header, chain)
+            chain, header, offset = self._read_segment(names[position:], header, chain, start)
+            start = None
         assert chain is not None
         assert header is not None
         return Scanned(self._contents, header, names[-1], chain, offset, self._highest)
@@ -157,15 +162,19 @@ class Reader:
         )
 
     def _read_segment(
-        self, rest: list[str], before: SegmentHeader | None, chain: Chain | None
+        self,
+        rest: list[str],
+        before: SegmentHeader | None,
+        chain: Chain | None,
+        start: LooseFrame | None,
     ) -> tuple[Chain, SegmentHeader, int]:
         name, last = rest[0], len(rest) == 1
         data = self._directory.read(name)
         header = self._read_header(rest, data, before, chain)
-        chain = Chain(
-            self._cipher_of(name, header), number=header.frame_number, tag=header.previous_tag
-        )
-        offset = SEGMENT_HEADER_BYTES
+        offset, number, tag = SEGMENT_HEADER_BYTES, header.frame_number, header.previous_tag
+        if start is not None:
+            offset, number, tag = start.start, start.number, start.previous
+        chain = Chain(self._cipher_of(name, header), number=number, tag=tag)
         self._highest[name] = 0
         while True:
             frame = chain.read(data, offset)
@@ -248,33 +257,55 @@ class Reader:
         file.close()
 
 
-def read_behind(
-    directory: DurableDir, keys: Keys, snapshot: SnapshotMeta
-) -> tuple[list[str], Contents] | None:
-    """Read a damaged log without the segments that *snapshot* covers; return these, and the rest.
+@dataclass(frozen=True, slots=True)
+class Behind:
+    """A log as it reads behind its damage, which *snapshot* covers."""
+
+    snapshot: SnapshotMeta
+    contents: Contents
+    covered: list[str]  # the segments before those that were read
+    has_damage: bool  # the first one that was read, before the frames that count
+
+
+def read_behind(directory: DurableDir, keys: Keys, snapshot: SnapshotMeta) -> Behind | None:
+    """Read a damaged log without the segments and frames that *snapshot* covers.
 
     None unless the rest is sure to say all that counts: they could have been compacted.
     """
     names = current_segments(directory)
-    for skip in range(len(names) - 1, 0, -1):
+    for skip in reversed(range(len(names))):
         header = SegmentHeader.unpack(directory.read(names[skip], SEGMENT_HEADER_BYTES))
-        if header is not None and header.first_index <= snapshot.index + 1:
-            break
-    else:
-        return None
-    try:
-        scanned = Reader(directory, keys).read(skip=skip)
-    except LogDamaged:
-        return None
-    contents, log = scanned.contents, scanned.contents.log
-    if scanned.chain.number == header.frame_number:
-        return None  # each frame has the term and the vote, but there is none
-    if contents.server not in snapshot.configuration:
-        return None  # the first segment after a recovery has the configuration that counts
-    # Entries of another term may follow one that the snapshot was to replace.
-    if log.first > snapshot.index and log.term(log.first) not in (None, snapshot.term):
-        return None
-    return names[:skip], contents
+        if header is None or header.first_index > snapshot.index + 1:
+            continue
+        start = _behind_last_gap(directory.read(names[skip]), header.cipher(keys))
+        try:
+            scanned = Reader(directory, keys).read(skip=skip, start=start)
+        except LogDamaged:
+            return None
+        contents, log = scanned.contents, scanned.contents.log
+        if contents.server not in snapshot.configuration:
+            return None  # the first segment after a recovery has the configuration that counts
+        if start is not None and not log:
+            return None  # only the entries that follow a lost frame tell how far it went
+        # Each frame has the term and the vote.
+        has_vote = scanned.chain.number > header.frame_number
+        # Entries of another term may follow one that the snapshot was to replace.
+        follows = log.first <= snapshot.index or log.term(log.first) in (None, snapshot.term)
+        if has_vote and follows:
+            return Behind(snapshot, contents, names[:skip], start is not None)
+        if start is not None:
+            return None
+    return None
+
+
+def _behind_last_gap(data: bytes, cipher: AESGCM) -> LooseFrame | None:
+    """Return the last whole frame of a segment that has something unreadable before it."""
+    found, end = None, SEGMENT_HEADER_BYTES
+    for frame in loose_frames(data, cipher):
+        if frame.start != end:
+            found = frame
+        end = frame.end
+    return found
 
 
 def read_stretch(directory: DurableDir, keys: Keys, stretch: Stretch) -> list[Entry]:

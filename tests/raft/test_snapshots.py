@@ -16,7 +16,7 @@ from raft.disk import DiskFull
 from raft.messages import Configuration, Entry, HardState, Member, ServerId, SnapshotMeta
 from raft.records import Write
 from raft.repair import recover_alone_on
-from raft.scan import LogDamaged, segment_names
+from raft.scan import LogDamaged, Reader, segment_names
 from raft.snapshots import (
     CHUNK_BYTES,
     SnapshotDamaged,
@@ -324,11 +324,75 @@ def test_rot_in_a_segment_that_a_snapshot_covers_loses_nothing(
     assert [entry.index for entry in load(disk).wal.read(index + 1)] == list(range(index + 1, 61))
 
 
+def rotted(disk: MemoryDisk, *entries: int) -> dict[str, bytes]:
+    """The files of *disk*, after the frames of these *entries* have rotted."""
+    places = Reader(disk, KEY).read().contents.places
+    for entry in entries:
+        stretch = places.find(entry)
+        assert stretch
+        disk.files[stretch.segment].current[stretch.offset + 100] ^= 1
+    return image_of(disk)
+
+
+@pytest.mark.parametrize(
+    ("index", "entries"), [(3, [3]), (20, [1, 7]), (30, [3, 22, 25]), (50, [50]), (60, [59])]
+)
+@pytest.mark.parametrize("configuration", [ALONE, CONFIGURATION])
+def test_rot_before_the_end_of_a_snapshot_in_the_same_segment_loses_nothing(
+    index: int, entries: list[int], configuration: Configuration, caplog: pytest.LogCaptureFixture
+) -> None:
+    image = rotted(disk_with(60, SnapshotMeta(index, 2, configuration)), *entries)
+    behind = [Entry(number, 2, data=b"x" * 300) for number in range(index + 1, 61)]
+    disk = MemoryDisk(image)
+    booted = load(disk)
+    assert (booted.hard_state, booted.wal.read(index + 1)) == (HardState(2, ME, 60), behind)
+    assert "nothing lost" in caplog.text
+    assert not set(segment_names(disk)) & set(image)
+    booted.wal.append(HardState(3, ME, 61), [Write((Entry(61, 3),))])
+    assert load(disk).storage.last_index == 61
+    disk = MemoryDisk(image)
+    recover_alone_on(disk, KEY, CLUSTER, segment_bytes=SEGMENT)
+    assert load(disk).wal.read(index + 1) == behind
+
+
+def test_a_power_cut_while_covered_rot_is_taken_out_loses_nothing() -> None:
+    image = rotted(disk_with(30, SnapshotMeta(28, 2, ALONE)), 25)
+    for cut in range(12):
+        disk = MemoryDisk(image, cut_at=cut)
+        with suppress(PowerCut):
+            load(disk)
+        for files in disk.survivors():
+            booted = load(MemoryDisk(files))
+            assert (booted.hard_state, len(booted.wal.read(29))) == (HardState(2, ME, 30), 2)
+
+
+@pytest.mark.parametrize("entries", [[31], [25, 31], [25, 42], [25, 50], [25, 60]])
+def test_rot_behind_a_snapshot_is_not_passed_over(entries: list[int]) -> None:
+    image = rotted(disk_with(60, SnapshotMeta(30, 2, ALONE)), *entries)
+    disk = MemoryDisk(image)
+    with pytest.raises(LogDamaged):
+        load(disk)
+    assert image_of(disk) == image
+
+
+def test_a_frame_that_no_entry_follows_may_have_had_more_than_the_snapshot() -> None:
+    disk = disk_with(10, SnapshotMeta(9, 2, ALONE))
+    load(disk).wal.append(HardState(3, ME, 10), [])
+    with pytest.raises(LogDamaged):
+        load(MemoryDisk(rotted(disk, 10)))
+
+
+def test_a_new_term_may_begin_a_segment_right_behind_a_snapshot() -> None:
+    disk = disk_with(21, SnapshotMeta(21, 2, ALONE))
+    load(disk).wal.append(HardState(3, ME, 22), [Write((Entry(22, 3, data=b"x" * 300),))])
+    assert load(MemoryDisk(rotted(disk, 3))).storage.last_index == 22
+
+
 @pytest.mark.parametrize(
     "snapshot",
     [
-        pytest.param(SnapshotMeta(20, 2, ALONE), id="entry 21 is needed"),
-        pytest.param(SnapshotMeta(21, 1, ALONE), id="entry 22 may follow another entry 21"),
+        pytest.param(SnapshotMeta(2, 2, ALONE), id="entry 3 is needed"),
+        pytest.param(SnapshotMeta(3, 1, ALONE), id="entry 4 may follow another entry 3"),
         pytest.param(SnapshotMeta(30, 2, Configuration()), id="the log may have other voters"),
     ],
 )
@@ -344,10 +408,12 @@ def test_a_segment_that_may_say_more_than_the_snapshot_is_not_left_out(
 
 def test_the_segment_with_the_last_vote_is_not_left_out() -> None:
     """The power went when the next one was begun, and nothing is in that."""
-    disk = covered_rot(SnapshotMeta(42, 2, ALONE), entries=43)
+    disk = disk_with(43, SnapshotMeta(42, 2, ALONE))
     disk.files[segment_names(disk)[-1]].current[128:] = bytes(SEGMENT - 128)
+    early, last = (rotted(MemoryDisk(image_of(disk)), entry) for entry in (3, 42))
+    assert load(MemoryDisk(early)).hard_state == HardState(2, ME, 42)
     with pytest.raises(LogDamaged):
-        load(disk)
+        load(MemoryDisk(last))
 
 
 def test_a_server_that_may_have_forgotten_a_vote_does_not_start() -> None:
