@@ -43,7 +43,7 @@ def bind(claims: Mapping[Key, Spot], volumes: Mapping[str, Spot]) -> dict[Key, S
 def find_settled(
     claims: Mapping[Key, Spot], volumes: Mapping[str, Spot], bound: Mapping[Key, Spot]
 ) -> set[Key]:
-    """The claims whose place is beyond doubt: they have a volume by name, or ask for none."""
+    """The claims whose place is not guessed: they have a volume by name, or ask for none."""
     return {
         key
         for key, claim in claims.items()
@@ -104,7 +104,7 @@ def check_places(namespace: str, pod: Spot, known: Known) -> None:
         if not before or (is_of_node and known.is_exported):  # its remainder names the volume
             continue
         had = " or ".join(before)
-        if is_of_node or key in known.settled or any(_is_in(one, root) for one in before):
+        if is_of_node or _is_meant(key, before, known) or any(_is_in(one, root) for one in before):
             claim.remark(f"changes from {had} to {place}; no data is copied")
             continue
         advice = (
@@ -116,6 +116,17 @@ def check_places(namespace: str, pod: Spot, known: Known) -> None:
             f"the service has its data at {had}, and would get {place}; {advice}, or remove the "
             "service first to go on without that data"
         )
+
+
+def _is_meant(key: Key, before: list[str], known: Known) -> bool:
+    """Whether the files say that the claim *key* is to leave the places *before*."""
+    if key not in known.settled:
+        return False
+    # A claim that asks for no volume may have had one whose claimRef named it, now left out.
+    roots = list(filter(None, map(_place_of_volume, known.volumes.values())))
+    return key in known.volumes or all(
+        one.startswith(OF_NODE) or any(_is_in(one, root) for root in roots) for one in before
+    )
 
 
 def _claimed(pod: Spot, known: Known) -> Iterator[tuple[Spot, Spot, list[str]]]:

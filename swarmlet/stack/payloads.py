@@ -70,7 +70,7 @@ class Known:
     )
     #: what PersistentVolumeClaims stand for, if a PersistentVolume says it
     volumes: Mapping[Key, Spot] = field(default_factory=dict)
-    #: those whose place the files leave in no doubt (claims.py)
+    #: those whose place is not guessed (claims.py)
     settled: Collection[Key] = ()
     #: the spec of the service of the workload that is being read, if that runs
     running: Mapping[str, Any] | None = None

@@ -66,6 +66,18 @@ def test_a_claim_is_not_applied_without_the_volume_that_has_its_data(
     assert "apply the claim and its PersistentVolume too" in said
 
 
+@pytest.mark.parametrize(
+    "others", ["", claim("volumeName: b", "other") + volume("b", "local: {path: /b}")]
+)
+@pytest.mark.parametrize(("source", "place"), [(HOST, "/srv"), (SHARE, "nas:/a")])
+def test_a_plain_claim_is_not_applied_without_the_volume_that_names_it(
+    source: str, place: str, others: str
+) -> None:
+    plain = user() + claim("") + others
+    first, _ = applied(plain + volume("a", f"claimRef: {{name: data}}, {source}"))
+    assert f"data at {place}, and would get the volume default_data" in refusals(plain, first)
+
+
 def test_a_claim_follows_the_volume_that_it_names() -> None:
     named = user() + claim("volumeName: a")
     local, said = applied(named)
