@@ -91,7 +91,14 @@ SYSLOG_FORMATS: Mapping[str, Literal["unix", "rfc3164", "rfc5424", "rfc5424micro
     "rfc5424micro": "rfc5424micro",
 }
 SYSLOG_SOCKET = "/dev/log"
-TLS = "tcp+tls://"
+#: Option -> the schemes of its address
+SCHEMES = {
+    "syslog-address": ("udp", "tcp", "tcp+tls"),
+    "gelf-address": ("udp", "tcp"),
+    "fluentd-address": ("tcp", "tls"),
+}
+#: Those that are TCP with TLS.
+SECURE = ("tcp+tls", "tls")
 #: As Go's strconv.ParseBool.
 BOOLEANS = {
     **dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True),
@@ -195,11 +202,9 @@ def _server(
                 known = ", ".join(filter(None, SYSLOG_FORMATS))
                 raise UnusableTemplate(f"log option syslog-format: {form[:40]!r} is not {known}")
             address = given.get("syslog-address", SYSLOG_SOCKET)
-            secure = address.startswith(TLS)
-            address = _address(address.replace("+tls", "", secure), "syslog-address", 514)
             return runtime.LogServer(
-                address=address,
-                tls=_tls(given, address) if secure else {},
+                address=_address(address, "syslog-address", 514),
+                tls=_tls(given, address),
                 form=SYSLOG_FORMATS[form],
                 facility=_facility(given.get("syslog-facility", "daemon")),
                 host=host,
@@ -215,10 +220,10 @@ def _server(
         case "fluentd":
             precise = _is_true(given, "fluentd-sub-second-precision", False)
             own = {"container_id": words["FullID"], "container_name": f"/{words['Name']}"}
+            address = given.get("fluentd-address", "localhost")
             return runtime.LogServer(
-                address=_address(
-                    given.get("fluentd-address", "localhost"), "fluentd-address", 24224
-                ),
+                address=_address(address, "fluentd-address", 24224),
+                tls=_tls(given, address),
                 form="fluentd-nanoseconds" if precise else "fluentd",
                 tag=tag,
                 fields={**own, **attributes},
@@ -228,12 +233,15 @@ def _server(
 
 
 def _tls(given: Mapping[str, str], address: str) -> dict[str, str]:
-    """How the connection to *address* is secured. Raises UnusableTemplate."""
-    host = address.removeprefix("tcp://").rpartition(":")[0].strip("[]")
+    """How the connection to *address* is secured; {} if it is not. Raises UnusableTemplate."""
+    scheme, _, rest = address.partition("://")
+    place = _HOST_PORT.fullmatch(rest)
+    if scheme not in SECURE or place is None:
+        return {}
     found = {name: given[option] for option, name in SYSLOG_TLS.items() if given.get(option)}
     if not _is_true(given, "syslog-tls-skip-verify", False):
         found.pop("unverified", None)
-    return {"name": host, **found}
+    return {"name": place[1].strip("[]"), **found}
 
 
 def _address(text: str, option: str, usual: int) -> str:
@@ -243,7 +251,7 @@ def _address(text: str, option: str, usual: int) -> str:
     scheme, separator, rest = text.rpartition("://")
     if scheme in ("unix", "unixgram") and rest.startswith("/") and option != "gelf-address":
         return rest
-    schemes = ("tcp",) if option == "fluentd-address" else ("udp", "tcp")
+    schemes = SCHEMES[option]
     if not separator and option == "fluentd-address":
         scheme = "tcp"
     found = _HOST_PORT.fullmatch(rest)
@@ -252,7 +260,7 @@ def _address(text: str, option: str, usual: int) -> str:
         raise UnusableTemplate(
             f"log option {option}: {text[:60]!r} is not supported; write {forms}"
         )
-    return f"{scheme}://{found[1]}:{found[2] or usual}"
+    return f"{'tcp' if scheme in SECURE else scheme}://{found[1]}:{found[2] or usual}"
 
 
 def _facility(text: str) -> int:

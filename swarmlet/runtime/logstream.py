@@ -144,7 +144,8 @@ class LogStream:
             self._poller.watch(self._socket.fileno(), events, self._on_greeting)
             return
         events |= select.EPOLLOUT if self._has_unsent else 0
-        events |= select.EPOLLIN if self._unconfirmed else 0
+        # TLS sends tickets. To close with them unread is a reset, which drops what is on its way.
+        events |= select.EPOLLIN if self._unconfirmed or self._secured else 0
         self._poller.watch(self._socket.fileno(), events, self._on_event)
 
     def _disconnect(self) -> None:
@@ -247,7 +248,7 @@ class LogStream:
 
     def _hear(self, data: bytes) -> None:
         """Drop the messages whose receipts are in what the server says; it keeps their order."""
-        self._heard += data
+        self._heard = self._heard + data if self._unconfirmed else b""
         while self._unconfirmed:
             before, receipt, after = self._heard.partition(self._waiting[0][1])
             if not receipt:

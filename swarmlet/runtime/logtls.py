@@ -24,6 +24,14 @@ class SecureSocket(ssl.SSLSocket):
             return select.EPOLLOUT
         return 0
 
+    def recv(self, buflen: int = 1024, flags: int = 0) -> bytes:
+        """With the rest of a record that is longer: epoll would not tell of that."""
+        try:
+            data = super().recv(buflen, flags)
+        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            raise BlockingIOError from None
+        return data + super().recv(self.pending()) if self.pending() else data
+
     def send(self, data: bytes, flags: int = 0) -> int:  # type: ignore[override]
         try:
             return super().send(data, flags)

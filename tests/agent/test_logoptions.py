@@ -39,6 +39,10 @@ def test_options_of_syslog_and_fluentd_reach_the_server() -> None:
     assert server is not None
     assert (server.address, server.form) == ("tcp://localhost:24224", "fluentd-nanoseconds")
     assert server.fields == {"container_id": "1" * 64, "container_name": "/web"}
+    assert not server.tls
+    server = made("fluentd", {"fluentd-address": "tls://logs"}).server
+    assert server is not None
+    assert (server.address, server.tls) == ("tcp://logs:24224", {"name": "logs"})
 
 
 @pytest.mark.parametrize(
@@ -48,6 +52,8 @@ def test_options_of_syslog_and_fluentd_reach_the_server() -> None:
         ("syslog-format", "json"),
         ("syslog-address", "logs:514"),
         ("fluentd-address", "udp://logs"),
+        ("fluentd-address", "tls://logs:0"),
+        ("syslog-address", "tls://logs"),
     ],
 )
 def test_an_option_of_a_server_that_is_wrong_is_named(option: str, text: str) -> None:

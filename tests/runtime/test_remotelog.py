@@ -148,6 +148,43 @@ def test_a_syslog_server_may_ask_for_tls(tmp_path: Path, form: str, expected: by
     assert form == "unix" or int(found[1]) == len(found[2])
 
 
+@pytest.mark.parametrize("confirms", [False, True])
+def test_a_fluentd_server_may_ask_for_tls(tmp_path: Path, confirms: bool) -> None:
+    """TLS 1.3 sends tickets after the handshake: there is something to read, and yet no data."""
+    made = make_certificate(tmp_path)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(made.certificate, made.key)
+    file = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1)
+    poller = Poller()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(10)
+        address, tls = server.getsockname(), {"name": "127.0.0.1", "ca": str(made.certificate)}
+        options: Any = {"connects": True, "confirms": confirms, "poller": poller, "tls": tls}
+        log = RemoteLog(file, address, "fluentd", 3, "box", "web", {}, **options)
+        log.append("stdout", [b"secret\n"], SECOND)
+        accepted, _ = server.accept()
+        accepted.setblocking(False)
+        with context.wrap_socket(accepted, True, do_handshake_on_connect=False) as client:
+            heard = b""
+            while not heard:
+                poller.turn(0.01)
+                with suppress(ssl.SSLWantReadError):
+                    heard = client.recv(1000)
+            poller.turn(0.1)
+            _, _, record, *asked = msgpack.unpackb(heard)
+            if confirms:  # in one record of TLS, which is more than is read at a time
+                receipt = msgpack.packb({"ack": asked[0]["chunk"]})
+                client.sendall(bytes(logstream.HEARD_BYTES_MAX) + receipt)
+            until = time.monotonic() + 5
+            while poller.blocked and time.monotonic() < until:
+                poller.turn(0.1)
+                poller.drop_stalled()
+            assert (record["log"], bool(poller.blocked)) == ("secret", False)
+            log.close()
+            # A reset would throw away what is still on its way.
+            assert client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
+
+
 def test_what_fluentd_does_not_confirm_is_sent_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
