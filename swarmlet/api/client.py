@@ -47,9 +47,14 @@ class Client:
     out, True is 1, a dict or list becomes JSON, a tuple is given item by item."""
 
     def __init__(
-        self, host: str = DEFAULT_HOST, *, warn: Callable[[str], None] = lambda _: None
+        self,
+        host: str = DEFAULT_HOST,
+        *,
+        warn: Callable[[str], None] = lambda _: None,
+        seconds: float = ANSWER_SECONDS,
     ) -> None:
-        """*warn* gets what the daemon says beside an answer."""
+        """*warn* gets what the daemon says beside an answer; *seconds* is the wait for one."""
+        self._seconds = seconds
         self.host = host
         self._warn = warn
         self.path = socket_path(host)
@@ -81,7 +86,7 @@ class Client:
         """Return the answer's JSON, or None if it has no body. Raises ClientError."""
         body = b"" if document is None else dumps(document).encode()
         sent = {"Content-Type": "application/json", **(headers or {})}
-        connection, answer = self._ask(method, path, body, query, sent, ANSWER_SECONDS)
+        connection, answer = self._ask(method, path, body, query, sent, self._seconds)
         try:
             text = b"".join(connection.body(answer))
         except (OSError, BrokenAnswer) as exc:
@@ -121,7 +126,7 @@ class Client:
 
         Raises ClientError.
         """
-        connection, answer = self._ask("HEAD", target, b"", query, {}, ANSWER_SECONDS)
+        connection, answer = self._ask("HEAD", target, b"", query, {}, self._seconds)
         connection.close()
         return answer.headers
 
@@ -138,7 +143,7 @@ class Client:
             "Upgrade": "tcp",
             "Content-Type": "application/json",
         }
-        connection, answer = self._ask("POST", path, body, query, sent, ANSWER_SECONDS)
+        connection, answer = self._ask("POST", path, body, query, sent, self._seconds)
         if answer.status != 101:
             connection.close()
             raise ClientError(f"{self.host} does not answer as a swarmlet daemon does")

@@ -126,10 +126,8 @@ def test_odd_daemons_are_client_errors(
         daemon.get("/info")
 
 
-def test_daemon_that_says_nothing_is_given_up(
-    path: Path, daemon: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(client, "ANSWER_SECONDS", 0.05)
+def test_daemon_that_says_nothing_is_given_up(path: Path) -> None:
+    daemon = Client(f"unix://{path}", seconds=0.05)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(path))
         listener.listen(1)

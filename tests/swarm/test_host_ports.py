@@ -35,6 +35,8 @@ async def test_a_program_keeps_its_port_and_the_other_nodes_serve_it(tmp_path: P
         name = task["ID"][:12]
         await s.ask_until(h2, {name})
         assert await s.ask(h1) == "the host's"
+        doctor = await h2.run("swarmlet", "doctor", "--run-dir", str(h2.run_dir), check=False)
+        assert re.search(r"found +port 4789/UDP +in use by the daemon", doctor.stdout)
         said = await eventually(
             lambda: h1.run("swarmlet", "service", "ps", "--no-trunc", "web"),
             until=lambda done: "port 8080/tcp on node h1 belongs to busybox (pid" in done.stdout,

@@ -7,6 +7,7 @@ The life of an examination
     examine()      asks kernel.py and machine.py and returns findings in the order of their groups
     probe.py       a program of its own that tries the kernel's features in new namespaces, where
                    nothing can come to harm, and prints what happened
+    node.py        what the daemon that runs here says, and which port its networks have
     findings.py    one finding, the exit code, the summary                                   (pure)
 
 What always holds

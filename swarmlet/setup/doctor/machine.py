@@ -11,10 +11,11 @@ import socket
 import statistics
 import tempfile
 import time
+from dataclasses import replace
 from pathlib import Path
 
-from swarmlet.api.client import Client, ClientError
-from swarmlet.setup.doctor.findings import Finding, feature
+from swarmlet.setup.doctor import node
+from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
 from swarmlet.setup.doctor.firewalls import firewall
 
 RIGHTS, TOOLS, NETWORK, DISK, CLOCK, MEMORY = (
@@ -107,24 +108,57 @@ def tools() -> list[Finding]:
     return found
 
 
-def ports(port: int, data_path_port: int, in_swarm: bool) -> list[Finding]:
-    """Whether the ports are free, or ours already."""
-    wanted = [
-        ("TCP", port, socket.SOCK_STREAM, "all streams between nodes"),
-        ("UDP", port, socket.SOCK_DGRAM, "gossip"),
-        ("UDP", data_path_port, socket.SOCK_DGRAM, "overlay networks (VXLAN)"),
-    ]
+def answering(daemon: node.Daemon) -> list[Finding]:
+    """A finding if a daemon is there and does not answer."""
+    fix = "see `journalctl -u swarmlet`, then `systemctl restart swarmlet`; containers go on"
+    if daemon.silence in (None, NOT_TRIED):
+        return []
+    return [feature(NETWORK, "daemon", daemon.silence, why="every command", fix=fix)]
+
+
+def node_ports(port: int, daemon: node.Daemon) -> list[Finding]:
+    """Whether the node's own port is free, or ours already: only in a swarm is it opened."""
     found = []
-    for protocol, number, kind, why in wanted:
-        error = try_port(kind, number)
-        detail = "free"
-        if error == IN_USE and in_swarm:
-            error, detail = None, "in use by the daemon that runs here"
-        option = "--data-path-port" if number == data_path_port else "--listen"
-        fix = f"stop what uses it, or choose another one with {option}"
-        name = f"port {number}/{protocol}"
-        found.append(feature(NETWORK, name, error, why=why, fix=fix, detail=detail))
+    for kind, why in (
+        (socket.SOCK_STREAM, "all streams between nodes"),
+        (socket.SOCK_DGRAM, "gossip"),
+    ):
+        one = _port(kind, port, why, "--listen")
+        if one.detail == IN_USE and daemon.in_swarm:
+            one = _ours(one)
+        elif one.detail == IN_USE and daemon.silence:
+            detail = "in use, perhaps by the daemon that runs here"
+            fix = "run it as root" if daemon.silence == NOT_TRIED else "ask again when that answers"
+            one = replace(one, status=Status.UNKNOWN, detail=detail, fix=fix)
+        found.append(one)
     return found
+
+
+def data_port(port: int, daemon: node.Daemon, run_dir: Path) -> Finding:
+    """Whether the port of VXLAN is free, or ours already. Docker's swarm has the same one."""
+    found = _port(socket.SOCK_DGRAM, port, "overlay networks (VXLAN)", "--data-path-port")
+    if found.detail != IN_USE:
+        return found
+    try:
+        opened = node.vxlan_port(run_dir)
+    except OSError:
+        return replace(found, status=Status.UNKNOWN, detail=f"{IN_USE}; by whom is {NOT_TRIED}")
+    if opened == port:
+        return _ours(found)
+    if daemon.in_swarm and (opened or daemon.data_path_port) != port:
+        detail = "in use by another program; no harm if the swarm has another data-path-port"
+        return replace(found, status=Status.DEGRADED, detail=detail)
+    return found
+
+
+def _port(kind: int, number: int, why: str, option: str) -> Finding:
+    name = f"port {number}/{'TCP' if kind == socket.SOCK_STREAM else 'UDP'}"
+    fix = f"stop what uses it, or choose another one with {option}"
+    return feature(NETWORK, name, try_port(kind, number), why=why, fix=fix, detail="free")
+
+
+def _ours(port: Finding) -> Finding:
+    return replace(port, status=Status.FOUND, detail="in use by the daemon that runs here", fix="")
 
 
 def try_port(kind: int, number: int) -> str | None:
@@ -139,13 +173,10 @@ def try_port(kind: int, number: int) -> str | None:
     return None
 
 
-def addresses(run_dir: Path) -> list[Finding]:
+def addresses(daemon: node.Daemon) -> list[Finding]:
     """Whether networks have addresses that the host uses: the daemon that runs here knows."""
-    try:
-        networks = Client(f"unix://{run_dir / 'swarmlet.sock'}").get("/networks")
-    except ClientError:
-        networks = []  # without a daemon there is none
-    warnings = [text for network in networks for text in network.get("Warnings") or ()]
+    if daemon.silence:
+        return []
     return [
         feature(
             NETWORK,
@@ -156,17 +187,8 @@ def addresses(run_dir: Path) -> list[Finding]:
             optional=True,
             detail="no network of containers overlaps one of this machine",
         )
-        for warning in warnings or [None]
+        for warning in daemon.warnings or [None]
     ]
-
-
-def is_in_swarm(run_dir: Path) -> bool:
-    """Whether a daemon runs here that is a node of a swarm: no other has the ports open."""
-    try:
-        info = Client(f"unix://{run_dir / 'swarmlet.sock'}").get("/info")
-    except ClientError:
-        return False
-    return bool(info["Swarm"]["LocalNodeState"] != "inactive")
 
 
 def host_name(name: str) -> Finding:
@@ -307,12 +329,15 @@ def memory(meminfo: str) -> Finding:
 def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> list[Finding]:
     folder = existing(state_dir)
     room = os.statvfs(folder)
+    daemon = node.ask(run_dir)
     mountinfo = Path("/proc/self/mountinfo").read_text()
     return [
         *rights(),
         *tools(),
-        *ports(port, data_path_port, is_in_swarm(run_dir)),
-        *addresses(run_dir),
+        *answering(daemon),
+        *node_ports(port, daemon),
+        data_port(data_path_port, daemon, run_dir),
+        *addresses(daemon),
         host_name(socket.gethostname()),
         firewall(NETWORK, port, data_path_port),
         clock(time.time(), is_synchronised()),
