@@ -78,15 +78,30 @@ def keep(path: str, compiled: bytes) -> None:
     """Write what a module was *compiled* to, and forget those that were not used for long."""
     folder = os.path.dirname(path)
     os.makedirs(folder, 0o700, exist_ok=True)
-    new = f"{path}.{os.getpid()}"
+    new = f"{path}.{os.urandom(8).hex()}"  # not the pid: that is 1 in each container
     with open(new, "wb") as file:
         os.fchmod(file.fileno(), 0o644)  # the folder is closed; a container's user gets the file
         file.write(compiled)
+        file.flush()
+        os.fsync(file.fileno())  # or a power cut leaves machine code with holes, for ever
     os.replace(new, path)
-    with os.scandir(folder) as entries:
-        files = sorted(entries, key=lambda entry: entry.stat().st_mtime, reverse=True)
-    for entry in files[KEPT_MAX:]:
-        os.unlink(entry.path)
+    for old in oldest_beside(path, KEPT_MAX):
+        with suppress(FileNotFoundError):
+            os.unlink(old)
+
+
+def oldest_beside(path: str, count_max: int) -> list[str]:
+    """Return what has to go from the folder of *path* so that it has *count_max* entries.
+
+    Never *path*, which seems the oldest on a host whose clock is not set yet.
+    """
+    found = []
+    with os.scandir(os.path.dirname(path)) as entries:
+        for entry in entries:
+            with suppress(FileNotFoundError):  # another container's, renamed or removed meanwhile
+                if entry.path != path:
+                    found.append((entry.stat().st_mtime, entry.path))
+    return [old for _, old in sorted(found, reverse=True)[count_max - 1 :]]
 
 
 def refusal(what: str, reason: object) -> LaunchError:

@@ -41,6 +41,7 @@ from swarmlet.runtime.modulefiles import (
     find,
     keep,
     look,
+    oldest_beside,
     package,
     refusal_of_compiler,
 )
@@ -254,9 +255,8 @@ def copy_of(program: str, folder: str) -> str:
             shutil.rmtree(new, ignore_errors=True)
             _copy(program, new)
             os.rename(new, copy)
-            copies = sorted(os.scandir(folder), key=lambda entry: entry.stat().st_mtime)
-            for entry in copies[:-COPIES_MAX]:
-                shutil.rmtree(entry.path, ignore_errors=True)
+            for old in oldest_beside(copy, COPIES_MAX):
+                shutil.rmtree(old, ignore_errors=True)
     finally:
         os.close(lock)
     return copy
