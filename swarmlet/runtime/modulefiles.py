@@ -55,23 +55,28 @@ def find(paths: Sequence[str]) -> tuple[str, bytes]:
 
     Raises LaunchError.
     """
+    failure = LaunchError(errno.ENOENT, f'module "{paths[0]}" not found in the image', paths[0])
     for path in paths:
         try:
             data = _read(path)
-        except FileNotFoundError:
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except (PermissionError, IsADirectoryError) as error:  # as execvp(3): a later one may do
+            text = f'module "{path}" cannot be read: {error.strerror}'
+            failure = LaunchError(error.errno, text, path)
             continue
         if not data.startswith(MODULE):
             raise LaunchError(errno.ENOEXEC, f"{path} is not a WebAssembly module", path)
         return path, data
-    raise LaunchError(errno.ENOENT, f'module "{paths[0]}" not found in the image', paths[0])
+    raise failure
 
 
 def _read(path: str) -> bytes:
     with open(path, "rb") as file:
-        data = file.read(MODULE_BYTES_MAX + 1)
-    if len(data) > MODULE_BYTES_MAX:
-        raise LaunchError(errno.EFBIG, "a module may not have more than 1 GiB", path)
-    return data
+        size = os.fstat(file.fileno()).st_size
+        if size > MODULE_BYTES_MAX:
+            raise LaunchError(errno.EFBIG, "a module may not have more than 1 GiB", path)
+        return file.read(size)  # it asks for that much memory, however little there is to read
 
 
 def keep(path: str, compiled: bytes) -> None:

@@ -18,6 +18,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import hashlib
+import mmap
 import os
 import re
 import shutil
@@ -65,6 +66,8 @@ LISTED = re.compile(r"^\s*(\S+) => (/.*) \(0x[0-9a-f]+\)$", re.MULTILINE)
 OF_ENGINE = ("LD_", "GLIBC_", "MALLOC_", "RUST_", "WASMTIME_")
 #: Of the sections of a module, and of a component: what it imports, what it exports.
 IMPORTS, EXPORTS, COMPONENT_EXPORTS = 2, 7, 11
+#: The function of a command, behind the length of its name: other names end so, too.
+START = b"\x06_start"
 #: Seconds for the program to say its release.
 TIMEOUT = 60.0
 PT_INTERP = 3  # <elf.h>
@@ -141,7 +144,7 @@ def options_for(
             options += ["-S", "http", *network]
         else:
             raise LaunchError(errno.ENOEXEC, LIBRARY)
-    elif b"_start" not in section(data, EXPORTS):
+    elif START not in section(data, EXPORTS):
         raise LaunchError(errno.ENOEXEC, LIBRARY)
     elif ACCEPT.encode() in section(data, IMPORTS):
         if release >= NO_SOCKETS:
@@ -269,7 +272,10 @@ def _copy(program: str, folder: str) -> None:
         raise _unusable(program, "is a script or no program; name the program itself")
     if other := other_machine(head):
         raise _unusable(program, f"is {other}")
-    loader = interpreter(head)
+    try:
+        loader = interpreter(program)
+    except struct.error:
+        raise _unusable(program, "is cut short") from None
     if loader and not os.path.exists(loader):
         raise _unusable(program, f"needs {loader}, which this host does not have")
     said = _ask(program, program, "--version")
@@ -301,13 +307,15 @@ def _unusable(program: str, reason: str) -> LaunchError:
     return LaunchError(errno.ENOEXEC, text, program)
 
 
-def interpreter(head: bytes) -> str:
-    """Return the loader that a program needs, by its first bytes; "" for a static one. Pure."""
-    start, size, count = struct.unpack_from("<32xQ14xHH", head)  # Elf64_Ehdr
-    for place in range(start, start + size * count, size):
-        kind, offset, length = struct.unpack_from("<I4xQ16xQ", head, place)  # Elf64_Phdr
-        if kind == PT_INTERP:
-            return head[offset : offset + length].rstrip(b"\0").decode()
+def interpreter(program: str) -> str:
+    """Return the loader that *program* needs; "" for a static one. Raises struct.error."""
+    # Its name may stand anywhere: patchelf moves it to the end.
+    with open(program, "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as data:
+        start, size, count = struct.unpack_from("<32xQ14xHH", data)  # Elf64_Ehdr
+        for place in range(start, start + size * count, size):
+            kind, offset, length = struct.unpack_from("<I4xQ16xQ", data, place)  # Elf64_Phdr
+            if kind == PT_INTERP:
+                return data[offset : offset + length].rstrip(b"\0").decode()
     return ""
 
 
@@ -376,7 +384,9 @@ def compile_apart(kernel: Linux, engine: Program, data: bytes) -> bytes:
         if status:
             os.lseek(said, 0, os.SEEK_SET)
             raise refusal_of_compiler(status, os.read(said, 4096))
-        with open(f"/proc/self/fd/{memory}/compiled", "rb") as file:
+        # A link would be followed with our rights, among the host's files.
+        made = os.open("compiled", os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=memory)
+        with open(made, "rb") as file:
             return file.read()
     finally:
         ours.close()

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import os
+import struct
+import tracemalloc
 from pathlib import Path
 
 import pytest
+import wasmtime
 
 from swarmlet.runtime import modulefiles, wasmprogram
-from swarmlet.runtime.modulefiles import keep
+from swarmlet.runtime.launcher import LaunchError
+from swarmlet.runtime.modulefiles import find, keep
+from tests.runtime.modules import HELLO
 
 
 def test_two_containers_may_keep_one_module_at_once(
@@ -58,3 +63,43 @@ def test_what_was_just_made_stays_though_the_clock_was_set_back(
     assert set(os.listdir(modules)) == {"newer", "kept"}
     copy = wasmprogram.copy_of(__file__, str(copies))
     assert set(copies.iterdir()) == {copies / "newer", Path(copy)}
+
+
+def test_a_small_module_is_read_with_little_memory(tmp_path: Path) -> None:
+    """A host with less than a gigabyte refuses to promise one."""
+    (tmp_path / "a.wasm").write_bytes(HELLO)
+    tracemalloc.start()
+    try:
+        find([str(tmp_path / "a.wasm")])
+        assert tracemalloc.get_traced_memory()[1] < 1 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_the_search_for_a_module_goes_past_what_cannot_be_opened(tmp_path: Path) -> None:
+    module = tmp_path / "a.wasm"
+    module.write_bytes(HELLO)
+    assert find([f"{module}/a.wasm", str(tmp_path), str(module)]) == (str(module), HELLO)
+    with pytest.raises(LaunchError, match="cannot be read: Is a directory"):
+        find([str(tmp_path), f"{tmp_path}/b.wasm"])
+
+
+def test_a_name_that_ends_with_start_makes_no_command() -> None:
+    library = bytes(wasmtime.wat2wasm('(module (func (export "__wbindgen_start")))'))
+    with pytest.raises(LaunchError, match="is a library"):
+        wasmprogram.options_for(library, 36, "a.wasm", {}, has_ipv6=False)
+
+
+def test_the_loader_may_be_named_far_behind_the_head_of_the_program(tmp_path: Path) -> None:
+    """There patchelf puts it."""
+    head = bytearray(Path("/proc/self/exe").read_bytes()[:64])
+    struct.pack_into("<Q", head, 32, 5000)
+    struct.pack_into("<HH", head, 54, 56, 1)
+    table = struct.pack("<I4xQ16xQ16x", wasmprogram.PT_INTERP, 5056, 11)
+    program = tmp_path / "wasmtime"
+    program.write_bytes(head.ljust(5000, b"\0") + table + b"/none/ld.so")
+    with pytest.raises(LaunchError, match=r"needs /none/ld\.so"):
+        wasmprogram.copy_of(str(program), str(tmp_path / "copies"))
+    program.write_bytes(head)
+    with pytest.raises(LaunchError, match="is cut short"):
+        wasmprogram.copy_of(str(program), str(tmp_path / "copies"))

@@ -202,6 +202,12 @@ async def test_a_static_program_needs_no_loader(lab: Lab) -> None:
     lab.host = probe(wasmtime=str(program))
     async with lab.supervisor() as supervisor:
         assert await run(supervisor, lab.spec("/hello.wasm")) == (0, "static\n")
+    # The compiler has no rights, and gets none by a link in the place of its answer.
+    linking = f'symlink("{source}", words[5])'
+    text = source.read_text().replace('fputs("\\177ELF", fopen(words[5], "w"))', linking)
+    source.write_text(f"#include <unistd.h>\n{text}")
+    compiled(source, program, "-static")
+    await refused(lab, "/hello.wasm", "symbolic links")
 
 
 async def test_a_program_that_was_named_goes_before_the_package(lab: Lab, program: Path) -> None:
