@@ -17,7 +17,7 @@ from swarmlet.cli.entry import run
 from swarmlet.runtime import syscalls
 from swarmlet.setup import install, uninstall
 from swarmlet.setup.install import Places
-from swarmlet.setup.uninstall import mounts_below, remove_folder, unescaped
+from swarmlet.setup.uninstall import mounts_below, remove_folder
 from tests.lab import Host, Lab, eventually, kernel, residue, systemd
 from tests.lab.rootfs import write_rootfs
 from tests.test_trees import make_chain
@@ -157,10 +157,6 @@ def test_a_folder_that_all_may_write_to_stays_though_it_is_empty(tmp_path: Path)
     (tmp_path / "zygote.log").touch()
     assert remove_folder(tmp_path, uninstall.RUN_ENTRIES, [], print) == []
     assert list(tmp_path.iterdir()) == []
-
-
-def test_mount_points_are_read_as_the_kernel_writes_them() -> None:
-    assert unescaped(r"/a\040b\134c") == r"/a b\c"
 
 
 # A daemon as small as one can be, with systemd's protocol, our socket, a zygote and its containers.

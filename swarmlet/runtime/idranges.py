@@ -18,6 +18,7 @@ from swarmlet.quickclass import dataclass
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.cloning import owner_of
 from swarmlet.runtime.host import Host
+from swarmlet.runtime.mounttable import file_system_of, mounts_below, mounts_in, read_mountinfo
 from swarmlet.runtime.parts import IdMapping
 
 OWNER = "swarmlet"
@@ -152,7 +153,7 @@ def refusal(host: Host, state_dir: str) -> str:
     """Return why user namespaces cannot be used with layers in *state_dir*; "" if they can."""
     if not host.user_namespaces:
         return "the kernel has no user namespaces with idmapped layers (5.19 or newer)"
-    mountinfo = Path("/proc/self/mountinfo").read_text()
+    mountinfo = read_mountinfo()
     fstype = file_system_of(os.path.realpath(state_dir), mountinfo)
     if host.kernel < MAPPED_SINCE.get(fstype, (999, 0)):
         release = ".".join(map(str, host.kernel))
@@ -172,23 +173,13 @@ def mount_refusal(host: Host, source: str, fstype: str = "") -> str:
     found = {source: fstype}
     if not fstype:
         source = os.path.realpath(source)
-        mountinfo = Path("/proc/self/mountinfo").read_text(errors="replace")
+        mountinfo = read_mountinfo()
         found = {source: file_system_of(source, mountinfo), **mounts_below(source, mountinfo)}
     for place, kind in found.items():
         if host.kernel < MOUNTS_MAPPED_SINCE.get(kind, (999, 0)) and kind not in KERNELS_OWN:
-            return f"{place} is on {kind}, whose owners this kernel cannot map"
+            shown = place.encode(errors="replace").decode()  # a name need not be UTF-8
+            return f"{shown} is on {kind}, whose owners this kernel cannot map"
     return ""
-
-
-def mounts_below(path: str, mountinfo: str) -> dict[str, str]:
-    """Return the type of each file system that is mounted below *path*, by its place."""
-    found = {}
-    for line in mountinfo.splitlines():
-        left, _, right = line.partition(" - ")
-        target = left.split()[4].replace("\\040", " ")
-        if target.startswith(f"{path.rstrip('/')}/"):
-            found[target] = right.split()[0]
-    return found
 
 
 def is_visible(fstype: str, mountinfo: str) -> bool:
@@ -199,38 +190,9 @@ def is_visible(fstype: str, mountinfo: str) -> bool:
     folders that are there to be mounted on do not count.
     """
     whole, covered = set(), set()
-    for line in mountinfo.splitlines():
-        left, _, right = line.partition(" - ")
-        number, parent, _, root, target, options, *_ = left.split()
-        if right.split()[0] == fstype and root == "/" and "ro" not in options.split(","):
-            whole.add(number)
-        if not target.endswith(MOUNT_POINTS):
-            covered.add(parent)
+    for one in mounts_in(mountinfo):
+        if one.fstype == fstype and one.root == "/" and one.writable:
+            whole.add(one.number)
+        if not one.target.endswith(MOUNT_POINTS):
+            covered.add(one.parent)
     return not whole <= covered
-
-
-def file_system_of(path: str, mountinfo: str) -> str:
-    """Return the type of the file system that *path* is on, from /proc/self/mountinfo."""
-    _, _, right = _mount_of(path, mountinfo).partition(" - ")
-    return right.split()[0] if right else ""
-
-
-def is_shared(path: str, mountinfo: str, *, or_slave: bool = False) -> bool:
-    """Whether what is mounted below *path* can reach other mount namespaces.
-
-    *or_slave*: or comes from another one.
-    """
-    left, _, _ = _mount_of(path, mountinfo).partition(" - ")
-    kinds = ("shared:", "master:") if or_slave else "shared:"
-    return any(word.startswith(kinds) for word in left.split()[6:])
-
-
-def _mount_of(path: str, mountinfo: str) -> str:
-    """Return the line of the mount that *path* is on; "" if there is none."""
-    best, found = "", ""
-    for line in mountinfo.splitlines():
-        target = line.split()[4].replace("\\040", " ")
-        inside = f"{path}/".startswith(f"{target.rstrip('/')}/")
-        if inside and len(target) >= len(best):
-            best, found = target, line
-    return found

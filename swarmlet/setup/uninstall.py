@@ -14,7 +14,6 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
-import re
 import select
 import signal
 import socket
@@ -32,6 +31,7 @@ from overlay.nftables import Nft, open_nft
 from overlay.savedsettings import SavedSettings
 from swarmlet.files.trees import remove_tree
 from swarmlet.runtime import syscalls
+from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from swarmlet.runtime.state import read_state
 from swarmlet.setup.install import (
     BOOTED,
@@ -346,10 +346,9 @@ def groups_of(places: Places) -> list[str]:
 
 
 def hierarchies() -> Iterator[Path]:
-    for line in Path("/proc/self/mountinfo").read_text().splitlines():
-        before, _, after = line.partition(" - ")
-        if after.split(" ")[0] in ("cgroup", "cgroup2"):
-            yield Path(unescaped(before.split(" ")[4]))
+    for one in mounts_in(read_mountinfo()):
+        if one.fstype in ("cgroup", "cgroup2"):
+            yield Path(one.target)
 
 
 def groups(names: Sequence[str]) -> Iterator[Path]:
@@ -409,22 +408,13 @@ def remove_cgroups(places: Places, report: Report) -> list[str]:
 # Mounts.
 
 
-def unescaped(text: str) -> str:
-    """proc_pid_mountinfo(5): space, tab, newline and backslash are written in octal."""
-    return re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), text)
-
-
 def mounts_below(places: Places) -> list[str]:
     """Mount points within our entries, the newest first.
 
     Not the two folders themselves: a disk that the user mounted there is the user's.
     """
-    found, ours = [], all_entries(places)
-    for line in Path("/proc/self/mountinfo").read_text().splitlines():
-        point = unescaped(line.split(" ")[4])
-        if is_within(point, ours):
-            found.append(point)
-    return found[::-1]
+    ours, mounts = all_entries(places), reversed(mounts_in(read_mountinfo()))
+    return [one.target for one in mounts if is_within(one.target, ours)]
 
 
 def remove_mounts(places: Places, report: Report) -> list[str]:

@@ -270,7 +270,7 @@ async def test_those_with_one_folder_share_a_look_and_wait_for_no_other_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mountinfo = "1 0 0:1 / /dead rw - nfs4 a:/ rw\n2 0 0:2 / /my\\040nas rw - cifs //b/c rw\n"
-    monkeypatch.setattr(Path, "read_text", lambda *_, **__: mountinfo)
+    monkeypatch.setattr(mounting, "read_mountinfo", lambda: mountinfo)
     volumes = Volumes(tmp_path)
     monkeypatch.setattr(volumes, "file_system", lambda _: read_options(TMPFS))
     monkeypatch.setattr(volumes, "is_mounted", lambda _: True)

@@ -22,12 +22,11 @@ from swarmlet.runtime.idranges import (
     DEFAULT_BASE,
     RANGE_SIZE,
     IdRanges,
-    file_system_of,
-    is_shared,
     is_visible,
     read_ranges,
     refusal,
 )
+from swarmlet.runtime.mounttable import file_system_of, is_shared
 from swarmlet.runtime.spec import (
     Capabilities,
     ContainerSpec,

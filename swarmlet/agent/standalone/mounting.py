@@ -31,7 +31,7 @@ from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.records import BY_OTHERS, ContainerRecord, MountKind, MountPoint
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.idranges import file_system_of, is_shared
+from swarmlet.runtime.mounttable import file_system_of, is_shared, read_mountinfo
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import Bell, run_long
@@ -86,7 +86,7 @@ async def wait_for_servers(folders: Sequence[str]) -> None:
 
 def _served(folders: Iterable[str]) -> dict[str, str]:
     """Return those of *folders* that are on a server, each with its type of file system."""
-    mounted = Path("/proc/self/mountinfo").read_text(errors="replace")
+    mounted = read_mountinfo()
     types = {folder: file_system_of(folder, mounted) for folder in folders}
     return {folder: fstype for folder, fstype in types.items() if fstype in OF_SERVERS}
 
@@ -261,7 +261,7 @@ async def mounted(volumes: Volumes, record: ContainerRecord) -> AsyncIterator[No
 def propagation_notices(points: Iterable[MountPoint]) -> list[str]:
     """Return a warning for each bind that asks for the host's later mounts and will get none."""
     slaves = [point for point in points if point.propagation in ("slave", "rslave")]
-    mountinfo = Path("/proc/self/mountinfo").read_text() if slaves else ""
+    mountinfo = read_mountinfo() if slaves else ""
     return [
         f"path {point.source} is not on a shared or slave mount, so what the host mounts there "
         "later does not reach the container; make it one with `mount --make-rshared`"
@@ -288,7 +288,7 @@ def sharing_refused(source: str, propagation: str) -> str:
     """
     if propagation not in ("shared", "rshared"):
         return ""
-    if is_shared(os.path.realpath(source), Path("/proc/self/mountinfo").read_text()):
+    if is_shared(os.path.realpath(source), read_mountinfo()):
         return ""
     return (
         f"path {source} is not on a shared mount, as bind-propagation={propagation} needs; make it "

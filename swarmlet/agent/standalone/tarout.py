@@ -14,7 +14,7 @@ import stat
 import struct
 import tarfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -23,6 +23,7 @@ from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY
 from swarmlet.images.placing import OPAQUE_XATTRS, keeps_xattr
 from swarmlet.images.tarstream import DEPTH_MAX
+from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 
 COPY_BYTES = 256 * 1024
 #: How long one archive waits in all for programs to give up their leases on files (fcntl(2)), as
@@ -244,26 +245,10 @@ def capability_inside(value: bytes, owners: Owners) -> bytes:
 def unread_in(process: str) -> frozenset[int]:
     """The file systems, by st_dev, that *process* sees and no archive shall have the files of."""
     return frozenset(
-        device
-        for device, point, kind in _mounts(process)
-        if kind in MADE_UP or (point, kind) == ("/dev", "tmpfs")
+        os.makedev(*map(int, one.device.split(":")))
+        for one in mounts_in(read_mountinfo(process))
+        if one.fstype in MADE_UP or (one.target, one.fstype) == ("/dev", "tmpfs")
     )
-
-
-def _mounts(process: str) -> Iterator[tuple[int, str, str]]:
-    """Yield device, place and type of each mount (proc_pid_mountinfo(5))."""
-    with open(f"/proc/{process}/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-        for line in file:
-            left, _, right = line.partition(" - ")
-            _, _, device, _, point, *_ = left.split(" ")
-            major, _, minor = device.partition(":")
-            yield os.makedev(int(major), int(minor)), _unescape(point), right.split(" ")[0]
-
-
-def _unescape(text: str) -> str:
-    for escape, meant in (("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")):
-        text = text.replace(escape, meant)
-    return text
 
 
 def write_all(fd: int) -> Write:

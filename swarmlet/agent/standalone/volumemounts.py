@@ -9,7 +9,6 @@ from __future__ import annotations
 import errno
 import json
 import os
-import re
 import subprocess
 import sys
 from contextlib import suppress
@@ -21,6 +20,7 @@ import trio
 
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.volumeoptions import FileSystem
+from swarmlet.runtime.mounttable import mounts_below, read_mountinfo
 from swarmlet.waiting import Together
 
 #: Seconds that a server has to answer, and that the kernel has to let go of one.
@@ -99,14 +99,8 @@ async def unmount(place: Path) -> None:
 
 def mounted_below(folder: Path) -> set[Path]:
     """The places below *folder* where something is mounted, with *folder* written as it is."""
-    found, real = set(), os.path.realpath(folder) + "/"  # the kernel's paths have no links
-    # As text: there is a line for each container, and a Path costs ten times as much.
-    for line in Path("/proc/self/mountinfo").read_text(errors="replace").splitlines():
-        # proc_pid_mountinfo(5): a space is written as \\040.
-        place = re.sub(r"\\([0-7]{3})", lambda m: chr(int(m[1], 8)), line.split(" ", 5)[4])
-        if place.startswith(real):
-            found.add(folder / place.removeprefix(real))
-    return found
+    real = os.path.realpath(folder) + "/"  # the kernel's paths have no links
+    return {folder / place.removeprefix(real) for place in mounts_below(real, read_mountinfo())}
 
 
 def named(name: str, source: FileSystem) -> str:

@@ -44,6 +44,7 @@ from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY
 from swarmlet.manager.errors import ControlError
 from swarmlet.model import ARCHITECTURES, Role
+from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 
 #: The leader's time to send its counts for `info`, which must answer also without a leader.
 SUMMARY_SECONDS = 2.0
@@ -229,12 +230,11 @@ def file_system_of(folder: str) -> str:
     """What the kernel calls the file system that *folder* is on, in Docker's word for ext4."""
     try:
         device = os.stat(folder).st_dev
-        with open("/proc/self/mountinfo") as file:
-            mounts = [line.split() for line in file]
+        mounts = mounts_in(read_mountinfo())
     except OSError:
         return "unknown"
     number = f"{os.major(device)}:{os.minor(device)}"
-    found = next((m[m.index("-") + 1] for m in mounts if m[2] == number), "unknown")
+    found = next((one.fstype for one in mounts if one.device == number), "unknown")
     return "extfs" if found in ("ext2", "ext3", "ext4") else found
 
 

@@ -28,6 +28,7 @@ from swarmlet.runtime.channels import recv_fd
 from swarmlet.runtime.cloning import bear
 from swarmlet.runtime.failures import RuntimeFailure, of_step
 from swarmlet.runtime.host import Host, HostError, probe
+from swarmlet.runtime.mounttable import read_mountinfo
 from swarmlet.runtime.oci.bundlechild import BundleChild
 from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.plan import Clone, device_rules, exec_plan, plan, removal
@@ -309,8 +310,8 @@ def look_at(pid: int, driver: cgroups.Driver, spec: ContainerSpec, state_dir: Pa
             descriptors.append(os.readlink(f"{here}/fd/{fd}"))
         except OSError:
             continue
-    mountinfo = Path(f"{here}/mountinfo").read_text()
-    mounted = mounted_of(mountinfo, Path("/proc/self/mountinfo").read_text())
+    mountinfo = read_mountinfo(pid)
+    mounted = mounted_of(mountinfo, read_mountinfo())
     return Look(
         status=Path(f"{here}/status").read_text(),
         mountinfo=mountinfo,

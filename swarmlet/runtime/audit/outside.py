@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from swarmlet.runtime import defaults
 from swarmlet.runtime.audit import reach
+from swarmlet.runtime.mounttable import mounts_in
 from swarmlet.runtime.spec import DeviceRule
 from swarmlet.runtime.values import value
 
@@ -77,8 +78,8 @@ def examine(look: Look) -> list[Finding]:
     add("seccomp", "a filter of system calls", filtered, "a filter" if filtered else "none")
     bound = of.get("NoNewPrivs") == "1"
     add("no-new-privs", "no_new_privs", bound, "set" if bound else "not set")
-    mounts = [line.split() for line in look.mountinfo.splitlines()]
-    shared = [m[4] for m in mounts if any(w.startswith("shared:") for w in m[6 : m.index("-")])]
+    mounts = mounts_in(look.mountinfo)
+    shared = [one.target for one in mounts if one.is_shared()]
     why = f"shared with the host: {', '.join(shared)}" if shared else "none reaches the host"
     add("propagation", "its mounts", not shared, why)
     shared_views = [place for kind, place in VIEWS if kind in hosts]
@@ -92,7 +93,7 @@ def examine(look: Look) -> list[Finding]:
     why = f"it may use {', '.join(devices)}" if devices else "no disk and no memory"
     add("devices", "devices of the host", not devices, why)
     whole = [
-        m[4] for m in mounts if m[3] == "/" and m[m.index("-") + 1] in ("ext4", "xfs", "btrfs")
+        one.target for one in mounts if one.root == "/" and one.fstype in ("ext4", "xfs", "btrfs")
     ]
     why = f"mounted whole: {', '.join(whole)}" if whole else "none is mounted whole"
     add("disks", "file systems of the host", not whole, why)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterable, Sequence
 
+from swarmlet.runtime.mounttable import mounts_in
 from swarmlet.runtime.spec import DeviceRule
 from swarmlet.runtime.values import value
 
@@ -52,19 +53,14 @@ class Mounted:
 def mounted_of(mountinfo: str, of_host: str) -> list[Mounted]:
     """Return what of the host is mounted where *mountinfo* was read."""
     found = []
-    theirs = [_read(line) for line in of_host.splitlines()]
-    for device, root, target, writable in map(_read, mountinfo.splitlines()):
-        for host_device, host_root, point, _ in theirs:
-            if device == host_device and _is_in(root, host_root):
-                below = posixpath.relpath(root, host_root)
-                path = posixpath.normpath(posixpath.join(point, below))
-                found.append(Mounted(target, path, writable))
+    theirs = mounts_in(of_host)
+    for one in mounts_in(mountinfo):
+        for whole in theirs:
+            if one.device == whole.device and _is_in(one.root, whole.root):
+                below = posixpath.relpath(one.root, whole.root)
+                path = posixpath.normpath(posixpath.join(whole.target, below))
+                found.append(Mounted(one.target, path, one.writable))
     return found
-
-
-def _read(line: str) -> tuple[str, str, str, bool]:
-    _, _, device, root, point, options, *_ = line.split(" ")
-    return device, root, point, "ro" not in options.split(",")
 
 
 def _is_in(path: str, folder: str) -> bool:

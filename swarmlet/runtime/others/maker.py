@@ -18,8 +18,8 @@ import trio
 from swarmlet.runtime.calls import RUNTIME_FAILED
 from swarmlet.runtime.client import Answer
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.idranges import mounts_below
 from swarmlet.runtime.makers import Zygote, plan_file
+from swarmlet.runtime.mounttable import mounts_below, read_mountinfo
 from swarmlet.runtime.others import calls
 from swarmlet.runtime.others.calls import LOG, Call
 from swarmlet.runtime.others.programs import find_init
@@ -47,7 +47,7 @@ EXECUTE = wire_name(Execute)
 
 
 def _with_mounts_below(paths: Sequence[str]) -> list[str]:
-    mountinfo = Path("/proc/self/mountinfo").read_text(errors="surrogateescape")
+    mountinfo = read_mountinfo()
     return [path for path in paths if mounts_below(os.path.realpath(path), mountinfo)]
 
 

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from swarmlet.runtime.host import KERNEL_MIN, MACHINES, parse_kernel
+from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
 
 KERNEL, CGROUPS = "kernel", "cgroups"
@@ -81,7 +82,7 @@ def examine(folder: Path) -> list[Finding]:
         machine(os.uname().machine, struct.calcsize("P") * 8),
         *features(probe(folder)),
         pressure(),
-        *cgroups(Path("/proc/self/mountinfo").read_text()),
+        *cgroups(read_mountinfo()),
     ]
 
 
@@ -156,13 +157,11 @@ def cgroups(mountinfo: str) -> list[Finding]:
     """Judge the layout of cgroups from what the kernel says is mounted, and where."""
     version_1: set[str] = set()
     unified: list[str] = []
-    for line in mountinfo.splitlines():
-        before, _, after = line.partition(" - ")
-        kind, _, options = (*after.split(" "), "", "")[:3]
-        if kind == "cgroup2":
-            unified.append(before.split(" ")[4])
-        elif kind == "cgroup":
-            version_1 |= set(options.split(","))
+    for one in mounts_in(mountinfo):
+        if one.fstype == "cgroup2":
+            unified.append(one.target)
+        elif one.fstype == "cgroup":
+            version_1 |= set(one.fs_options.split(","))
     controllers = read_controllers(unified[0]) if unified else set()
     why = "limits and accounting of containers, and their end"
     if not unified:

@@ -14,6 +14,7 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
+from swarmlet.runtime.mounttable import file_system_of, read_mountinfo
 from swarmlet.setup.doctor import node
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
 from swarmlet.setup.doctor.firewalls import firewall
@@ -285,17 +286,6 @@ def existing(folder: Path) -> Path:
     return next(path for path in (folder, *folder.parents) if path.exists())
 
 
-def file_system_of(folder: Path, mountinfo: str) -> str:
-    """The kind of file system that *folder* is on. Pure."""
-    best, kind = -1, "unknown"
-    for line in mountinfo.splitlines():
-        before, _, after = line.partition(" - ")
-        point = Path(before.split(" ")[4])
-        if folder.is_relative_to(point) and len(point.parts) >= best:
-            best, kind = len(point.parts), after.split(" ")[0]
-    return kind
-
-
 def flush_seconds(folder: Path) -> float:
     """The median time of a small append and fdatasync; 0 where we may not write, and without end
     where nobody can."""
@@ -330,7 +320,6 @@ def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> l
     folder = existing(state_dir)
     room = os.statvfs(folder)
     daemon = node.ask(run_dir)
-    mountinfo = Path("/proc/self/mountinfo").read_text()
     return [
         *rights(),
         *tools(),
@@ -343,7 +332,7 @@ def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> l
         clock(time.time(), is_synchronised()),
         *disk(
             folder,
-            file_system_of(folder.resolve(), mountinfo),
+            file_system_of(str(folder.resolve()), read_mountinfo()) or "unknown",
             room.f_bavail * room.f_frsize,
             room.f_favail or int(room.f_files == 0),  # btrfs counts none
             flush_seconds(folder),
