@@ -319,9 +319,9 @@ class Link:
         )
 
     async def _greet(self, stream: FrameStream, hello: Hello) -> Welcome | Redirect:
-        await stream.send(hello)
+        size = await stream.send(hello)
         # The kernel has it now, and may need long to get it across.
-        patience = WELCOME_PATIENCE + len(pack(hello)) // SLOW_LINE
+        patience = WELCOME_PATIENCE + size // SLOW_LINE
         stream.idle_timeout = math.inf
         with trio.move_on_after(patience):
             answer = await stream.receive()

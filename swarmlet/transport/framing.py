@@ -73,15 +73,17 @@ class FrameStream:
         self._failure: str | None = None  # why nothing can be sent any more
         self._misread: str | None = None  # why nothing can be received any more
 
-    async def send(self, message: Any) -> None:
-        """Send *message*; returns when the kernel has it.
+    async def send(self, message: Any) -> int:
+        """Send *message*; returns its size in bytes when the kernel has it.
 
         A send that is cancelled half way leaves half a frame on the wire, and so ends the stream.
 
         Raises:
             StreamBroken: the connection is lost.
         """
-        await self.send_bodies([self._codec.encode(message)])
+        body = self._codec.encode(message)
+        await self.send_bodies([body])
+        return len(body)
 
     async def send_many(self, messages: Iterable[Any]) -> None:
         """Send *messages* in order and in one piece."""
