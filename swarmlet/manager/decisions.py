@@ -5,7 +5,8 @@ Pure.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import cycle
 from typing import Protocol, TypeAlias, TypeVar
 
 from swarmlet.model import (
@@ -28,6 +29,7 @@ T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
 #: Tasks that are looked at, or made, in one step.
 TASKS_A_STEP = 1000
+_PAUSES: tuple[tuple[None, ...], ...] = ((),) * (TASKS_A_STEP - 1) + ((None,),)
 
 
 class Attempt(Protocol):
@@ -43,6 +45,11 @@ class Attempt(Protocol):
 def straight(row: Object, work: Callable[[], T]) -> T:
     """An Attempt without a boundary: a failure goes to the caller."""
     return work()
+
+
+def paced(items: Iterable[T]) -> Iterator[tuple[T, Iterable[None]]]:
+    """Give each item with what to `yield from` before it: a pause for one in TASKS_A_STEP."""
+    return zip(items, cycle(_PAUSES))
 
 
 def at_once(steps: Steps[T]) -> T:

@@ -28,6 +28,7 @@ from swarmlet.manager.decisions import (
     Steps,
     at_once,
     attempt_steps,
+    paced,
     straight,
 )
 from swarmlet.manager.placement import may_keep, may_start
@@ -143,18 +144,16 @@ def _replicated(view: View, service: Service, tasks: list[Task], replicas: int) 
     for task in tasks:
         if task.desired < Desired.REMOVE:
             slots.setdefault(task.slot, []).append(task)
-    for count, slot in enumerate(_surplus(view, slots, replicas), 1):
-        if count % TASKS_A_STEP == 0:
-            yield
+    for slot, pause in paced(_surplus(view, slots, replicas)):
+        yield from pause
         decisions.extend(_retire(slots.pop(slot), Desired.REMOVE))
     number = 0
     while len(slots) < replicas:
         number += 1
         slots.setdefault(number, [])
     nodes = view.state.nodes
-    for count, slot in enumerate(sorted(slots), 1):
-        if count % TASKS_A_STEP == 0:
-            yield
+    for slot, pause in paced(sorted(slots)):
+        yield from pause
         if not _rests(nodes, service, slots[slot]):
             decisions.add(_fill(view, service, slots[slot], NewTask(service=service, slot=slot)))
     return decisions
@@ -248,9 +247,8 @@ def _job(
             decisions.extend(_retire([task], Desired.SHUTDOWN))
             earlier.add(task.place)
     free = most - sum(any(map(is_wanted, mine)) for mine in by_place.values())
-    for count, (place, mine) in enumerate(by_place.items(), 1):
-        if count % TASKS_A_STEP == 0:
-            yield
+    for (place, mine), pause in paced(by_place.items()):
+        yield from pause
         slot, node = place
         wanted = list(filter(is_wanted, mine))
         if any(task.completed for task in mine) or not _may_run(view, service, node, wanted):

@@ -8,7 +8,6 @@ from __future__ import annotations
 from functools import partial
 
 from swarmlet.manager.decisions import (
-    TASKS_A_STEP,
     Attempt,
     Decisions,
     End,
@@ -16,6 +15,7 @@ from swarmlet.manager.decisions import (
     Relist,
     Steps,
     at_once,
+    paced,
     straight,
 )
 from swarmlet.manager.homes import is_pinned, last_at_home
@@ -51,9 +51,8 @@ def reap_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
     state = view.state
     history: dict[tuple[ServiceId, tuple[int, NodeId]], list[Task]] = {}
     nodes = state.nodes
-    for number, task in enumerate(state.tasks.values(), 1):
-        if number % TASKS_A_STEP == 0:
-            yield
+    for task, pause in paced(state.tasks.values()):
+        yield from pause
         if task.outcome is None:
             seen = view.observations.get(task.id)
             goes_on = task.desired <= Desired.RUNNING and (not task.node or task.node in nodes)

@@ -20,13 +20,13 @@ from typing import Any, TypeAlias
 
 from swarmlet.manager import levels
 from swarmlet.manager.decisions import (
-    TASKS_A_STEP,
     Attempt,
     Connect,
     Decisions,
     Place,
     Steps,
     at_once,
+    paced,
     straight,
 )
 from swarmlet.manager.encrypting import can_join
@@ -193,9 +193,8 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
     pinned: dict[tuple[ServiceId, int], list[Task]] = {
         (task.service, task.slot): [] for task in waiting if is_pinned(services.get(task.service))
     }
-    for number, task in enumerate(view.state.tasks.values(), 1):
-        if number % TASKS_A_STEP == 0:
-            yield
+    for task, pause in paced(view.state.tasks.values()):
+        yield from pause
         places.count(task)
         if pinned and (task.service, task.slot) in pinned:
             pinned[task.service, task.slot].append(task)
@@ -343,9 +342,8 @@ class Room(_Places):
         if self._is_counted:
             return
         self._is_counted = True
-        for number, task in enumerate(self._view.state.tasks.values(), 1):
-            if number % TASKS_A_STEP == 0:
-                yield
+        for task, pause in paced(self._view.state.tasks.values()):
+            yield from pause
             self.count(task)
             if not task.node and is_wanted(task):
                 self._waiting.setdefault(task.only_node, {})[task.service, task.spec_version] = task

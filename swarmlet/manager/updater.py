@@ -13,7 +13,6 @@ from __future__ import annotations
 import dataclasses
 
 from swarmlet.manager.decisions import (
-    TASKS_A_STEP,
     Adopt,
     Decisions,
     NewTask,
@@ -21,6 +20,7 @@ from swarmlet.manager.decisions import (
     SetDesired,
     SetUpdate,
     Steps,
+    paced,
 )
 from swarmlet.manager.homes import is_pinned, last_at_home
 from swarmlet.manager.placement import may_keep
@@ -89,9 +89,8 @@ def advance(
     crowded_out = yield from _crowded_out(view, service, tasks, places, room)
     busy = coming
     dirty: list[_PlaceUnderUpdate] = []
-    for count, place in enumerate(places, 1):
-        if count % TASKS_A_STEP == 0:
-            yield
+    for place, pause in paced(places):
+        yield from pause
         if not place.new:
             # Start-first has had its try where a new task failed: the old one stays.
             if place.old and not (place.failed and order is UpdateOrder.START_FIRST):
@@ -128,9 +127,8 @@ def advance(
     # First places that serve no client, as the tasks of an update that this one takes the place of:
     # else both together would take more out of service than either may.
     dirty.sort(key=lambda place: any(view.is_ready(task) for task in place.old))
-    for count, place in enumerate(dirty[: max(0, parallelism - busy)], 1):
-        if count % TASKS_A_STEP == 0:
-            yield
+    for place, pause in paced(dirty[: max(0, parallelism - busy)]):
+        yield from pause
         decisions.add(_replace(service, place, order))
     return decisions
 
@@ -202,9 +200,8 @@ def _with_room(
 ) -> Steps[list[_PlaceUnderUpdate]]:
     """The *dirty* places where nothing runs, or a task like *new* will fit on the same node."""
     found = []
-    for count, place in enumerate(dirty, 1):
-        if count % TASKS_A_STEP == 0:
-            yield
+    for place, pause in paced(dirty):
+        yield from pause
         if all(
             room.fits_instead(new, old)
             if order is UpdateOrder.STOP_FIRST
@@ -265,9 +262,8 @@ def _places(
         tasks = [task for task in tasks if _takes_tasks(view, task.node or task.only_node)]
     failed = _failures(view, service, tasks, config)
     by_place = {key: _PlaceUnderUpdate([], [], reason) for key, reason in failed.items()}
-    for count, task in enumerate(tasks, 1):
-        if count % TASKS_A_STEP == 0:
-            yield
+    for task, pause in paced(tasks):
+        yield from pause
         if task.outcome is not None or task.desired > Desired.RUNNING:
             continue
         place = by_place.setdefault(task.place, _PlaceUnderUpdate([], []))
@@ -284,9 +280,8 @@ def _slots_away(view: View, service: Service, tasks: list[Task]) -> Steps[set[in
     for task in tasks:
         slots.setdefault(task.slot, []).append(task)
     away = set()
-    for count, (slot, mine) in enumerate(slots.items(), 1):
-        if count % TASKS_A_STEP == 0:
-            yield
+    for (slot, mine), pause in paced(slots.items()):
+        yield from pause
         last = last_at_home(mine)
         node = view.state.nodes.get(last.node) if last else None
         if last is None or node is None or _takes_tasks(view, node.id):
