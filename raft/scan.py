@@ -278,6 +278,10 @@ def read_behind(directory: DurableDir, keys: Keys, snapshot: SnapshotMeta) -> Be
         if header is None or header.first_index > snapshot.index + 1:
             continue
         start = _behind_last_gap(directory.read(names[skip]), header.cipher(keys))
+        if start is not None and start.kind is not Kind.DATA:
+            # Not read from there: a torn write behind it would be wiped together with the seal,
+            # which is the only proof that the damaged frame was acknowledged.
+            return None
         try:
             scanned = Reader(directory, keys).read(skip=skip, start=start)
         except LogDamaged:

@@ -382,6 +382,24 @@ def test_a_frame_that_no_entry_follows_may_have_had_more_than_the_snapshot() -> 
         load(MemoryDisk(rotted(disk, 10)))
 
 
+def test_a_start_that_is_refused_keeps_the_proof_that_the_last_frame_was_good() -> None:
+    disk = disk_with(9, SnapshotMeta(5, 2, ALONE))
+    wal = load(disk).wal
+    wal.append(HardState(3, ME, 9), [Write((Entry(10, 3, data=b"x" * 300),))])
+    wal.seal()
+    last = Reader(disk, KEY).read().contents.places.find(10)
+    assert last
+    data = disk.files[last.segment].current
+    end = len(data.rstrip(b"\0"))
+    sector = (last.offset // 512 + 1) * 512
+    data[last.offset : sector] = bytes(sector - last.offset)
+    data[end + 600 : end + 610] = b"torn write"
+    disk = MemoryDisk(image_of(disk))
+    for _ in range(2):
+        with pytest.raises(LogDamaged):
+            load(disk)
+
+
 def test_a_new_term_may_begin_a_segment_right_behind_a_snapshot() -> None:
     disk = disk_with(21, SnapshotMeta(21, 2, ALONE))
     load(disk).wal.append(HardState(3, ME, 22), [Write((Entry(22, 3, data=b"x" * 300),))])
