@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
+from contextlib import suppress
 
 from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure, emit
 from swarmlet.cli.base import (
     filter_option,
     filters_query,
-    for_each,
     format_option,
     no_trunc_option,
     quiet_option,
@@ -140,37 +140,42 @@ def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
 
     swarmlet stack rm shop
     """
-
-    def remove(stack: str) -> None:
+    found: dict[str, list[Any]] = {"service": [], "secret": [], "config": [], "network": []}
+    failed: list[str] = []
+    for stack in dict.fromkeys(stacks):
         filters = {"label": [f"{NAMESPACE}={stack}"]}
-        found = {
-            kind: app.client.get(f"/{kind}s", filters=filters)
-            for kind in ("service", "secret", "config", "network")
-        }
-        if not any(found.values()):
-            raise Failure(f"there is no stack {stack}; `swarmlet stack ls` lists them")
-        refused: dict[str, str] = {}
-        for kind, rows in found.items():
-            for row in rows:
-                id_ = row.get("ID") or row["Id"]
-                try:
-                    app.client.delete(f"/{kind}s/{id_}")
-                except Refused as exc:  # another service may use it
-                    refused[id_] = str(exc)
-                    continue
-                emit(f"Removed {kind} {row['Spec']['Name'] if 'Spec' in row else row['Name']}")
-        if not detach:
-            removed = {row["ID"] for row in found["service"]} - refused.keys()
-            _wait_for_end(app, removed, is_last=stacks.index(stack) == len(stacks) - 1)
-        if refused:
-            raise Failure("\n".join(refused.values()))
+        own = {kind: app.client.get(f"/{kind}s", filters=filters) for kind in found}
+        if not any(own.values()):
+            failed.append(f"there is no stack {stack}; `swarmlet stack ls` lists them")
+        for kind, rows in own.items():
+            found[kind] += rows
+    # Kind by kind, for the services of one stack may use what belongs to another.
+    stopping = []
+    for kind, rows in found.items():
+        for row in rows:
+            id_ = row.get("ID") or row["Id"]
+            try:
+                app.client.delete(f"/{kind}s/{id_}")
+            except Refused as exc:  # another service may use it
+                failed.append(str(exc))
+                continue
+            emit(f"Removed {kind} {row['Spec']['Name'] if 'Spec' in row else row['Name']}")
+            if kind == "service":
+                stopping.append(id_)
+    if not detach:
+        failed += _wait_for_end(app, stopping)
+    if failed:
+        raise Failure("\n".join(failed))
 
-    for_each(stacks, remove)
 
+def _wait_for_end(app: App, services: list[str]) -> list[str]:
+    """Return why the wait was given up, if it was."""
+    from swarmlet.cli.watching import watch_removal
 
-def _wait_for_end(app: App, services: set[str], *, is_last: bool) -> None:
-    from swarmlet.cli.watching import last_wait, watch_removal
-
-    with last_wait(is_last):
-        for id_ in services:
-            watch_removal(app.client, id_, id_, quiet=True)
+    try:
+        with suppress(KeyboardInterrupt):  # all is removed, so ctrl-c ends only the wait
+            for id_ in services:
+                watch_removal(app.client, id_, id_, quiet=True)
+    except Failure as exc:
+        return [str(exc)]
+    return []

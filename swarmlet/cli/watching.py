@@ -6,7 +6,7 @@ On a terminal the lines are redrawn in place; in a pipe each piece of news is on
 from __future__ import annotations
 
 import time
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, suppress
 from itertools import islice
 
 from swarmlet.api.client import Client, ClientError, Refused, Unreachable
@@ -95,11 +95,6 @@ class Screen(AbstractContextManager["Screen"]):
             Text(str(line), style="red" if line.is_error else "") for line in lines
         )
         live.update(text, refresh=True)
-
-
-def last_wait(is_last: bool) -> AbstractContextManager[None]:
-    """Around a wait: if the command has nothing to do after it, ctrl-c ends only the wait."""
-    return suppress(KeyboardInterrupt) if is_last else nullcontext()
 
 
 class Watcher:

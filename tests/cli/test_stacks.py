@@ -125,6 +125,17 @@ def test_rm_goes_on_after_a_refusal(shell: Shell) -> None:
     assert out == "Removed service shop_web\nRemoved network shop_default\n"
 
 
+def test_rm_removes_stacks_that_use_each_other_in_any_order(shell: Shell) -> None:
+    deploy(shell, "{services: {web: {image: a}}, configs: {page: {content: a}}}")
+    text = "{services: {web: {image: a, configs: [shop_page], networks: [shop_default]}}, %s}"
+    theirs = "configs: {shop_page: {external: true}}, networks: {shop_default: {external: true}}"
+    assert deploy(shell, text % theirs, "-d other")[0] == 0
+    code, _, said = shell.type("swarmlet stack rm shop none other")
+    assert (code, said.count("\n"), "there is no stack none" in said) == (1, 1, True)
+    assert names(shell, "service") == names(shell, "config") == []
+    assert "shop_default" not in names(shell, "network")
+
+
 WAITING = """services:
   db: {image: db, deploy: {restart_policy: {condition: none}, update_config: {monitor: 1ms}}}
   web: {image: a, depends_on: {db: {condition: service_healthy}},
@@ -157,8 +168,8 @@ def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.Monk
     code, _, said = deploy(shell, WAITING, "--prune shop")
     assert (code, "deploy it again" in said) == (130, True)
     assert names(shell, "service") == ["other_old", "shop_db", "shop_old"]
-    assert shell.type("swarmlet stack rm shop other")[0] == 130
-    assert names(shell, "service") == ["other_old"]
+    assert shell.type("swarmlet stack rm shop other")[0] == 0  # only the wait was left
+    assert names(shell, "service") == []
     assert deploy(shell, "{services: {a: {image: a, networks: [n]}}, networks: {n: {}}}")[0] == 0
     code, _, said = deploy(shell, "services: {b: {image: a}}", "--prune shop")
     assert (code, "deploy it again" in said) == (130, True)  # the network is still to go
