@@ -151,6 +151,7 @@ class Worker:
             try:
                 await trio.sleep_forever()
             finally:
+                self._nursery = None  # an assignment that is being stored still arrives
                 self._volumes.claims.clear()  # the volumes outlive this node's time in a swarm
 
     def assign(self, assignment: Assignment) -> None:

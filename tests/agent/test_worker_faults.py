@@ -190,3 +190,13 @@ async def test_what_ended_the_daemon_is_held_back(
         host.boundary.release(f"task/{VICTIM}")
         await until(lambda: worker.observations[VICTIM].ready)
         assert not worker.observations[VICTIM].error
+
+
+async def test_an_assignment_that_comes_while_the_daemon_stops_is_no_fault(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with Host(tmp_path).daemon(assigned()) as worker:
+        pass
+    worker.assign(assigned(VICTIM))
+    assert not worker.tasks
+    assert not caplog.records
