@@ -94,6 +94,25 @@ async def test_values_come_back_as_written_and_mean_the_same_again(node: Leader)
     assert (after.spec, after.spec_version) == (before.spec, before.spec_version)
 
 
+async def test_empty_options_of_a_mount_are_shown_to_every_client(node: Leader) -> None:
+    await create(node, "service", ODD)
+    written = (await shown(node))["Spec"]
+    (listed,) = (await node.ask("GET", "/services"))[1]
+    volume, bind = listed["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"]
+    assert (volume["VolumeOptions"], bind["BindOptions"]) == ({}, {})
+    assert (await update(node, listed["Spec"]))["Spec"] == written
+
+
+async def test_a_task_says_which_target_is_the_hosts_network(node: Leader) -> None:
+    task = BARE["TaskTemplate"] | {"Networks": [{"Target": "host"}]}
+    await create(node, "service", BARE | {"TaskTemplate": task})
+    await node.work()
+    (named,) = (await shown(node))["Spec"]["TaskTemplate"]["Networks"]
+    (task,) = (await node.ask("GET", "/tasks"))[1]
+    (network,) = (one["Network"] for one in task["NetworksAttachments"])
+    assert (network["ID"], network["Spec"]["Name"]) == (named["Target"], "host")
+
+
 async def test_devices_that_only_our_clients_name_stay_among_the_reservations(node: Leader) -> None:
     await create(node, "service", {**BARE, "Swarmlet": {"Devices": ["gpu:1"]}})
     assert (await shown(node))["Spec"]["TaskTemplate"]["Resources"]["Reservations"]

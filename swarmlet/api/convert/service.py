@@ -436,6 +436,11 @@ def write_service_spec(spec: ServiceSpec) -> dict[str, Any]:
     }
     # To every client: one that did not see a named device would take it away with its next update.
     document["TaskTemplate"]["Resources"]["Reservations"] |= written_generic(spec)
+    # Empty options of a mount are no default of ours, so they are shown wherever they were given.
+    for place, mount in enumerate(document["TaskTemplate"]["ContainerSpec"].get("Mounts", ())):
+        name = f"{mount['Type'].capitalize()}Options"
+        if f"TaskTemplate.ContainerSpec.Mounts.{place}.{name}" in spec.as_written:
+            mount[name] = {}
     if not spec.is_job:
         document["UpdateConfig"] = _write_update(spec.update)
         document["RollbackConfig"] = _write_update(spec.rollback)

@@ -13,6 +13,7 @@ from swarmlet.api.convert.service import write_port
 from swarmlet.docker.times import timestamp
 from swarmlet.manager.view import View
 from swarmlet.model import (
+    HOST_NETWORK,
     Desired,
     Network,
     Observation,
@@ -31,6 +32,13 @@ _DESIRED = {
     Desired.RUNNING: "running",
     Desired.SHUTDOWN: "shutdown",
     Desired.REMOVE: "remove",
+}
+#: Its ID is the Target of the service, which no listed network has. Swarmpit learns here what that
+#: stands for, and would send the service back with a network that has no name.
+_HOST = {
+    "ID": HOST_NETWORK,
+    "Spec": {"Name": HOST_NETWORK, "DriverConfiguration": {"Name": "host"}, "Scope": "swarm"},
+    "DriverState": {"Name": "host"},
 }
 
 
@@ -80,6 +88,8 @@ def write_task(
         for endpoint in task.endpoints
         if (network := view.state.networks.get(endpoint.network)) is not None
     ]
+    if spec.get("Networks") == [{"Target": HOST_NETWORK}]:
+        attachments = [{"Network": _HOST, "Addresses": []}]
     if attachments:
         document["NetworksAttachments"] = attachments
     return document
