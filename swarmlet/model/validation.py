@@ -12,6 +12,7 @@ import re
 from collections.abc import Iterable
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.paths import plain_path
 from swarmlet.model.devices import REQUEST
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.specs import (
@@ -365,7 +366,7 @@ def _check_files(container: ContainerTemplate, path: str) -> None:
         for position, reference in enumerate(references):
             where = f"{path}.{kind}[{position}].file"
             place = path_of(reference, kind)
-            if place == "/" or ".." in place.split("/"):
+            if place == "/":
                 raise SpecError(f"{where}.name", f"{reference.target!r} is not a place for a file")
             if place in taken:
                 raise SpecError(f"{where}.name", f"{place} is taken by another one")
@@ -377,7 +378,7 @@ def _check_files(container: ContainerTemplate, path: str) -> None:
 def path_of(reference: FileReference, kind: str) -> str:
     """Where a secret ("secrets") or config ("configs") is in the container."""
     folder = "/run/secrets" if kind == "secrets" else "/"
-    return posixpath.join(folder, reference.target)
+    return plain_path(posixpath.join(folder, reference.target))
 
 
 def check_landlock(rule: str, path: str) -> None:
