@@ -77,6 +77,8 @@ MEMBERSHIP_PATIENCE = 30.0
 MEMBERSHIP_RETRY = 2.0
 #: Seconds for a new leader to have its own entry committed and applied.
 CATCH_UP_PATIENCE = 10.0
+#: Seconds for a majority to confirm its leader, before the status is looked at again.
+CONFIRM_SECONDS = 1.0
 #: Seconds from one try to hand leadership over to the next: no change is made during one.
 GIVE_WAY_PAUSE = 30.0
 
@@ -251,6 +253,16 @@ class Manager:
             await self.replica.read_index(timeout=CATCH_UP_PATIENCE)
         except ReadTimedOut as exc:
             raise StoreNotLeader(str(exc), None) from exc
+
+    async def has_leader(self) -> bool:
+        """Whether one leads; in doubt, yes. The status misses a majority that was lost just now."""
+        with trio.move_on_after(CATCH_UP_PATIENCE):
+            while (status := self.status) is not None and status.leader is not None:
+                with suppress(ReadTimedOut):
+                    await self.replica.read_index(timeout=CONFIRM_SECONDS)
+                    return True
+            return False
+        return True
 
     async def _found(self, founding: Founding, term: int) -> None:
         """Write the cluster and its first node."""

@@ -159,8 +159,7 @@ class NodeRecovery:
 
     async def recover(self, *, force: bool) -> None:
         node, manager = self._manager()
-        status = manager.status
-        if status is not None and status.leader is not None and not force:
+        if not force and await manager.has_leader():
             raise Conflicting(
                 "a majority of the managers is there and has a leader, so nothing is lost: take "
                 "dead managers out with `swarmlet node demote` and `swarmlet node rm --force`"

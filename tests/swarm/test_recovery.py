@@ -101,10 +101,9 @@ async def test_the_last_manager_goes_on_alone_and_the_others_come_back() -> None
         # Once more, as Docker's manual says it.
         anew = "docker", "swarm", "init", "--force-new-cluster", "--advertise-addr"
         assert "has a leader" in (await h2.run(*anew, "eth0", check=False)).stderr
-        await h1.kill()
-        await h4.kill()
-        await eventually(lambda: raft(h2), until=lambda state: not state["Leader"])
         assert "a recovery keeps that" in (await h2.run(*anew, h1.address, check=False)).stderr
+        h1.pause()  # both at once, and h2 is asked before it has noticed
+        h4.pause()
         assert "swarm join --token" in (await h2.run(*anew, f"{h2.address}:2377")).stdout
         await voters(h2, 1)
 
