@@ -439,7 +439,7 @@ class Belonging:
         try:
             await trio.to_thread.run_sync(self._vault.unlock, parse_unlock_key(key))
         except (MistypedKey, Locked) as exc:
-            raise BadRequest(str(exc)) from exc
+            raise BadRequest(f"invalid key: {exc}") from exc
         await self._restart_node(lambda: None)
         logger.info("manager unlocked")
 

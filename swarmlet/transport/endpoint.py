@@ -295,11 +295,11 @@ class Transport:
         """Return who calls, or raise Refused: the check that precedes every handler."""
         rule = RULES[protocol]
         if protocol not in handlers:
-            raise Refused(
-                Reason.NOT_SERVED,
-                f"this node is a {self._credentials().role} and does not serve {protocol}: ask a "
-                f"{rule.served_by}",
-            )
+            role = self._credentials().role
+            text = f"this node is a {role} and does not serve {protocol}: ask a {rule.served_by}"
+            if role in (rule.served_by, Role.MANAGER):
+                text = f"this {role} does not serve {protocol} now; it may be locked, or starting"
+            raise Refused(Reason.NOT_SERVED, text)
         if der is None:
             if rule.caller is None:
                 return Peer(protocol=protocol, address=address)

@@ -45,7 +45,7 @@ async def test_a_locked_manager_runs_its_tasks_and_waits_for_the_key_with_all_el
         assert "unreachable" in pretty.stdout
         assert (await raft(h1))["Voters"] == 3
         wrong = await h3.run("sh", "-c", f"echo {key.strip()[:-1]} | swarmlet unlock", check=False)
-        assert "an unlock key is" in wrong.stderr
+        assert "invalid key: an unlock key is" in wrong.stderr
         await h3.run("sh", "-c", f"echo {key.strip()} | swarmlet unlock")
         await voters(h3, 3)
         await eventually(

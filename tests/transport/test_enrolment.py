@@ -275,6 +275,12 @@ async def test_worker_without_a_ca_refuses(registry: Registry) -> None:
             await enrol(address, registry.token(), KeyPair.generate(), FACTS)
 
 
+async def test_a_manager_that_does_not_serve_is_not_told_to_be_one(registry: Registry) -> None:
+    async with serving(manager_of(registry.cluster), {}) as address:
+        with pytest.raises(PeerRefused, match="this manager does not serve sl-ca/1 now"):
+            await enrol(address, registry.token(), KeyPair.generate(), FACTS)
+
+
 @pytest.mark.parametrize(
     ("rotated", "advice"),
     [(True, "the worker token was replaced"), (False, "the cluster knows no such token")],
