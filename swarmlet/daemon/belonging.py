@@ -70,6 +70,8 @@ logger = logging.getLogger(__name__)
 FOUND_PATIENCE = 120.0
 #: Seconds that join waits for the first session; the node goes on trying after that.
 SESSION_PATIENCE = 15.0
+#: Seconds that join then waits for a manager's vote, which it gets when it has the log.
+VOTE_PATIENCE = 15.0
 #: Seconds that a leaving node waits for the role that the swarm wants of it.
 ROLE_PATIENCE = 15.0
 #: Writes to the disk what a node begins with.
@@ -400,7 +402,11 @@ class Belonging:
                     await self._give_up()
                 raise
             logger.info("cluster joined cluster=%s node=%s", node.cluster_id, node.id)
-            return node.id
+        if node.manager is not None:
+            # Whoever has joined a third manager may stop another one next.
+            with trio.move_on_after(VOTE_PATIENCE):
+                await node.manager.wait_for_voters()
+        return node.id
 
     async def leave(self, *, force: bool) -> None:
         """Take this host out of its cluster: its tasks end, and nothing of it stays here.

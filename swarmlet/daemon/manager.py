@@ -45,6 +45,7 @@ from swarmlet.manager.membership import (
     SetRole,
     better_leader,
     next_change,
+    voters_wanted,
 )
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.rebirth import forget_keys, is_reborn, rebirth, without_retired
@@ -322,6 +323,15 @@ class Manager:
     def status(self) -> ReplicaStatus | None:
         """How Raft stands; None while this manager takes no part in it."""
         return self.replica.status if self._started else None
+
+    async def wait_for_voters(self) -> None:
+        """Return when this manager takes part, and as many vote as are meant to."""
+        status = self.status
+        while status is not None and not (
+            status.server in status.configuration
+            and len(status.voters) >= voters_wanted(len(status.configuration.servers()))
+        ):
+            status = await self.replica.wait_for_change(status)
 
     async def stop(self) -> None:
         """Hand leadership over, so that a planned stop costs no election timeout."""

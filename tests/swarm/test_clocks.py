@@ -78,6 +78,7 @@ async def test_managers_that_were_off_past_the_end_of_their_certificates_elect_a
             await s.join(lab.hosts[1], "manager")
             await eventually(partial(s.token, "manager", lab.hosts[1]))  # it knows the leader
             await s.join(lab.hosts[2], "manager", at=lab.hosts[1])  # which asks the leader
+            assert await s.voters() == 3
             await wait_led(s, lab.hosts)
             up: list[Host] = lab.hosts
             # The third one misses that the others have new keys, and is the same manager to them.
