@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 from swarmlet.agent.standalone.links import Linked, find_linked, variables
 from swarmlet.agent.standalone.records import Attachment, ContainerConfig, ContainerRecord
+from swarmlet.agent.standalone.table import Table
 
 WEB = ContainerRecord(
     id="1" * 64,
@@ -48,7 +49,7 @@ def test_a_link_takes_the_default_bridge_where_both_share_another_network_too() 
     on = Attachment(network="yard", address="172.20.0.2"), Attachment(network="bridge")
     both = WEB.changed(config=ContainerConfig(image="web", attachments=on))
     other = Mock(record=both, id=both.id, runs=True)
-    found = find_linked(both, "pg:db", lambda _: other, lambda _: "10.0.0.2")
+    found = find_linked(both, "pg:db", Table(pg=other), lambda _: "10.0.0.2")
     assert (found.network, found.address) == ("bridge", "10.0.0.2")
 
 
@@ -64,5 +65,5 @@ def test_a_link_to_one_in_the_network_of_another_leads_to_that() -> None:
         "db": container("db", network="container:app"),
     }
     web = container("web", attachments=on_bridge).record
-    linked = find_linked(web, "db:store", known.__getitem__, {"vpn": "10.0.0.2"}.__getitem__)
+    linked = find_linked(web, "db:store", Table(known), {"vpn": "10.0.0.2"}.__getitem__)
     assert linked.hosts == "store vpn:10.0.0.2"

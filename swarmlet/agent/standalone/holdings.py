@@ -95,7 +95,7 @@ class Holdings:
             addresses_of=self.addresses_of,
             host_name=host_name,
             host_gateway=str(network.gateway[1]),
-            find=self.find,
+            table=self.table,
             find_task=self.find_task,
             program_of=supervisor.programs.find,
             users_refused=supervisor.users_refused,

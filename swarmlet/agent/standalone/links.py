@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from dataclasses import replace
 
-from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.ports import expand_exposed
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
+from swarmlet.agent.standalone.table import Table
 from swarmlet.quickclass import dataclass
 
 #: Variables of the other container that say nothing about it.
@@ -58,19 +57,17 @@ def links_of(record: ContainerRecord) -> tuple[str, ...]:
 def find_linked(
     record: ContainerRecord,
     link: str,
-    find: Callable[[str], Container],
+    table: Table,
     bridge_address_of: Callable[[str], str],
 ) -> Linked:
     """Return the container that *link*, one of those of *record*, leads to. Raises Conflict."""
     reference, _, alias = link.partition(":")
     try:
-        other = find(reference)
+        other = table.find(reference)
     except NoSuch:
         raise Conflict(f"Cannot link to {reference}, which was removed") from None
     # As in Docker, it leads to the owner of a shared network, which has the address.
-    with suppress(NoSuch):  # a task, or one that is gone: that is on no network of ours
-        while owner := other.record.config.network_of:
-            other = find(owner)
+    other = table.owner_of(other) or other
     shared = {a.network for a in record.config.attachments}
     both = (a for a in other.record.config.attachments if a.network in shared)
     on = min(both, key=lambda a: a.network != DEFAULT_NETWORK, default=None)

@@ -60,7 +60,7 @@ class Sandboxes:
         for container in self._table.values():
             if container.runs:
                 container.is_up = True
-                if (owner := self._owner_of(container)) is not None:
+                if (owner := self._table.owner_of(container)) is not None:
                     owner.is_up = True
         for container in self._table.values():
             if not (container.is_up or container.record.wanted):
@@ -151,12 +151,12 @@ class Sandboxes:
 
     async def disconnect(self, container: Container) -> None:
         """The container has ended: take its network away, unless another one is in it."""
-        owner = self._owner_of(container)
+        owner = self._table.owner_of(container)
         if owner is None and not container.is_up:
             container.record = nets.detach(container.record)  # a start may have got no further
             return
         in_use = [
-            self._owner_of(other)
+            self._table.owner_of(other)
             for other in self._table.values()
             if other.record.config.network_of
             and other is not container
@@ -173,17 +173,9 @@ class Sandboxes:
         if not self._is_shown:
             self.show()
 
-    def _owner_of(self, container: Container) -> Container | None:
-        """The container whose network it shares, also indirectly; None if it has its own."""
-        owner = None
-        while id_ := (owner or container).record.config.network_of:
-            if (owner := self._table.get(id_)) is None:
-                break  # it was removed
-        return owner
-
     def _managed_by(self, container: Container) -> Container | None:
         """The container whose network it shares and may change, as a VPN's side car does."""
-        owner = self._owner_of(container)
+        owner = self._table.owner_of(container)
         if owner is None or not nets.has_sandbox(owner.record):
             return None
         return owner if manages_network(container.record.config) else None
@@ -236,7 +228,7 @@ class Sandboxes:
         for link in links_of(container.record):
             with suppress(NoSuch, Invalid):  # the start will say so
                 named = self._table.find(link.partition(":")[0])
-                found.append(self._owner_of(named) or named)
+                found.append(self._table.owner_of(named) or named)
         return [other for other in found if other.stage in COMING]
 
     def tell_partners(self, container: Container) -> None:

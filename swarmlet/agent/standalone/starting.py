@@ -74,6 +74,7 @@ from swarmlet.agent.standalone.rootfs import (
     Subject,
 )
 from swarmlet.agent.standalone.store import remove_all
+from swarmlet.agent.standalone.table import Table
 from swarmlet.agent.standalone.volumefill import fill_volume, refusing_to_be_filled, settle
 from swarmlet.agent.standalone.volumes import Volumes, check_name
 from swarmlet.fields.paths import plain_path
@@ -110,7 +111,7 @@ class Starter:
         addresses_of: Callable[[ContainerRecord], tuple[str, ...]],
         host_name: str,
         host_gateway: str,
-        find: Callable[[str], Container],
+        table: Table,
         find_task: Callable[[str], ContainerState | None],
         program_of: Callable[[str], str],
         users_refused: Callable[[str], str],
@@ -124,7 +125,7 @@ class Starter:
         self._addresses_of = addresses_of
         self._host_name = host_name
         self._host_gateway = host_gateway
-        self._find = find
+        self._table = table
         self._find_task = find_task
         self._program_of = program_of  # of a runtime by its name
         self._users_refused = users_refused  # why its containers have no users of their own
@@ -290,7 +291,7 @@ class Starter:
         other = self._running(record.config.network_of, "network")
         if other.spec.namespaces.network == HOST_NETWORK:
             return HOST_NETWORK
-        if MARK in other.spec.annotations and has_sandbox(self._find(other.id).record):
+        if MARK in other.spec.annotations and has_sandbox(self._table.find(other.id).record):
             return self._netns_of(other.id)
         return f"/proc/{other.pid}/ns/net"
 
@@ -304,7 +305,7 @@ class Starter:
         if (task := self._find_task(reference)) is not None and task.status.running:
             return task
         try:
-            other = self._find(reference)
+            other = self._table.find(reference)
         except NoSuch:
             raise Conflict(
                 f"cannot join the {kind} namespace of container {reference[:SHORT_ID]}, which is "
@@ -387,7 +388,7 @@ class Starter:
             twice = next(target for target in targets if targets.count(target) > 1)
             raise Invalid(f"Duplicate mount point: {twice}")
         for text in reversed(config.volumes_from):  # as with Docker, the last one counts
-            for point in lent(self._find(text.partition(":")[0]).record.config.mounts, text):
+            for point in lent(self._table.find(text.partition(":")[0]).record.config.mounts, text):
                 mounts.setdefault(plain_path(point.target), point)
         for target in map(volume_path, config.volumes):
             mounts.setdefault(target, MountPoint(kind=MountKind.VOLUME, target=target))
@@ -396,7 +397,7 @@ class Starter:
     def check(self, record: ContainerRecord) -> None:
         """Refuse what no start could do. Raises LocalError, UnusableTemplate, SpecError."""
         for link in record.config.links:
-            self._find(link.partition(":")[0])
+            self._table.find(link.partition(":")[0])
         config = record.config
         check_cpus(config.limits)
         if config.userns == "private":
@@ -496,7 +497,7 @@ class Starter:
                     await self._edit(record, "hosts", linked.put_into)
 
     def _linked(self, record: ContainerRecord, link: str) -> Linked:
-        return find_linked(record, link, self._find, self._bridge_address_of)
+        return find_linked(record, link, self._table, self._bridge_address_of)
 
     async def _edit(self, record: ContainerRecord, name: str, change: Callable[[str], str]) -> None:
         try:

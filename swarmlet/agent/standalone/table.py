@@ -30,6 +30,14 @@ class Table(dict[str, Container]):
             raise NoSuch("container", reference)
         return found[0]
 
+    def owner_of(self, container: Container) -> Container | None:
+        """The container whose network it shares, also indirectly; None if it has its own."""
+        owner = None
+        while id_ := (owner or container).record.config.network_of:
+            if (owner := self.get(id_)) is None:
+                break  # it was removed
+        return owner
+
 
 def volumes_in_use(
     table: Table, states: Iterable[ContainerState], folder: Path, besides: str
