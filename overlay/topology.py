@@ -8,7 +8,6 @@ nft rules. A topology comes from the cluster's store; this is the door it comes 
 from __future__ import annotations
 
 import enum
-import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -17,10 +16,18 @@ from itertools import groupby
 from operator import attrgetter
 from typing import NewType, TypeAlias
 
+from overlay.values import ALIAS_LENGTH_MAX as ALIAS_LENGTH_MAX
+from overlay.values import NAME_LENGTH_MAX as NAME_LENGTH_MAX
+from overlay.values import PORT_MAX as PORT_MAX
+from overlay.values import Settings as Settings
+from overlay.values import check_id, check_interface, check_name, check_port, check_settings
+from overlay.values import check_mac as check_mac
+from overlay.values import disables_ipv6 as disables_ipv6
+from overlay.values import is_interface as is_interface
+from overlay.values import is_name as is_name
+
 IPAddress: TypeAlias = IPv4Address | IPv6Address
 IPNetwork: TypeAlias = IPv4Network | IPv6Network
-#: An interface's own under /proc/sys/net: ("ipv4/conf", "log_martians", "1").
-Settings: TypeAlias = tuple[tuple[str, str, str], ...]
 
 NetworkId = NewType("NetworkId", str)
 SandboxId = NewType("SandboxId", str)
@@ -40,21 +47,6 @@ MTU_BYTES_MIN = 576
 #: Linux takes IPv6 off an interface with less (RFC 8200).
 IPV6_MTU_BYTES_MIN = 1280
 VNI_MAX = (1 << 24) - 1
-PORT_MAX = 65535
-#: A name and its network's, with a dot between, fit into the 253 characters of a DNS name.
-NAME_LENGTH_MAX = 126
-#: One that is never the answer to a reverse question.
-ALIAS_LENGTH_MAX = 253
-
-_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,127}")
-_NAME = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
-_DISABLE_IPV6 = "ipv6/conf", "disable_ipv6"
-_MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
-#: As the kernel's dev_valid_name(), minus what would need quoting in a rule.
-_INTERFACE = re.compile(r"[A-Za-z0-9_.-]{1,15}")
-#: Where /proc/sys/net has folders for each interface, and what their files are called.
-_SETTINGS = re.compile(r"(ipv4|ipv6)/(conf|neigh)|mpls/conf")
-_SETTING = re.compile(r"[a-z0-9_]{1,60}")
 
 
 class Protocol(enum.Enum):
@@ -81,7 +73,7 @@ class Underlay:
     card: IPAddress | None = None
 
     def __post_init__(self) -> None:
-        _check_port(self.port)
+        check_port(self.port)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,10 +122,10 @@ class Network:
     internal: bool = False
 
     def __post_init__(self) -> None:
-        _check_id(self.id)
+        check_id(self.id)
         if self.parent:
-            _check_interface(self.parent)
-        _check_name(self.name)
+            check_interface(self.parent)
+        check_name(self.name)
         if not 0 <= self.vni <= VNI_MAX:
             raise ValueError(
                 f"network {self.name}: {self.vni} is not a VNI (1 to {VNI_MAX}; 0: none)"
@@ -183,8 +175,8 @@ class Attachment:
 
     def __post_init__(self) -> None:
         check_mac(self.mac)
-        _check_interface(self.interface)
-        _check_settings(self.settings)
+        check_interface(self.interface)
+        check_settings(self.settings)
         if self.has_ipv6 and disables_ipv6(self.settings):
             raise ValueError("disable_ipv6 is set for an interface that has an address of IPv6")
 
@@ -219,8 +211,8 @@ class GatewayPort:
 
     def __post_init__(self) -> None:
         check_mac(self.mac)
-        _check_interface(self.interface)
-        _check_settings(self.settings)
+        check_interface(self.interface)
+        check_settings(self.settings)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -245,7 +237,7 @@ class Sandbox:
     privileged: bool = False
 
     def __post_init__(self) -> None:
-        _check_id(self.id)
+        check_id(self.id)
         names = [attachment.interface for attachment in self.attachments]
         if self.gateway:
             names.append(self.gateway.interface)
@@ -286,10 +278,10 @@ class PublishedPort:
     interface: str | None = None
 
     def __post_init__(self) -> None:
-        _check_port(self.port)
-        _check_port(self.target_port)
+        check_port(self.port)
+        check_port(self.target_port)
         if self.interface is not None:
-            _check_interface(self.interface)
+            check_interface(self.interface)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -304,10 +296,10 @@ class HostPort:
     interface: str | None = None
 
     def __post_init__(self) -> None:
-        _check_port(self.port)
-        _check_port(self.target_port)
+        check_port(self.port)
+        check_port(self.target_port)
         if self.interface is not None:
-            _check_interface(self.interface)
+            check_interface(self.interface)
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,7 +315,7 @@ class Opening:
 
     def __post_init__(self) -> None:
         for interface in self.interfaces:
-            _check_interface(interface)
+            check_interface(interface)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -387,9 +379,9 @@ class Name:
 
     def __post_init__(self) -> None:
         most = NAME_LENGTH_MAX if self.canonical else ALIAS_LENGTH_MAX
-        _check_name(self.name, most)
+        check_name(self.name, most)
         if self.outside:
-            _check_name(self.outside, most)
+            check_name(self.outside, most)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -401,7 +393,7 @@ class Detour:
 
     def __post_init__(self) -> None:
         for port in self.ports:
-            _check_port(port)
+            check_port(port)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -548,51 +540,3 @@ class Topology:
         masked = self.masked - {self.underlay.address}
         live = tuple(a for a in known if self.vtep_of[network, a] not in masked)
         return live or tuple(known)
-
-
-def _check_id(value: str) -> None:
-    if not _ID.fullmatch(value):
-        raise ValueError(f"{value!r} cannot be an id: it becomes a file name")
-
-
-def is_name(value: str, most: int = ALIAS_LENGTH_MAX) -> bool:
-    """Whether *value* can be that of a Name; a canonical one has NAME_LENGTH_MAX at *most*."""
-    return len(value) <= most and _NAME.fullmatch(value) is not None
-
-
-def _check_name(value: str, most: int = NAME_LENGTH_MAX) -> None:
-    if not is_name(value, most):
-        raise ValueError(f"{value!r} cannot be asked for in DNS")
-
-
-def check_mac(value: str) -> None:
-    if not _MAC.fullmatch(value):
-        raise ValueError(f"{value!r} is not a MAC address in lower case with colons")
-    if int(value[:2], 16) & 1:
-        raise ValueError(f"{value!r} is a group address: no interface can have it")
-
-
-def is_interface(value: str) -> bool:
-    """Whether *value* can be the name of one."""
-    return _INTERFACE.fullmatch(value) is not None and value not in (".", "..")
-
-
-def _check_interface(value: str) -> None:
-    if not is_interface(value):
-        raise ValueError(f"{value!r} is not the name of an interface")
-
-
-def disables_ipv6(settings: Settings) -> bool:
-    said = [value for folder, name, value in settings if (folder, name) == _DISABLE_IPV6]
-    return bool(said) and said[-1] != "0"
-
-
-def _check_settings(settings: Settings) -> None:
-    for folder, name, value in settings:
-        if not (_SETTINGS.fullmatch(folder) and _SETTING.fullmatch(name) and "\n" not in value):
-            raise ValueError(f"{folder}/…/{name}={value!r} is not a setting of an interface")
-
-
-def _check_port(value: int) -> None:
-    if not 0 < value <= PORT_MAX:
-        raise ValueError(f"{value} is not a port (1 to {PORT_MAX})")

@@ -160,6 +160,7 @@ PURE = {
     "raft/heartbeats.py",
     "raft/replication.py",
     "overlay/topology.py",
+    "overlay/values.py",
     "overlay/naming.py",
     "overlay/tables.py",
     "overlay/retirement.py",
