@@ -72,6 +72,7 @@ from overlay.topology import (
     NetworkId,
     Sandbox,
     Topology,
+    goes_by_lan,
 )
 
 #: The routing table that everyone uses (RT_TABLE_MAIN).
@@ -501,7 +502,7 @@ class _Builder:
                 yield Route(namespace, MAIN_TABLE, everything, router, interface)
 
     def _way_by_lan(self, sandbox: Sandbox, version: int) -> Attachment | None:
-        """The LAN of the default route, if that is one. At equal priority it is the host."""
+        """The LAN of the default route, if that is one."""
         on = [(a, self._networks[a.network]) for a in sandbox.attachments]
         lans = (
             a for a, network in on if _router(network, version) and (version == 4 or a.has_ipv6)
@@ -511,7 +512,7 @@ class _Builder:
             return first
         by_host = [a.priority for a, network in on if not (network.parent or network.internal)]
         by_host += [sandbox.gateway.priority] if sandbox.gateway.meets else []
-        return first if first.priority > max(by_host, default=0) else None
+        return first if goes_by_lan([first.priority], by_host) else None
 
     def _rules(
         self, sandbox: Sandbox, common: tuple[Chain, ...], common_6: tuple[Chain, ...] | None

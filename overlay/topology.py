@@ -540,3 +540,10 @@ class Topology:
         masked = self.masked - {self.underlay.address}
         live = tuple(a for a in known if self.vtep_of[network, a] not in masked)
         return live or tuple(known)
+
+
+def goes_by_lan(lans: Iterable[int], by_host: Iterable[int]) -> bool:
+    """Whether a LAN is a sandbox's way out, by the priorities of its *lans* that have a router and
+    of its networks that lead out *by_host*. At equal priority it is the host."""
+    highest = max(by_host, default=0)
+    return any(priority > highest for priority in lans)

@@ -14,7 +14,7 @@ import ipaddress
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from overlay.topology import Opening, Protocol, is_interface
+from overlay.topology import Opening, Protocol, goes_by_lan, is_interface
 from swarmlet.agent.standalone.records import Attachment, ContainerRecord, LocalNetwork, PortRequest
 
 MODE_OPTIONS = {
@@ -51,11 +51,13 @@ def way_out(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> At
     there is no other. None: the host is not its way out, so no port of the host can lead to it.
     """
     by_host = [a for a in record.config.attachments if _leads_out(a, networks)]
-    highest = max((a.priority for a in by_host), default=0)
-    for a in record.config.attachments:
-        lan = networks.get(a.network)
-        if lan and lan.parent and lan.has_ipv4 and not lan.internal and a.priority > highest:
-            return None  # its answers would leave by the LAN
+    lans = (
+        a.priority
+        for a in record.config.attachments
+        if (lan := networks.get(a.network)) and lan.parent and lan.has_ipv4 and not lan.internal
+    )
+    if goes_by_lan(lans, (a.priority for a in by_host)):
+        return None  # its answers would leave by the LAN
     return max(by_host, key=lambda a: (not a.swarm, a.priority), default=None)
 
 
