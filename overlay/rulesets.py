@@ -34,6 +34,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from itertools import product
 from typing import TypeAlias
 
 from overlay.balancing import Backend, dispatch, groups, translations
@@ -182,6 +183,7 @@ def host_ruleset(
         Chain(
             "postrouting",
             (
+                *_chosen_sources(topology, 4, gateway),
                 # A gateway address means something on this host only.
                 f"ip saddr {_inside(topology, 4, hidden=True)} oifname != {gateway} masquerade",
                 f"ip saddr {_inside(topology, 4)} oifname {gateway} ct status dnat masquerade",
@@ -246,9 +248,21 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
     )
     yield Chain(
         "postrouting",
-        (f"ip6 saddr {hidden} oifname != {gateway} masquerade",),
+        (
+            *_chosen_sources(topology, 6, gateway),
+            f"ip6 saddr {hidden} oifname != {gateway} masquerade",
+        ),
         "type nat hook postrouting priority srcnat",
     )
+
+
+def _chosen_sources(topology: Topology, version: int, gateway: str) -> Iterator[str]:
+    """Return the rules for networks whose members leave under an address that was chosen."""
+    family = "ip" if version == 4 else "ip6"
+    for network in topology.networks:
+        for source, subnet in product(network.sources, network.subnets):
+            if source.version == subnet.version == version and version not in network.open:
+                yield f"{family} saddr {subnet} oifname != {gateway} snat {family} to {source}"
 
 
 def _inside(topology: Topology, version: int, *, hidden: bool = False) -> str:

@@ -89,7 +89,8 @@ class Network:
 
     What an *encrypted* one sends to other hosts goes through the tunnel (tunnel.py), or nowhere.
     Multicast and broadcast stay on each host unless it is for *multicast*. To the outside its
-    members have the host's address, or their own in the versions of IP that are *open*.
+    members have the host's address, or their own in the versions of IP that are *open*. *sources*
+    are the addresses that stand for them there, where the host's route is not to choose.
 
     With a *parent* it is what the host's interface of that name is on: its members are there beside
     the host, and go out by its *router* and *router_ipv6*; those in *more_subnets* have only their
@@ -120,6 +121,7 @@ class Network:
     more_subnets: tuple[IPNetwork, ...] = ()
     more_routers: tuple[IPAddress, ...] = ()
     internal: bool = False
+    sources: tuple[IPAddress, ...] = ()
 
     def __post_init__(self) -> None:
         check_id(self.id)

@@ -75,6 +75,17 @@ def test_a_network_that_is_gone_is_named_with_the_way_out(name: str, shown: str)
         nets.attach(stopped, {}, ())
 
 
+@pytest.mark.parametrize(
+    ("text", "is_taken"),
+    [("192.0.2.7", True), ("0.0.0.0", False), ("fd00::7", False), ("192.0.2.7; drop", False)],
+)
+def test_only_what_a_host_can_have_is_an_address_outside(text: str, is_taken: bool) -> None:
+    table = {YARD.id: replace(YARD, options={"com.docker.network.host_ipv4": text})}
+    on = nets.attach(record(Attachment(network=YARD.id)), table, ())
+    (network,) = nets.topology_of([on], table).networks
+    assert list(map(str, network.sources)) == ([text] if is_taken else [])
+
+
 def test_subnets_come_from_the_pools_that_the_daemon_was_given() -> None:
     pools = nets.pools_of(("10.80.0.0/23:24", "10.90.0.0/16:22"))
     taken: list[IPNetwork] = []
@@ -212,16 +223,19 @@ async def _links_are_names_of_one_container(b: Box) -> None:
     await b.docker("rm", "-f", "guest")
 
 
-async def _an_open_network_shows_its_addresses(b: Box) -> None:
-    """A machine on the LAN answers a container there only once it has a route to it."""
-    masquerade = "com.docker.network.bridge.enable_ip_masquerade=false"
-    await b.docker("network", "create", "--subnet", "192.0.2.0/24", "-o", masquerade, "open")
-    ping = ("run", "--rm", "--network", "open", "busybox", "ping", "-c", "1", "-W", "1")
-    await b.refused(*ping, b.lab.client_address)
-    await b.lab.client("ip", "route", "add", "192.0.2.0/24", "via", b.host.address)
-    await b.docker(*ping, b.lab.client_address)
-    await b.lab.client("ip", "route", "del", "192.0.2.0/24")
-    await b.docker("network", "rm", "open")
+async def _a_network_chooses_its_addresses_outside(b: Box) -> None:
+    """A machine on the LAN answers a container there only once it has a route to its address."""
+    own = ("--subnet", "192.0.2.0/25", "-o", "com.docker.network.bridge.enable_ip_masquerade=false")
+    sources = ("host_ipv4=192.0.2.200", "host_ipv6=2001:db8::7")
+    chosen = ("--ipv6", *(f"--opt=com.docker.network.{one}" for one in sources))
+    for flags, outside in ((own, "192.0.2.0/25"), (chosen, "192.0.2.200")):
+        await b.docker("network", "create", *flags, "open")
+        ping = ("run", "--rm", "--network", "open", "busybox", "ping", "-c", "1", "-W", "1")
+        await b.refused(*ping, b.lab.client_address)
+        await b.lab.client("ip", "route", "add", outside, "via", b.host.address)
+        await b.docker(*ping, b.lab.client_address)
+        await b.lab.client("ip", "route", "del", outside)
+        await b.docker("network", "rm", "open")
 
 
 @pytest.mark.level5
@@ -265,7 +279,7 @@ async def test_who_reaches_whom_on_a_host() -> None:
         await b.docker("exec", "three", "ping", "-c", "1", gateway)
         await b.docker("run", "--rm", "--link", "one:db", "busybox", "ping", "-c", "1", "db")
         await _links_are_names_of_one_container(b)
-        await _an_open_network_shows_its_addresses(b)
+        await _a_network_chooses_its_addresses_outside(b)
         lan = ("-d", "macvlan", "-o", "parent=eth0", "--subnet", "192.0.2.0/24")
         await b.docker("network", "create", *lan, "--ip-range", "192.0.2.64/27", "lan")
         routes = await b.out("run", "--rm", "--network", "lan", "busybox", "ip", "route")

@@ -117,7 +117,7 @@ async def test_networks_are_made_as_dockers_manual_makes_them() -> None:
         await b.docker("network", "create", *lan, "--subnet", "2001:db8::/64", "lan")
         assert await b.out(*subnets, "lan") == "192.0.2.0/24 2001:db8::/64"
 
-        options = {"driver.mtu": "0", "bridge.host_binding_ipv4": "::", "host_ipv4": "192.0.2.7"}
+        options = {"driver.mtu": "0", "bridge.host_binding_ipv4": "::", "host_ipv4": "fd00::7"}
         options = {f"com.docker.network.{name}": value for name, value in options.items()}
         _, said = await post(b, "/networks/create", Name="six", Options=options)
         assert "host_ipv4 has no effect" in json.loads(said)["Warning"]

@@ -138,6 +138,9 @@ def _topology_of(
                 multicast=not network.parent,
                 open=tuple(version for version in (4, 6) if _is_open(network, version)),
                 internal=network.internal,
+                sources=()
+                if network.parent
+                else tuple(routing.sources_of(network.options).values()),
             )
             for network in sorted(networks.values(), key=lambda network: network.id)
             if network.id in used

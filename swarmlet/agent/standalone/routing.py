@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
-from overlay.topology import Opening, Protocol, goes_by_lan, is_interface
+from overlay.topology import IPAddress, Opening, Protocol, goes_by_lan, is_interface
 from swarmlet.agent.standalone.records import Attachment, ContainerRecord, LocalNetwork, PortRequest
 
 MODE_OPTIONS = {
@@ -23,6 +24,8 @@ MODE_OPTIONS = {
 MODES = NAT, UNPROTECTED, ROUTED, ISOLATED = "nat", "nat-unprotected", "routed", "isolated"
 #: The host's interfaces, with colons between, by which published ports are reached as if routed.
 TRUSTED_OPTION = "com.docker.network.bridge.trusted_host_interfaces"
+#: The address that the containers of a bridge have outside.
+SOURCE_OPTIONS = {version: f"com.docker.network.host_ipv{version}" for version in (4, 6)}
 ANY = {4: "0.0.0.0", 6: "::"}
 
 
@@ -30,6 +33,20 @@ def mode_of(network: LocalNetwork, version: int) -> str:
     if network.internal or network.parent:
         return ISOLATED
     return network.options.get(MODE_OPTIONS[version], NAT)
+
+
+def sources_of(options: Mapping[str, str]) -> dict[int, IPAddress]:
+    """Return by version of IP the addresses of the SOURCE_OPTIONS, but for what cannot be one."""
+    found: dict[int, IPAddress] = {}
+    for version, option in SOURCE_OPTIONS.items():
+        with suppress(ValueError):
+            address = ipaddress.ip_address(options.get(option, "").replace("%", "?"))
+            is_for_wires = not (
+                address.is_unspecified or address.is_loopback or address.is_multicast
+            )
+            if address.version == version and is_for_wires:
+                found[version] = address
+    return found
 
 
 def is_shut_in(attached: Iterable[Attachment], networks: Mapping[str, LocalNetwork]) -> bool:

@@ -28,7 +28,9 @@ from swarmlet.agent.standalone.routing import (
     ISOLATED,
     MODE_OPTIONS,
     MODES,
+    SOURCE_OPTIONS,
     TRUSTED_OPTION,
+    sources_of,
     trusted_of,
 )
 from swarmlet.agent.surroundings import NAMING
@@ -46,7 +48,6 @@ NAME_CHARACTERS_MAX = 255
 SETTINGS = ("IPAM", "Options", "Labels", "Internal", "EnableIPv6")
 _PREFIX = "com.docker.network.bridge."
 BRIDGE_NAME = f"{_PREFIX}name"
-SOURCE_OPTIONS = "com.docker.network.host_ipv4", "com.docker.network.host_ipv6"
 #: With a number behind it, the kernel takes it.
 INTERFACE_PREFIX = re.compile(r"[A-Za-z][\w-]{0,10}(?<!gw)", re.ASCII)
 #: Options that change who reaches whom, with the values that each can have. Others, such as a
@@ -186,9 +187,11 @@ def _read_options(options: Mapping[str, str]) -> int:
 
 def warning_for(asked: Asked) -> str:
     """What would otherwise be found out by a rule of the firewall that never matches."""
-    for option in SOURCE_OPTIONS:
-        if asked.options.get(option):
-            return f"{option} has no effect: packets leave with the address of the host's route"
+    for version, option in SOURCE_OPTIONS.items():
+        if (text := asked.options.get(option)) and version not in sources_of(asked.options):
+            return (
+                f"{option} has no effect: {text[:40]!r} cannot be a host's address of IPv{version}"
+            )
     if BRIDGE_NAME not in asked.options:
         return ""
     return (
