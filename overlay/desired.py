@@ -479,7 +479,9 @@ class _Builder:
         """An interface on the network outside, beside the host's own."""
         namespace, interface = str(sandbox.id), attachment.interface
         mtu_bytes = network.mtu_bytes or min(self._underlay_mtu_bytes, ETHERNET_MTU_BYTES)
-        yield Sublink(namespace, interface, network.parent, network.wire, network.mode)
+        yield Sublink(
+            namespace, interface, network.parent, network.wire, network.mode, network.flag
+        )
         mac = attachment.mac if network.wire == "macvlan" else ""
         yield LinkSettings(namespace=namespace, name=interface, mac=mac, mtu_bytes=mtu_bytes)
         yield from wiring.ipv6_of(namespace, interface, attachment.has_ipv6)

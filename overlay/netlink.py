@@ -77,6 +77,7 @@ IFLA_BRPORT_BCAST_FLOOD, IFLA_BRPORT_ISOLATED, IFLA_BRPORT_LOCKED = 30, 33, 39
 IFLA_VXLAN_ID, IFLA_VXLAN_LOCAL, IFLA_VXLAN_LEARNING = 1, 4, 7
 IFLA_VXLAN_PORT_RANGE, IFLA_VXLAN_PROXY, IFLA_VXLAN_PORT, IFLA_VXLAN_LOCAL6 = 10, 11, 15, 17
 VETH_INFO_PEER = IFLA_SUBLINK_MODE = 1
+IFLA_IPVLAN_FLAGS = 2
 IFF_UP = 1
 # linux/if_addr.h, linux/neighbour.h, linux/fib_rules.h
 IFA_ADDRESS, IFA_LOCAL, IFA_BROADCAST = 1, 2, 4
@@ -109,6 +110,7 @@ class Link:
     vxlan: Vxlan | None
     qdisc: str  # the kind of what queues its frames
     mode: int  # of one on another's wire (sublinks.py)
+    flag: int  # of an ipvlan
 
 
 @dataclass(frozen=True, slots=True)
@@ -289,6 +291,7 @@ def _link(
         vxlan=_vxlan(namespace, name, data) if kind == "vxlan" else None,
         qdisc=string(found.get(IFLA_QDISC)),
         mode=number(data.get(IFLA_SUBLINK_MODE)),
+        flag=number(data.get(IFLA_IPVLAN_FLAGS)) if kind == "ipvlan" else 0,
     )
 
 

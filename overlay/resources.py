@@ -102,7 +102,7 @@ class Sublink:
     """An interface on the wire of the host's interface *parent*.
 
     By *kind* macvlan it has a MAC of its own, by ipvlan that of the parent. *mode* is one of
-    sublinks.MODES[kind].
+    sublinks.MODES[kind]. An ipvlan has a *flag*, one of sublinks.FLAGS.
     """
 
     namespace: str
@@ -110,6 +110,7 @@ class Sublink:
     parent: str
     kind: str = "macvlan"
     mode: str = "bridge"
+    flag: str = ""
 
     @property
     def key(self) -> Key:

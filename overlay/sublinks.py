@@ -14,6 +14,7 @@ from overlay.netlink import (
     IFLA_IFNAME,
     IFLA_INFO_DATA,
     IFLA_INFO_KIND,
+    IFLA_IPVLAN_FLAGS,
     IFLA_LINK,
     IFLA_LINKINFO,
     IFLA_NET_NS_FD,
@@ -32,6 +33,8 @@ MODES: Mapping[str, Mapping[str, int]] = {
     "macvlan": {"private": 1, "vepa": 2, "bridge": 4, "passthru": 8},
     "ipvlan": {"l2": 0, "l3": 1, "l3s": 2},
 }
+#: With one of these, those on an ipvlan reach each other not at all, or only by the LAN's switch.
+FLAGS = {"": 0, "private": 1, "vepa": 2}
 #: A VLAN of the parent's wire (802.1Q): its mode is its number.
 VLAN = "vlan"
 _SIZES = {"macvlan": 4, "ipvlan": 2, VLAN: 2}
@@ -42,7 +45,9 @@ def create_sublink(
 ) -> Message:
     """Born in its namespace, on the wire of a link in that of the socket that asks."""
     number = int(resource.mode) if resource.kind == VLAN else MODES[resource.kind][resource.mode]
-    mode = number.to_bytes(_SIZES[resource.kind], sys.byteorder)
+    data = [attribute(IFLA_SUBLINK_MODE, number.to_bytes(_SIZES[resource.kind], sys.byteorder))]
+    if resource.kind == "ipvlan":  # also none: the parent keeps the last one that it was given
+        data.append(attribute(IFLA_IPVLAN_FLAGS, FLAGS[resource.flag].to_bytes(2, sys.byteorder)))
     return new_link(
         index,
         text(IFLA_IFNAME, resource.name),
@@ -51,7 +56,7 @@ def create_sublink(
         nested(
             IFLA_LINKINFO,
             text(IFLA_INFO_KIND, resource.kind),
-            nested(IFLA_INFO_DATA, attribute(IFLA_SUBLINK_MODE, mode)),
+            nested(IFLA_INFO_DATA, *data),
         ),
     )
 
@@ -69,7 +74,8 @@ def read_sublink(namespace: str, link: Link, naming: Naming) -> Sublink | None:
     if link.kind == VLAN:
         modes = {link.mode: str(link.mode)}
     parent = link.alias.rpartition("@")[2]
-    return Sublink(namespace, link.name, parent, link.kind, modes.get(link.mode, "?"))
+    flag = next((name for name, number in FLAGS.items() if number == link.flag), "?")
+    return Sublink(namespace, link.name, parent, link.kind, modes.get(link.mode, "?"), flag)
 
 
 def knows(kind: str) -> bool:

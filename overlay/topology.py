@@ -95,9 +95,9 @@ class Network:
     With a *parent* it is what the host's interface of that name is on: its members are there beside
     the host, and go out by its *router* and *router_ipv6*; those in *more_subnets* have only their
     own on the link, and go out by the one of *more_routers* in it. They have a MAC each with *wire*
-    macvlan, and the host's with ipvlan; *mode* is one of sublinks.MODES. Where the parent routes
-    for them (l3 and l3s) everything is on the link. With a *vlan* the parent is made for it, on the
-    interface that its name begins with.
+    macvlan, and the host's with ipvlan; *mode* is one of sublinks.MODES, and *flag* one of
+    sublinks.FLAGS. Where the parent routes for them (l3 and l3s) everything is on the link. With a
+    *vlan* the parent is made for it, on the interface that its name begins with.
     """
 
     id: NetworkId
@@ -114,6 +114,7 @@ class Network:
     parent: str = ""
     wire: str = "macvlan"
     mode: str = "bridge"
+    flag: str = ""
     vlan: int = 0
     router: IPAddress | None = None
     router_ipv6: IPv6Address | None = None

@@ -372,6 +372,7 @@ class LanView:
     parent: str  # unless the node's own configuration network *config* names another
     config: str = ""
     gateway_ipv6: str = ""
+    flag: str = ""  # of an ipvlan
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

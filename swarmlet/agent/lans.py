@@ -115,6 +115,7 @@ def _wired(
         parent=parent if is_interface(parent) else lan.parent,
         wire=lan.driver,
         mode=lan.mode,
+        flag=lan.flag,
         vlan=vlan if is_made and not fault else 0,
         router=ip_address(view.gateway) if goes_out else None,
         router_ipv6=IPv6Address(lan.gateway_ipv6) if goes_out and lan.gateway_ipv6 else None,

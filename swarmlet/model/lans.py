@@ -11,6 +11,9 @@ LAN_MODES = {
     MACVLAN: ("macvlan_mode", ("bridge", "private", "vepa", "passthru")),
     IPVLAN: ("ipvlan_mode", ("l2", "l3", "l3s")),
 }
+#: The option that says whether those on an ipvlan reach each other: directly, not at all, or by the
+#: LAN's switch.
+FLAG_OPTION, FLAGS = "ipvlan_flag", ("bridge", "private", "vepa")
 #: 802.1Q has 12 bits for it, and keeps the last number for itself.
 VLAN_END = 4095
 
@@ -21,9 +24,17 @@ def mode_of(driver: str, options: Mapping[str, str]) -> str:
     return options.get(option) or modes[0]
 
 
+def flag_of(driver: str, options: Mapping[str, str]) -> str:
+    """Return the flag of an ipvlan; "" for `bridge`, which is none to the kernel."""
+    flag = options.get(FLAG_OPTION, "")
+    return flag if driver == IPVLAN and flag in FLAGS[1:] else ""
+
+
 def wire_of(driver: str, options: Mapping[str, str]) -> str:
     """Return the way in which a network takes its parent: the kernel allows one at a time."""
-    return f"{IPVLAN} {mode_of(driver, options)}" if driver == IPVLAN else driver
+    if driver != IPVLAN:
+        return driver
+    return f"{IPVLAN} {mode_of(driver, options)} {flag_of(driver, options)}".rstrip()
 
 
 def card_of(parent: str) -> tuple[str, int]:

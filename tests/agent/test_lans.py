@@ -88,7 +88,7 @@ def test_a_task_is_told_why_its_node_is_not_on_the_lan(
     assert words in faults["task"]
 
 
-#: What `network create -d ipvlan -o parent=eth0` sends, and the mode that it means.
+#: What `network create -d ipvlan -o parent=eth0` sends, and the mode and flag that it means.
 MODES = pytest.mark.parametrize(
     ("body", "mode"),
     [
@@ -101,7 +101,11 @@ MODES = pytest.mark.parametrize(
             },
             mode,
         )
-        for options, mode in (({}, "l2"), ({"ipvlan_mode": "l3"}, "l3"))
+        for options, mode in (
+            ({}, ("l2", "")),
+            ({"ipvlan_mode": "l3", "ipvlan_flag": "bridge"}, ("l3", "")),
+            ({"ipvlan_flag": "private"}, ("l2", "private")),
+        )
     ],
 )
 
@@ -112,7 +116,9 @@ def test_ipvlan_of_the_swarm_has_the_mode_that_was_asked_for(body, mode):
     stored = Network(id=VIEW.id, spec=spec, subnet=VIEW.subnet, gateway=VIEW.gateway, vni=VIEW.vni)
     made, faults = put_on_lans(TOPOLOGY, [network_view(stored)], {}, Wires(["eth0"], ["ipvlan"]))
     assert faults == {}
-    assert [(n.parent, n.wire, n.mode) for n in made.networks] == [("eth0", "ipvlan", mode)]
+    assert [(n.parent, n.wire, n.mode, n.flag) for n in made.networks] == [
+        ("eth0", "ipvlan", *mode)
+    ]
 
 
 @MODES
@@ -130,7 +136,9 @@ async def test_ipvlan_of_one_host_has_the_mode_that_was_asked_for(
     )
     container = networks.attach(record(Attachment(network=lan.id)), table.table, ())
     made = networks.topology_of([container], table.table)
-    assert [(n.parent, n.wire, n.mode) for n in made.networks] == [("eth0", "ipvlan", mode)]
+    assert [(n.parent, n.wire, n.mode, n.flag) for n in made.networks] == [
+        ("eth0", "ipvlan", *mode)
+    ]
 
 
 async def test_a_vlan_that_was_made_for_one_network_stays_for_the_next(tmp_path, monkeypatch):

@@ -44,7 +44,11 @@ def test_an_interface_is_taken_in_one_way_at_a_time() -> None:
     world, first = world_of(SCHEMA, level=SCHEMA), replace(LAN, driver="ipvlan")
     create_network(first, world)
     second = replace(first, name="second", subnet="192.168.2.0/24")
-    for changes in ({"driver": "macvlan"}, {"options": {**PARENT, "ipvlan_mode": "l3"}}):
+    for changes in (
+        {"driver": "macvlan"},
+        {"options": {**PARENT, "ipvlan_mode": "l3"}},
+        {"options": {**PARENT, "ipvlan_flag": "vepa"}},
+    ):
         with pytest.raises(SpecError, match="network lan uses eth0 as ipvlan l2"):
             create_network(replace(second, **changes), world)
     create_network(second, world)

@@ -5,6 +5,7 @@ The kernel may lack ipvlan: `scripts/vm tests/overlay/test_lan.py` has all.
 
 from __future__ import annotations
 
+import sys
 from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_network
@@ -12,11 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from overlay import announcing
+from overlay import announcing, netlink
 from overlay.desired import desired
 from overlay.naming import Naming
 from overlay.resources import HOST, LinkSettings, Route, Sublink
-from overlay.sublinks import knows
+from overlay.rtnetlink import attributes
+from overlay.sublinks import alias_of, create_sublink, knows, read_sublink
 from overlay.topology import Network, NetworkId, Topology
 from tests.lab import eventually
 from tests.overlay.lab import (
@@ -87,6 +89,18 @@ def test_what_is_routed_by_the_host_needs_no_router() -> None:
         if isinstance(r, LinkSettings) and (r.namespace, r.name) == ("a", "eth0")
     ]
     assert macs == [""], "it is the parent's"
+
+
+@pytest.mark.parametrize(("flag", "number"), [("", 0), ("private", 1), ("vepa", 2)])
+def test_the_flag_of_an_ipvlan_goes_to_the_kernel_and_is_read_back(flag: str, number: int) -> None:
+    lan, names = replace(WAYS[1], flag=flag), Naming("swl")
+    asked = replace(topology(None, 0), networks=(lan,), sandboxes=(box("a", lan, 11),))
+    (wanted,) = (r for r in desired(asked, names, 1500) if isinstance(r, Sublink))
+    sent = attributes(create_sublink(wanted, 7, 2, 3).body[netlink.IFINFO.size :])
+    data = attributes(attributes(sent[netlink.IFLA_LINKINFO])[netlink.IFLA_INFO_DATA])
+    assert data[2] == number.to_bytes(2, sys.byteorder)  # as linux/if_link.h has them
+    link = replace(netlink._link("a", 7, 0, sent, {7: "eth0"}), alias=alias_of(wanted, names))
+    assert read_sublink("a", link, names) == wanted
 
 
 def needs(kind: str) -> pytest.MarkDecorator:

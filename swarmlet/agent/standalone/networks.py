@@ -48,6 +48,7 @@ from swarmlet.agent.standalone.records import (
     Pool,
 )
 from swarmlet.model.attachments import NAME_OPTION, endpoint_settings, takes_ipv6
+from swarmlet.model.lans import flag_of
 from swarmlet.model.subnets import free_subnet
 
 #: A range of addresses, and the length of the subnets that new networks get of it.
@@ -172,6 +173,7 @@ def _lan_of(network: LocalNetwork) -> dict[str, Any]:
         "parent": network.parent,
         "wire": network.driver,
         "mode": network.mode,
+        "flag": flag_of(network.driver, network.options),
         "vlan": network.vlan,
         "router": gateway_of(network),
         "more_subnets": tuple(ipaddress.ip_network(pool.subnet) for pool in network.more),

@@ -38,7 +38,7 @@ from swarmlet.api.convert.network import Ipam, read_families, read_ipam, read_ne
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.model.lans import LAN_MODES
+from swarmlet.model.lans import FLAG_OPTION, FLAGS, LAN_MODES
 from swarmlet.model.validation import MTU_OPTION, read_mtu
 from swarmlet.quickclass import dataclass
 
@@ -55,7 +55,7 @@ INTERFACE_PREFIX = re.compile(r"[A-Za-z][\w-]{0,10}(?<!gw)", re.ASCII)
 _AS_IT_IS: Mapping[str, tuple[str, ...]] = {
     **dict.fromkeys(MODE_OPTIONS.values(), MODES),
     **{option: ("", *modes) for option, modes in LAN_MODES.values()},
-    "ipvlan_flag": ("", "bridge"),
+    FLAG_OPTION: ("", *FLAGS),
 }
 
 
