@@ -15,7 +15,7 @@ from ipaddress import IPv6Address, ip_address
 from overlay.sublinks import VLAN
 from overlay.topology import Network, Sandbox, Topology, is_interface
 from swarmlet.fields.reader import Fields
-from swarmlet.model.lans import PARENT_OPTION, card_of
+from swarmlet.model.lans import PARENT_OPTION, card_of, wire_with
 from swarmlet.quickclass import dataclass
 from swarmlet.session import NetworkView
 
@@ -42,10 +42,12 @@ def put_on_lans(
     views: Sequence[NetworkView],
     configs: Mapping[str, str],
     wires: Wires,
+    before: Topology | None = None,
 ) -> tuple[Topology, dict[str, str]]:
     """Return *topology* with its LANs on this host's *wires*, and why sandboxes cannot start.
 
     *views* are the swarm's networks, *configs* the documents of this host's configuration networks.
+    Networks that were in use *before* keep their parents.
     """
     networks = {network.id: network for network in topology.networks}
     known = {str(view.id): view for view in views}
@@ -64,7 +66,16 @@ def put_on_lans(
             return sandbox
         return replace(sandbox, gateway=None)
 
-    sandboxes = tuple(map(without_gateway, topology.sandboxes))
+    in_use, used_before = _in_use(topology), _in_use(before) if before else set()
+    lans = [n for n in networks.values() if n.parent and n.id in in_use and not faults.get(n.id)]
+    clashes = _clashes(sorted(lans, key=lambda lan: (lan.id not in used_before, lan.id)))
+
+    def without_clashes(sandbox: Sandbox) -> Sandbox:
+        """The kernel would change the mode of all on that parent, and not refuse the new one."""
+        kept = tuple(a for a in sandbox.attachments if a.network not in clashes)
+        return sandbox if kept == sandbox.attachments else replace(sandbox, attachments=kept)
+
+    sandboxes = tuple(without_clashes(without_gateway(one)) for one in topology.sandboxes)
     has_ipv6 = any(sandbox.gateway and sandbox.gateway.address_ipv6 for sandbox in sandboxes)
     changed = replace(
         topology,
@@ -76,10 +87,32 @@ def put_on_lans(
     )
     return changed, {
         sandbox.id: fault
-        for sandbox in sandboxes
+        for sandbox in topology.sandboxes
         for attachment in sandbox.attachments
-        if (fault := faults.get(attachment.network))
+        if (fault := faults.get(attachment.network) or clashes.get(attachment.network))
     }
+
+
+def _in_use(topology: Topology) -> set[str]:
+    return {a.network for sandbox in topology.sandboxes for a in sandbox.attachments}
+
+
+def _clashes(lans: Iterable[Network]) -> dict[str, str]:
+    """Return why networks cannot be on a parent that an earlier one of *lans* has in another way.
+
+    Only this host can tell: the managers know neither its own networks nor its configurations.
+    """
+    first: dict[str, Network] = {}
+    found: dict[str, str] = {}
+    for lan in lans:
+        holder = first.setdefault(lan.parent, lan)
+        theirs, own = (wire_with(one.wire, one.mode, one.flag) for one in (holder, lan))
+        if own != theirs:
+            found[lan.id] = (
+                f"network {holder.name} uses {lan.parent} of this node as {theirs}: network "
+                f"{lan.name} cannot be there as {own} at the same time"
+            )
+    return found
 
 
 def _wired(

@@ -575,9 +575,9 @@ class HostNetwork:
 
         def make(assignment: Assignment) -> Topology:
             topology, self._refused = of_overlays(assignment), crowded
-            networks = list(assignment.all(Kind.NETWORK, NetworkView))
-            if any(network.lan for network in networks):
-                topology, off_lan = put_on_lans(topology, networks, self._configs, wires)
+            told = list(assignment.all(Kind.NETWORK, NetworkView))
+            if any(network.lan for network in told):
+                topology, off_lan = put_on_lans(topology, told, self._configs, wires, self.topology)
                 self._refused = crowded | off_lan
             return topology
 

@@ -32,9 +32,12 @@ def flag_of(driver: str, options: Mapping[str, str]) -> str:
 
 def wire_of(driver: str, options: Mapping[str, str]) -> str:
     """Return the way in which a network takes its parent: the kernel allows one at a time."""
-    if driver != IPVLAN:
-        return driver
-    return f"{IPVLAN} {mode_of(driver, options)} {flag_of(driver, options)}".rstrip()
+    return wire_with(driver, mode_of(driver, options), flag_of(driver, options))
+
+
+def wire_with(driver: str, mode: str, flag: str) -> str:
+    """As wire_of(), where the options have been read."""
+    return f"{IPVLAN} {mode} {flag}".rstrip() if driver == IPVLAN else driver
 
 
 def card_of(parent: str) -> tuple[str, int]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+from dataclasses import replace
 from ipaddress import ip_address, ip_network
 from unittest.mock import AsyncMock, Mock
 
@@ -86,6 +87,27 @@ def test_a_task_is_told_why_its_node_is_not_on_the_lan(
 ) -> None:
     _, faults = put_on_lans(TOPOLOGY, [VIEW], configs, wires)
     assert words in faults["task"]
+
+
+@pytest.mark.parametrize("first", ["task", "own"])
+@pytest.mark.parametrize("way", [{"mode": "l3"}, {"flag": "vepa"}, {"wire": "macvlan"}, {}])
+def test_who_is_on_a_parent_keeps_it_from_a_network_of_another_way(first, way):
+    view = replace(VIEW, lan=LanView(driver="ipvlan", mode="l2", parent="eth0"))
+    wires, (task,), (shared,) = Wires(["eth0"], ["ipvlan"]), TOPOLOGY.sandboxes, TOPOLOGY.networks
+    local = replace(shared, id=overlay.NetworkId("local"), name="local", vni=0, parent="eth0")
+    local = replace(local, **{"wire": "ipvlan", "mode": "l2", **way})
+    on_local = (replace(task.attachments[0], network=local.id),)
+    own = overlay.Sandbox(id=overlay.SandboxId("own"), attachments=on_local)
+    both = replace(TOPOLOGY, networks=(shared, local), sandboxes=(task, own))
+    alone = replace(both, sandboxes=tuple(one for one in both.sandboxes if one.id == first))
+    made, faults = put_on_lans(alone, [view], {}, wires)
+    assert faults == {}
+    for _ in range(2):  # and so it stays
+        made, faults = put_on_lans(both, [view], {}, wires, made)
+        on_wire = {one.id for one in made.sandboxes if one.attachments}
+        assert on_wire == ({first} if way else {"task", "own"})
+        assert set(faults) == {"task", "own"} - on_wire
+        assert all("uses eth0 of this node as" in fault for fault in faults.values())
 
 
 #: What `network create -d ipvlan -o parent=eth0` sends, and the mode and flag that it means.
