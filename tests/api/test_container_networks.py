@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 from swarmlet.agent.standalone.errors import Conflict
 from swarmlet.agent.standalone.lifecycle import Stage
-from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.agent.standalone.records import Attachment, ContainerConfig, SwarmNetwork
 from tests.api.fake import H1
 from tests.api.serving import open_api
 from tests.standalone.test_networks import record
@@ -51,3 +52,24 @@ async def test_the_mode_may_name_by_its_id_a_network_that_the_endpoints_name(
         ]
         assert (old["Config"]["MacAddress"], "MacAddress" in new["Config"]) == (MAC, False)
         assert (new["HostConfig"]["NetworkMode"], new["HostConfig"]["Links"]) == (own.id, ["pg:db"])
+
+
+async def test_the_mode_may_be_the_id_of_a_network_of_the_swarm(tmp_path: Path) -> None:
+    shop = Attachment(network="s" * 25, name="shop", swarm=SwarmNetwork(subnet="10.0.0.0/24"))
+    known = {shop.name: shop, shop.network: shop}
+    yard, *_ = NETWORKS
+    body = {
+        "Image": "busybox",
+        "MacAddress": MAC,
+        "HostConfig": {"NetworkMode": shop.network, "Links": ["pg:db"]},
+        "NetworkingConfig": {"EndpointsConfig": {yard.name: {}, shop.name: {}}},
+    }
+    async with open_api(tmp_path) as api:
+        engine = api.fake.nodes[H1].standalone
+        engine.networks.table = {yard.id: yard}
+        engine.overlays.find = AsyncMock(side_effect=lambda names: {n: known[n] for n in names})
+        engine.create = AsyncMock(side_effect=Conflict("far enough"))
+        await api.call("POST", "/containers/create", body)
+        (config,) = engine.create.call_args.args
+        found = [(a.name, a.asked_mac, a.links) for a in engine.networks.resolve(config, known)]
+        assert found == [("shop", MAC, ("pg:db",)), ("yard", "", ())]

@@ -18,7 +18,13 @@ from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch, not_running
 from swarmlet.agent.standalone.mounting import pinning_notices, propagation_notices
 from swarmlet.agent.standalone.platforms import choose_image, platform_notices
-from swarmlet.agent.standalone.records import HOST_NETWORK, NO_NETWORK, Limits, MountKind
+from swarmlet.agent.standalone.records import (
+    HOST_NETWORK,
+    NO_NETWORK,
+    ContainerConfig,
+    Limits,
+    MountKind,
+)
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.calls.rights import Right
@@ -41,10 +47,22 @@ GRACE_MAX = 100_000_000
 CONDITIONS = ("not-running", "next-exit", "removed")
 
 
+async def _read_config(call: Call, body: object) -> ContainerConfig:
+    """The container's own MAC and links are for the network of its mode, which the request may name
+    in two ways. For a network of the swarm only the managers know that they are the same."""
+    networks, overlays = call.node.standalone.networks, call.node.standalone.overlays
+    config = read_create(body, networks.identify)
+    named = [a.network for a in config.attachments]
+    if len(named) < 2 or config.network in named:
+        return config
+    swarm = await overlays.find(networks.strangers([config.network, *named]))
+    return read_create(body, lambda n: swarm[n].network if n in swarm else networks.identify(n))
+
+
 async def create_container(call: Call) -> Answer:
     query = call.request.query
     body = await call.request.body.json()
-    config = with_tasks_found(call.node, read_create(body, call.node.standalone.networks.identify))
+    config = with_tasks_found(call.node, await _read_config(call, body))
     platform, images = read_asked_platform(call), call.node.images
     create = partial(
         call.node.standalone.create, config, name=query.text("name"), platform=platform
