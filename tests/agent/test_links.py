@@ -39,6 +39,17 @@ def test_a_link_on_the_default_bridge_is_told_in_variables() -> None:
     ]
 
 
+def test_ports_in_a_row_are_told_as_a_range_too() -> None:
+    exposed = ("80-81/tcp", "82/tcp", "81/udp", "84/tcp")
+    told = variables(WEB, Linked("db", "pg", "10.0.0.2", "bridge", exposed))
+    assert [entry for entry in told if "_START=" in entry or "_END=" in entry] == [
+        "DB_PORT_80_TCP_START=tcp://10.0.0.2:80",
+        "DB_PORT_80_TCP_PORT_START=80",
+        "DB_PORT_80_TCP_END=tcp://10.0.0.2:82",
+        "DB_PORT_80_TCP_PORT_END=82",
+    ]
+
+
 def test_a_link_on_another_network_is_a_name_alone() -> None:
     database = Linked("db", "db", "10.0.0.2", "0123456789ab", ("5432/tcp",))
     assert database.hosts == "db:10.0.0.2"

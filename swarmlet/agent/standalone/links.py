@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
@@ -102,7 +102,24 @@ def variables(record: ContainerRecord, other: Linked) -> Iterator[str]:
         yield f"{name}_ADDR={other.address}"
         yield f"{name}_PORT={port}"
         yield f"{name}_PROTO={kind}"
+    for first, last, kind in _ranges(ports):
+        name = f"{prefix}_PORT_{first}_{kind.upper()}"
+        for end, port in (("START", first), ("END", last)):
+            yield f"{name}_{end}={kind}://{other.address}:{port}"
+            yield f"{name}_PORT_{end}={port}"
     yield f"{prefix}_NAME=/{record.name}/{other.alias}"
     for entry in other.env:
         if entry.partition("=")[0] not in _NOT_TOLD:
             yield f"{prefix}_ENV_{entry}"
+
+
+def _ranges(ports: Sequence[tuple[int, str]]) -> Iterator[tuple[int, int, str]]:
+    """Yield first, last and protocol of each run of two or more *ports* in a row."""
+    known = set(ports)
+    for first, kind in ports:
+        if (first - 1, kind) not in known:
+            last = first
+            while (last + 1, kind) in known:
+                last += 1
+            if last > first:
+                yield first, last, kind
