@@ -158,6 +158,7 @@ async def test_a_published_port_leads_in_and_belongs_to_one() -> None:
         assert "0.0.0.0:8080->80/tcp" in await b.out("ps")
         said = await b.refused("run", "--rm", "-p", "8080:80", "busybox", "true", code=125)
         assert "port is already allocated" in said
+        assert "publish another one for container" in said
         assert "container web" in said
         # Without a network of its own the ports are left out, as with Docker.
         for mode in ("none", "host"):

@@ -163,8 +163,8 @@ def _choose(record: ContainerRecord, request: PortRequest, taken: Uses, lowest: 
     if first != last:
         reason = f"no port from {first} to {last} is free"
     raise Taken(
-        f"port is already allocated: {reason}; publish another one, or stop what has it "
-        f"(container {record.name})"
+        f"port is already allocated: {reason}; publish another one for container {record.name}, "
+        "or stop what has it"
     )
 
 
