@@ -6,6 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock
 
+import pytest
+
 from swarmlet.agent.standalone.errors import Conflict
 from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.agent.standalone.records import Attachment, ContainerConfig, SwarmNetwork
@@ -73,3 +75,20 @@ async def test_the_mode_may_be_the_id_of_a_network_of_the_swarm(tmp_path: Path) 
         (config,) = engine.create.call_args.args
         found = [(a.name, a.asked_mac, a.links) for a in engine.networks.resolve(config, known)]
         assert found == [("shop", MAC, ("pg:db",)), ("yard", "", ())]
+
+
+@pytest.mark.parametrize(("network", "address"), [("bridge", "172.31.192.2/20"), ("none", "")])
+async def test_a_built_in_network_shows_a_container_as_the_container_shows_itself(
+    tmp_path: Path, network: str, address: str
+) -> None:
+    async with open_api(tmp_path) as api:
+        engine = api.fake.nodes[H1].standalone
+        engine.bridge_address_of = lambda _: "172.31.192.2"
+        config = replace(record(Attachment(network=network)).config, command=("true",))
+        container = engine.new(record().changed(config=config), Stage.RESTING)
+        container.is_up = True
+        engine.table[container.id] = container
+        settings = (await api.call("GET", "/containers/web/json")).json["NetworkSettings"]
+        shown = (await api.call("GET", f"/networks/{network}")).json["Containers"][container.id]
+        mac = settings["Networks"][network]["MacAddress"]
+        assert (shown["IPv4Address"], shown["MacAddress"]) == (address, mac)

@@ -404,6 +404,12 @@ def _name_of(attachment: Attachment, around: Around) -> str:
     return network.name if network is not None else attachment.name or attachment.network
 
 
+def mac_on_bridge(container: Found, attachment: Attachment) -> str:
+    """Its record has none for the default bridge: it follows from the address there."""
+    address = container.address
+    return attachment.asked_mac or (mac_of(ip_address(address)) if address else "")
+
+
 def _write_endpoint(
     container: Found,
     attachment: Attachment,
@@ -422,9 +428,8 @@ def _write_endpoint(
         own, _, length = attachment.address.partition("/")
         prefix, mac = int(length), attachment.mac
     elif attachment.network == DEFAULT_NETWORK and container.is_up:
-        address = container.address
-        own, gateway, prefix = address, str(around.gateway[1]), around.gateway.prefixlen
-        mac = attachment.asked_mac or (mac_of(ip_address(address)) if address else "")
+        own, gateway, prefix = container.address, str(around.gateway[1]), around.gateway.prefixlen
+        mac = mac_on_bridge(container, attachment)
     asked = {
         "IPv4Address": attachment.asked_address,
         "IPv6Address": attachment.asked_ipv6,

@@ -17,7 +17,7 @@ import trio
 
 from swarmlet.agent.entry import task_of
 from swarmlet.agent.standalone.errors import NoSuch
-from swarmlet.agent.standalone.records import BUILT_IN, Pool
+from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK, Pool
 from swarmlet.api.backend import LocalNode, LocalState
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -42,6 +42,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import answer_as
 from swarmlet.api.calls.upstream import Broken, fetch
 from swarmlet.api.containers.found import Found, all_containers, find_container
+from swarmlet.api.convert.containers import mac_on_bridge
 from swarmlet.api.convert.create import read_endpoint
 from swarmlet.api.convert.network import (
     with_warnings,
@@ -214,11 +215,13 @@ def _containers_on(node: LocalNode, network: str, *subnets: str) -> dict[str, An
         for attachment in container.config.attachments:
             if attachment.network != network or not container.is_up:
                 continue
-            address = attachment.address or container.address
+            address, mac = attachment.address, attachment.mac
+            if network == DEFAULT_NETWORK and not address:
+                address, mac = container.address, mac_on_bridge(container, attachment)
             found[container.id] = {
                 "Name": container.name,
                 "EndpointID": container.id,
-                "MacAddress": attachment.mac,
+                "MacAddress": mac,
                 **_by_family(with_prefix(address), with_prefix(attachment.address_ipv6)),
             }
     return found
