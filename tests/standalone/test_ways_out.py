@@ -21,10 +21,10 @@ from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import ports, routing
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
-from swarmlet.agent.standalone.errors import Taken
+from swarmlet.agent.standalone.errors import Conflict, Forbidden, Taken
 from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.agent.standalone.records import Attachment, LocalNetwork, PortRequest
-from swarmlet.api.convert.create import read_endpoint
+from swarmlet.api.convert.create import read_create, read_endpoint
 from swarmlet.cli.parsing import parse_endpoint
 from swarmlet.fields.reader import Fields
 from tests.api.fake import FakeSupervisor, engine_of
@@ -82,6 +82,33 @@ async def test_no_port_is_held_while_there_is_no_way_out(engine: Engine) -> None
     assert held(container) == [":9000"]
     await engine.disconnect(container, "bridge")
     assert held(container) == []
+
+
+async def test_a_container_that_left_its_networks_can_be_put_on_none(engine: Engine) -> None:
+    container, plain = await run(engine, Attachment(network="yard")), Attachment(network="")
+    with pytest.raises(Conflict, match="none and another network"):
+        await engine.connect(container, "none", plain)
+    await engine.disconnect(container, "yard")
+    with pytest.raises(Conflict, match="--network host"):
+        await engine.connect(container, "host", plain)
+    await engine.connect(container, "none", plain)
+    assert (held(container), routes(engine, container)) == ([], {})
+    with pytest.raises(Forbidden, match="network disconnect none web"):
+        await engine.connect(container, "yard", plain)
+    await engine.disconnect(container, "none")
+    await engine.connect(container, "yard", plain)
+    assert held(container) == [":9000"]
+
+
+@pytest.mark.parametrize("mode", ["default", "yard", "none"])
+async def test_a_copy_of_a_container_on_none_is_on_none(engine: Engine, mode: str) -> None:
+    body = {
+        "Image": "busybox",
+        "HostConfig": {"NetworkMode": mode},
+        "NetworkingConfig": {"EndpointsConfig": {"none": {}}},
+    }
+    config = read_create(body, engine.networks.identify)
+    assert engine.networks.resolve(config, {}) == (Attachment(network="none"),)
 
 
 @pytest.mark.parametrize("first", ["bridge", "yard"])

@@ -415,8 +415,10 @@ class NetworkTable:
             if asked.aliases:
                 raise Invalid("network-scoped aliases are only supported for user-defined networks")
             return asked
-        if asked.network in BUILT_IN:
-            raise Conflict(f"container cannot be connected to {asked.network} and another network")
+        if asked.network == NO_NETWORK:
+            return Attachment(network=NO_NETWORK)
+        if asked.network == HOST_NETWORK:
+            raise Conflict("container cannot be connected to host: create it with `--network host`")
         if (known := swarm.get(asked.network)) is not None:
             if known.swarm is not None and ":" in known.swarm.subnet:  # it has IPv6 alone
                 asked = replace(asked, asked_address=asked.asked_address or asked.asked_ipv6)
@@ -450,8 +452,8 @@ class NetworkTable:
         is_up: bool = True,
     ) -> ContainerRecord:
         """Return *record* with one network more; unless it *is_up*, that may be one that it has."""
-        mode = record.config.network
-        if mode == NO_NETWORK and record.config.attachments:
+        mode, on = record.config.network, {a.network for a in record.config.attachments}
+        if on and NO_NETWORK in (mode, *on) and reference != NO_NETWORK:
             raise Forbidden(
                 "container cannot be connected to multiple networks with one of the networks in "
                 f"private (none) mode: first run `network disconnect none {record.name}`"
@@ -461,9 +463,11 @@ class NetworkTable:
                 f"container {record.name} shares the network of {mode}: it cannot be connected to "
                 "another one"
             )
+        if reference == NO_NETWORK and on - {NO_NETWORK}:
+            raise Conflict("container cannot be connected to none and another network")
         found = self._resolved(replace(asked, network=reference), swarm)
         attachments, links = record.config.attachments, record.config.links
-        if all(a.network != found.network for a in attachments):
+        if found.network not in on:
             attachments = (*attachments, found)
         elif is_up:
             text = f"endpoint with name {record.name} already exists in network {reference}"

@@ -16,7 +16,13 @@ from contextlib import suppress
 from dataclasses import replace
 
 from overlay.topology import IPAddress, Opening, Protocol, goes_by_lan, is_interface
-from swarmlet.agent.standalone.records import Attachment, ContainerRecord, LocalNetwork, PortRequest
+from swarmlet.agent.standalone.records import (
+    NO_NETWORK,
+    Attachment,
+    ContainerRecord,
+    LocalNetwork,
+    PortRequest,
+)
 
 MODE_OPTIONS = {
     version: f"com.docker.network.bridge.gateway_mode_ipv{version}" for version in (4, 6)
@@ -57,6 +63,8 @@ def is_shut_in(attached: Iterable[Attachment], networks: Mapping[str, LocalNetwo
 def _leads_out(attachment: Attachment, networks: Mapping[str, LocalNetwork]) -> bool:
     if attachment.swarm:
         return not attachment.swarm.internal
+    if attachment.network == NO_NETWORK:
+        return False
     network = networks.get(attachment.network)  # the default bridge is in no table
     return network is None or not (network.internal or network.parent)
 

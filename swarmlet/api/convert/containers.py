@@ -18,6 +18,7 @@ from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,
     HOST_NETWORK,
+    NO_NETWORK,
     Attachment,
     ContainerConfig,
     ContainerRecord,
@@ -467,7 +468,8 @@ def _write_endpoint(
 def _has_left_all_networks(container: Found) -> bool:
     """A task has its way to the outside without any."""
     config = container.config
-    return not container.task and has_own_network(config.network) and not config.attachments
+    has_none = all(a.network == NO_NETWORK for a in config.attachments)
+    return not container.task and has_own_network(config.network) and has_none
 
 
 def write_ports(container: Found, around: Around) -> dict[str, Any]:

@@ -435,7 +435,9 @@ def _read_networks(
             network = DEFAULT_NETWORK if name == "default" else name or config.network
             network = name_of_built_in(network)
             attachments.append(read_endpoint(network, Fields(value.value, value.path)))
-    attachments = [a for a in attachments if a.network not in (HOST_NETWORK, NO_NETWORK)]
+    # A copy of a container that was moved to none has the mode of before, and must stay cut off.
+    if not has_own_network(config.network) or any(a.network != NO_NETWORK for a in attachments):
+        attachments = [a for a in attachments if a.network not in (HOST_NETWORK, NO_NETWORK)]
     attachments.sort(key=lambda a: identify(a.network) != identify(config.network))
     config = replace(config, attachments=tuple(attachments))
     if mac:  # of clients before API 1.44
