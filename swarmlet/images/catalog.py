@@ -101,13 +101,21 @@ class ImageRecord:
 
         The last tag of a repository takes the repository's name with a digest along. Each
         repository is listed with the digest, so that form means its tags unless the image has that
-        very name. Raises ImageNotFound: the image is of other repositories only.
+        very name, as with Docker's containerd store. With a tag in it, it means no other tag.
+
+        Raises:
+            ImageNotFound: The image has other names only.
         """
         try:
             name = parse_reference(text)
         except BadReference:
             return []
         own = [one for one in self.names if one.name == name.name]
+        if name.tag and name.digest:
+            if (tagged := replace(name, digest=None)) in own:
+                name = tagged
+            else:
+                own = [one for one in own if not one.tag]
         if name in own:
             others = [one for one in own if one != name]
             return [name] if any(one.tag for one in others) else [name, *others]
@@ -385,8 +393,7 @@ def plan_removal(
                 " remove those, or use force to remove all"
             )
         gone += names or image.names
-        left = {*image.names} - {*gone}
-        if any(name.tag or image.kept_at for name in left):
+        if {*image.names} - {*gone}:
             continue
         if not is_pinned(image, pins):
             deleted.append(image)

@@ -160,16 +160,36 @@ async def test_a_bundle_invents_no_tag_and_gives_none_twice(
 
 
 @pytest.mark.parametrize("force", [False, True])
-@pytest.mark.parametrize("name", ["copy", "copy:1"])
+@pytest.mark.parametrize(
+    ("name", "gone"), [("copy", ("copy:1", "copy:2")), ("copy:1", ("copy:1",))]
+)
 async def test_a_name_with_a_digest_is_removed_without_those_of_other_repositories(
-    store: ImageStore, name: str, force: bool
+    store: ImageStore, name: str, gone: tuple[str, ...], force: bool
 ) -> None:
     await store.load(stream(oci_archive(OLD, "app:1", "copy:1", "copy:2")))
     removal = await store.remove(f"{name}@{OLD.digest}", force=force)
-    assert (removal.untagged, removal.deleted) == (("copy:1", "copy:2"), ())
+    assert (removal.untagged, removal.deleted) == (gone, ())
     with pytest.raises(ImageNotFound):
         await store.remove(f"{name}@{OLD.digest}", force=force)
-    assert (await store.remove(f"app@{OLD.digest}")).deleted == (OLD.id,)
+    assert (await store.remove(f"app@{OLD.digest}")).untagged == ("app:1",)
+
+
+@pytest.mark.parametrize("by_hand", [False, True])
+async def test_an_image_goes_with_the_name_that_a_service_has_for_it(
+    store: ImageStore, outside: Outside, by_hand: bool
+) -> None:
+    await store.fetch(OLD.digest, outside, reference="app:1", by_hand=by_hand)
+    assert (await store.remove(f"app:1@{OLD.digest}")).deleted == (OLD.id,)
+
+
+@pytest.mark.parametrize("by_hand", [False, True])
+async def test_an_image_stays_as_it_was_for_its_digest_in_another_repository(
+    store: ImageStore, outside: Outside, by_hand: bool
+) -> None:
+    await store.fetch(OLD.digest, outside, reference=f"other@{OLD.digest}", by_hand=by_hand)
+    await store.fetch(OLD.digest, outside, reference="app:1")
+    assert (await store.remove(f"app@{OLD.digest}")).deleted == ()
+    assert (await store.collect((), by_hand=False)).deleted == (() if by_hand else (OLD.id,))
 
 
 async def test_a_repository_goes_with_its_last_tag(store: ImageStore, outside: Outside) -> None:
