@@ -258,18 +258,22 @@ class Catalog:
         """Return what is to be added of the images of an archive.
 
         `save` writes one platform's part of an index. Where that index is here with the part, it
-        keeps its names: it would be left without any, and hold on to the layers. A part without a
-        name is left out if an index that stays has it.
+        keeps its names: it would be left without any, and hold on to the layers. In the place of a
+        part without a name comes an index that stays and has it, to be kept as the part would be.
         """
         found, staying = [], [one for one in self if one.references or one.kept_at]
         for image in loaded:
             names = tuple(name for name in image.names if not _has_part(self._named(name), image))
-            if names or not (image.names or any(_is_shown_as(one, image) for one in staying)):
+            if names:
                 found.append(replace(image, names=names))
+            elif not image.names:
+                shown = next((one for one in staying if _is_shown_as(one, image)), image)
+                found.append(replace(shown, names=()))
         return found
 
     def with_name(self, digest: Digest, name: Reference, at: float) -> Catalog:
-        return self.with_image(replace(self.images[digest], names=(name,), tagged_at=at))
+        named = replace(self.images[digest], names=(name,), tagged_at=at, kept_at=0.0)
+        return self.with_image(named)
 
     def without_names(self, names: Collection[Reference]) -> Catalog:
         images = dict(self.images)
@@ -333,7 +337,7 @@ def _merged(image: ImageRecord, known: ImageRecord | None) -> ImageRecord:
     names = tuple(dict.fromkeys((*(known.names if known else ()), *image.names)))
     tagged_at = max(image.tagged_at, known.tagged_at if known else 0.0)
     kept_at = max(image.kept_at, known.kept_at if known else 0.0)
-    if names and all(name.tag for name in names):
+    if image.names and not image.kept_at and all(name.tag for name in names):
         # Its tags keep it now, or each rebuild under one tag would leave an image.
         kept_at = 0.0
     return replace(image, names=names, tagged_at=tagged_at, kept_at=kept_at)

@@ -273,7 +273,7 @@ class ImageStore:
             if platforms:
                 chosen = choose_loaded(images, platforms, self.catalog)
                 images = [await self._intake.without(*one) for one in chosen]
-            await self._add(self.catalog.new_of(images))
+            await self._add(images, is_loaded=True)
         return tuple(text for image in images for text in (image.references or (image.id,)))
 
     async def fetch(
@@ -572,9 +572,10 @@ class ImageStore:
 
     # The catalog.
     async def _add(
-        self, images: Sequence[ImageRecord], *, by_hand: bool = True
+        self, images: Sequence[ImageRecord], *, by_hand: bool = True, is_loaded: bool = False
     ) -> list[ImageRecord]:
         async with self._ledger.changing:
+            images = self.catalog.new_of(images) if is_loaded else images
             stamped = []
             for image in images:
                 self.builds.note_image(image.digest)

@@ -244,6 +244,20 @@ async def test_an_image_that_was_saved_by_its_id_is_not_loaded_beside_itself(
     assert store.resolve(other).digest == THREE["arm64"].digest
 
 
+@pytest.mark.parametrize(
+    "archive", [ARCHIVE, oci_archive(THREE["amd64"], "x:1")], ids=["all", "one"]
+)
+async def test_what_was_loaded_by_its_id_stays_when_its_tag_moves_on(
+    store: ImageStore, tmp_path: Path, archive: bytes
+) -> None:
+    await store.load(stream(archive))
+    await store.load(store.save([store.resolve("x:1").id]))
+    again = await open_store(tmp_path / "images")
+    await again.load(stream(oci_archive(make_image(tar_of(("newer", b"1"))), "x:1")))
+    assert (await again.collect((), by_hand=False)).deleted == ()
+    assert (await again.collect(())).deleted == (THREE["amd64"].id,)
+
+
 async def test_a_part_that_its_index_lacks_is_loaded_with_its_names(store: ImageStore) -> None:
     await store.load(stream(ARCHIVE), [AMD64])
     await store.load(stream(oci_archive(THREE["amd64"], "x:1", "y:1")))
