@@ -49,6 +49,8 @@ class ImageRecord:
         lacks_own: The index has an image for this host, but that is not here.
         kept_at: When a user made, loaded or pulled it without a tag, so that only a user removes
             it; 0.0 for other images.
+        former_names: Those with a digest that it has lost, which still tell a push where its blobs
+            are. They are not stored.
     """
 
     target: Descriptor
@@ -61,6 +63,7 @@ class ImageRecord:
     variants: tuple[ImageRecord, ...] = ()
     lacks_own: bool = False
     kept_at: float = 0.0
+    former_names: frozenset[Reference] = field(default=frozenset(), compare=False)
 
     @property
     def digest(self) -> Digest:
@@ -340,7 +343,8 @@ def _merged(image: ImageRecord, known: ImageRecord | None) -> ImageRecord:
     if image.names and not image.kept_at and all(name.tag for name in names):
         # Its tags keep it now, or each rebuild under one tag would leave an image.
         kept_at = 0.0
-    return replace(image, names=names, tagged_at=tagged_at, kept_at=kept_at)
+    former = known.former_names if known else frozenset()
+    return replace(image, names=names, tagged_at=tagged_at, kept_at=kept_at, former_names=former)
 
 
 def _take_names(
@@ -352,7 +356,9 @@ def _take_names(
     gone = set(names)
     for key in {owners[name] for name in gone if name in owners}:
         left = tuple(name for name in images[key].names if name not in gone)
-        images[key] = replace(images[key], names=left)
+        lost = {name for name in images[key].names if name.digest and name in gone}
+        former = images[key].former_names | lost
+        images[key] = replace(images[key], names=left, former_names=former)
 
 
 def _has_own_of(now: ImageRecord, before: ImageRecord) -> bool:

@@ -210,14 +210,13 @@ def find_mounts(store: ImageStore, name: Reference) -> dict[Digest, list[str]]:
     """Say of blobs in which other repositories of the same registry they may be, by our names."""
     found: dict[Digest, list[str]] = {}
     sources: set[str] = set()
-    for image in store.images():
-        for text in image.repositories:
-            other = parse_reference(text)
+    for image in store.catalog:
+        for other in (*image.names, *sorted(image.former_names, key=str)):
             if other.registry != name.registry or other.repository == name.repository:
                 continue
             if other.repository in sources or len(sources) < SOURCES_MAX:
                 sources.add(other.repository)
-                for blob in store.blobs(image.digest):
+                for blob in image.content:
                     known = found.setdefault(blob.digest, [])
                     if other.repository not in known and len(known) < MOUNTS_MAX:
                         known.append(other.repository)
@@ -250,13 +249,17 @@ class _Push:
         return self.store.sending.take(f"{self.name.name}@{digest}")
 
     async def _send_blob(self, piece: Piece) -> None:
-        async with self._turn(piece.blob.digest):
-            await self._send_if_missing(piece)
+        # Asked before the turn: at a silent registry, pushes would fail one after the other.
+        ended = self.store.sending.ended
+        if not await self._has(piece):
+            async with self._turn(piece.blob.digest):
+                # A turn that has ended since, waited for or not, may have brought the blob.
+                if self.store.sending.ended == ended or not await self._has(piece):
+                    await self._send_missing(piece)
+                    return
+        self.departures.note(piece, "Layer already exists")
 
-    async def _send_if_missing(self, piece: Piece) -> None:
-        if await self._has(piece):
-            self.departures.note(piece, "Layer already exists")
-            return
+    async def _send_missing(self, piece: Piece) -> None:
         place = await self._mount(piece) or await self._begin()
         if place == MOUNTED:
             return

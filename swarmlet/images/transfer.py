@@ -205,6 +205,8 @@ class Turns:
 
     def __init__(self) -> None:
         self._locks: dict[str, trio.Lock] = {}
+        #: How many turns have ended, of any key.
+        self.ended = 0
 
     @asynccontextmanager
     async def take(self, key: str) -> AsyncIterator[None]:
@@ -213,6 +215,7 @@ class Turns:
             async with lock:
                 yield
         finally:
+            self.ended += 1
             statistics = lock.statistics()
             if not statistics.locked and statistics.tasks_waiting == 0:
                 self._locks.pop(key, None)

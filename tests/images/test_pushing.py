@@ -12,6 +12,7 @@ from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
+import trio
 
 from swarmlet.images.errors import (
     BadManifest,
@@ -140,6 +141,15 @@ async def test_pushes_at_the_same_time_send_a_blob_once(
     assert len(sent) == len(IMAGE.blobs) - 1  # all but the manifest
 
 
+async def test_a_push_asks_the_registry_without_waiting_for_another(store: ImageStore) -> None:
+    with running_keeper(Keeper([], stored=dict.fromkeys(IMAGE.blobs, b""))) as port:
+        name = named(port, "team/web:1")
+        await load(store, name)
+        with trio.fail_after(10):
+            async with store.sending.take(f"{name.name}@{IMAGE.id}"):
+                await push(store, name)
+
+
 async def test_blobs_of_another_repository_are_mounted(
     tmp_path: Path, store: ImageStore, registry: RunningRegistry
 ) -> None:
@@ -151,7 +161,13 @@ async def test_blobs_of_another_repository_are_mounted(
     await store.tag(IMAGE.digest, str(named(registry, "never/pushed:1")))
     pushed = await push(store, target, departures=departures)
     assert states(departures) == ["Mounted from team/source"] * 3
-    await assert_pulled(tmp_path, target, pushed)
+    other = await assert_pulled(tmp_path, target, pushed)
+    # The name by which it was pulled may be gone by the time of the push.
+    third, departures = named(registry, "other/third:1"), Departures()
+    await other.tag(str(target), str(third))
+    await other.remove(str(target))
+    await push(other, third, departures=departures)
+    assert states(departures) == ["Mounted from other/target"] * 3
 
 
 async def test_plain_layers_are_compressed_on_the_way(
