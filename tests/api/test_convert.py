@@ -545,9 +545,18 @@ def test_any_text_survives(value: str) -> None:
 def test_who_never_swaps_has_no_swap() -> None:
     memory = 64 << 20
     asked = {"Memory": memory, "MemorySwappiness": 0}
-    assert read_limits(Fields(asked)).memory_swap_bytes == memory
-    assert read_limits(Fields(asked | {"MemorySwap": -1})).memory_swap_bytes == -1
-    assert read_limits(Fields(asked | {"MemorySwappiness": -1})).memory_swap_bytes == 0
+
+    def swap(before: dict[str, int], body: dict[str, int]) -> int:
+        return merge_limits(
+            read_limits(Fields(before)), read_limits(Fields(body))
+        ).memory_swap_bytes
+
+    assert swap({}, asked) == memory
+    assert swap({}, asked | {"MemorySwap": -1}) == -1
+    assert swap({}, asked | {"MemorySwappiness": -1}) == 0
+    # An update leaves the swap that was allowed, and gives none to who had none.
+    for had, has in ((1 << 30, 1 << 30), (-1, -1), (memory // 2, memory)):
+        assert swap({"Memory": memory // 2, "MemorySwap": had}, asked | {"MemorySwap": 0}) == has
     with pytest.raises(SpecError, match="MemorySwappiness"):
         read_limits(Fields({"MemorySwappiness": 101}))
 

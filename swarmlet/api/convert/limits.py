@@ -69,8 +69,6 @@ def read_limits(host: Fields, *, zero_lifts_pids: bool = False) -> Limits:
     if limits.realtime_period_us and limits.realtime_us > limits.realtime_period_us:
         reason = "cpu real-time runtime cannot be higher than cpu real-time period"
         raise SpecError(host.at("CpuRealtimeRuntime"), reason)
-    if limits.swappiness == 0 and limits.memory_bytes and not limits.memory_swap_bytes:
-        return replace(limits, memory_swap_bytes=limits.memory_bytes)
     return limits
 
 
@@ -129,6 +127,10 @@ def merge_limits(limits: Limits, asked: Limits) -> Limits:
     }
     if asked.swappiness is not None:
         given["swappiness"] = asked.swappiness
+    # No swap at all is what a swappiness of 0 asks for, unless a limit of swap allows some.
+    has_swap = limits.memory_swap_bytes not in (0, limits.memory_bytes)
+    if asked.swappiness == 0 and asked.memory_bytes and not has_swap:
+        given.setdefault("memory_swap_bytes", asked.memory_bytes)
     pages = {**limits.huge_pages, **asked.huge_pages}
     given["huge_pages"] = {size: limit for size, limit in pages.items() if limit != LIFTED}
     if "io" in given:
