@@ -91,11 +91,11 @@ def _holds(rule: Spot, labels: Mapping[str, str]) -> bool:
 
 def check_places(namespace: str, pod: Spot, known: Known) -> None:
     """Remark where a claim of *pod* gets another place; refuse it if that may be an accident."""
-    for claim, mount, before in _claimed(pod, known):
+    for claim, mount, mounted, before in _claimed(pod, known):
         key, part = (namespace, claim.text()), mount.at("subPath").text()
         persistent = _place_of_volume(known.volumes.get(key))
         root = persistent or f"{OF_NODE}{scoped(*key)}"
-        place = f"{root}/{part}" if part else root
+        place = _below(root, part)
         if place in before:
             continue
         if persistent and (others := _other_users(root, known)):
@@ -104,7 +104,8 @@ def check_places(namespace: str, pod: Spot, known: Known) -> None:
         if not before or (is_of_node and known.is_exported):  # its remainder names the volume
             continue
         had = " or ".join(before)
-        if is_of_node or _is_meant(key, before, known) or any(_is_in(one, root) for one in before):
+        is_meant = _is_meant(key, mounted, part, known)
+        if is_of_node or is_meant or any(_is_in(one, root) for one in before):
             claim.remark(f"changes from {had} to {place}; no data is copied")
             continue
         advice = (
@@ -118,19 +119,20 @@ def check_places(namespace: str, pod: Spot, known: Known) -> None:
         )
 
 
-def _is_meant(key: Key, before: list[str], known: Known) -> bool:
-    """Whether the files say that the claim *key* is to leave the places *before*."""
+def _is_meant(key: Key, mounted: Document | None, part: str, known: Known) -> bool:
+    """Whether the files say that the claim *key*, with the subPath *part*, replaces *mounted*."""
     if key not in known.settled:
         return False
+    if key in known.volumes or not mounted or mounted.get("ReadOnly"):
+        return True
     # A claim that asks for no volume may have had one whose claimRef named it, now left out.
-    roots = list(filter(None, map(_place_of_volume, known.volumes.values())))
-    return key in known.volumes or all(
-        one.startswith(OF_NODE) or any(_is_in(one, root) for root in roots) for one in before
-    )
+    had = _place_of_mount(mounted)
+    roots = filter(None, map(_place_of_volume, known.volumes.values()))
+    return had.startswith(OF_NODE) or any(had == _below(root, part) for root in roots)
 
 
-def _claimed(pod: Spot, known: Known) -> Iterator[tuple[Spot, Spot, list[str]]]:
-    """Each claimName that is mounted, its volumeMount, and where the service may have its data.
+def _claimed(pod: Spot, known: Known) -> Iterator[tuple[Spot, Spot, Document | None, list[str]]]:
+    """Each mounted claimName, its volumeMount, what is mounted there, and where the data may be.
 
     That is the place at the same path, or for a new path those that the service would lose.
     """
@@ -148,7 +150,7 @@ def _claimed(pod: Spot, known: Known) -> Iterator[tuple[Spot, Spot, list[str]]]:
         claim = volume.at("persistentVolumeClaim", "claimName")
         if claim and "{{" not in claim.text():  # not one that each task has for itself
             places = {_place_of_mount(one) for one in ([mounted] if mounted else lost)}
-            yield claim, mount, sorted(places - {""})
+            yield claim, mount, mounted, sorted(places - {""})
 
 
 def _other_users(root: str, known: Known) -> list[str]:
@@ -163,6 +165,10 @@ def _other_users(root: str, known: Known) -> list[str]:
 
 def _mounts(service: Mapping[str, Any]) -> list[Document]:
     return [one for container in all_containers(service) for one in container.get("Mounts") or ()]
+
+
+def _below(root: str, part: str) -> str:
+    return f"{root}/{part}" if part else root
 
 
 def _is_in(place: str, root: str) -> bool:
@@ -181,7 +187,7 @@ def _place_of_mount(mount: Document) -> str:
     root = f"{OF_NODE}{source}"
     if options.get("type") == "nfs" and options.get("o", "").startswith("addr="):
         root = options["o"].removeprefix("addr=") + options.get("device", "")
-    return f"{root}/{part}" if (part := volume.get("Subpath")) else root
+    return _below(root, volume.get("Subpath") or "")
 
 
 def _place_of_volume(volume: Spot | None) -> str:

@@ -78,6 +78,20 @@ def test_a_plain_claim_is_not_applied_without_the_volume_that_names_it(
     assert f"data at {place}, and would get the volume default_data" in refusals(plain, first)
 
 
+def test_a_folder_is_not_another_claims_because_it_lies_below_that() -> None:
+    plain = user() + claim("") + claim("volumeName: b", "other") + volume("b", HOST)
+    first, _ = applied(plain + volume("a", "claimRef: {name: data}, local: {path: /srv/db}"))
+    assert "data at /srv/db, and would get the volume default_data" in refusals(plain, first)
+
+
+@pytest.mark.parametrize(
+    "mount", ["/etc/localtime, readOnly: true", "/logs", "/data, readOnly: true"]
+)
+def test_a_plain_claim_may_come_while_a_folder_goes_that_was_not_its_data(mount: str) -> None:
+    first, _ = applied(user(HOST, f"mountPath: {mount}"))
+    assert refusals(user() + claim(""), first) == ""
+
+
 def test_a_claim_follows_the_volume_that_it_names() -> None:
     named = user() + claim("volumeName: a")
     local, said = applied(named)
@@ -89,13 +103,14 @@ def test_a_claim_follows_the_volume_that_it_names() -> None:
     assert (mount_of(moved)["Source"], "from /srv to /new" in said) == ("/new", True)
 
 
-@pytest.mark.parametrize("before", [CLAIMED, HOST])
-def test_a_new_claim_does_not_take_over_what_was_at_its_path(before: str) -> None:
+@pytest.mark.parametrize(("before", "part"), [(CLAIMED, ""), (HOST, ""), (CLAIMED, "/one")])
+def test_a_new_claim_does_not_take_over_what_was_at_its_path(before: str, part: str) -> None:
+    mount = "mountPath: /data" + part.replace("/", ", subPath: ")
     files = claim("volumeName: a") + volume("a", HOST) + claim("", "fresh")
-    first, _ = applied(user(before) + files)
-    again, said = applied(user(CLAIMED.replace("data", "fresh")) + files, first)
+    first, _ = applied(user(before, mount) + files)
+    again, said = applied(user(CLAIMED.replace("data", "fresh"), mount) + files, first)
     assert mount_of(again)["Source"] == "default_fresh"
-    assert "from /srv to the volume default_fresh" in said
+    assert f"from /srv{part} to the volume default_fresh{part}" in said
 
 
 DISKS = "".join(volume(n, f"storageClassName: x, local: {{path: /{n}}}") for n in "ab")
