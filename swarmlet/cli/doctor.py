@@ -47,8 +47,8 @@ def doctor(
     settings = install.configured_settings()
     places, (own_port, own_data_port) = install.places_in(settings), install.ports_in(settings)
     findings = examination.examine(
-        Path(state_dir or places.state_dir),
-        Path(run_dir or places.run_dir),
+        Path(state_dir or places.state_dir).absolute(),
+        Path(run_dir or places.run_dir).absolute(),
         own_port if port is None else port,
         own_data_port if data_path_port is None else data_path_port,
     )
