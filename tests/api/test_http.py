@@ -23,6 +23,7 @@ from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
     Peer,
+    Query,
     RawStream,
     Request,
     Response,
@@ -540,3 +541,10 @@ def test_routes_are_loaded_until_one_is_for_the_call(tmp_path: Path) -> None:
         assert "".join(loaded) == until
     with pytest.raises(ApiError, match="not found"):
         router.find("GET", "/d")
+
+
+def test_of_a_field_that_is_given_twice_the_first_counts() -> None:
+    """docker-py sends the name of a Dockerfile from outside the context, and then its text."""
+    query = Query("dockerfile=.dockerfile.1f&dockerfile=FROM+busybox")
+    assert query.text("dockerfile") == ".dockerfile.1f"
+    assert query.all("dockerfile") == [".dockerfile.1f", "FROM busybox"]

@@ -62,7 +62,7 @@ class Peer:
 
 
 class Query:
-    """The part behind the question mark; of a field given twice the last one counts.
+    """The part behind the question mark; of a field given twice the first counts, as in Go.
 
     It is read when it is first asked for, and may raise ApiError then: a proxy passes on any query.
     """
@@ -83,7 +83,7 @@ class Query:
 
     @cached_property
     def _values(self) -> dict[str, str]:
-        return dict(self._pairs)
+        return dict(reversed(self._pairs))
 
     def text(self, name: str, default: str = "") -> str:
         return self._values.get(name, default)
