@@ -222,7 +222,7 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
                 host=around.host_name,
             ),
             labels=config.labels,
-            env=config.env,
+            env=merge_env(config.env),
         ),
         annotations={**around.annotations, **config.annotations},
         runtime=around.runtime,
@@ -439,9 +439,9 @@ def merge_env(entries: Iterable[str]) -> tuple[str, ...]:
 
 
 def config_env(entries: Sequence[str]) -> tuple[str, ...]:
-    """As merge_env(), but what takes a variable of first_env() away stays for the start."""
+    """As merge_env(), but what takes a variable away stays, for the start and for `inspect`."""
     last = {entry.partition("=")[0]: entry for entry in entries}
-    return (*merge_env(entries), *(name for name in ("HOSTNAME", "TERM") if last.get(name) == name))
+    return (*merge_env(entries), *(name for name, entry in last.items() if entry == name))
 
 
 def rlimits_of(ulimits: Iterable[Ulimit]) -> tuple[runtime.Rlimit, ...]:

@@ -258,4 +258,6 @@ def test_variables_that_every_container_has_can_be_taken_away() -> None:
     assert as_container(body)["process"]["env"] == ["PATH=/opt/bin:/bin"]
     config = building.merge(read_create(body), IMAGE)
     assert building.as_image(config, IMAGE).env == ("PATH=/opt/bin:/bin",)
+    # Whoever makes the container again from what `inspect` shows must take away the same.
+    assert set(config.env) == {"PATH=/opt/bin:/bin", "HOSTNAME", "TERM", "LEVEL"}
     assert "HOSTNAME" in Handed(env=("GPU=0",)).added_to(config).env
