@@ -592,3 +592,7 @@ async def test_who_asks_for_events_of_one_thing_hears_of_nothing_else(
     query = f"filters={quote(json.dumps(filters))}&since={NOW}&until={NOW}"
     reply = await api.call("GET", f"/events?{query}")
     assert [json.loads(line)["Actor"]["ID"] for line in reply.text.splitlines()] == wanted
+
+
+async def test_an_unknown_driver_of_volumes_is_not_found(api: Api) -> None:
+    assert (await api.call("POST", "/volumes/create", {"Driver": "ceph"})).status == 404

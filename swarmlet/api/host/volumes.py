@@ -7,6 +7,7 @@ from typing import Any
 
 import trio
 
+from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.mounting import at_rest, volume_in_place
 from swarmlet.agent.standalone.records import VolumeRecord
@@ -105,7 +106,10 @@ async def create_volume(call: Call) -> Answer:
     name, driver = fields.text("Name"), fields.text("Driver")
     labels, options = fields.text_map("Labels"), fields.text_map("DriverOpts")
     fields.refuse("ClusterVolumeSpec", "cluster volumes are not supported; leave it out")
-    check_driver(driver, "Driver")
+    try:
+        check_driver(driver, "Driver")
+    except BadVolume as exc:
+        raise ApiError(404, str(exc)) from None  # for Docker it is a plugin that is not found
     record = await call.node.standalone.create_volume(name, labels=labels, options=options)
     return json_response(write_volume(call.node, record), 201)
 
