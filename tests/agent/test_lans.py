@@ -16,7 +16,7 @@ from swarmlet.agent.lans import Wires, needed_kinds, put_on_lans
 from swarmlet.agent.standalone import nettable, networks
 from swarmlet.agent.standalone.records import Attachment
 from swarmlet.api.convert.network import read_network_spec
-from swarmlet.api.convert.standalone_network import read_local_network
+from swarmlet.api.convert.standalone_network import read_local_network, warning_for
 from swarmlet.manager.rowviews import network_view
 from swarmlet.model import Network, NetworkId
 from swarmlet.session import LanView, NetworkView
@@ -172,3 +172,15 @@ async def test_a_vlan_that_was_made_for_one_network_stays_for_the_next(tmp_path,
         options = {"parent": "eth0.50"}
         lan = await table.create(name, subnet=subnet, labels={}, options=options, driver="macvlan")
         assert lan.vlan == 50
+
+
+def test_a_subnet_of_ipv6_turns_ipv6_on_for_a_lan_and_not_for_a_bridge() -> None:
+    body = {"Name": "yard", "IPAM": {"Config": [{"Subnet": "fd00::/64"}]}}
+    lan = read_local_network(body | {"Driver": "macvlan", "Options": {"parent": "eth0"}})
+    assert lan
+    assert lan.ipv6
+    assert not warning_for(lan)
+    bridge = read_local_network(body)
+    assert bridge
+    assert not bridge.ipv6
+    assert warning_for(bridge) == "fd00::/64 has no effect: it is of IPv6, which needs --ipv6"

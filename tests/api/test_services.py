@@ -339,7 +339,6 @@ TWO = [{"Subnet": "10.5.0.0/24"}, {"Subnet": "10.6.0.0/24"}]
 async def test_networks_that_cannot_be_are_refused_by_path(api: Api) -> None:
     for body, message in (
         ({"Driver": "weave"}, "Driver: 'weave' is not supported"),
-        ({"Driver": "bridge", "IPAM": {"Config": [{"Subnet": "fd00::/64"}]}}, "needs --ipv6"),
         ({"EnableIPv4": False}, "needs --ipv6"),
         ({"EnableIPv4": False, "EnableIPv6": True, "Ingress": True}, "ingress network has IPv4"),
         ({"Scope": "local"}, "Scope: 'local'"),

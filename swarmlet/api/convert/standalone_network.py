@@ -140,8 +140,6 @@ def read_local_network(body: Any) -> Asked | None:
     if ipam.more and driver not in LAN_MODES and not fields.flag("ConfigOnly"):
         reason = "a bridge has one subnet of IPv4; give one, or make an overlay"
         raise SpecError("IPAM.Config", reason)
-    if ipam.ipv6 and not has_ipv6:
-        raise SpecError("IPAM.Config", f"{ipam.ipv6.subnet} is of IPv6, which needs --ipv6")
     asked = Asked(
         name=name,
         ipam=ipam,
@@ -186,7 +184,9 @@ def _read_options(options: Mapping[str, str]) -> int:
 
 
 def warning_for(asked: Asked) -> str:
-    """What would otherwise be found out by a rule of the firewall that never matches."""
+    """What would otherwise be found out late, as by a rule of the firewall that never matches."""
+    if asked.ipam.ipv6 and not asked.ipv6:
+        return f"{asked.ipam.ipv6.subnet} has no effect: it is of IPv6, which needs --ipv6"
     for version, option in SOURCE_OPTIONS.items():
         if (text := asked.options.get(option)) and version not in sources_of(asked.options):
             return (
