@@ -26,6 +26,8 @@ from urllib.parse import urlencode
 
 import trio
 
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
 from swarmlet.images.answers import ANSWER_BYTES_MAX, read_count, seconds_until, words_of
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.challenges import read_challenges_untrusted
@@ -102,24 +104,22 @@ class Credentials:
 
 
 def decode_credentials_untrusted(header: str) -> Credentials | None:
-    """Return what a client's `X-Registry-Auth` holds, None when it is empty.
+    """Return what a client's `X-Registry-Auth` holds, None when it holds no login.
 
     Raises:
-        RegistryDenied: It cannot be read.
+        RegistryDenied: It is a login, but its fields are not text.
     """
-    if header.rstrip("=") in ("null", "bnVsbA", "{}"):  # "no login" from Java and Go
-        return None
     try:
         text = header.translate(str.maketrans("-_", "+/")) + "=" * (-len(header) % 4)
         data = base64.b64decode(text, validate=True)
-        document = read_document(data or b"{}", what="X-Registry-Auth")
-        found = Credentials(
-            document["username"].text(""),
-            document["password"].text(""),
-            document["identitytoken"].text(""),
-            document["registrytoken"].text(""),
-        )
-    except (ValueError, BadManifest) as error:
+        fields = Fields(read_document(data, what="X-Registry-Auth").value)
+    except (ValueError, BadManifest):
+        # Docker once asked for the header, so clients fill it: "null", "{}", "placeholder".
+        return None
+    try:
+        names = ("username", "password", "identitytoken", "registrytoken")
+        found = Credentials(*map(fields.text, names))
+    except SpecError as error:
         raise RegistryDenied(f"the registry's credentials cannot be read: {error}") from None
     return found if found != Credentials() else None
 

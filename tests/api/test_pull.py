@@ -80,5 +80,5 @@ async def test_credentials_of_the_client_are_used(api: Api, tmp_path: Path) -> N
         headers = (("X-Registry-Auth", base64.urlsafe_b64encode(document).decode()),)
         lines = told((await api.call("POST", target, headers=headers)).text)
         assert "error" not in lines[-1]
-        headers = (("X-Registry-Auth", "{{{"),)
-        assert (await api.call("POST", target, headers=headers)).status == 403
+        headers = (("X-Registry-Auth", "placeholder"),)
+        assert (await api.call("POST", target, headers=headers)).text == denied.text

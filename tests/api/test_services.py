@@ -55,7 +55,7 @@ async def test_credentials_for_a_registry_are_shown_to_nobody(api: Api) -> None:
     assert service.registry_auth == headers[0][1]
     shown = (await api.call("GET", "/services")).text + (await api.call("GET", "/tasks")).text
     assert headers[0][1].encode() not in shown
-    headers = (("X-Registry-Auth", "{{{"),)
+    headers = (("X-Registry-Auth", base64.b64encode(b'{"username":1}').decode()),)
     assert (await api.call("POST", "/services/create", SPEC, headers=headers)).status == 403
 
 

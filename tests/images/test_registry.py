@@ -543,6 +543,15 @@ def test_credentials_of_a_docker_client() -> None:
     assert decode_credentials_untrusted("") is None
     assert decode_credentials_untrusted("e30=") is None
     assert "hunter2" not in repr(MAX)
-    for garbage in ("!", "abcde", "AAAA", base64.b64encode(b'{"username":1}').decode()):
-        with pytest.raises(RegistryDenied, match="cannot be read"):
-            decode_credentials_untrusted(garbage)
+    for filler in ("placeholder", "!", "abcde", "AAAA"):
+        assert decode_credentials_untrusted(filler) is None
+    with pytest.raises(RegistryDenied, match="cannot be read"):
+        decode_credentials_untrusted(base64.b64encode(b'{"username":1}').decode())
+
+
+def test_credentials_as_docker_py_has_them_from_a_helper() -> None:
+    def decode(**data: str) -> Credentials | None:
+        return decode_credentials_untrusted(base64.b64encode(json.dumps(data).encode()).decode())
+
+    assert decode(ServerAddress="x", Username="max", Password="hunter2") == MAX
+    assert decode(IdentityToken="t") == Credentials(identity_token="t")
