@@ -511,7 +511,12 @@ def check_registry(reference: Reference) -> None:
 
 
 async def resolve_by_first(sources: list[Registry]) -> Descriptor:
-    """Return what the first of *sources* that knows the reference says, or raise as the last.
+    """Return what the first of *sources* that knows the reference says, or raise as the last."""
+    return await resolve_by_mirrors(sources) or await sources[-1].resolve()
+
+
+async def resolve_by_mirrors(sources: list[Registry]) -> Descriptor | None:
+    """Return what the first mirror among *sources* says that knows the reference, if one does.
 
     One that fails is taken out of *sources*, so that no later request waits for it.
     """
@@ -525,7 +530,7 @@ async def resolve_by_first(sources: list[Registry]) -> Descriptor:
             sources.remove(source)
             reason = str(error) or f"no answer in {MIRROR_PATIENCE:g} s"
             logger.info("mirror skipped source=%s reason=%s", source, reason)
-    return await sources[-1].resolve()
+    return None
 
 
 async def pull(

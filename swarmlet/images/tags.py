@@ -5,6 +5,8 @@ Trio. registry.py is imported when there is one to ask: most clusters at the edg
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import trio
 
 from swarmlet.images.errors import RegistryUnavailable
@@ -22,12 +24,18 @@ REMEMBERED = 10.0
 LONG = 1.0
 
 
+class _Silence(NamedTuple):
+    until: float
+    why: str
+    has_mirror: bool  #: one that answered: it lacked that tag, and may have the next
+
+
 class Tags:
     """Asks registries, as *policy* says, what their tags mean."""
 
     def __init__(self, policy: RegistryPolicy) -> None:
         self._policy = policy
-        self._silent: dict[str, tuple[float, str]] = {}  # by registry: until when, and why
+        self._silent: dict[str, _Silence] = {}  # by registry
 
     async def resolve(
         self, reference: Reference, registry_auth: str = "", *, insists: bool = True
@@ -40,28 +48,28 @@ class Tags:
         Raises:
             ImageNotFound, RegistryError: Why the registry does not say it.
         """
-        began = trio.current_time()
-        self._silent = {host: seen for host, seen in self._silent.items() if seen[0] > began}
-        if reference.registry in self._silent:
-            raise RegistryUnavailable(self._silent[reference.registry][1])
-        try:
-            return await self._ask(reference, registry_auth, insists=insists)
-        except RegistryUnavailable as exc:
-            now = trio.current_time()
-            if now - began > LONG:
-                self._silent[reference.registry] = now + REMEMBERED, str(exc)
-            raise
-
-    async def _ask(self, reference: Reference, registry_auth: str, *, insists: bool) -> Descriptor:
         from swarmlet.images import registry
 
         registry.check_registry(reference)
         credentials = registry.decode_credentials_untrusted(registry_auth)
         connects = registry.ATTEMPTS_MAX if insists else 1
+        began = trio.current_time()
+        self._silent = {host: seen for host, seen in self._silent.items() if seen.until > began}
         async with registry.open_sources(
             reference, self._policy, credentials=credentials, connects=connects
         ) as sources:
+            if (silence := self._silent.get(reference.registry)) is not None:
+                if silence.has_mirror and (found := await registry.resolve_by_mirrors(sources)):
+                    return found
+                raise RegistryUnavailable(silence.why)
             patience = REGISTRY_PATIENCE + registry.MIRROR_PATIENCE * (len(sources) - 1)
-            with trio.move_on_after(patience):
-                return await registry.resolve_by_first(sources)
-        raise RegistryUnavailable(f"{reference.registry} did not answer in {patience:g} s")
+            try:
+                with trio.move_on_after(patience):
+                    return await registry.resolve_by_first(sources)
+                raise RegistryUnavailable(f"{reference.registry} did not answer in {patience:g} s")
+            except RegistryUnavailable as exc:
+                now = trio.current_time()
+                if now - began > LONG:
+                    silence = _Silence(now + REMEMBERED, str(exc), has_mirror=len(sources) > 1)
+                    self._silent[reference.registry] = silence
+                raise

@@ -510,6 +510,18 @@ async def test_a_mirror_that_hangs_is_passed_over(
         nursery.cancel_scope.cancel()
 
 
+async def test_a_mirror_is_asked_while_its_registry_is_known_to_be_silent(
+    registry: RunningRegistry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("swarmlet.images.tags.LONG", -1.0)
+    tags = Tags(RegistryPolicy(mirrors={"127.0.0.1:1": (registry.host,)}))
+    for _ in range(2):
+        with pytest.raises(RegistryUnavailable, match="refused"):
+            await tags.resolve(parse_reference("127.0.0.1:1/team/web:none"), insists=False)
+        found = await tags.resolve(parse_reference("127.0.0.1:1/team/web:1"))
+        assert found.digest == IMAGE.digest
+
+
 async def test_mirror_does_not_get_the_credentials(
     store: ImageStore, registry: RunningRegistry
 ) -> None:

@@ -9,10 +9,14 @@ from trio.testing import MockClock
 from swarmlet.images.errors import RegistryUnavailable
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import parse_reference
+from swarmlet.images.registry import MIRROR_PATIENCE
 from swarmlet.images.tags import REGISTRY_PATIENCE, REMEMBERED, Tags
 
 
-async def test_a_registry_that_hangs_is_waited_for_once(autojump_clock: MockClock) -> None:
+@pytest.mark.parametrize("mirrors", [0, 1])
+async def test_a_registry_that_hangs_is_waited_for_once(
+    autojump_clock: MockClock, mirrors: int
+) -> None:
     asked = 0
 
     async def hang(stream: trio.SocketStream) -> None:
@@ -24,7 +28,7 @@ async def test_a_registry_that_hangs_is_waited_for_once(autojump_clock: MockCloc
         listeners = await nursery.start(trio.serve_tcp, hang, 0)
         port = listeners[0].socket.getsockname()[1]
         reference = parse_reference(f"127.0.0.1:{port}/shop:latest")
-        tags = Tags(RegistryPolicy())
+        tags = Tags(RegistryPolicy(mirrors={reference.registry: (reference.registry,) * mirrors}))
 
         async def resolve() -> float:
             began = trio.current_time()
@@ -32,7 +36,7 @@ async def test_a_registry_that_hangs_is_waited_for_once(autojump_clock: MockCloc
                 await tags.resolve(reference, insists=False)
             return trio.current_time() - began
 
-        assert 0 < await resolve() <= REGISTRY_PATIENCE
+        assert 0 < await resolve() <= REGISTRY_PATIENCE + mirrors * MIRROR_PATIENCE
         before = asked
         assert await resolve() == 0
         assert asked == before
