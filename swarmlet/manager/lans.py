@@ -6,8 +6,17 @@ import ipaddress
 from collections.abc import Iterable
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.model import NetworkSpec
-from swarmlet.model.lans import LAN_MODES, PARENT_OPTION, mode_of, wire_of
+from swarmlet.model import Network, NetworkSpec
+from swarmlet.model.lans import (
+    FLAG_OPTION,
+    FLAGS,
+    IPVLAN,
+    LAN_MODES,
+    PARENT_OPTION,
+    mode_of,
+    wire_of,
+    wire_with,
+)
 from swarmlet.model.validation import INTERFACE, check_address
 
 
@@ -25,6 +34,8 @@ def check_lan(spec: NetworkSpec) -> None:
     option, modes = LAN_MODES[spec.driver]
     if (mode := mode_of(spec.driver, spec.options)) not in modes:
         raise SpecError(f"options.{option}", f"{mode[:40]!r} is not {' or '.join(modes)}")
+    if spec.driver == IPVLAN and (flag := spec.options.get(FLAG_OPTION)) and flag not in FLAGS:
+        raise SpecError(f"options.{FLAG_OPTION}", f"{flag[:40]!r} is not {' or '.join(FLAGS)}")
     if spec.ingress:
         raise SpecError("ingress", "the ingress network is an overlay: say --driver overlay")
     if spec.encrypted:
@@ -37,15 +48,16 @@ def check_lan(spec: NetworkSpec) -> None:
             raise SpecError(path, f"{gateway} is not in the subnet of IPv6, nor link-local")
 
 
-def check_wire(spec: NetworkSpec, others: Iterable[NetworkSpec]) -> None:
+def check_wire(spec: NetworkSpec, others: Iterable[Network]) -> None:
     """Raises SpecError if one of the *others* has its parent in another way.
 
     Of networks that are made from a configuration, each node names the parent for itself.
     """
     parent, wire = spec.options.get(PARENT_OPTION), wire_of(spec.driver, spec.options)
-    for other in others:
+    for network in others:
+        other = network.spec
         is_beside = other.is_lan and other.options.get(PARENT_OPTION) == parent
-        theirs = wire_of(other.driver, other.options)
+        theirs = wire_with(other.driver, mode_of(other.driver, other.options), network.ipvlan_flag)
         if is_beside and theirs != wire and not (spec.config_from or other.config_from):
             reason = f"network {other.name} uses {parent} as {theirs}: {wire} cannot be there, too"
             raise SpecError(f"options.{PARENT_OPTION}", reason)

@@ -57,6 +57,8 @@ LOG_DEFAULT = 20
 AS_WRITTEN = 21
 #: Since when a secret or config may be removed under old tasks: an older leader would list it.
 REMOVED_PAYLOADS = 21
+#: Since when the flag of an ipvlan holds: on an older node its containers would reach each other.
+IPVLAN_FLAGS = 23
 
 
 def next_step(view: View) -> Step:
@@ -135,6 +137,8 @@ def unknown_of(network: Network, node: Node) -> str:
         return "older release, which knows one subnet a network"
     if network.spec.is_lan and node.facts.schema < LANS:
         return "older release, which has no networks of the swarm on a LAN"
+    if network.ipvlan_flag and node.facts.schema < IPVLAN_FLAGS:
+        return "older release, which ignores ipvlan_flag"
     return ""
 
 

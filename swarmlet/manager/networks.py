@@ -27,6 +27,7 @@ from swarmlet.model import (
     ServiceSpec,
     Table,
 )
+from swarmlet.model.lans import flag_of
 from swarmlet.model.validation import VXLAN_OPTION
 from swarmlet.state import ClusterState, Draft
 
@@ -50,8 +51,10 @@ def create(
         levels.require(state, levels.SUBNETS, "several subnets of one network")
     if spec.is_lan:
         check_lan(spec)
-        check_wire(spec, (network.spec for network in state.networks.values()))
+        check_wire(spec, state.networks.values())
         levels.require(state, levels.LANS, "networks of the swarm by macvlan and ipvlan")
+    if flag_of(spec.driver, spec.options):
+        levels.require_of_nodes(state, levels.IPVLAN_FLAGS, "ipvlan_flag private and vepa")
     if spec.encrypted:
         refuse_plain_nodes(state)
     if not levels.has(state, levels.AS_WRITTEN):
@@ -81,6 +84,7 @@ def _new(
         gateway=gateway,
         vni=allocator.vni(spec.options.get(VXLAN_OPTION, "")),
         subnet_ipv6=beside,
+        ipvlan_flag=flag_of(spec.driver, spec.options),
         created_at=now,
         updated_at=now,
     )

@@ -15,7 +15,7 @@ from swarmlet.model import (
     ServiceId,
     TaskId,
 )
-from swarmlet.model.lans import PARENT_OPTION, flag_of, mode_of
+from swarmlet.model.lans import PARENT_OPTION, mode_of
 from swarmlet.model.validation import MTU_OPTION
 from swarmlet.session import (
     EndpointView,
@@ -69,7 +69,7 @@ def _lan_view(network: Network) -> LanView:
         parent=spec.options[PARENT_OPTION],
         config=spec.config_from,
         gateway_ipv6=spec.gateway_ipv6,
-        flag=flag_of(spec.driver, spec.options),
+        flag=network.ipvlan_flag,
     )
 
 

@@ -357,6 +357,9 @@ class Network:
     created_at: float = 0.0
     updated_at: float = 0.0
     subnet_ipv6: str = ""  # "": it has none
+    #: The flag that holds. Older releases stored the option and ignored it: their networks may
+    #: share a parent with others that have another flag, so they go on without one.
+    ipvlan_flag: str = ""
 
     @property
     def subnets(self) -> tuple[Subnet, ...]:

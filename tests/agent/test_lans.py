@@ -18,8 +18,10 @@ from swarmlet.agent.standalone.records import Attachment
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.standalone_network import read_local_network, warning_for
 from swarmlet.manager.rowviews import network_view
-from swarmlet.model import Network, NetworkId
+from swarmlet.model import NetworkId
 from swarmlet.session import LanView, NetworkView
+from swarmlet.state import SCHEMA
+from tests.manager.test_levels import create_network, give_worker, world_of
 from tests.standalone.test_networks import record
 
 VIEW = NetworkView(
@@ -135,7 +137,9 @@ MODES = pytest.mark.parametrize(
 @MODES
 def test_ipvlan_of_the_swarm_has_the_mode_that_was_asked_for(body, mode):
     spec = read_network_spec({**body, "Scope": "swarm"})
-    stored = Network(id=VIEW.id, spec=spec, subnet=VIEW.subnet, gateway=VIEW.gateway, vni=VIEW.vni)
+    world = world_of(SCHEMA, level=SCHEMA)
+    give_worker(world, SCHEMA)
+    stored = replace(create_network(spec, world), id=VIEW.id)
     made, faults = put_on_lans(TOPOLOGY, [network_view(stored)], {}, Wires(["eth0"], ["ipvlan"]))
     assert faults == {}
     assert [(n.parent, n.wire, n.mode, n.flag) for n in made.networks] == [

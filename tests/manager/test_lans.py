@@ -10,7 +10,8 @@ import pytest
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator, Exhausted
-from swarmlet.model import NetworkSpec
+from swarmlet.manager.rowviews import network_view
+from swarmlet.model import Network, NetworkId, NetworkSpec
 from swarmlet.model.specs import Subnet
 from swarmlet.state import SCHEMA
 from tests.manager.test_levels import create_network, world_of
@@ -29,6 +30,10 @@ IPV6 = {"ipv6": True, "subnet_ipv6": "fd00:1::/64"}
         ({"options": {}}, "options.parent: is missing"),
         ({"options": {"parent": "a b"}}, "'a b' is not the name of an interface"),
         ({"options": {**PARENT, "macvlan_mode": "l3"}}, "'l3' is not bridge or"),
+        (
+            {"driver": "ipvlan", "options": {**PARENT, "ipvlan_flag": "Private"}},
+            "options.ipvlan_flag: 'Private' is not bridge or private or vepa",
+        ),
         ({"options": {**PARENT, "encrypted": ""}}, "only an overlay can be"),
         ({"ingress": True}, "the ingress network is an overlay"),
         ({**IPV6, "gateway_ipv6": "fd00:2::1"}, "fd00:2::1 is not in the subnet of IPv6"),
@@ -52,6 +57,15 @@ def test_an_interface_is_taken_in_one_way_at_a_time() -> None:
         with pytest.raises(SpecError, match="network lan uses eth0 as ipvlan l2"):
             create_network(replace(second, **changes), world)
     create_network(second, world)
+
+
+@pytest.mark.parametrize("flag", ["private", "Private"])
+def test_a_flag_that_an_older_release_stored_stays_without_effect(flag: str) -> None:
+    world, plain = world_of(SCHEMA, level=SCHEMA), replace(LAN, driver="ipvlan")
+    spec = replace(plain, name="old", subnet="10.1.0.0/24", options={**PARENT, "ipvlan_flag": flag})
+    old = Network(id=NetworkId("old"), spec=spec, subnet=spec.subnet, gateway="10.1.0.1", vni=9)
+    world.write(old)
+    assert network_view(old).lan == network_view(create_network(plain, world)).lan
 
 
 def test_networks_share_a_lan_if_their_ranges_are_apart() -> None:

@@ -49,6 +49,12 @@ def world_of(*schemas: int, level: int) -> World:
     return world
 
 
+def give_worker(world: World, schema: int) -> None:
+    """Give the worker of a world with one manager another release."""
+    node = world.state.nodes[NodeId("n2")]
+    world.write(dataclasses.replace(node, facts=dataclasses.replace(node.facts, schema=schema)))
+
+
 def level_after(*schemas: int, level: int) -> int | None:
     step = levels.next_step(lead(world_of(*schemas, level=level)).view)
     return step.cluster.level if step.cluster is not None else None
@@ -116,6 +122,21 @@ def test_a_network_on_the_lan_is_for_nodes_that_would_not_make_an_overlay_of_it(
     web = world.add_service(on_network(service_spec(replicas=4), create_network(spec, world)))
     world.tick(5)
     assert {task.node for task in world.running(web)} == {"n1"}, "n2 is of the first release"
+
+
+def test_the_flag_of_an_ipvlan_is_for_nodes_that_follow_it() -> None:
+    options = {"parent": "eth0", "ipvlan_flag": "private"}
+    spec = NetworkSpec(name="lan", driver="ipvlan", subnet="10.1.0.0/24", options=options)
+    world = world_of(SCHEMA, level=SCHEMA)
+    give_worker(world, levels.IPVLAN_FLAGS - 1)
+    with pytest.raises(ControlError, match=r"ipvlan_flag .* upgrade n2 first"):
+        create_network(spec, world)
+    give_worker(world, SCHEMA)
+    lan = create_network(spec, world)
+    give_worker(world, levels.IPVLAN_FLAGS - 1)  # as one that joins later
+    web = world.add_service(on_network(service_spec(replicas=4), lan))
+    world.tick(5)
+    assert {task.node for task in world.running(web)} == {"n1"}
 
 
 def test_a_network_of_several_subnets_is_for_nodes_that_know_all_of_them() -> None:
