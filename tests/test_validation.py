@@ -12,12 +12,14 @@ from hypothesis import strategies as st
 from overlay.topology import Name
 from overlay.topology import NetworkId as OverlayId
 from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.checking import check_asked
 from swarmlet.agent.topology import build
 from swarmlet.api.convert.create import read_create
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import (
     ClusterSpec,
     ContainerTemplate,
+    FileReference,
     NetworkAttachment,
     NetworkSpec,
     NodeFacts,
@@ -93,6 +95,13 @@ def test_on_the_hosts_network_a_port_is_the_programs_own() -> None:
     ):
         with pytest.raises(SpecError, match=reason):
             check_service(spec)
+
+
+@pytest.mark.parametrize("other", ["./a", "/run/secrets//a", "a/"])
+def test_targets_that_older_releases_took_for_two_places_are_still_taken(other: str) -> None:
+    secrets = tuple(FileReference(id="s", name="s", target=target) for target in ("a", other))
+    container = dataclasses.replace(TASK.container, secrets=secrets)
+    check_asked(ServiceSpec(name="web", task=dataclasses.replace(TASK, container=container)))
 
 
 LINES = ("a\nnameserver 192.0.2.66", "a\r", "a\0")

@@ -59,6 +59,9 @@ AS_WRITTEN = 21
 REMOVED_PAYLOADS = 21
 #: Since when the flag of an ipvlan holds: on an older node its containers would reach each other.
 IPVLAN_FLAGS = 23
+#: Since when the target of a secret or config may have '..': an older node would not start the
+#: task, and an older leader would refuse each update of the service.
+CLIMBING_TARGETS = 23
 
 
 def next_step(view: View) -> Step:
@@ -107,6 +110,8 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         require_of_nodes(state, INTERFACE_SYSCTLS, "sysctls of a task's interface")
     if any(":" in port.ip for port in spec.endpoint.ports):
         require_of_nodes(state, PORTS_OF_IPV6, "ports at an IPv6 address")
+    if any(file.climbs for one in spec.task.containers for file in (*one.secrets, *one.configs)):
+        require_of_nodes(state, CLIMBING_TARGETS, "targets with '..' of secrets and configs")
 
 
 def as_kept(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:

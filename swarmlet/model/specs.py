@@ -131,6 +131,10 @@ class FileReference:
     gid: int = 0
     mode: int = 0o444
 
+    @property
+    def climbs(self) -> bool:
+        return ".." in self.target.split("/")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hook:

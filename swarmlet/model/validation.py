@@ -94,6 +94,7 @@ RUNTIME = re.compile(r"[\w.-]+\Z|/[^\0]+\Z")
 COMPANION = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\Z")
 DEVICE = re.compile(r"/[^:\0]+:/[^:\0]+:[rwm]{1,3}\Z")
 SIGNAL = re.compile(r"(SIG)?[A-Z][A-Z0-9+\-]{1,9}\Z|[0-9]{1,2}\Z", re.IGNORECASE)
+_FILE_FOLDERS = {"secrets": "/run/secrets", "configs": "/"}
 
 
 def check_line(text: str, path: str) -> None:
@@ -368,6 +369,8 @@ def _check_files(container: ContainerTemplate, path: str) -> None:
             place = path_of(reference, kind)
             if place == "/":
                 raise SpecError(f"{where}.name", f"{reference.target!r} is not a place for a file")
+            if not reference.climbs:  # stored services may have both `a` and `./a`
+                place = posixpath.join(_FILE_FOLDERS[kind], reference.target)
             if place in taken:
                 raise SpecError(f"{where}.name", f"{place} is taken by another one")
             taken.add(place)
@@ -377,8 +380,7 @@ def _check_files(container: ContainerTemplate, path: str) -> None:
 
 def path_of(reference: FileReference, kind: str) -> str:
     """Where a secret ("secrets") or config ("configs") is in the container."""
-    folder = "/run/secrets" if kind == "secrets" else "/"
-    return plain_path(posixpath.join(folder, reference.target))
+    return plain_path(posixpath.join(_FILE_FOLDERS[kind], reference.target))
 
 
 def check_landlock(rule: str, path: str) -> None:

@@ -21,6 +21,7 @@ from swarmlet.model import (
     ContainerTemplate,
     Endpoint,
     EndpointSpec,
+    FileReference,
     Healthcheck,
     Network,
     NetworkSpec,
@@ -104,6 +105,22 @@ def test_a_port_at_an_ipv6_address_waits_for_the_last_worker_too() -> None:
     spec = dataclasses.replace(service_spec(), endpoint=endpoint)
     with pytest.raises(ControlError, match=r"IPv6 address .* upgrade n2 first"):
         levels.check_service(world_of(SCHEMA, level=SCHEMA).state, spec)
+
+
+@pytest.mark.parametrize("kind", ["secrets", "configs"])
+def test_a_target_that_climbs_waits_for_the_last_worker_too(kind: str) -> None:
+    def check(target: str) -> None:
+        files = {kind: (FileReference(id="a", name="a", target=target),)}
+        container = ContainerTemplate(image="a", **files)  # type: ignore[arg-type]
+        levels.check_service(world.state, with_task(service_spec(), container=container))
+
+    world = world_of(SCHEMA, level=SCHEMA)
+    give_worker(world, SCHEMA)
+    check("../a")
+    give_worker(world, levels.CLIMBING_TARGETS - 1)
+    check("..a")
+    with pytest.raises(ControlError, match=r"targets with '\.\.' .* upgrade n2 first"):
+        check("../a")
 
 
 def create_network(spec: NetworkSpec, world: World) -> Network:
