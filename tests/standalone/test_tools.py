@@ -121,6 +121,11 @@ async def test_networks_are_made_as_dockers_manual_makes_them() -> None:
         options = {f"com.docker.network.{name}": value for name, value in options.items()}
         _, said = await post(b, "/networks/create", Name="six", Options=options)
         assert "host_ipv4 has no effect" in json.loads(said)["Warning"]
+        for name, address in (("near", b.host.address), ("far", "192.0.2.200")):
+            source = {"com.docker.network.host_ipv4": address}
+            _, said = await post(b, "/networks/create", Name=name, Options=source)
+            is_told = f"no interface of this host has {address}" in json.loads(said)["Warning"]
+            assert is_told == (name == "far")
         run = ("run", "-d", "--name", "web", "--network", "six", "-p", "8080:80")
         await b.docker(*run, "--tmpfs", "/d:nr_blocks=1024", "busybox", "top")
         assert re.fullmatch(r"\[?::]?:8080", await b.out("port", "web", "80"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import field
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
@@ -183,21 +183,35 @@ def _read_options(options: Mapping[str, str]) -> int:
     return mtu
 
 
-def warning_for(asked: Asked) -> str:
-    """What would otherwise be found out late, as by a rule of the firewall that never matches."""
+def warning_for(asked: Asked, is_own: Callable[[str], bool]) -> str:
+    """What would otherwise be found out by a rule that never matches, or answers that never come.
+
+    *is_own* says whether an interface of the host has an address.
+    """
+    warnings = []
     if asked.ipam.ipv6 and not asked.ipv6:
-        return f"{asked.ipam.ipv6.subnet} has no effect: it is of IPv6, which needs --ipv6"
+        warnings.append(
+            f"{asked.ipam.ipv6.subnet} has no effect: it is of IPv6, which needs --ipv6"
+        )
+    sources, goes_by_host = sources_of(asked.options), asked.driver not in LAN_MODES
     for version, option in SOURCE_OPTIONS.items():
-        if (text := asked.options.get(option)) and version not in sources_of(asked.options):
-            return (
+        if not (text := asked.options.get(option)):
+            continue
+        if version not in sources:
+            warnings.append(
                 f"{option} has no effect: {text[:40]!r} cannot be a host's address of IPv{version}"
             )
-    if BRIDGE_NAME not in asked.options:
-        return ""
-    return (
-        f"{BRIDGE_NAME} has no effect: the host has one interface for all networks, "
-        f"{NAMING.gateway_link}. Name that one in rules of the firewall"
-    )
+        elif goes_by_host and not is_own(text):
+            warnings.append(
+                f"{option}: no interface of this host has {text}, so containers get no answers "
+                "from outside unless that address is routed to this host"
+            )
+    if BRIDGE_NAME in asked.options:
+        warnings.append(
+            f"{BRIDGE_NAME} has no effect: the host has one interface for all networks, "
+            f"{NAMING.gateway_link}. Name that one in rules of the firewall"
+        )
+    return "; ".join(warnings)
 
 
 def _check_trusted(text: str) -> None:

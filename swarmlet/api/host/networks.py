@@ -15,6 +15,7 @@ from typing import Any
 
 import trio
 
+from swarmlet.agent.cards import is_own
 from swarmlet.agent.entry import task_of
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK, Pool
@@ -268,7 +269,7 @@ async def create_network(call: Call) -> Answer:
         ipam_options=asked.ipam.options,
         more=[Pool(one.subnet, one.gateway, one.ip_range) for one in asked.ipam.more],
     )
-    return json_response({"Id": network.id, "Warning": warning_for(asked)}, 201)
+    return json_response({"Id": network.id, "Warning": warning_for(asked, is_own)}, 201)
 
 
 async def _create_config(call: Call, name: str, body: dict[str, Any]) -> Answer:
