@@ -113,6 +113,13 @@ async def test_a_task_says_which_target_is_the_hosts_network(node: Leader) -> No
     assert (network["ID"], network["Spec"]["Name"]) == (named["Target"], "host")
 
 
+async def test_a_port_that_was_left_to_the_swarm_has_no_number_in_the_spec(node: Leader) -> None:
+    port = {"Protocol": "tcp", "TargetPort": 80, "PublishMode": "host"}
+    await create(node, "service", {**BARE, "EndpointSpec": {"Ports": [port]}})
+    for query in ("", "insertDefaults=false"):
+        assert (await shown(node, query))["Spec"]["EndpointSpec"]["Ports"] == [port]
+
+
 async def test_devices_that_only_our_clients_name_stay_among_the_reservations(node: Leader) -> None:
     await create(node, "service", {**BARE, "Swarmlet": {"Devices": ["gpu:1"]}})
     assert (await shown(node))["Spec"]["TaskTemplate"]["Resources"]["Reservations"]

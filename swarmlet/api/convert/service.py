@@ -518,7 +518,8 @@ def _write_update(config: UpdateConfig) -> dict[str, Any]:
 
 
 def _write_endpoint(endpoint: EndpointSpec) -> dict[str, Any]:
-    ports = [write_port(port) for port in endpoint.ports]
+    # Without a PublishedPort of 0, as in Docker: to Ansible that differs from none.
+    ports = [without_empty(write_port(port)) for port in endpoint.ports]
     return {"Mode": str(endpoint.mode), **({"Ports": ports} if ports else {})}
 
 
