@@ -5,6 +5,15 @@ from __future__ import annotations
 from tests.api.serving import Api
 
 
+async def test_settings_may_be_given_with_the_driver_that_they_are_shown_with(api: Api) -> None:
+    asked = {"Name": "lan", "Driver": "null"}
+    assert (await api.call("POST", "/networks/create", asked)).status == 400
+    assert (await api.call("POST", "/networks/create", asked | {"ConfigOnly": True})).status == 201
+    user = {"Name": "shop", "ConfigFrom": {"Network": "lan"}}
+    assert (await api.call("POST", "/networks/create", user)).status == 201
+    assert (await api.call("GET", "/networks/shop")).json["Driver"] == "bridge"
+
+
 async def test_a_network_takes_the_settings_that_were_made_before(api: Api) -> None:
     pool = {"Subnet": "10.91.0.0/24", "Gateway": "10.91.0.9"}
     settings = {"Name": "lan", "ConfigOnly": True, "IPAM": {"Config": [pool]}, "Internal": True}

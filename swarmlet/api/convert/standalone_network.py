@@ -126,6 +126,8 @@ def read_local_network(body: Any) -> Asked | None:
     """What is asked of this host; None if the network is to be the swarm's. Raises SpecError."""
     fields = Fields(body)
     driver, scope = fields.text("Driver"), fields.text("Scope")
+    if driver == "null" and is_config_only(body):  # as such settings are shown; Ansible sends it
+        driver = ""
     if driver not in ("", "default", BRIDGE, *LAN_MODES, OVERLAY):
         known = "there are bridge, ipvlan, macvlan and overlay"
         raise SpecError("Driver", f"{driver[:40]!r} is not supported; {known}")
