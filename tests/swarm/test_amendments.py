@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -74,11 +75,20 @@ async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
         await host.run("docker", "service", "rm", "web")
         await eventually(lambda: out("network", "rm", "shed"), until=bool)
 
-        await s.create("old", "--sysctl", "net.ipv6.conf.all.disable_ipv6=1")
+        deaf = "--stop-signal", "SIGCONT", "--stop-grace-period", "5m", "--network", "shop"
+        await s.create("old", "--sysctl", "net.ipv6.conf.all.disable_ipv6=1", *deaf)
         await s.running("old")
         await host.run("docker", "network", "connect", "yard", "old.1")
         await host.run("docker", "exec", "old.1", "ping", "-c1", "db")
         assert "inet6" not in await out("exec", "old.1", "ip", "address")
+
+        # Ansible disconnects all that it sees on a network before it removes that.
+        name = await out("inspect", "-f", "{{.Name}}", "old.1")
+        await host.run("docker", "service", "rm", "old")
+        leave = partial(host.run, "docker", "network", "disconnect", "shop", name, check=False)
+        await eventually(leave, until=lambda done: done.code == 0)
+        await host.run("docker", "kill", name)
+        await host.run("docker", "network", "rm", "shop")
 
 
 async def test_a_damaged_file_of_changes_costs_only_these_changes() -> None:

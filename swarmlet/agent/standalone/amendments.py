@@ -114,6 +114,11 @@ class Amendments:
         found = self._table.get(task)
         return found.record.config.attachments if found else ()
 
+    def is_ending(self, task: str) -> bool:
+        """Whether the swarm does not want *task* to run any more."""
+        assigned = self._host.assignment.find(Kind.TASK, task, TaskAssignment)
+        return assigned is None or assigned.desired > Desired.RUNNING
+
     async def update(self, task: str, container: ContainerRecord, limits: Limits) -> None:
         """Give the *container* of *task* other limits. Raises LocalError, RuntimeFailure."""
         check_cpus(limits)

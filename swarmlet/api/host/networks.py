@@ -322,18 +322,27 @@ async def disconnect_network(call: Call) -> Answer:
     fields.ignore("Force")  # nothing of a container stays connected when it is gone
     found = find_container(call.node, reference)
     network = name_of_built_in(call.params["id"])
+    amendments = call.node.standalone.amendments
     if found.standalone is not None:
         await call.node.standalone.disconnect(found.standalone, network)
+    elif _is_of_service(call.node, found, network) and amendments.is_ending(task_of(found.id)):
+        pass  # it is leaving anyway; Ansible disconnects all before it removes a network
     else:
         await _check_own(call.node, found, network, "--network-rm` disconnects")
-        await call.node.standalone.amendments.disconnect(task_of(found.id), found.record, network)
+        await amendments.disconnect(task_of(found.id), found.record, network)
     return Response(200)
+
+
+def _is_of_service(node: LocalNode, task: Found, network: str) -> bool:
+    """Whether it is the service that has put *task* on *network*."""
+    is_on_it = any(network in (a.name, a.network) for a in task.config.attachments)
+    return is_on_it and bool(node.standalone.networks.strangers([network]))
 
 
 async def _check_own(node: LocalNode, task: Found, network: str, instead: str) -> None:
     """One task alone can be put on what was made on this host, and on nothing else."""
     strangers = node.standalone.networks.strangers([network])
-    is_its_own = strangers and any(network in (a.name, a.network) for a in task.config.attachments)
+    is_its_own = _is_of_service(node, task, network)
     if network in BUILT_IN or is_its_own or await node.standalone.overlays.find(strangers):
         raise ApiError(
             409,
