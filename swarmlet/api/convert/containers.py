@@ -26,6 +26,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.api.containers.found import Found
 from swarmlet.api.convert.devices import write_devices
+from swarmlet.api.convert.hostwording import write_bindings
 from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs
 from swarmlet.api.convert.options import write_options
 from swarmlet.docker.ages import human_age
@@ -259,11 +260,6 @@ def write_host_config(record: ContainerRecord) -> dict[str, Any]:
     security += [f"seccomp={config.seccomp}"] if config.seccomp else []
     security += [f"apparmor={config.apparmor}"] if config.apparmor else []
     security += [f"landlock={','.join(config.landlock)}"] if config.landlock else []
-    bindings: dict[str, list[dict[str, str]]] = {}
-    for port in config.ports:
-        text = f"{port.first}-{port.last}" if port.last > port.first else str(port.first or "")
-        asked = {"HostIp": port.address, "HostPort": text}
-        bindings.setdefault(f"{port.target}/{port.protocol}", []).append(asked)
     document = {
         **write_options(config, "run", "HostConfig"),
         "Binds": write_binds(config.mounts),
@@ -273,7 +269,7 @@ def write_host_config(record: ContainerRecord) -> dict[str, Any]:
             "Config": dict(config.log_options),
         },
         "NetworkMode": config.network,
-        "PortBindings": bindings,
+        "PortBindings": write_bindings(config.ports),
         "RestartPolicy": {
             "Name": str(config.restart.name),
             "MaximumRetryCount": config.restart.attempts_max,

@@ -36,6 +36,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.api.convert.containerspec import read_healthcheck
 from swarmlet.api.convert.devices import read_devices
+from swarmlet.api.convert.hostwording import host_wording
 from swarmlet.api.convert.limits import merge_limits, read_limits, read_storage
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs
 from swarmlet.api.convert.network import read_driver_options
@@ -81,7 +82,7 @@ def read_create(body: Any, identify: Callable[[str], str] = str) -> ContainerCon
         stop_grace=_stop_grace(fields),
         healthcheck=read_known_healthcheck(fields.child("Healthcheck")),
         exposed=read_exposed(fields),
-        volumes=read_volumes(fields),
+        volumes=tuple(_object_keys(fields, "Volumes")),  # as written: clients compare them
     )
     if not config.image:
         raise SpecError("Image", "names no image")
@@ -91,7 +92,7 @@ def read_create(body: Any, identify: Callable[[str], str] = str) -> ContainerCon
     # They have a meaning in an image only, whose configuration some clients send along.
     fields.ignore("OnBuild", "Shell", "ArgsEscaped")
     config = _read_host_config(config, host)
-    written = _as_written(Fields(body).child("HostConfig") or Fields({}))
+    written = host_wording(Fields(body).child("HostConfig") or Fields({}), config)
     config = replace(config, as_written={**config.as_written, **written})
     if fields.flag("NetworkDisabled"):
         config = replace(config, network=NO_NETWORK)
@@ -203,15 +204,6 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
     config = read_security(config, host)
     shown = {name: json.dumps(text) for name, text in _read_rest(host).items() if text}
     return replace(config, as_written={**config.as_written, **shown})
-
-
-def _as_written(host: Fields) -> dict[str, str]:
-    """What we would show in other words: Terraform would make the container again each time."""
-    words = "PathOnHost", "PathInContainer", "CgroupPermissions"
-    devices = [{word: one.text(word) for word in words} for one in host.children("Devices")]
-    has_defaults = not all(all(device.values()) for device in devices)
-    shown = {"StorageOpt": host.text_map("StorageOpt"), "Devices": has_defaults and devices}
-    return {name: json.dumps(value) for name, value in shown.items() if value}
 
 
 def _read_umask(host: Fields) -> int | None:

@@ -1,0 +1,76 @@
+"""How a client wrote a container's HostConfig, where we would show the same in other words. Pure.
+
+Terraform and Ansible compare what they read with what they sent, and make the container again if
+the two differ. So ContainerConfig.as_written keeps such fields for `inspect`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from typing import Any
+
+from swarmlet.agent.standalone.records import ContainerConfig, PortRequest
+from swarmlet.api.convert.mounts import own_options, write_mounts
+from swarmlet.fields.reader import Fields
+
+Bindings = dict[str, list[dict[str, str]]]
+
+#: Options of a mount that we tidy, or leave out where they say what holds anyway.
+MOUNT_OPTIONS = {
+    "bind": "ReadOnlyForceRecursive",
+    "volume": "Subpath",
+    "image": "Subpath",
+    "tmpfs": "Options",
+}
+
+
+def host_wording(host: Fields, config: ContainerConfig) -> dict[str, str]:
+    """Return the fields of *host* that are to be kept, in JSON; *config* was read from it."""
+    hosts = host.texts("ExtraHosts")
+    kept = {
+        "StorageOpt": host.text_map("StorageOpt"),
+        "Devices": _devices(host),
+        "ExtraHosts": hosts != config.hosts and hosts,
+        "PortBindings": _bindings(host, config),
+        "Mounts": _mounts(host, config),
+    }
+    return {name: json.dumps(value) for name, value in kept.items() if value}
+
+
+def write_bindings(ports: Iterable[PortRequest]) -> Bindings:
+    """HostConfig.PortBindings in our words."""
+    bindings: Bindings = {}
+    for port in ports:
+        text = f"{port.first}-{port.last}" if port.last > port.first else str(port.first or "")
+        asked = {"HostIp": port.address, "HostPort": text}
+        bindings.setdefault(f"{port.target}/{port.protocol}", []).append(asked)
+    return bindings
+
+
+def _devices(host: Fields) -> list[dict[str, str]] | None:
+    words = "PathOnHost", "PathInContainer", "CgroupPermissions"
+    devices = [{word: one.text(word) for word in words} for one in host.children("Devices")]
+    return None if all(all(device.values()) for device in devices) else devices
+
+
+def _bindings(host: Fields, config: ContainerConfig) -> Bindings | None:
+    given = [
+        entry
+        for entries in host.field("PortBindings").members().values()
+        for entry in [Fields(one.value) for one in entries.items()] or [Fields({})]
+    ]
+    written: Bindings = {}
+    for port, entry in zip(config.ports, given, strict=True):
+        asked = {word: entry.text(word) for word in ("HostIp", "HostPort")}
+        written.setdefault(f"{port.target}/{port.protocol}", []).append(asked)
+    return None if written == write_bindings(config.ports) else written
+
+
+def _mounts(host: Fields, config: ContainerConfig) -> list[dict[str, Any]] | None:
+    written = write_mounts(config.mounts) or []
+    for mount, given in zip(written, host.children("Mounts"), strict=True):
+        kind = mount["Type"]
+        if value := own_options(given, kind).take(name := MOUNT_OPTIONS[kind]):
+            mount.setdefault(f"{kind.capitalize()}Options", {})[name] = value
+    return None if written == write_mounts(config.mounts) else written

@@ -1,0 +1,42 @@
+"""Ansible makes a container again whenever what it reads differs from what it sent."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from swarmlet.agent.standalone.records import ContainerRecord
+from swarmlet.api.convert.containers import write_host_config
+from swarmlet.api.convert.create import read_create
+
+BIND = {"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": True}
+VOLUME = {"Type": "volume", "Source": "v", "Target": "/v"}
+TMPFS = {"Type": "tmpfs", "Target": "/t"}
+PLAIN = {"HostIp": "", "HostPort": "81"}
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("PortBindings", {"80/tcp": [PLAIN, {"HostIp": "", "HostPort": "0"}], "81/udp": [PLAIN]}),
+        ("PortBindings", {"80/tcp": [{"HostIp": "2001:DB8:0::1", "HostPort": "80-80"}]}),
+        ("ExtraHosts", ["a:[2001:db8::1]", "b:192.0.2.1"]),
+        ("Mounts", [VOLUME, BIND | {"BindOptions": {"ReadOnlyForceRecursive": True}}]),
+        ("Mounts", [VOLUME | {"VolumeOptions": {"Subpath": "current/", "NoCopy": True}}]),
+        ("Mounts", [TMPFS | {"TmpfsOptions": {"Options": [["noexec"], ["uid", "5"]]}}]),
+    ],
+)
+def test_values_come_back_as_written(name: str, value: Any) -> None:
+    config = read_create({"Image": "a", "HostConfig": {name: value}})
+    record = ContainerRecord(id="c", name="c", image="", image_id="", created_at=0, config=config)
+    assert write_host_config(record)[name] == value
+
+
+def test_what_is_in_our_words_is_not_stored_twice() -> None:
+    host = {"PortBindings": {"80": [PLAIN], "81": None}, "ExtraHosts": ["a:::1"], "Mounts": [BIND]}
+    assert not read_create({"Image": "a", "HostConfig": host}).as_written
+
+
+def test_the_place_of_a_volume_keeps_its_slash() -> None:
+    assert read_create({"Image": "a", "Volumes": {"/data/": {}}}).volumes == ("/data/",)
