@@ -197,7 +197,9 @@ def copy_folder(source: str, target: str) -> None:
 
 
 def _spawn(path: str, args: Sequence[str], variables: dict[str, str], stdin: int) -> int:
-    return os.posix_spawn(path, [*args], variables, file_actions=[(os.POSIX_SPAWN_DUP2, stdin, 0)])
+    actions = [(os.POSIX_SPAWN_DUP2, stdin, 0)]
+    # As runc and crun: a hook that names no variables has ours, and with them a PATH.
+    return os.posix_spawn(path, [*args], variables or os.environ, file_actions=actions)
 
 
 def call_hook(kind: str, hook: HookCall, state: bytes, spawn: Callable[..., int] = _spawn) -> None:

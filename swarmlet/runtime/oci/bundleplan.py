@@ -255,7 +255,9 @@ def birth(
 def launch(config: Config, process: Process, host: Host, seccomp: bytes | None) -> list[Any]:
     steps: list[Any] = [*containers.launch(grantable(process), host, seccomp)]
     if config.hooks.get("startContainer"):
-        steps.insert(-1, CallStartHooks(calls(config.hooks["startContainer"]), seccomp))
+        # Our own variables are not for the container to see.
+        hooks = [changed(one, env=one.env or process.env) for one in config.hooks["startContainer"]]
+        steps.insert(-1, CallStartHooks(calls(hooks), seccomp))
     return steps
 
 
