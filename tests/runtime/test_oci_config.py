@@ -366,6 +366,11 @@ def test_each_step_has_a_method_of_the_same_parameters() -> None:
         assert [*inspect.signature(method).parameters][1:] == [f.name for f in fields(kind)]
 
 
+def test_the_path_of_a_device_may_end_with_a_slash() -> None:
+    config = read(linux__devices=[{"path": "/dev/x/", "type": "c", "major": 1, "minor": 2}])
+    assert [device.path for device in config.devices] == ["/dev/x"]
+
+
 @pytest.mark.parametrize("host", [UNIFIED, HYBRID], ids=["v2", "hybrid"])
 def test_a_bundle_is_born_on_the_recording_kernel(host: Any) -> None:
     made = plan_of(read(linux__devices=[{"path": "/dev/x", "type": "c", "major": 1, "minor": 2}]))

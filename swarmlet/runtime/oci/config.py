@@ -285,7 +285,7 @@ def _device(node: Field) -> Device:
         node["type"].refuse(f"must be c, u, b or p, not {kind!r}")
     mode = node["fileMode"].integer_or_none(least=0, most=0o177777)
     return Device(
-        path=node["path"].absolute_path(),
+        path=node["path"].absolute_path().rstrip("/") or "/",
         # "u" is an unbuffered character device (mknod(1)).
         type="b" if kind == "b" else "p" if kind == "p" else "c",
         major=0 if kind == "p" else node["major"].integer(least=0, most=2**12 - 1),
