@@ -15,6 +15,7 @@ import sys
 from swarmlet import VERSION as SWARMLET_VERSION
 from swarmlet.fields.errors import SpecError
 from swarmlet.files import trees
+from swarmlet.numerals import is_number
 from swarmlet.plainjson import dumps, loads
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.failures import RuntimeFailure
@@ -364,14 +365,30 @@ def wishes_of(options: Options, on_master: Callable[[int], None] | None = None) 
     from swarmlet.runtime.oci.creation import Wishes
 
     preserved = options.number("preserve-fds", 0)
-    listening = int(os.environ.get("LISTEN_FDS", "0") or 0)
+    count = os.environ.get("LISTEN_FDS", "")
+    listening = int(count) if is_number(count) else 0
+    kept = max(0, preserved + listening)
+    fill_descriptors(3 + kept)
+    # sd_listen_fds(3): variables with another pid were inherited by mistake.
+    is_meant = os.environ.get("LISTEN_PID", "") in ("", str(os.getpid()))
     return Wishes(
         console_socket=options.get("console-socket", ""),
         pid_file=options.get("pid-file", ""),
-        preserve_fds=max(0, preserved + listening),
+        preserve_fds=kept,
+        listening=listening if is_meant else 0,
         keyring=not options.flag("no-new-keyring"),
         on_master=on_master,
     )
+
+
+def fill_descriptors(end: int) -> None:
+    """Take the free numbers below *end* until execve.
+
+    Else the child would keep files of ours as the caller's, such as the lock that `start` needs.
+    """
+    while (fd := os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)) < end:
+        pass
+    os.close(fd)
 
 
 def read_file(path: str) -> Any:

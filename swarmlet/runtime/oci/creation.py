@@ -55,6 +55,8 @@ class Wishes:
     console_socket: str = ""
     pid_file: str = ""
     preserve_fds: int = 0
+    #: how many of these are sockets of systemd's
+    listening: int = 0
     keyring: bool = True
     #: takes a terminal's master when there is no console socket
     on_master: Callable[[int], None] | None = None
@@ -102,8 +104,9 @@ class Maker(Runtime):
         mounted = shared_mount(config)
         seccomp = self._filter(config, config.process)
         folder = self.store.folder(container_id)
+        first = with_sockets(config, wishes.listening)  # an exec is not told of them
         made = bundleplan.bundle_plan(
-            config, self.host, driver, group, folder, seccomp, keyring=wishes.keyring
+            first, self.host, driver, group, folder, seccomp, keyring=wishes.keyring
         )
         # Before the cleanup below, which kills what is in the group. A taken id has its own words.
         if not os.path.exists(folder):
@@ -225,6 +228,17 @@ class Maker(Runtime):
 
 
 # Making a child.
+
+
+def with_sockets(config: Config, count: int) -> Config:
+    """Tell the command of *count* sockets (sd_listen_fds(3)), unless the bundle does."""
+    if not count or config.process is None:
+        return config
+    env = config.process.env
+    given = {entry.partition("=")[0] for entry in env}
+    wanted = {"LISTEN_FDS": count, "LISTEN_PID": 1}
+    more = (f"{name}={number}" for name, number in wanted.items() if name not in given)
+    return changed(config, process=changed(config.process, env=(*env, *more)))
 
 
 def conversation(
