@@ -119,6 +119,33 @@ def wait(found: Callable[[], bool]) -> None:
         time.sleep(0.01)
 
 
+def share_processes(client: Client) -> None:
+    """With users of its own: `shareProcessNamespace`, and `kubectl debug --target`."""
+
+    def linux(**spaces: Any) -> dict[str, Any]:
+        users = {"userns_options": {"mode": PROTO.POD}}
+        return {"security_context": {"namespace_options": users | spaces}}
+
+    pod = {"metadata": {"name": "own", "uid": "u2"}, "linux": linux()}
+    id_ = client.ask("RunPodSandbox", config=pod).pod_sandbox_id
+
+    def start(name: str, first: bytes, **spaces: Any) -> str:
+        config = {"metadata": {"name": name}, "image": {"image": "busybox"}}
+        more = {"command": ["sleep", "1000"], "linux": linux(**spaces)}
+        fields = {"pod_sandbox_id": id_, "config": config | more, "sandbox_config": pod}
+        made = str(client.ask("CreateContainer", **fields).container_id)
+        client.ask("StartContainer", container_id=made)
+        assert (
+            client.ask("ExecSync", container_id=made, cmd=["cat", "/proc/1/comm"]).stdout == first
+        )
+        return made
+
+    start("shared", b"pause\n", pid=PROTO.POD)
+    alone = start("alone", b"sleep\n", pid=PROTO.CONTAINER)
+    start("debug", b"sleep\n", pid=PROTO.TARGET, target_id=alone)
+    client.ask("RemovePodSandbox", pod_sandbox_id=id_)
+
+
 def main(folder: str, step: str) -> None:
     client = Client()
     pod = PROTO.PodSandboxConfig(
@@ -147,6 +174,7 @@ def main(folder: str, step: str) -> None:
         for _ in range(2):  # a kubelet repeats itself
             client.ask("StopPodSandbox", pod_sandbox_id=known.id)
             client.ask("RemovePodSandbox", pod_sandbox_id=known.id)
+        share_processes(client)
         assert not client.ask("ListPodSandbox").items
         assert not client.ask("ListContainers").containers
         return

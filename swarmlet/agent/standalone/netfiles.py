@@ -1,11 +1,13 @@
-"""/etc/hosts and /etc/resolv.conf of a container that shares the network of another one.
+"""The files of a container that shares the network of another one.
 
-As in Docker both have the same two files: what a VPN's client writes there holds for all.
+As in Docker both have the same /etc/hosts and /etc/resolv.conf: what a VPN's client writes there
+holds for all.
 """
 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -30,3 +32,15 @@ def with_files_of(spec: ContainerSpec, theirs: ContainerSpec, folder: Path) -> C
             shared.append(replace(mount, readonly=mount.readonly or spec.root.readonly))
     # First, so that the user's own mounts are on top.
     return replace(spec, mounts=(*shared, *spec.mounts))
+
+
+def network_beside(pid: str, netns: str) -> str:
+    """Name *netns* by the process whose PID namespace is at *pid*, if that process is in it.
+
+    By that the supervisor knows that the users who own the network own the processes as well.
+    """
+    folder = pid.rpartition("/")[0]
+    with suppress(OSError):  # it has ended, and the start will say so
+        if folder and netns.startswith("/") and os.path.samefile(netns, f"{folder}/net"):
+            return f"{folder}/net"
+    return netns

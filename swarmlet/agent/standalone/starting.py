@@ -51,7 +51,7 @@ from swarmlet.agent.standalone.mounting import (
     volumes_of,
     wait_for_servers,
 )
-from swarmlet.agent.standalone.netfiles import NET_FILES, with_files_of
+from swarmlet.agent.standalone.netfiles import NET_FILES, network_beside, with_files_of
 from swarmlet.agent.standalone.networks import SHORT_ID, has_sandbox
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.recordfiles import FLEETING, KEPT, forget, is_fleeting
@@ -243,11 +243,12 @@ class Starter:
         config = handed.added_to(config)
         record = record.changed(config=config)
         own = has_sandbox(record)
+        netns, pid = self._netns(record), self._namespace(config.pid, "pid")
         around = Surroundings(
             layers=layers,
             upper=self.upper(record),
             fleeting=is_fleeting(record),
-            netns=self._netns(record),
+            netns=network_beside(pid, netns) if config.userns == "private" else netns,
             joins_network=bool(config.network_of),
             addresses=self._addresses_of(record) if own else (),
             resolver=RESOLVER_ADDRESS if own else "",
@@ -255,7 +256,7 @@ class Starter:
             host_gateway=self._host_gateway,
             host=host,
             ipc=self._namespace(config.ipc, "ipc"),
-            pid=self._namespace(config.pid, "pid"),
+            pid=pid,
             time=self._namespace(config.time or "host", "time"),
             shm_of=self._namespace(config.ipc, "mnt")
             if config.ipc.startswith(OF_CONTAINER)
