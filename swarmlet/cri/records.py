@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import posixpath
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any
@@ -125,6 +126,8 @@ def write_container(
     own = f"container:{pod}"
     spaces = security.namespace_options
     labels = {KIND: CONTAINER, POD: pod, CONFIG: _pack(config), LOGS: sandbox.log_directory}
+    # Kubernetes lets /data and /data/ both be mounted; the last one is seen.
+    mounts = {posixpath.normpath(mount.container_path): mount for mount in config.mounts}
     host: dict[str, Any] = {
         "NetworkMode": own,
         "LogConfig": LOG,
@@ -135,7 +138,7 @@ def write_container(
             Namespaced.NODE: "host",
             Namespaced.TARGET: f"container:{spaces.target_id}",
         }.get(spaces.pid, ""),
-        "Mounts": [_write_mount(mount) for mount in config.mounts],
+        "Mounts": [_write_mount(mount) for mount in mounts.values()],
         "Devices": [
             {
                 "PathOnHost": device.host_path,
@@ -163,7 +166,8 @@ def write_container(
         ("MaskedPaths", security.masked_paths),
         ("ReadonlyPaths", security.readonly_paths),
     ):
-        if paths and not security.privileged:
+        # No paths is `procMount: Unmasked`, which Kubernetes allows only with users of its own.
+        if (paths or host["UsernsMode"]) and not security.privileged:
             host[name] = list(paths)
     document = {
         "Image": config.image.image,
@@ -248,7 +252,11 @@ def _write_mount(mount: Any) -> dict[str, Any]:
         "Source": mount.host_path,
         "Target": mount.container_path,
         "ReadOnly": mount.readonly,
-        "BindOptions": {"Propagation": PROPAGATIONS[mount.propagation], "CreateMountpoint": True},
+        "BindOptions": {
+            "Propagation": PROPAGATIONS[mount.propagation],
+            "CreateMountpoint": True,
+            "ReadOnlyNonRecursive": mount.readonly and not mount.recursive_read_only,
+        },
     }
 
 

@@ -99,9 +99,9 @@ class Runtime:
     async def _status(self, request: Any) -> Any:
         await self._daemon.ask("GET", "/version")
         conditions = [{"type": kind, "status": True} for kind in ("RuntimeReady", "NetworkReady")]
+        features = {"user_namespaces": True, "recursive_read_only_mounts": True}
         return MESSAGES["StatusResponse"](
-            status={"conditions": conditions},
-            runtime_handlers=[{"features": {"user_namespaces": True}}],
+            status={"conditions": conditions}, runtime_handlers=[{"features": features}]
         )
 
     async def _runtime_config(self, request: Any) -> Any:
@@ -183,12 +183,21 @@ class Runtime:
     async def _create(self, request: Any) -> Any:
         pod = (await self._inspect(request.pod_sandbox_id, SANDBOX))["Id"]
         config, sandbox = request.config, request.sandbox_config
+        await self._name_user(config)
         file = records.seccomp_file(config)
         seccomp = "" if file is None else await trio.to_thread.run_sync(_read_profile, file)
         name, document = records.write_container(pod, config, sandbox, seccomp)
         self._fit(document["HostConfig"])
         made = await self._daemon.ask("POST", "/containers/create", document, name=name)
         return MESSAGES["CreateContainerResponse"](container_id=made["Id"])
+
+    async def _name_user(self, config: Any) -> None:
+        """Give a group without a user the image's user: the daemon would take root."""
+        security = config.linux.security_context
+        has_user = security.run_as_username or security.HasField("run_as_user")
+        if security.HasField("run_as_group") and not has_user:
+            image = await self._daemon.ask("GET", f"/images/{config.image.image}/json")
+            security.run_as_username = (image["Config"].get("User") or "").partition(":")[0]
 
     async def _start(self, request: Any) -> Any:
         found = await self._inspect(request.container_id, CONTAINER)

@@ -180,7 +180,9 @@ def main(folder: str, step: str) -> None:
         return
 
     assert client.ask("Version", version="v1").runtime_name == "swarmlet"
-    assert all(condition.status for condition in client.ask("Status").status.conditions)
+    status = client.ask("Status")
+    assert all(condition.status for condition in status.status.conditions)
+    assert status.runtime_handlers[0].features.recursive_read_only_mounts
     assert client.refused("PodSandboxStatus", pod_sandbox_id="none").startswith("NOT_FOUND: there")
     image = client.ask("ImageStatus", image={"image": "busybox"}).image
     assert image.repo_tags == ["busybox:latest"]

@@ -32,6 +32,8 @@ class Node:
         self.runtime = runtime.Runtime(daemon, AsyncMock(), AsyncMock())
 
     async def ask(self, method: str, path: str, document: Any = None, **query: Any) -> Any:
+        if path.startswith("/images/"):
+            return {"Config": {"User": "app:app"}}
         word, *verb = path.split("/")[2:]
         if word == "create":
             id_ = f"{len(self.made) + 1:x}" * 64
@@ -201,3 +203,31 @@ async def test_huge_pages_are_limited_where_the_kernel_can(
     pages = [{"page_size": "2MB", "limit": 1 << 22}, {"page_size": "1GB", "limit": 0}]
     config = await Node().config_for(resources={"hugepage_limits": pages})
     assert config.limits.huge_pages == limits
+
+
+async def test_a_group_alone_leaves_the_user_of_the_image(node: Node) -> None:
+    await node.config_for(security_context={"run_as_group": {"value": 7}})
+    assert [made.get("User") for _, made in node.made.values()] == [None, "app:7"]
+
+
+@pytest.mark.parametrize(("users", "paths"), [(Namespaced.POD, ()), (Namespaced.NODE, None)])
+async def test_proc_is_unmasked_only_with_users_of_its_own(
+    node: Node, users: int, paths: tuple[()] | None
+) -> None:
+    security = {"namespace_options": {"userns_options": {"mode": users}}}
+    config = await node.config_for(security_context=security)
+    assert (config.masked_paths, config.readonly_paths) == (paths, paths)
+
+
+async def test_the_last_of_two_mounts_at_one_place_is_seen(node: Node) -> None:
+    mounts = [{"host_path": f"/{n}", "container_path": "/data" + "/" * n} for n in (0, 1)]
+    _, made = node.made[await node.container(await node.pod(), mounts=mounts)]
+    assert [point.source for point in read_create(made).mounts] == ["/1"]
+
+
+@pytest.mark.parametrize("recursive", [False, True])
+async def test_disks_below_a_mount_are_read_only_if_asked(node: Node, recursive: bool) -> None:
+    mount = {"host_path": "/a", "container_path": "/a", "readonly": True}
+    mounts = [mount | {"recursive_read_only": recursive}]
+    _, made = node.made[await node.container(await node.pod(), mounts=mounts)]
+    assert [point.writable_below for point in read_create(made).mounts] == [not recursive]
