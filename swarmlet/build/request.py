@@ -96,6 +96,8 @@ class BuildRequest:
         shown_as: What the user calls the Dockerfile, if not by that path.
         names: What the image shall be called.
         is_kept: Whether the user wants it in the store even without a name.
+        is_classic: For Docker's classic builder, an image that only changes the configuration of
+            its base is new. For BuildKit it is as old as the base, and so the same on every node.
         staged: The token of a context of which the client sends what has changed (contexts.py).
         remote: Where the context is that the client does not send: a Git repository, a tar, or a
             Dockerfile alone.
@@ -119,6 +121,7 @@ class BuildRequest:
     shown_as: str = ""
     names: tuple[Reference, ...] = ()
     is_kept: bool = True
+    is_classic: bool = False
     staged: str = ""
     remote: str = ""
     question: str = ""

@@ -35,6 +35,12 @@ class Snapshot:
         # COPY --link stands on nothing.
         return done.chain in (chain_of((*self.diff_ids, done.diff_id)), done.diff_id)
 
+    def dated(self, created: str) -> Snapshot:
+        """Give that time to the image, and to the steps that have only their base's so far."""
+        before = len(self.history) - (self.said or 0)
+        news = (replace(entry, created=created) for entry in self.history[before:])
+        return replace(self, history=(*self.history[:before], *news), created=created)
+
     def after(self, step: Step, done: Done | None) -> Snapshot:
         """*done* is None for a step that only says something: it is as old as the one before.
 
@@ -44,10 +50,8 @@ class Snapshot:
         has_layer = done is not None and done.layer is not None
         entry = History(created, step.created_by, empty_layer=not has_layer)
         history, said = self.history, self.said
-        if said is not None and done is not None:
-            before = len(history) - said
-            news = (replace(earlier, created=created) for earlier in history[before:])
-            history, said = (*history[:before], *news), None
+        if done is not None:
+            history, said = self.dated(created).history, None
         elif said is not None:
             said += 1
         after = replace(self, history=(*history, entry), created=created, said=said)

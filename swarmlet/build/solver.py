@@ -46,7 +46,7 @@ from swarmlet.build.site import Site
 from swarmlet.build.snapshot import Snapshot, snapshot_of
 from swarmlet.images.builds import Done, chain_of
 from swarmlet.images.catalog import ImageRecord
-from swarmlet.images.config import ImageConfig
+from swarmlet.images.config import ImageConfig, encode_config
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import Descriptor, Platform, plain_platform
 
@@ -117,10 +117,14 @@ class Solver:
         if self._request.platforms:  # whatever its base says
             own = plain_platform(self._plan.platform)
             config = replace(config, architecture=own.architecture, variant=own.variant)
+        config = replace(config, labels={**config.labels, **self._request.labels})
+        is_only_said = snapshot.said is not None and (snapshot.said or self._request.labels)
+        if is_only_said and self._request.is_classic and snapshot.created and self._latest is None:
+            made = await self._first_made(snapshot, encode_config(config).decode())
+            snapshot = snapshot.dated(made)
         config = replace(
             config,
             created=snapshot.created or await self._first_made(snapshot),
-            labels={**config.labels, **self._request.labels},
             diff_ids=snapshot.diff_ids,
             history=snapshot.history,
         )
@@ -146,9 +150,10 @@ class Solver:
             now = datetime.fromtimestamp(self._latest, UTC)
         return now.isoformat().replace("+00:00", "Z")
 
-    async def _first_made(self, snapshot: Snapshot) -> str:
+    async def _first_made(self, snapshot: Snapshot, *more: str) -> str:
         """The time of an image that no step gives one: kept, so that it has the same id again."""
-        key = self._key("made", snapshot.chain, [entry.created_by for entry in snapshot.history])
+        history = [entry.created_by for entry in snapshot.history]
+        key = self._key("made", snapshot.chain, history, *more)
         done = self._known(self._plan.target, key) or await self._keep(key, snapshot, None)
         return done.created
 

@@ -63,6 +63,9 @@ async def test_docker_builds_with_its_classic_builder(yard: tuple[Box, Path]) ->
     id_ = await b.out("inspect", "-f", "{{.Id}}", "shop:1")
     again = await build("-q", "--build-arg", "DISH=stew", "--label", "a=b")
     assert again.stdout.strip() == id_
+    (folder / "Dockerfile").write_text("FROM busybox\nUSER 7\n")
+    await build("-t", "newest")
+    assert (await b.out("images", "--format", "{{.Repository}}")).startswith("newest\n")
     (folder / "Dockerfile").write_text("FROM busybox\nRUN echo so; exit 7\n")
     failed = await build(check=False)
     assert failed.code == 7

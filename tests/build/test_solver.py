@@ -7,6 +7,8 @@ import json
 import os
 import socket
 import tempfile
+from datetime import datetime
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -70,6 +72,24 @@ async def test_image_without_a_layer_is_the_same_the_next_time(yard: Yard) -> No
     first = await yard.build(text)
     assert (await yard.build(text)).id == first.id
     assert (await yard.build(text, no_cache=True)).id != first.id
+
+
+async def test_classic_build_that_only_configures_is_newer_than_its_base(yard: Yard) -> None:
+    base = await yard.build("FROM scratch\nCOPY a /\n", {"a": "1"}, names=(parse_reference("b"),))
+    text = "FROM b\nARG A\nENV A=$A\n"
+    first = await yard.build(text, is_classic=True)
+    other = await yard.build(text, is_classic=True, arguments={"A": "2"})
+    labelled = await yard.build("FROM b\n", is_classic=True, labels={"l": "1"})
+    times = [datetime.fromisoformat(one.config.created) for one in (base, first, other, labelled)]
+    assert times == sorted(set(times))
+    assert [entry.created for entry in first.config.history] == [
+        *(base.config.created, first.config.created, first.config.created)
+    ]
+    assert (await yard.build(text, is_classic=True)).id == first.id
+    assert (await yard.build("FROM b\n", is_classic=True)).id == base.id
+    assert (await yard.build(text)).config.created == base.config.created
+    fixed = partial(yard.build, text, arguments={"SOURCE_DATE_EPOCH": "1700000000"})
+    assert (await fixed(is_classic=True)).id == (await fixed()).id
 
 
 STAGES = """FROM busybox AS one

@@ -60,7 +60,7 @@ def _build_classic(call: Call) -> Answer:
     """`DOCKER_BUILDKIT=0 docker build`, docker-py, Ansible."""
     from swarmlet.build.classic import Classic
 
-    request = read_docker_build(call)
+    request = replace(read_docker_build(call), is_classic=True)
     classic = Classic(quiet=call.request.query.flag("q"))
 
     async def produce(send: Send) -> None:
