@@ -460,6 +460,8 @@ class Solver:
 
     def _copy_key(self, below: str | None, content: str, copy: Copy) -> str:
         how = [copy.target, copy.owner, copy.mode, copy.parents, copy.unpack, copy.is_add]
+        if copy.is_add and any(map(is_link, copy.sources)):
+            how.append("fetched")  # the same archive is unpacked if it is of the context
         return self._key("copy", None if copy.link else below, content, *how)
 
     def _run_key(self, below: str | None, step: Step, run: Run, seen: str) -> str:

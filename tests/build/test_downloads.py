@@ -21,6 +21,7 @@ import pytest
 from swarmlet.build import work
 from swarmlet.build.downloads import is_link, is_repository
 from swarmlet.build.errors import BuildError
+from tests.build.yard import Yard, archive
 
 pytestmark = pytest.mark.level4
 
@@ -77,6 +78,17 @@ def test_files_come_with_their_names_and_are_what_was_said(site: str, tmp_path: 
         bring(folder, f"{site}/none")
     with pytest.raises(BuildError, match="names no file"):
         bring(folder, site)
+
+
+async def test_archive_from_an_address_is_not_taken_for_one_of_the_context(
+    yard: Yard, site: str, tmp_path: Path
+) -> None:
+    tar = archive({"f": "1"})
+    (tmp_path / "site" / "a.tar").write_bytes(tar)
+    fetched = await yard.build(f"FROM busybox\nADD {site}/a.tar /\n")
+    assert list(await yard.files(fetched)) == ["a.tar"]
+    own = await yard.build("FROM busybox\nADD a.tar /\n", {"a.tar": tar.decode()}, mode=0o600)
+    assert list(await yard.files(own)) == ["f"]
 
 
 def test_context_is_a_tar_a_dockerfile_or_a_repository(

@@ -33,7 +33,11 @@ class Yard:
     heard: trio.Event = field(default_factory=trio.Event)  # output of a command
 
     async def build(
-        self, dockerfile: str, files: dict[str, str] | None = None, **more: object
+        self,
+        dockerfile: str,
+        files: dict[str, str] | None = None,
+        mode: int = 0o644,
+        **more: object,
     ) -> ImageRecord:
         self.events.clear()
 
@@ -43,7 +47,7 @@ class Yard:
                 self.heard.set()
 
         async def context() -> AsyncIterator[bytes]:
-            yield archive({"Dockerfile": dockerfile, **(files or {})})
+            yield archive({"Dockerfile": dockerfile, **(files or {})}, mode)
 
         request = BuildRequest(network="none", **more)  # type: ignore[arg-type]
         with trio.fail_after(60):
@@ -77,12 +81,12 @@ class Yard:
         return found
 
 
-def archive(files: dict[str, str]) -> bytes:
+def archive(files: dict[str, str], mode: int = 0o644) -> bytes:
     data = io.BytesIO()
     with tarfile.open(fileobj=data, mode="w") as tar:
         for name, content in files.items():
             entry = tarfile.TarInfo(name)
-            entry.size = len(content.encode())
+            entry.size, entry.mode = len(content.encode()), mode
             entry.mtime = 1_700_000_001 + random.randrange(1 << 20)
             tar.addfile(entry, io.BytesIO(content.encode()))
     return data.getvalue()
