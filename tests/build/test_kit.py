@@ -186,6 +186,11 @@ async def test_context_comes_from_the_clients_standard_input(yard: Yard) -> None
         options = {"context": "http://buildkit-session/one"}
         await Client(yard, {}).build(connection, "docker.io/library/shop:1", **options)
     assert await yard.files(yard.images.resolve("shop:1")) == {"a": "sent\n"}
+    # The client's own Dockerfile comes before the one in such a context.
+    client = Client(yard, {"dockerfile": {"Dockerfile": b"FROM busybox\nCOPY a /b\n"}})
+    async with client.connected() as connection:
+        await client.build(connection, "shop:2", **options, dockerfilekey="dockerfile")
+    assert await yard.files(yard.images.resolve("shop:2")) == {"b": "sent\n"}
 
 
 @pytest.mark.level4

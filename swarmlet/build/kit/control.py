@@ -29,7 +29,7 @@ from swarmlet.build.kit.sessions import UPLOADS, Client, Sessions
 from swarmlet.build.kit.status import Status as Steps
 from swarmlet.build.kit.status import now
 from swarmlet.build.outputs import send_files
-from swarmlet.build.patterns import dockerfile_names, ignore_files, read_patterns
+from swarmlet.build.patterns import IGNORE_FILE, dockerfile_names, ignore_files, read_patterns
 from swarmlet.build.pruning import IDS, Pruning, kinds_of
 from swarmlet.build.questions import Answered, write_answer
 from swarmlet.build.reading import read_dockerfile
@@ -378,6 +378,9 @@ class Control:
         client = await self.sessions.find(solving.session)
         try:
             request, remote = read_options(options, self._images.platform), options.get("context")
+            if remote and "dockerfilekey" in options:  # `docker build -f - ADDRESS`
+                own, _ = await _read_dockerfile(client, request.dockerfile)
+                request = replace(request, text=own)
             if remote and remote.startswith(UPLOADS):
                 return await self._build_from(solving, request, client.upload(remote))
             return await self._build_from(solving, replace(request, remote=remote or ""), None)
@@ -433,17 +436,13 @@ class Control:
         self, solving: Solving, client: Client, request: BuildRequest
     ) -> tuple[BuildRequest, Tar]:
         """Read the client's Dockerfile; return the request with it, and the context."""
-        names = dockerfile_names(request.dockerfile)
-        beside, usual = ignore_files(request.dockerfile)
-        files = await read_files(client.connection, "dockerfile", [*names, beside, usual])
-        if (text := next((files[name] for name in names if name in files), None)) is None:
-            raise BuildError(f"the Dockerfile {request.dockerfile} is not there")
+        text, left_out = await _read_dockerfile(client, request.dockerfile)
         request = replace(request, text=text)
         if request.question:
             return request, _no_files()
-        if (left_out := files.get(beside)) is None:
-            found = await read_files(client.connection, "context", [usual])
-            left_out = found.get(usual, b"")
+        if left_out is None:
+            found = await read_files(client.connection, "context", [IGNORE_FILE])
+            left_out = found.get(IGNORE_FILE, b"")
         with suppress(BuildError):  # the build tells of it
             if hints := find_hints(read_dockerfile(text, request.file)):
                 solving.tell(warn_of(hints))
@@ -470,6 +469,16 @@ class Control:
     async def _status(self, call: Call) -> None:
         request = control["StatusRequest"].FromString(await _message(call))
         await self._solving(request.Ref).follow(call.send)
+
+
+async def _read_dockerfile(client: Client, path: str) -> tuple[bytes, bytes | None]:
+    """Return the client's Dockerfile, and its own .dockerignore if it has one."""
+    names = dockerfile_names(path)
+    beside, usual = ignore_files(path)
+    files = await read_files(client.connection, "dockerfile", [*names, beside, usual])
+    if (text := next((files[name] for name in names if name in files), None)) is None:
+        raise BuildError(f"the Dockerfile {path} is not there")
+    return text, files.get(beside)
 
 
 async def _no_files() -> Tar:
