@@ -16,6 +16,7 @@ from swarmlet.agent.standalone.rootfs import Folder, Stored
 from swarmlet.build import work
 from swarmlet.build.copying import Transfer
 from swarmlet.build.errors import BuildError
+from swarmlet.build.plan import SCRATCH
 from swarmlet.build.site import Site
 from swarmlet.images.builds import draft_of
 from swarmlet.images.catalog import ImageRecord
@@ -62,7 +63,9 @@ class Bases:
         if (name, platform) in self._found:
             return
         link = self._contexts.get(plain_name(name), "")
-        if link.startswith(IMAGE):
+        if link == IMAGE + SCRATCH:
+            image = draft_of((), (), platform.architecture)
+        elif link.startswith(IMAGE):
             image = await self._resolve(link.removeprefix(IMAGE), platform)
         elif link.startswith(LAYOUT):
             image = await self._fetch_layout(link.removeprefix(LAYOUT), platform)

@@ -33,7 +33,7 @@ from swarmlet.build.events import Event, Noted, Tell
 from swarmlet.build.hands import Hands, Lender, StartSoon
 from swarmlet.build.hints import check
 from swarmlet.build.mounting import Caches
-from swarmlet.build.plan import make_plan
+from swarmlet.build.plan import KEEP_GIT, make_plan
 from swarmlet.build.pruning import CACHES, CONTEXTS, STEPS, Pruning
 from swarmlet.build.reading import read_dockerfile
 from swarmlet.build.request import BuildRequest
@@ -177,7 +177,8 @@ class Builder:
         async with self._lender.lend() as hands:
             place, staged = str(folder / "context"), request.staged
             if request.remote:
-                text = await hands.call(work.fetch_context, request.remote, place)
+                keeps_git = request.arguments.get(KEEP_GIT, "").lower() in ("1", "t", "true")
+                text = await hands.call(work.fetch_context, request.remote, place, keeps_git)
                 request = replace(request, text=text or request.text)
             else:
                 if staged:

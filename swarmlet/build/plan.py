@@ -27,6 +27,8 @@ PROXIES = frozenset(
     for name in (upper, upper.lower())
 )
 EPOCH = "SOURCE_DATE_EPOCH"
+#: Leaves the folder .git in a context that is a repository.
+KEEP_GIT = "BUILDKIT_CONTEXT_KEEP_GIT_DIR"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +115,8 @@ def make_plan(
     if found is None:
         names = ", ".join(stage.title for stage in stages)
         raise BuildError(f"target stage {target!r} could not be found; these are there: {names}")
-    used = asked | {name for stage in stages for name in _declared(stage)} | PROXIES | {EPOCH}
+    used = asked | {name for stage in stages for name in _declared(stage)}
+    used |= PROXIES | {EPOCH, KEEP_GIT}
     unused = " ".join(sorted(set(arguments) - used))
     warnings = list(dockerfile.warnings)
     if unused:

@@ -195,12 +195,12 @@ def make_folder(disk: Stored, path: str, user: str, file: str, latest: int | Non
     return pack(disk, file, latest) if look(disk, make, writes=True) else None
 
 
-def fetch_context(link: str, folder: str) -> bytes | None:
+def fetch_context(link: str, folder: str, keeps_git: bool = False) -> bytes | None:
     """Bring the context from where *link* leads to; return the Dockerfile if that is all of it."""
     if is_repository(link):
-        clone(link, Path(folder))
+        clone(link, Path(folder), keeps_git=keeps_git)
         return None
-    away = Path(folder).with_name("remote")
+    away = Path(f"{folder}.remote")
     away.mkdir()
     path = away / download(link, away, "", "context")
     with path.open("rb") as file:

@@ -45,6 +45,9 @@ async def test_named_contexts_stand_for_images_and_stages(yard: Yard, tmp_path: 
     # A folder as the base is all that is in it.
     image = await yard.build("FROM lib\nCOPY --from=lib a /z\n", contexts=contexts)
     assert len(image.manifest.layers) == 2
+    nothing = {"busybox": "docker-image://scratch"}
+    image = await yard.build("FROM busybox\nCOPY a /\n", {"a": "1"}, contexts=nothing)
+    assert len(image.manifest.layers) == 1
     with pytest.raises(BuildError, match="none is not a folder"):
         await yard.build("FROM lib\n", contexts={"lib": f"local:{tmp_path}/none"})
 

@@ -91,6 +91,20 @@ async def test_archive_from_an_address_is_not_taken_for_one_of_the_context(
     assert list(await yard.files(own)) == ["f"]
 
 
+async def test_build_takes_a_repository_with_its_history_and_several_archives(
+    yard: Yard, site: str, repositories: str, tmp_path: Path
+) -> None:
+    (tmp_path / "site" / "a.tar").write_bytes(archive({"f": "1"}))
+    image = await yard.build(
+        "",
+        text=b"FROM busybox\nCOPY .git/HEAD /\nCOPY --from=one f /1\nCOPY --from=two f /2\n",
+        remote=repositories,
+        arguments={"BUILDKIT_CONTEXT_KEEP_GIT_DIR": "1"},
+        contexts=dict.fromkeys(("one", "two"), f"{site}/a.tar"),
+    )
+    assert list(await yard.files(image)) == ["HEAD", "1", "2"]
+
+
 def test_context_is_a_tar_a_dockerfile_or_a_repository(
     site: str, repositories: str, tmp_path: Path
 ) -> None:

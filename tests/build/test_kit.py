@@ -19,9 +19,11 @@ from trio.testing import memory_stream_pair
 
 from swarmlet.build.kit.control import BRIDGE, BUILD_ID, CONTROL
 from swarmlet.build.kit.files import DATA, DIFF_COPY, FIN, IS_FOLDER, REQUEST, STAT, read_files
+from swarmlet.build.kit.frontend import read_options
 from swarmlet.build.kit.protocol import control, gateway, session
 from swarmlet.build.kit.sessions import CHECK_AGENT, FORWARD_AGENT, SECRET, UPLOAD
 from swarmlet.grpc.connection import Call, Code, Connection, Status
+from swarmlet.images.manifest import Platform
 from tests.build.yard import Yard, archive
 from tests.lab import eventually
 from tests.standalone.box import box
@@ -155,6 +157,20 @@ async def test_dockerfile_and_its_list_may_be_links(monkeypatch: pytest.MonkeyPa
     client = Connection(memory_stream_pair()[0], is_client=True)
     found = await read_files(client, "context", [*links, "hard", "none"])
     assert found == dict.fromkeys(("near", "chain", "through", "real/up", "hard"), b".env")
+
+
+def test_options_are_read_in_the_forms_of_other_clients() -> None:
+    options = {
+        "cache-imports": json.dumps([{"Type": "registry", "Attrs": {"ref": "a"}}]),
+        "cache-from": "a,b",
+        "context:one": "oci-layout:store:v1",
+        "context:two": "docker-image://c",
+        "build-arg:BUILDKIT_CONTEXT_KEEP_GIT_DIR": "1",
+    }
+    request = read_options(options, Platform("linux", "amd64"))
+    assert [place.name for place in request.cache_from] == ["a", "b"]
+    assert request.contexts == {"one": "oci-layout://store:v1", "two": "docker-image://c"}
+    assert request.arguments == {"BUILDKIT_CONTEXT_KEEP_GIT_DIR": "1"}
 
 
 DOCKERFILE = b"""FROM busybox

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import json
+import re
 from collections.abc import Iterator, Mapping
 
 from swarmlet.agent.standalone.records import is_group
@@ -18,8 +19,8 @@ IGNORED = frozenset(
     {
         "cmdline", "context", "filename", "frontend.caps", "multi-platform", "source",
         "contextkey", "dockerfilekey",
-        "cache-from", "platform", "build-arg:BUILDKIT_INLINE_CACHE",
-        "build-arg:BUILDKIT_CONTEXT_KEEP_GIT_DIR", "build-arg:BUILDKIT_SYNTAX",
+        "platform", "build-arg:BUILDKIT_INLINE_CACHE",
+        "build-arg:BUILDKIT_SYNTAX",
         "build-arg:BUILDKIT_MULTI_PLATFORM",
     }
 )  # fmt: skip
@@ -44,7 +45,7 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
         elif kind == "label":
             labels[name] = value
         elif kind == "context" and not value.startswith("input:"):
-            contexts[name] = value
+            contexts[name] = re.sub(r"^(docker-image|oci-layout):(?!//)", r"\1://", value)
         elif key not in KNOWN:
             raise BuildError(f"{key}={value[:80]}: this option of dockerfile.v0 is not supported")
     no_cache, group = options.get("no-cache"), options.get("cgroup-parent", "")
@@ -61,7 +62,7 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
         no_cache=no_cache == "",
         no_cache_of=tuple(filter(None, (no_cache or "").split(","))),
         pull=options.get("image-resolve-mode") == "pull",
-        cache_from=tuple(_read_caches(options.get("cache-imports", ""))),
+        cache_from=tuple(_read_caches(options)),
         network=options.get("force-network-mode") or "default",
         hostname=arguments.pop("BUILDKIT_SANDBOX_HOSTNAME", options.get("hostname", "")),
         hosts=tuple(item.replace("=", ":", 1) for item in _items(options.get("add-hosts", ""))),
@@ -74,18 +75,23 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
 KNOWN = frozenset(
     {
         "target", "requestid", "no-cache", "image-resolve-mode", "force-network-mode", "add-hosts",
-        "shm-size", "ulimit", "cache-imports", "cgroup-parent", "hostname",
+        "shm-size", "ulimit", "cache-imports", "cache-from", "cgroup-parent", "hostname",
     }
 )  # fmt: skip
 
 
-def _read_caches(text: str) -> Iterator[CachePlace]:
+def _read_caches(options: Mapping[str, str]) -> Iterator[CachePlace]:
     """A folder that has no cache yet comes without its digest."""
     try:
-        found = json.loads(text or "[]")
+        found = json.loads(options.get("cache-imports") or "[]")
         places = [{"type": one["Type"], **(one.get("Attrs") or {})} for one in found]
     except (ValueError, LookupError, TypeError, RecursionError):
         raise BuildError("cache-imports is not a list of caches") from None
+    # Older clients name the caches of registries here, some in both options.
+    named = [place.get("ref") for place in places]
+    places += [
+        {"ref": ref} for ref in _items(options.get("cache-from", "")) if ref and ref not in named
+    ]
     for place in places:
         yield read_cache_place({key: str(value) for key, value in place.items()}, writes=False)
 
