@@ -115,12 +115,14 @@ def find_pieces(root: int, transfer: Transfer) -> list[Piece]:
 
 
 def _find(root: int, source: str, parents: bool) -> Iterator[Piece]:
-    # `./a/./b` with --parents keeps what stands behind the last dot alone.
-    pivot, _, rest = source.rpartition("/./") if parents else ("", "", source)
-    base = posixpath.normpath("/" + pivot)
-    parts = [part for part in rest.split("/") if part not in ("", ".")]
-    named = posixpath.normpath(posixpath.join(base, *takewhile(WILD.isdisjoint, parts))).strip("/")
-    for path in _expand(root, base, parts):
+    # `a/./b` with --parents keeps only what stands behind the first such dot.
+    pivot, rest = source.split("/./", 1) if parents and "/./" in source else ("", source)
+    above, parts = ([p for p in half.split("/") if p not in ("", ".")] for half in (pivot, rest))
+    plain = takewhile(WILD.isdisjoint, (*above, *parts))
+    named = posixpath.normpath(posixpath.join("/", *plain)).strip("/")
+    bases = _expand(root, "/", above)
+    meant = ((base, path) for base in bases for path in _expand(root, base, parts))
+    for base, path in meant:
         try:
             file = open_in(root, path, os.O_PATH | os.O_CLOEXEC)
         except OSError as failure:

@@ -16,6 +16,8 @@ from swarmlet.build.errors import BuildError
 PATIENCE = 30.0
 #: What Git leaves the history out by.
 ONE_DEEP = "--depth=1"
+#: What Docker calls a file that neither its address nor its target gives a name.
+UNNAMED = "__unnamed__"
 _CHECKSUM = re.compile(r"sha256:[0-9a-f]{64}")
 
 
@@ -109,10 +111,9 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
         raise BuildError(f"{link}: only http:// and https:// can be added")
     if checksum and not _CHECKSUM.fullmatch(checksum):
         raise BuildError(f"--checksum={checksum} is not sha256: and 64 digits")
-    name = posixpath.basename(urllib.parse.unquote(_path_of(link)))
-    name = name or posixpath.basename(target)
-    if name in ("", ".", ".."):
-        raise BuildError(f"{link} names no file: say what it shall be called, not only its folder")
+    wanted = urllib.parse.unquote(_path_of(link))
+    names = map(posixpath.basename, (wanted, target, wanted.rstrip("/")))
+    name = next((name for name in names if name not in ("", ".", "..")), UNNAMED)
     total = hashlib.sha256()
     path = folder / name
 

@@ -279,7 +279,7 @@ def read_copy(instruction: Instruction, words: Words) -> Copy:
         raise instruction.fail(str(error)) from None
     inline = {f"<<{item.name}" for item in heredocs} | {f"<<-{item.name}" for item in heredocs}
     sources = tuple(path for path in paths[:-1] if path not in inline)
-    if len(paths) < 2 or not paths[-1]:
+    if len(paths) < 2:
         raise instruction.fail(
             f"{instruction.word} requires at least two arguments: what, and where to"
         )
@@ -291,7 +291,7 @@ def read_copy(instruction: Instruction, words: Words) -> Copy:
         raise instruction.fail(f"--chmod={mode} is not a mode such as 755 or u+x,go=r")
     return Copy(
         sources=sources,
-        target=paths[-1],
+        target=paths[-1] or ".",
         heredocs=heredocs,
         is_add=is_add,
         origin=flags.get("from", ""),

@@ -76,8 +76,9 @@ def test_files_come_with_their_names_and_are_what_was_said(site: str, tmp_path: 
         bring(folder, f"{site}/other", checksum=f"sha256:{'0' * 64}")
     with pytest.raises(BuildError, match="/none: File not found"):
         bring(folder, f"{site}/none")
-    with pytest.raises(BuildError, match="names no file"):
-        bring(folder, site)
+    (tmp_path / "site" / "list").mkdir()
+    assert bring(folder, f"{site}/list/") == ("list",)
+    assert bring(folder, site, target="/srv/.") == ("__unnamed__",)
 
 
 async def test_archive_from_an_address_is_not_taken_for_one_of_the_context(

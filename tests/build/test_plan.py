@@ -120,6 +120,12 @@ def test_copy_with_all_its_flags() -> None:
     assert (copy.link, copy.parents, copy.exclude) == (True, True, ("*.o", "dist"))
 
 
+def test_empty_target_is_the_working_folder() -> None:
+    copy = last("FROM a\nCOPY b $NONE").steps[-1].work
+    assert isinstance(copy, Copy)
+    assert copy.target == "/srv/."
+
+
 def test_files_in_the_dockerfile_know_its_variables() -> None:
     copy = last("FROM a\nARG X=1\nCOPY <<E <<'F' /d/\n'$X' \"\\$X\"\nE\n$X\nF\n").steps[-1].work
     assert isinstance(copy, Copy)
