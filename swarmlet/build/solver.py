@@ -186,7 +186,9 @@ class Solver:
             source = asking or stage.source.source
             text = str(error) if name in str(error) else f"{name}: {error}"
             stages = [one.name for one in self._plan.stages[: stage.number] if one.name]
-            if near := get_close_matches(name.lower(), stages, n=1):
+            if name.lower() in (one.name for one in self._plan.stages[stage.number + 1 :]):
+                text += f"; if you mean the stage {name}, move it above this one"
+            elif near := get_close_matches(name.lower(), stages, n=1):
                 text += f"; or did you mean the stage {near[0]}?"
             raise source.fail(text, source.place_of(name)) from error
 
