@@ -15,7 +15,8 @@ The life of a build
        configuration. Every mistake is found here, before the first step runs.
     4. solver.py does the steps, stages side by side. It looks in the store (images/builds.py) for
        one that was done with the same key before. running.py has commands run by the engine in
-       containers like all others; mounting.py has what they see beside their stage.
+       containers like all others; mounting.py has what they see beside their stage, and
+       agents.py their way to an SSH agent.
     5. questions.py answers what is only asked of a Dockerfile, and outputs.py gives out the files
        of an image.
     6. events.py has what happens. Docker's clients get it in the form of classic.py, or by

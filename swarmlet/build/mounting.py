@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
@@ -16,6 +17,7 @@ from contextlib import (
     contextmanager,
 )
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -25,6 +27,7 @@ from swarmlet.agent.standalone.records import MountKind as PointKind
 from swarmlet.agent.standalone.records import MountPoint
 from swarmlet.agent.standalone.rootfs import Folder, Stored
 from swarmlet.build import work
+from swarmlet.build.agents import forward, open_agent
 from swarmlet.build.copying import Transfer
 from swarmlet.build.errors import BuildError
 from swarmlet.build.hands import Hands
@@ -242,11 +245,21 @@ class Mounter:
         """Return the socket of the SSH agent; "" if there is none and none is required."""
         id_, request = mount.id or "default", self._around.request
         socket = request.agents.get(id_, "")
-        if not socket and request.ask_agent is not None:
+        is_dressed = bool(mount.uid or mount.gid) or mount.mode is not None
+        if socket and is_dressed:  # the user's own socket must stay as it is
+            folder = self._around.new_folder("agent")
+            socket = await stack.enter_async_context(open_agent(folder, partial(forward, socket)))
+        elif not socket and request.ask_agent is not None:
             folder = self._around.new_folder("agent")
             socket = await stack.enter_async_context(request.ask_agent(id_, folder))
         if not socket and mount.required:
             raise BuildError(f"SSH agent {id_}: not found; give it with --ssh {id_}")
+        if socket and is_dressed:
+            try:
+                os.chown(socket, mount.uid, mount.gid)
+                os.chmod(socket, 0o666 if mount.mode is None else mount.mode)
+            except (OSError, OverflowError) as error:
+                raise BuildError(f"SSH agent {id_}: {error}") from None
         return socket
 
 

@@ -231,6 +231,12 @@ async def test_agent_is_lent_to_the_commands_that_ask_for_it(yard: Yard) -> None
             agent.bind(f"{short}/agent")
         asks = 'FROM busybox\nRUN --mount=type=ssh {} -S "$SSH_AUTH_SOCK"\n'
         image = await yard.build(asks.format("test"), agents={"default": f"{short}/agent"})
+        before = os.stat(f"{short}/agent")
+        mount = "--mount=type=ssh,uid=7,gid=8,mode=640"
+        text = f"FROM busybox\nRUN {mount} stat -c %u:%g:%a $SSH_AUTH_SOCK"
+        await yard.build(text, agents={"default": f"{short}/agent"})
+        assert yard.said == "7:8:640\n"
+        assert os.stat(f"{short}/agent") == before
     assert len(image.manifest.layers) == 1
     await yard.build(asks.format("test !"))
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import base64
 import json
-import os
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import trio
 
+from swarmlet.build.agents import open_agent
 from swarmlet.build.kit.contents import ClientStore
 from swarmlet.build.kit.files import read_files, send_folder
 from swarmlet.build.kit.protocol import session
@@ -23,7 +24,7 @@ CREDENTIALS = "/moby.filesync.v1.Auth/Credentials"
 SECRET = "/moby.buildkit.secrets.v1.Secrets/GetSecret"
 CHECK_AGENT = "/moby.sshforward.v1.SSH/CheckAgent"
 FORWARD_AGENT = "/moby.sshforward.v1.SSH/ForwardAgent"
-AGENT, AGENT_BYTES = "agent", 32 * 1024
+AGENT_BYTES = 32 * 1024
 #: Where a client says that the tar on its standard input is.
 UPLOAD = "/moby.upload.v1.Upload/Pull"
 HOST = "buildkit-session"
@@ -92,27 +93,8 @@ class Client:
         except Status:
             yield ""
             return
-        place = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            listener = trio.socket.socket(trio.socket.AF_UNIX, trio.socket.SOCK_STREAM)
-            # unix(7): an address has 108 bytes, a folder may have more.
-            await listener.bind(f"/proc/self/fd/{place}/{AGENT}")
-        finally:
-            os.close(place)
-        listener.listen()
-        os.chmod(folder / AGENT, 0o666)  # for any user of the command; the folder is root's
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._accept, listener, id_, nursery)
-            yield str(folder / AGENT)
-            nursery.cancel_scope.cancel()
-
-    async def _accept(
-        self, listener: trio.socket.SocketType, id_: str, nursery: trio.Nursery
-    ) -> None:
-        with listener:
-            while True:
-                peer, _ = await listener.accept()
-                nursery.start_soon(self._forward, trio.SocketStream(peer), id_)
+        async with open_agent(folder, partial(self._forward, id_=id_)) as path:
+            yield path
 
     async def _forward(self, peer: trio.SocketStream, id_: str) -> None:
         """Carry what one program and the agent say to each other."""

@@ -1,0 +1,25 @@
+"""The way from a command to an SSH agent of the host."""
+
+from __future__ import annotations
+
+import tempfile
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from swarmlet.build.agents import forward, open_agent
+
+
+async def test_command_is_answered_while_the_agent_is_there() -> None:
+    async def sign(peer: trio.SocketStream) -> None:
+        async with peer:
+            await peer.send_all((await peer.receive_some()).upper())
+
+    with tempfile.TemporaryDirectory() as user, tempfile.TemporaryDirectory() as step:
+        async with open_agent(Path(step), partial(forward, f"{user}/agent")) as path:
+            async with open_agent(Path(user), sign), await trio.open_unix_socket(path) as agent:
+                await agent.send_all(b"this")
+                assert b"".join([piece async for piece in agent]) == b"THIS"
+            async with await trio.open_unix_socket(path) as agent:
+                assert await agent.receive_some() == b""
