@@ -8,7 +8,7 @@ the replacements / and //.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from swarmlet.images.errors import BadChange
@@ -22,6 +22,8 @@ REPLACED_MAX = 4096
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*|[0-9]+")
 _OWN = re.compile(r"[0-9]+|[@*#?$!-]")
+#: One character of a pattern; a wildcard behind a backslash is a character like others.
+_SIGN = re.compile(r"\\[*?\\]|.", re.DOTALL)
 
 
 @dataclass(slots=True)
@@ -54,7 +56,14 @@ class Words:
         return self._read(text, 0, quotes="")[0]
 
     def _read(
-        self, text: str, at: int, *, stops: str = "", quotes: str = "'\"", depth: int = 0
+        self,
+        text: str,
+        at: int,
+        *,
+        stops: str = "",
+        quotes: str = "'\"",
+        depth: int = 0,
+        is_pattern: bool = False,
     ) -> tuple[str, int]:
         """Read until one of *stops* outside of quotes; return what was meant, and where it ends."""
         if depth > DEPTH_MAX:
@@ -76,6 +85,8 @@ class Words:
                 # Inside of double quotes only what is special there loses its escape.
                 special = f'"${self.escape}' if quote else ("$" + self.escape if not quotes else "")
                 piece = text[at] if not special or text[at] in special else char + text[at]
+                if is_pattern and piece in ("*", "?", "\\"):
+                    piece = f"\\{piece}"
                 at += 1
             elif char == "$" and quote != "'":
                 piece, at = self._variable(text, at, depth)
@@ -118,7 +129,8 @@ class Words:
         self, text: str, at: int, name: str, value: str | None, form: str, depth: int
     ) -> tuple[str, int]:
         ends = "/}" if form in ("/", "//") else "}"
-        word, at = self._read(text, at, stops=ends, depth=depth + 1)
+        word, at = self._read(text, at, stops=ends, depth=depth + 1, is_pattern=form[0] in "#%/")
+        pattern = _SIGN.findall(word)
         other = ""
         if form in ("/", "//") and text.startswith("/", at):
             other, at = self._read(text, at + 1, stops="}", depth=depth + 1)
@@ -135,16 +147,16 @@ class Words:
                 if not is_set:
                     raise BadChange(f"{name}: {word or 'is not set'}")
             case "#":
-                found = found[_prefix(word, found, longest=form == "##") :]
+                found = found[_prefix(pattern, found, longest=form == "##") :]
             case "%":
-                end = _prefix(word[::-1], found[::-1], longest=form == "%%")
+                end = _prefix(pattern[::-1], found[::-1], longest=form == "%%")
                 found = found[: len(found) - end]
             case _:
-                found = _replace(found, word, other, every=form == "//")
+                found = _replace(found, pattern, other, every=form == "//")
         return found, at + 1
 
 
-def _prefix(pattern: str, text: str, *, longest: bool) -> int:
+def _prefix(pattern: Sequence[str], text: str, *, longest: bool) -> int:
     """Return how many characters the shortest or longest beginning has that *pattern* matches."""
     found = 0
     for end in _ends(pattern, text):
@@ -154,7 +166,7 @@ def _prefix(pattern: str, text: str, *, longest: bool) -> int:
     return found
 
 
-def _ends(pattern: str, text: str) -> Iterator[int]:
+def _ends(pattern: Sequence[str], text: str) -> Iterator[int]:
     """Yield where a match of *pattern* (* and ? are wildcards) from the start of *text* may end.
 
     All ways are followed at once, a bit for each, so no pattern takes longer than its length.
@@ -163,8 +175,8 @@ def _ends(pattern: str, text: str) -> Iterator[int]:
     any_one = sum(1 << at for at, char in enumerate(pattern) if char == "?")
     same: dict[str, int] = {}
     for at, char in enumerate(pattern):
-        if char not in "*?":
-            same[char] = same.get(char, 0) | 1 << at
+        if char not in ("*", "?"):
+            same[char[-1]] = same.get(char[-1], 0) | 1 << at
     whole = 1 << len(pattern)
 
     def skip_stars(states: int) -> int:
@@ -182,11 +194,11 @@ def _ends(pattern: str, text: str) -> Iterator[int]:
             return
 
 
-def _replace(text: str, pattern: str, other: str, *, every: bool) -> str:
+def _replace(text: str, pattern: Sequence[str], other: str, *, every: bool) -> str:
     if not pattern:
         return text
     if not set(pattern) & set("*?"):
-        found = text.replace(pattern, other, -1 if every else 1)
+        found = text.replace("".join(char[-1] for char in pattern), other, -1 if every else 1)
         if len(found) > EXPANDED_MAX:
             raise BadChange(f"the text is longer than {EXPANDED_MAX} characters")
         return found

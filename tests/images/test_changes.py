@@ -35,6 +35,7 @@ PLAIN = ImageConfig("amd64", env=("PATH=/bin", "HOME=/root"), working_dir="/srv"
         ("ENV A=5$", "env", (*PLAIN.env, "A=5$")),
         ("ENV A=${HOME#*o}${HOME##*o}${HOME%o*}${HOME%%o*}", "env", (*PLAIN.env, "A=ott/ro/r")),
         ("ENV A=${HOME/o/0}${HOME//o/0}${HOME//?o/}", "env", (*PLAIN.env, "A=/r0ot/r00t/ot")),
+        (r"ENV A=${HOME%\?*}${HOME#\*}${HOME/\//}", "env", (*PLAIN.env, "A=/root/rootroot")),
         ("ENV A=${NONE-x}${NONE:-${HOME:+y}}", "env", (*PLAIN.env, "A=xy")),
         ('SHELL ["/bin/ash", "-c"]', "shell", ("/bin/ash", "-c")),
         ("EXPOSE 80 53/udp 80", "exposed_ports", ("53/udp", "80/tcp")),
