@@ -174,7 +174,7 @@ class BuildRequest:
     def open_store(self, folder: str, *, is_image: bool = False) -> Store:
         """Return the OCI layout *folder*, of an image or of a cache that need not be there yet."""
         if self.ask_store is not None:
-            return self.ask_store(folder if is_image else f"local:{folder}")
+            return self.ask_store(f"oci:{folder}" if is_image else f"local:{folder}")
         from swarmlet.build.layouts import FolderStore
 
         return FolderStore(folder)

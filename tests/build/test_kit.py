@@ -343,6 +343,13 @@ async def test_docker_builds_with_buildx_and_compose() -> None:
             loaded = await b.swarmlet("image", "load", f"{out}.{kind}")
             assert "x:3" in loaded.stdout
             await b.docker("rmi", "x:3")
+        # A layout of the client's is a context, also when the node does not have its image.
+        layout = ("-o", f"type=oci,tar=false,dest={out}-layout", "--label", "only=there")
+        await b.host.run("env", home, "docker", "build", *layout, str(folder))
+        based = ("--build-context", f"busybox=oci-layout://{out}-layout", "-t", "x:4")
+        await b.host.run("env", home, "docker", "build", *based, str(folder))
+        assert await b.out("inspect", "-f", "{{.Config.Labels.only}}", "x:4") == "there"
+        await b.docker("rmi", "x:4")
         # Steps go to a folder of the client's, and come from there after a clean-up.
         cached = ["env", home, "docker", "build", "--progress=plain", "--cache-from"]
         cached += [f"type=local,src={out}-cache", "--cache-to", f"type=local,dest={out}-cache"]
