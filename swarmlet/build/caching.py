@@ -8,7 +8,7 @@ them. What is wrong with one is told, and the build goes on without it, as Build
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 
 from swarmlet.build.cacheform import (
@@ -27,8 +27,17 @@ from swarmlet.build.site import Site
 from swarmlet.build.snapshot import Snapshot
 from swarmlet.images.builds import Done
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document
-from swarmlet.images.errors import BlobNotFound, ImageError, ImageNotFound
-from swarmlet.images.manifest import INDEXES, MANIFESTS, OCI_MANIFEST, Descriptor
+from swarmlet.images.errors import BlobNotFound, ImageError, ImageNotFound, NoPlatform
+from swarmlet.images.manifest import (
+    INDEXES,
+    MANIFESTS,
+    OCI_MANIFEST,
+    Descriptor,
+    Index,
+    Platform,
+    decode_manifest_untrusted,
+    select_platform,
+)
 from swarmlet.images.reference import Digest, digest_of, parse_reference
 from swarmlet.images.registry import Registry, decode_credentials_untrusted
 from swarmlet.images.store import ImageStore
@@ -82,7 +91,7 @@ async def open_caches(site: Site) -> AsyncIterator[Offers]:
         caches = []
         for place in site.request.cache_from:
             try:
-                caches.append(await _open(site.images, site.request, place, stack))
+                caches += await _open(site.images, site.request, place, stack)
             except (ImageError, OSError) as error:
                 await site.note(f"--cache-from {place}: {error}; building without it")
         yield Offers(site.images, caches)
@@ -90,17 +99,24 @@ async def open_caches(site: Site) -> AsyncIterator[Offers]:
 
 async def _open(
     images: ImageStore, request: BuildRequest, place: CachePlace, stack: AsyncExitStack
-) -> Cache:
+) -> list[Cache]:
+    async def read(source: BlobSource, target: Descriptor) -> list[Cache]:
+        tables = await _read(source, target, request.platforms or (images.platform,))
+        return [Cache(str(place), table, source) for table in tables]
+
     if place.folder:
         store = request.open_store(place.folder)
         target = await store.find(place.digest, place.tag or LATEST)
-        return Cache(str(place), await _read(store, target), store)
+        return await read(store, target)
     reference = parse_reference(place.name)
     try:
         image = images.resolve(place.name)
+        if request.platforms and image.target.media_type in INDEXES:
+            with suppress(ImageError):  # this node may have only some of its platforms
+                return await read(images, image.target)
         config = await images.read_document(image.id)
         if (table := read_inline(config, image.manifest.layers)) is not None:
-            return Cache(str(place), table, images)
+            return [Cache(str(place), table, images)]
     except ImageNotFound:
         pass
     login = await request.find_login(reference.registry)
@@ -108,23 +124,34 @@ async def _open(
         reference, credentials=decode_credentials_untrusted(login), policy=images.registries
     )
     source = await stack.enter_async_context(registry)
-    return Cache(str(place), await _read(source, await registry.resolve()), source)
+    return await read(source, await registry.resolve())
 
 
-async def _read(source: BlobSource, target: Descriptor) -> Table:
+async def _read(
+    source: BlobSource, target: Descriptor, platforms: Sequence[Platform]
+) -> list[Table]:
+    """Of an image for several platforms, each of *platforms* has its own table."""
     data = await _fetch(source, target)
     manifest = read_document(data, what="a cache's manifest")
     config, layers = find_config(manifest)
     if config is not None:
-        return read_table(await _fetch(source, config), layers)
+        return [read_table(await _fetch(source, config), layers)]
     if manifest["manifests"].is_given:
-        raise ImageError("this is an image for several platforms; name the one for this node")
+        index = decode_manifest_untrusted(data)
+        assert isinstance(index, Index)
+        parts = []
+        for platform in platforms:
+            with suppress(NoPlatform):
+                parts.append(select_platform(index, platform))
+        if not parts:
+            raise ImageError("this image is for other platforms")
+        return [table for part in parts for table in await _read(source, part, ())]
     config = Descriptor(
         Digest(manifest["config"]["digest"].text()), 0, manifest["config"]["mediaType"].text()
     )
     if (table := read_inline(await _fetch(source, config), layers)) is None:
         raise ImageError("this image has no cache in it; build it with --cache-to type=inline")
-    return table
+    return [table]
 
 
 async def _fetch(source: BlobSource, blob: Descriptor) -> bytes:

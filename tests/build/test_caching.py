@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from swarmlet.build.errors import BuildError
 from swarmlet.build.events import Noted
 from swarmlet.build.request import CachePlace, read_cache_place
+from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import digest_of, parse_reference
 from tests.build.yard import Yard
 from tests.images.registries import RunningRegistry, running_registry
@@ -109,6 +111,25 @@ async def test_an_image_brings_its_own_cache(yard: Yard, registry: RunningRegist
     again = await yard.build(STAGES, FILES, cache_from=place(f"ref={name}"), cache_to=inline)
     assert yard.done == ["FROM busybox AS kitchen", "FROM busybox"]
     assert again.digest == first.digest
+
+
+async def test_image_for_several_platforms_has_the_cache_of_each(
+    yard: Yard, registry: RunningRegistry
+) -> None:
+    from swarmlet.images.pushing import push
+
+    text = "FROM scratch\nARG TARGETARCH\nCOPY a /$TARGETARCH\n"
+    both = (Platform("linux", "amd64"), Platform("linux", "arm64"))
+    name = parse_reference(f"{registry.host}/shop:1")
+    build = partial(
+        yard.build, text, FILES, platforms=both, cache_to=place("type=inline", writes=True)
+    )
+    first = await build(names=(name,))
+    await push(yard.images, name)
+    await yard.builder.prune()
+    assert (await build(cache_from=place(f"ref={name}"))).digest == first.digest
+    await forget(yard)
+    assert (await build(cache_from=place(f"ref={name}"))).digest == first.digest
 
 
 async def test_steps_of_different_builds_are_not_mixed(yard: Yard, tmp_path: Path) -> None:
