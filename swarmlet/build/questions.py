@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import takewhile
 from typing import Any
 
 from swarmlet.build.errors import BuildError
@@ -141,6 +142,7 @@ def _outline(dockerfile: Dockerfile, plan: Plan) -> Answer:
     outer = {one.name: one for one in _outer_arguments(dockerfile, plan)}
     secrets, agents = dict[str, Parameter](), dict[str, Parameter]()
     used = {name for stage in plan.needed for name in _names_in(stage, plan)}
+    used = _behind(dockerfile, plan, used)
     arguments = {name: one for name, one in outer.items() if name in used}
     scopes = dict[int | None, dict[str, str]]()
     for stage in plan.needed:
@@ -188,6 +190,17 @@ def _names_in(stage: Stage, plan: Plan) -> set[str]:
     words.whole(stage.source.image)
     words.whole(stage.source.platform)
     return words.used
+
+
+def _behind(dockerfile: Dockerfile, plan: Plan, names: set[str]) -> set[str]:
+    """Return *names* with the ARGs that their defaults before the first FROM are made of."""
+    found = set(names)
+    outer = takewhile(lambda one: one.word != "FROM", dockerfile.instructions)
+    for instruction in reversed(list(outer)):
+        words = Words(plan.outer, plan.escape)
+        if found & dict(read_arguments(instruction, words)).keys():
+            found |= words.used
+    return found
 
 
 def _outer_arguments(dockerfile: Dockerfile, plan: Plan) -> Iterator[Parameter]:

@@ -66,6 +66,13 @@ default
     assert npm == {"name": "npm", "required": True, "location": place}
 
 
+def test_outline_has_the_arguments_that_a_base_is_made_of() -> None:
+    dockerfile = read_dockerfile(b"ARG V=3\nARG NO=1\nARG BASE=alpine:$V\nFROM $BASE\n")
+    plan = make_plan(dockerfile, target="", arguments={}, platform=Platform("linux", "arm64"))
+    listed = answer("outline", dockerfile, plan).document["args"]
+    assert [one["name"] for one in listed] == ["V", "BASE"]
+
+
 def test_targets_are_the_stages() -> None:
     assert (
         ask("targets").text
