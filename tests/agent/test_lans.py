@@ -183,8 +183,11 @@ def test_a_subnet_of_ipv6_turns_ipv6_on_for_a_lan_and_not_for_a_bridge() -> None
     lan = read_local_network(body | {"Driver": "macvlan", "Options": {"parent": "eth0"}})
     assert lan
     assert lan.ipv6
-    assert not warning_for(lan)
+    assert not warning_for(lan, lambda _: True)
     bridge = read_local_network(body)
     assert bridge
     assert not bridge.ipv6
-    assert warning_for(bridge) == "fd00::/64 has no effect: it is of IPv6, which needs --ipv6"
+    assert (
+        warning_for(bridge, lambda _: True)
+        == "fd00::/64 has no effect: it is of IPv6, which needs --ipv6"
+    )
