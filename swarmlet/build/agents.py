@@ -9,6 +9,8 @@ from pathlib import Path
 
 import trio
 
+from swarmlet.waiting import leaf_of
+
 AGENT = "agent"
 
 
@@ -32,10 +34,13 @@ async def open_agent(
             os.close(place)
         listener.listen()
         os.chmod(folder / AGENT, 0o666)  # for any user of the command; the folder is root's
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(accept)
-            yield str(folder / AGENT)
-            nursery.cancel_scope.cancel()
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(accept)
+                yield str(folder / AGENT)
+                nursery.cancel_scope.cancel()
+        except ExceptionGroup as group:
+            raise leaf_of(group) from None  # a step that fails is known by its error
 
 
 async def forward(path: str, peer: trio.SocketStream) -> None:

@@ -179,7 +179,7 @@ class Builder:
             if request.remote:
                 keeps_git = request.arguments.get(KEEP_GIT, "").lower() in ("1", "t", "true")
                 text = await hands.call(work.fetch_context, request.remote, place, keeps_git)
-                request = replace(request, text=text or request.text)
+                request = replace(request, text=request.text or text)
             else:
                 if staged:
                     await trio.to_thread.run_sync(self._take, staged, folder / "context")

@@ -120,7 +120,7 @@ def _find(root: int, source: str, parents: bool) -> Iterator[Piece]:
     above, parts = ([p for p in half.split("/") if p not in ("", ".")] for half in (pivot, rest))
     plain = takewhile(WILD.isdisjoint, (*above, *parts))
     named = posixpath.normpath(posixpath.join("/", *plain)).strip("/")
-    bases = _expand(root, "/", above)
+    bases = _expand(root, "/", [*above, "."])  # with the dot a last `**` means folders of any depth
     meant = ((base, path) for base in bases for path in _expand(root, base, parts))
     for base, path in meant:
         try:

@@ -6,6 +6,7 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
+import pytest
 import trio
 
 from swarmlet.build.agents import forward, open_agent
@@ -23,3 +24,9 @@ async def test_command_is_answered_while_the_agent_is_there() -> None:
                 assert b"".join([piece async for piece in agent]) == b"THIS"
             async with await trio.open_unix_socket(path) as agent:
                 assert await agent.receive_some() == b""
+
+
+async def test_the_failure_of_a_step_comes_through_as_it_is(tmp_path: Path) -> None:
+    with pytest.raises(LookupError, match="exit code 7"):
+        async with open_agent(tmp_path, partial(forward, "none")):
+            raise LookupError("exit code 7")

@@ -117,6 +117,7 @@ def test_large_files_come_whole_and_a_failure_of_the_second_thread_is_told(
         (["src/./deep/y.c"], "/x/", {"parents": True}, ["x/deep/y.c"]),
         (["/./src/./deep/y.c"], "/x/", {"parents": True}, ["x/src/deep/y.c"]),
         (["s*/./deep/*.c"], "/x/", {"parents": True}, ["x/deep/y.c"]),
+        (["**/./y.c"], "/x/", {"parents": True}, ["x/y.c"]),
         (["src/**/y.c"], "/x/", {"parents": True}, ["x/src/deep/y.c"]),
         (["src/deep"], "/lib", {}, ["usr/lib/y.c", "usr/lib/y.o"]),
         (["src/link"], "/x", {}, ["x"]),
