@@ -110,7 +110,7 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         require_of_nodes(state, INTERFACE_SYSCTLS, "sysctls of a task's interface")
     if any(":" in port.ip for port in spec.endpoint.ports):
         require_of_nodes(state, PORTS_OF_IPV6, "ports at an IPv6 address")
-    if any(file.climbs for one in spec.task.containers for file in (*one.secrets, *one.configs)):
+    if has_climbing_targets(spec.task):
         require_of_nodes(state, CLIMBING_TARGETS, "targets with '..' of secrets and configs")
 
 
@@ -134,6 +134,10 @@ def has_checks(template: TaskTemplate) -> bool:
     return any(one.start_check or one.ready_check for one in template.containers) or any(
         line.lstrip().startswith(("https://", "grpc://")) for line in lines
     )
+
+
+def has_climbing_targets(template: TaskTemplate) -> bool:
+    return any(file.climbs for one in template.containers for file in (*one.secrets, *one.configs))
 
 
 def unknown_of(network: Network, node: Node) -> str:

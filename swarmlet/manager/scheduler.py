@@ -490,6 +490,10 @@ def _unfit(view: View, node: Node, version: _Version) -> str | None:
         return "older release, which runs one container a task"
     if node.facts.schema < levels.CHECKS and version.has_checks:
         return "older release, which does not know these checks"
+    if node.facts.schema < levels.CLIMBING_TARGETS and levels.has_climbing_targets(
+        version.template
+    ):
+        return "older release, which refuses a target with '..'"
     for request in version.requests:
         if not has(devices_of(view, node.id), request):
             return f"no device {request}"

@@ -123,6 +123,15 @@ def test_a_target_that_climbs_waits_for_the_last_worker_too(kind: str) -> None:
         check("../a")
 
 
+def test_a_target_that_climbs_keeps_tasks_off_an_older_node_that_joins_later() -> None:
+    files = (FileReference(id="a", name="a", target="../a"),)
+    container = ContainerTemplate(image="a", configs=files)
+    world = world_of(SCHEMA, level=SCHEMA)
+    web = world.add_service(with_task(service_spec(replicas=4), container=container))
+    world.tick(5)
+    assert {task.node for task in world.running(web)} == {"n1"}, "n2 is of the first release"
+
+
 def create_network(spec: NetworkSpec, world: World) -> Network:
     draft, allocator = Draft(world.state), Allocator(world.state, world.rng)
     made = networks.create(world.state, draft, spec, allocator, lead(world))
