@@ -144,7 +144,7 @@ def as_image(config: ContainerConfig, image: ImageConfig) -> ImageConfig:
         working_dir=config.directory,
         labels=dict(config.labels),
         exposed_ports=config.exposed,
-        volumes=config.volumes,
+        volumes=tuple(dict.fromkeys(map(volume_path, config.volumes))),
         stop_signal=config.stop_signal,
         healthcheck=None
         if check is None

@@ -57,6 +57,21 @@ async def test_inspect_repeats_what_clients_compare_with_their_wish() -> None:
         assert {name: shown[name] for name in host} == host
         assert (await b.out("start", "-a", "web")).split() == ["9", "NoNewPrivs:", "1"]
 
+        # Tools make a container again from what they are shown, and an image too.
+        body = {"Image": "busybox", "Cmd": ["true"], "Env": ["BARE"], "Volumes": {"/d/": {}}}
+        body |= {"HostConfig": {"Privileged": True}}
+        await b.host.api("POST", "/containers/create?name=free", json.dumps(body).encode())
+        shown = await b.inspect("free")
+        body |= {"HostConfig": shown["HostConfig"] | {"Privileged": False}}
+        await b.host.api("POST", "/containers/create?name=tame", json.dumps(body).encode())
+        tame = (await b.inspect("tame"))["HostConfig"]
+        assert "/proc/kcore" in tame["MaskedPaths"]
+        assert "/proc/sys" in tame["ReadonlyPaths"]
+        commit = "/commit?container=free&repo=saved"
+        await b.host.api("POST", commit, json.dumps(shown["Config"]).encode())
+        saved = (await b.inspect("saved"))["Config"]
+        assert (saved["Volumes"], "BARE" in (saved["Env"] or ())) == ({"/d": {}}, False)
+
 
 async def test_queries_are_taken_as_libraries_of_other_languages_write_them() -> None:
     async with box() as b:

@@ -29,7 +29,7 @@ def with_given(image: ImageConfig, body: Any) -> ImageConfig:
     return replace(
         image,
         user=fields.text("User") or image.user,
-        env=(*kept, *env),
+        env=(*kept, *(entry for entry in env if "=" in entry)),  # a name alone takes it away
         entrypoint=image.entrypoint if entrypoint is None else entrypoint,
         # The container's arguments are not for another program.
         cmd=cmd if cmd or entrypoint else image.cmd,

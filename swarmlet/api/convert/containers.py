@@ -328,8 +328,9 @@ def write_host_config(record: ContainerRecord) -> dict[str, Any]:
         "NetworkIn": max(limits.network_in, 0),
         "NetworkOut": max(limits.network_out, 0),
         "HugePages": [{"PageSize": s, "Limit": n} for s, n in limits.huge_pages.items()],
-        "MaskedPaths": [] if config.privileged else list(masked),
-        "ReadonlyPaths": [] if config.privileged else list(readonly),
+        # Not []: a copy that is made without Privileged would then ask for no masks at all.
+        "MaskedPaths": None if config.privileged else list(masked),
+        "ReadonlyPaths": None if config.privileged else list(readonly),
     }
     document |= {name: json.loads(text) for name, text in config.as_written.items()}
     return _in_order(document, HOST_ORDER)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from swarmlet.runtime.values import value
 
-#: (path, arguments, environment or None for the caller's, seconds or 0) of one hook.
+#: (path, arguments, environment or () for the caller's, seconds or 0) of one hook.
 HookCall = tuple[str, tuple[str, ...], tuple[str, ...], float]
 
 
