@@ -50,7 +50,7 @@ async def test_an_image_is_mounted_to_read_and_kept_for_the_container() -> None:
             ("image", "model", False)
         ]
         assert shown["HostConfig"]["Mounts"][1]["ImageOptions"] == {"Subpath": "link/f"}
-        assert "used by stopped container" in await b.refused("image", "rm", "model")
+        assert "(box) is using" in await b.refused("image", "rm", "model")
 
         first = (await b.out("image", "ls", "-q", "model")).strip()
         await make_model(b, "two")
