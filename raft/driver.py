@@ -137,6 +137,7 @@ class Driver:
         self._jobs = trio.CancelScope()
         self._failure: Exception | None = None  # of a turn
         self._told: tuple[object, ...] = ()
+        self._is_alone = False  # the only voter, and has not campaigned since that was seen
         self._planned = 1  # ticks that may pass before the next turn must come
         self._wake = trio.Event()
         self._changed = trio.Event()
@@ -349,8 +350,10 @@ class Driver:
             self._transport.meet(self._other_voters())
             self._changed.set()
             self._changed = trio.Event()
-            if core.role is Role.FOLLOWER and core.configuration.all_voters() == [self.server]:
-                self._call(core.campaign)  # there is no other voter to wait for
+            self._is_alone = core.configuration.all_voters() == [self.server]
+        if self._is_alone and core.role is Role.FOLLOWER and not core.log.has_unapplied_change:
+            self._is_alone = False
+            self._call(core.campaign)  # there is no other voter to wait for
 
     def _take_in(self) -> None:
         core, inbox, calls = self._core, self._inbox, self._calls
