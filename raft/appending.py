@@ -21,7 +21,7 @@ import trio
 from raft.disk import DiskFull
 from raft.kernelsync import KernelSync
 from raft.log import MemoryStorage
-from raft.messages import Envelope, HardState, Ready, Stored
+from raft.messages import CHANGE, Envelope, HardState, Ready, Stored
 from raft.offload import Offload
 from raft.records import Write
 from raft.values import dataclass
@@ -61,12 +61,15 @@ class Work:
 
 def work_of(ready: Ready) -> Work | None:
     """Return what *ready* asks of the disk; None if it asks nothing."""
-    if not (ready.hard_state or ready.entries or ready.snapshot or ready.after_sync):
+    # A change of the configuration holds from its commit. Servers that all forgot that would wait
+    # for the voters of before, and no leader could tell them again.
+    must_sync = ready.must_sync or any(entry.kind == CHANGE for entry in ready.committed)
+    if not (ready.hard_state or must_sync or ready.entries or ready.snapshot or ready.after_sync):
         return None
     write = None
     if ready.entries or ready.snapshot:
         write = Write(ready.entries, ready.snapshot)
-    return Work(ready.hard_state, write, ready.must_sync, ready.after_sync, ready.stored)
+    return Work(ready.hard_state, write, must_sync, ready.after_sync, ready.stored)
 
 
 @dataclass(slots=True)
@@ -132,8 +135,8 @@ class Appender:
     def submit(self, work: Work) -> None:
         """Store *work*. What needs no disk is finished before this returns.
 
-        A new commit index alone is not written: a leader will tell it again. It goes along with
-        the next write, so that an entry costs one write and an idle server none.
+        A new commit index alone is not written, unless work_of() says so: a leader will tell it
+        again. It goes along with the next write: an entry costs one write, an idle server none.
         """
         if work.hard_state is not None:
             self._hard_state = work.hard_state

@@ -207,6 +207,22 @@ async def test_only_learners_are_promoted_and_only_by_the_leader(autojump_clock:
             await follower.replica.promote(learner.server, timeout=1)
 
 
+async def test_two_of_three_elect_after_a_power_cut_that_follows_the_last_promotion(
+    autojump_clock: MockClock,
+) -> None:
+    async with cluster(2) as c:
+        await c.leader()
+        third = await c.join()
+        await c.settled()
+        await trio.sleep(1)
+        for member in c.members:
+            await member.crash()
+        for member in (c.members[0], third):
+            await member.start()
+        with trio.fail_after(60):
+            await c.propose(b"without the second")
+
+
 async def test_a_learner_that_cannot_be_reached_is_not_promoted(autojump_clock: MockClock) -> None:
     async with cluster(1) as c:
         leader = await c.leader()
