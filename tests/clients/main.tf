@@ -178,7 +178,7 @@ resource "docker_service" "full" {
       groups            = ["9"]
       read_only         = true
       stop_signal       = "SIGKILL"
-      stop_grace_period = "1s"
+      stop_grace_period = "30s" # also how long the provider waits for a task to end
       sysctl            = { "net.core.somaxconn" = "99" }
       cap_add           = ["CAP_NET_ADMIN"]
       labels {
