@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import field
+from functools import cached_property
+from operator import itemgetter
 from typing import Any, TypeVar
 
 from swarmlet.codec import BadMessage, unpack_untrusted
@@ -21,7 +23,7 @@ from swarmlet.session import RECORDS, RESTORE_GAP, Assign, ItemKey, Kind
 R = TypeVar("R")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Assignment:
     """Every item as bytes and as a record; *hold* says why removals wait, if they do.
 
@@ -39,10 +41,17 @@ class Assignment:
 
     def all(self, kind: Kind, cls: type[R]) -> Iterator[R]:
         """Every record of *kind*, in the order of their ids."""
-        for key in sorted((k for k in self.records if k.kind is kind), key=lambda key: key.id):
-            record = self.records[key]
+        for _, record in self._by_kind.get(kind, ()):
             assert isinstance(record, cls)
             yield record
+
+    @cached_property
+    def _by_kind(self) -> Mapping[Kind, list[tuple[str, Any]]]:
+        """Sorted once: each change of the network asks for every kind, some more than once."""
+        found: dict[Kind, list[tuple[str, Any]]] = {}
+        for key, record in self.records.items():
+            found.setdefault(key.kind, []).append((key.id, record))
+        return {kind: sorted(some, key=itemgetter(0)) for kind, some in found.items()}
 
     def find(self, kind: Kind, id_: str, cls: type[R]) -> R | None:
         record = self.records.get(ItemKey(kind, id_))
@@ -50,7 +59,8 @@ class Assignment:
 
     def unreadable(self, kind: Kind) -> Iterator[str]:
         """Ids of the items of *kind* that have no record."""
-        return (key.id for key in self.items if key.kind is kind and key not in self.records)
+        missing = self.items if len(self.items) != len(self.records) else ()
+        return (key.id for key in missing if key.kind is kind and key not in self.records)
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,9 +126,14 @@ class Receiver:
         current = self.current
         changed = {key: body for key, body in puts.items() if current.items.get(key) != body}
         hold = _why_hold(current, last)
-        gone = frozenset() if hold else frozenset(removes & current.items.keys())
-        items = {k: v for k, v in current.items.items() if k not in gone} | changed
-        records = {k: v for k, v in current.records.items() if k not in gone} | _read(changed)
+        gone = frozenset() if hold else frozenset(key for key in removes if key in current.items)
+        # Copies, for which no key is hashed again: there may be thousands.
+        items, records = dict(current.items), dict(current.records)
+        for key in gone:
+            del items[key]
+            records.pop(key, None)
+        items.update(changed)
+        records.update(_read(changed))
         epoch, index = (current.epoch, current.index) if hold else (last.epoch, last.index)
         self.current = Assignment(epoch, index, items, records, hold)
         return Difference(changed, gone)

@@ -13,15 +13,16 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
-from operator import attrgetter, is_
+from operator import attrgetter
 from types import MappingProxyType
-from typing import Any, TypeAlias, TypeVar
+from typing import TypeAlias
 
 from swarmlet.codec import pack
 from swarmlet.manager.copies import find_keepers
 from swarmlet.manager.decisions import TASKS_A_STEP, Attempt, straight
 from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.gossippreset import preset_of
+from swarmlet.manager.memo import Memo
 from swarmlet.manager.rootrotation import trust_view
 from swarmlet.manager.rowviews import (
     container_endpoint_view,
@@ -62,8 +63,6 @@ from swarmlet.session import (
     TaskAssignment,
 )
 from swarmlet.state import ClusterState
-
-T = TypeVar("T")
 
 Items = Mapping[ItemKey, bytes]
 #: What to put and what to remove.
@@ -136,7 +135,7 @@ class Assignments:
         self._readers: dict[tuple[str, str], NodeId] = {}  # by image and processor
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
-        self._made: _Made = _Made(before._made if before is not None else None)
+        self._made: Memo = Memo(before._made if before is not None else None)
         cluster = view.state.cluster
         self._log_driver = cluster.spec.log_driver if cluster is not None else None
         #: What the items of tasks are made from, beside the tasks.
@@ -189,7 +188,7 @@ class Assignments:
         tasks = self._tasks.get(node, [])
         leaving = [task.id for task in tasks if task.id in self._leaving] if self._leaving else []
         source = *self._sources, *tasks, *leaving, *map(self._leaving.get, leaving)
-        own = self._made.find(node, source, partial(self._own, tasks, node))
+        own = self._made.find_whole(node, source, partial(self._own, tasks, node))
         networks = self._networks_of[node] | self._ingress
         if self._encrypted and not can_encrypt(self._state.nodes.get(node)):
             networks -= self._encrypted
@@ -237,28 +236,41 @@ class Assignments:
             for digest in digests
         }
 
-    def _own(self, tasks: list[Task], node: NodeId) -> tuple[Items, bool]:
+    def _own(self, tasks: list[Task], node: NodeId, made: Memo) -> tuple[Items, bool]:
         """The tasks of *node* with what is theirs, and whether none of them failed."""
         items: dict[ItemKey, bytes] = {}
+        needs = Memo()  # of this view alone: where an image is found depends on much
         is_whole = True
         for task in tasks:
-            mine = self._attempt(task, partial(self._task_items, task, node))
-            items.update(mine or {})
+            mine = self._attempt(task, partial(self._task_items, task, node, made, needs))
+            for part in mine or ():
+                items.update(part)
             is_whole &= mine is not None
         return items, is_whole
 
-    def _task_items(self, task: Task, node: NodeId) -> Items:
-        """The task with what *node* needs for it alone; nothing if its template is gone."""
-        assignment = self._assignment(task)
-        if assignment is None:
-            return {}
-        own = {ItemKey(Kind.TASK, task.id): pack(assignment)}
+    def _task_items(self, task: Task, node: NodeId, made: Memo, needs: Memo) -> list[Items]:
+        """The task, and what *node* needs for it alone; nothing if its template is gone."""
+        state = self._state
+        template = state.template_of(task)
+        if template is None:
+            return []
+
+        def pack_own() -> tuple[Items, bool]:
+            return {ItemKey(Kind.TASK, task.id): pack(self._assignment(task, template))}, True
+
+        service, ports = state.services.get(task.service), state.asked_ports_of(task)
+        source = task, template, service, ports, self._log_driver, self._leaving.get(task.id)
+        own = made.find(task.id, source, pack_own)
         if task.outcome is not None:
-            return own  # it is there for its log alone
-        for container in assignment.template.containers:
-            own |= self._image_items(container.image, node)
-            own |= dict(self._payload_items(container))
-        return own
+            return [own]  # it is there for its log alone
+        return [own, needs.find(id(template), (), partial(self._needs, template, node))]
+
+    def _needs(self, template: TaskTemplate, node: NodeId) -> tuple[Items, bool]:
+        items: dict[ItemKey, bytes] = {}
+        for container in template.containers:
+            items.update(self._image_items(container.image, node))
+            items.update(self._payload_items(container))
+        return items, True
 
     def news(self, told: Plan, plan: Plan) -> News:
         """What to put and what to remove to come from *told* to *plan*, which is one of these."""
@@ -318,7 +330,9 @@ class Assignments:
         )
         items = {ItemKey(Kind.CLUSTER, cluster.id): pack(view)}
         for node in self._state.nodes.values():
-            self._add(items, node, ItemKey(Kind.NODE, node.id), partial(node_view, node))
+            self._add(
+                self._made, items, node, ItemKey(Kind.NODE, node.id), partial(node_view, node)
+            )
         return items
 
     def _of_network(self, id_: NetworkId) -> Items:
@@ -329,7 +343,7 @@ class Assignments:
         groups = [self._group(id_, letter) for letter in self._on_network.get(id_, ())]
         containers = self._containers.get(id_, ())
         source = network, self._state.tables.get(Table.SERVICE), *groups, *containers
-        return self._made.find(id_, source, partial(self._network_items, network, groups))
+        return self._made.find_whole(id_, source, partial(self._network_items, network, groups))
 
     def _group(self, network: NetworkId, letter: str) -> _Group:
         """The very object of before, if nothing in it has changed and nothing failed."""
@@ -340,36 +354,39 @@ class Assignments:
             of_tasks = map(services.get, dict.fromkeys(map(_service_of, tasks)))
             source = *of_tasks, *tasks, *map(self._view.is_ready, tasks)
             make = partial(self._endpoints, network, tasks)
-            self._groups[key] = self._made.find(("group", *key), source, make)
+            self._groups[key] = self._made.find_whole(("group", *key), source, make)
         return self._groups[key]
 
-    def _endpoints(self, network: NetworkId, tasks: list[Task]) -> tuple[_Group, bool]:
+    def _endpoints(self, network: NetworkId, tasks: list[Task], made: Memo) -> tuple[_Group, bool]:
         items: dict[ItemKey, bytes] = {}
         for task in tasks:
             key = ItemKey(Kind.ENDPOINT, endpoint_id(task.id, network))
             also = self._view.is_ready(task), self._state.services.get(task.service)
-            self._add(items, task, key, partial(self._endpoint, task, network), *also)
+            self._add(made, items, task, key, partial(self._endpoint, task, network), *also)
         return (items, {task.service for task in tasks}), len(items) == len(tasks)
 
-    def _network_items(self, network: Network, groups: list[_Group]) -> tuple[Items, bool]:
+    def _network_items(
+        self, network: Network, groups: list[_Group], made: Memo
+    ) -> tuple[Items, bool]:
         items: dict[ItemKey, bytes] = {}
         view = partial(network_view, network)
-        is_whole = self._add(items, network, ItemKey(Kind.NETWORK, network.id), view)
+        is_whole = self._add(made, items, network, ItemKey(Kind.NETWORK, network.id), view)
         services: set[ServiceId] = set()
         for endpoints, their_services in groups:
             items.update(endpoints)
             services |= their_services
         for row in self._containers.get(network.id, ()):
             key = ItemKey(Kind.ENDPOINT, row.id)
-            is_whole &= self._add(items, row, key, partial(container_endpoint_view, row))
+            is_whole &= self._add(made, items, row, key, partial(container_endpoint_view, row))
         for service in self._state.services.values():
             if service.id in services or service.is_on(network):
                 key = ItemKey(Kind.SERVICE, service.id)
-                is_whole &= self._add(items, service, key, partial(service_view, service))
+                is_whole &= self._add(made, items, service, key, partial(service_view, service))
         return items, is_whole
 
     def _add(
         self,
+        made: Memo,
         items: dict[ItemKey, bytes],
         row: Object,
         key: ItemKey,
@@ -382,7 +399,7 @@ class Assignments:
             body = self._attempt(row, lambda: pack(view()))
             return body, body is not None
 
-        body = self._made.find(key, (row, *also), make)
+        body = made.find(key, (row, *also), make)
         if body is not None:
             items[key] = body
         return body is not None
@@ -422,10 +439,7 @@ class Assignments:
         ports = of_mode(self._state.ports_of(task), PublishMode.INGRESS)
         return ports if ports != of_mode(service.ports, PublishMode.INGRESS) else ()
 
-    def _assignment(self, task: Task) -> TaskAssignment | None:
-        template = self._state.template_of(task)
-        if template is None:
-            return None
+    def _assignment(self, task: Task, template: TaskTemplate) -> TaskAssignment:
         if template.log_driver is None and self._log_driver is not None:
             template = replace(template, log_driver=self._log_driver)
         service = self._state.services.get(task.service)
@@ -556,32 +570,6 @@ def _images_of(state: ClusterState) -> dict[str, str]:
 HOSTNAME_CHARACTERS_MAX = 255
 _EMPTY: Items = {}
 _service_of = attrgetter("service")
-
-
-class _Made:
-    """A cache of what was made for one view, with its sources, and for the view before."""
-
-    def __init__(self, before: _Made | None) -> None:
-        self._before = before._now if before is not None else {}
-        self._now: dict[object, tuple[tuple[object, ...], Any]] = {}
-
-    def find(
-        self, key: object, source: tuple[object, ...], make: Callable[[], tuple[T, bool]]
-    ) -> T:
-        """Return what was made for *key* from the same objects, or else what *make* does now.
-
-        Rows and tables are never changed, so the same ones say the same. *make* says, too, whether
-        that may be kept.
-        """
-        known = self._now.get(key) or self._before.get(key)
-        if known is None or len(known[0]) != len(source) or not all(map(is_, known[0], source)):
-            made, may_be_kept = make()
-            if not may_be_kept:
-                return made
-            known = source, made
-        self._now[key] = known
-        found: T = known[1]
-        return found
 
 
 def difference(old: Items, new: Items) -> News:

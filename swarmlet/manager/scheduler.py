@@ -86,6 +86,7 @@ class _Version:
     requests: tuple[str, ...]  # all devices that its containers name
     networks: tuple[Network, ...]
     has_checks: bool  # that older releases do not know
+    has_climbing_targets: bool  # which they refuse
 
 
 #: Not a Counter, which runs Python code for each key that it lacks: that is nearly each one here.
@@ -173,6 +174,7 @@ def _read_version(state: ClusterState, task: Task) -> _Version | None:
         requests=requests,
         networks=tuple(filter(None, networks)),
         has_checks=levels.has_checks(template),
+        has_climbing_targets=levels.has_climbing_targets(template),
     )
 
 
@@ -490,9 +492,7 @@ def _unfit(view: View, node: Node, version: _Version) -> str | None:
         return "older release, which runs one container a task"
     if node.facts.schema < levels.CHECKS and version.has_checks:
         return "older release, which does not know these checks"
-    if node.facts.schema < levels.CLIMBING_TARGETS and levels.has_climbing_targets(
-        version.template
-    ):
+    if node.facts.schema < levels.CLIMBING_TARGETS and version.has_climbing_targets:
         return "older release, which refuses a target with '..'"
     for request in version.requests:
         if not has(devices_of(view, node.id), request):

@@ -155,7 +155,27 @@ def test_one_change_on_a_large_network_is_not_worked_out_for_all_tasks(monkeypat
     made = Mock(wraps=Assignments._endpoint)
     monkeypatch.setattr(Assignments, "_endpoint", lambda own, *more: made(own, *more))
     list(Assignments(world.view, {}, before=before).prepare())
-    assert 0 < made.call_count < MANY / 10
+    assert made.call_count == 1
+
+
+def test_a_change_of_one_service_packs_no_task_of_another(monkeypatch) -> None:
+    world = running(MANY // 10)
+    small = world.add_service(service_spec(name="small", replicas=1))
+    world.tick()
+
+    def told(before):
+        assignments = Assignments(world.view, {}, before=before)
+        for node in world.state.nodes:
+            assignments.of(node)
+        return assignments
+
+    before = told(told(None))
+    world.update(small, service_spec(name="small", replicas=2))
+    world.tick()
+    made = Mock(wraps=Assignments._assignment)
+    monkeypatch.setattr(Assignments, "_assignment", lambda own, *more: made(own, *more))
+    told(before)
+    assert [call.args[1].service for call in made.call_args_list] == [small, small]
 
 
 async def test_others_have_their_turn_between_the_steps_of_a_role() -> None:
