@@ -42,6 +42,9 @@ logger = logging.getLogger(__name__)
 
 #: Seconds from one look at the sandboxes' namespaces to the next.
 LOOK_SECONDS = 30.0
+#: Sandboxes whose sockets are opened or closed at one time. Each waits for several turns of the
+#: loop, which are long on a busy host, and a new container waits for all of them.
+SANDBOXES_AT_ONCE = 16
 #: Questions that are with an upstream, each with a socket: of one sandbox, and of all.
 ASKED_PER_SANDBOX_MAX = 64
 ASKED_MAX = 512
@@ -221,12 +224,20 @@ class Resolver:
         changed, self._changed = self._changed, set()
         if at_all:
             changed = self._served.keys() | self._views.keys()
-        for sandbox in sorted(changed | (self._views.keys() ^ self._served.keys())):
-            try:
-                await self._look_at(sandbox, nursery)
-            except Exception as exc:
-                reason = self._faults.reason_of(exc, sandbox)
-                logger.warning("resolver not listening sandbox=%s error=%s", sandbox, reason)
+        due = sorted(changed | (self._views.keys() ^ self._served.keys()))
+        waiting = iter(due)
+
+        async def take_next() -> None:
+            for sandbox in waiting:
+                try:
+                    await self._look_at(sandbox, nursery)
+                except Exception as exc:
+                    reason = self._faults.reason_of(exc, sandbox)
+                    logger.warning("resolver not listening sandbox=%s error=%s", sandbox, reason)
+
+        async with trio.open_nursery() as looking:
+            for _ in due[:SANDBOXES_AT_ONCE]:
+                looking.start_soon(take_next)
         if self._views and not self._is_swept:
             self._is_swept = True
             wanted = {served.kept_as for served in self._served.values()}

@@ -31,6 +31,9 @@ logger = logging.getLogger(__name__)
 START_TIMEOUT = 120.0
 #: Answers of the zygote may be larger than requests: parts of a list.
 ANSWER_BYTES_MAX = 4 * MESSAGE_BYTES_MAX
+#: Messages that are read in one turn of the daemon's loop. When hundreds of containers end, turns
+#: are long, and with one message in each an answer would wait behind all of their ends.
+MESSAGES_A_TURN = 64
 _BOOTSTRAP = (
     "import sys; sys.path.insert(0, sys.argv[1]); "
     "from swarmlet.runtime.zygote import main; sys.exit(main(sys.argv[2]))"
@@ -74,21 +77,22 @@ class Client:
         try:
             while True:
                 await trio.lowlevel.wait_readable(self._sock)
-                try:
-                    size, ancillary, _, _ = self._sock.recvmsg_into(
-                        [buffer], space, socket.MSG_CMSG_CLOEXEC
-                    )
-                except BlockingIOError:
-                    continue
-                except OSError:
-                    return
-                if not size:
-                    return
-                message = json.loads(buffer[:size])
-                if "event" in message:
-                    await on_event(message)
-                else:
-                    self._deliver(message, _descriptors(ancillary))
+                for _ in range(MESSAGES_A_TURN):
+                    try:
+                        size, ancillary, _, _ = self._sock.recvmsg_into(
+                            [buffer], space, socket.MSG_CMSG_CLOEXEC
+                        )
+                    except BlockingIOError:
+                        break
+                    except OSError:
+                        return
+                    if not size:
+                        return
+                    message = json.loads(buffer[:size])
+                    if "event" in message:
+                        await on_event(message)
+                    else:
+                        self._deliver(message, _descriptors(ancillary))
         finally:
             self._lost = True
             trio.lowlevel.notify_closing(self._sock)

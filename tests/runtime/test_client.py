@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import socket
 from pathlib import Path
@@ -59,3 +60,30 @@ async def test_a_request_that_the_zygote_would_hang_up_on_is_refused_alone(
             await client.request("create", id="c", log={"attributes": {"A": "x" * 70_000}})
         await client.tell("forget", id="c")
         assert b"forget" in theirs.recv(100)
+
+
+async def test_an_answer_does_not_wait_a_turn_for_each_event_before_it() -> None:
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+    heard, turns = [], 0
+
+    async def hear(event) -> None:
+        heard.append(event["id"])
+
+    async def count_turns() -> None:
+        nonlocal turns
+        while True:
+            await trio.lowlevel.checkpoint()
+            turns += 1
+
+    with theirs:
+        for number in range(100):
+            theirs.send(json.dumps({"event": "exited", "id": number}).encode())
+        theirs.send(b'{"seq": 1}')
+        client = Client(ours)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client.run, hear)
+            nursery.start_soon(count_turns)
+            await client.request("hello")
+            nursery.cancel_scope.cancel()
+    assert heard == list(range(100))
+    assert turns < 10
