@@ -10,8 +10,8 @@ On a machine with other work to do, processor time is the figure to compare, and
 sides in turns. docs/raft.md has what was found, and why.
 
 A start is measured after the same writes to both: each begins behind what it has put aside of them.
-Ours also starts with a log of 100,000 entries and no snapshot, the worst case, which only a disk
-without room for one can bring about: there is one every 20,000 entries.
+Both also start with a log of 100,000 entries and no snapshot. For ours that is the worst case,
+which only a disk without room for one can bring about: there is one every 20,000 entries.
 """
 
 from __future__ import annotations
@@ -192,9 +192,8 @@ def recovery(report: Report, side: str, folder: Path, writes: int) -> None:
     """One server that was asked for so many writes, of 256 bytes each, starts again."""
     asked = server_after_writes(side, folder / "asked", writes, VALUE_BYTES)
     start(report, asked, folder / "asked", f"start after {writes:,} writes")
-    if side == OURS:
-        bare = server_without_snapshot(folder / "bare", writes, VALUE_BYTES)
-        start(report, bare, folder / "bare", f"start with {writes:,} entries and no snapshot")
+    bare = server_without_snapshot(side, folder / "bare", writes, VALUE_BYTES)
+    start(report, bare, folder / "bare", f"start with {writes:,} entries and no snapshot")
 
 
 def start(report: Report, servers: Servers, folder: Path, what: str) -> None:

@@ -33,6 +33,8 @@ from tests.raft.node import KEY
 OUR_HOSTS = ("127.77.0.1", "127.77.0.2", "127.77.0.3")
 ETCD_HOSTS = ("127.78.0.1", "127.78.0.2", "127.78.0.3")
 ETCD_CLIENT_PORT, ETCD_PEER_PORT = 2379, 2380
+#: Entries from one of its snapshots to the next: the default of 3.5.
+ETCD_SNAPSHOT_ENTRIES = 100_000
 LOOK_EVERY = 0.05
 PATIENCE = 60.0
 #: Entries of a prepared log that are written at a time.
@@ -138,6 +140,7 @@ class EtcdMember:
     name: str
     host: str
     cluster: str
+    snapshot_entries: int = ETCD_SNAPSHOT_ENTRIES
     process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -163,6 +166,7 @@ class EtcdMember:
             "log-level": "error",
             "logger": "zap",
             "quota-backend-bytes": str(8 << 30),
+            "snapshot-count": str(self.snapshot_entries),
         }
         self.process = subprocess.Popen(
             ["etcd", *(f"--{name}={value}" for name, value in options.items())],
@@ -246,13 +250,19 @@ def server_after_writes(side: str, folder: Path, writes: int, value_bytes: int) 
     return servers
 
 
-def server_without_snapshot(folder: Path, entries: int, value_bytes: int) -> Servers:
-    """One server of ours whose log holds so many *entries*, a write each, and all it has.
+def server_without_snapshot(side: str, folder: Path, entries: int, value_bytes: int) -> Servers:
+    """One server whose log holds so many *entries*, a write each, from the first on.
 
-    It is written here: a server puts what comes together into one entry, and forgets what a
-    snapshot holds.
+    Ours is written here: a server puts what comes together into one entry, and forgets what a
+    snapshot holds. etcd has its database beside the log, and need not apply the entries again.
     """
     keys = _keys(entries)
+    if side != OURS:
+        etcd = EtcdServers(side, folder, ETCD_HOSTS[:1])
+        etcd.members[0].snapshot_entries = 2 * entries
+        with etcd:
+            put_all(etcd.kind, etcd.leader().address, keys, value_bytes)
+        return etcd
     ours = OurServers(folder, OUR_HOSTS[:1], "lan")
     disk = Directory(ours.members[0].disk)
     wal, contents = WAL.open(disk, KEY)
