@@ -163,7 +163,10 @@ async def test_a_published_port_leads_in_and_belongs_to_one() -> None:
         # Without a network of its own the ports are left out, as with Docker.
         for mode in ("none", "host"):
             idle = ["--name", mode, "--network", mode, "-p", "8080:80", "busybox", "sleep", "1000"]
-            assert "ports are discarded" in (await b.docker("run", "-d", *idle)).stderr
+            addresses = ["--mac-address", "02:00:00:00:00:09", "--link-local-ip", "169.254.0.9"]
+            said = (await b.docker("run", "-d", *addresses, *idle)).stderr
+            for what in ("ports are", "MAC address is", "IP addresses are"):
+                assert f"{what} discarded when using {mode} network mode" in said
             assert await b.out("port", mode) == ""
             await b.docker("rm", "-f", mode)
         # On one address of the host only.

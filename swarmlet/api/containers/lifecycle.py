@@ -35,6 +35,7 @@ from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.create import read_create, read_restart
 from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
 from swarmlet.api.convert.machines import discarded_in_machine
+from swarmlet.api.convert.networkmodes import check_old_mac, discarded_addresses
 from swarmlet.api.host.images import read_asked_platform
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
@@ -52,6 +53,8 @@ async def _read_config(call: Call, body: object) -> ContainerConfig:
     in two ways. For a network of the swarm only the managers know that they are the same."""
     networks, overlays = call.node.standalone.networks, call.node.standalone.overlays
     config = read_create(body, networks.identify)
+    if call.request.is_before(1, 44):
+        check_old_mac(body)
     named = [a.network for a in config.attachments]
     if len(named) < 2 or config.network in named:
         return config
@@ -94,6 +97,7 @@ async def create_container(call: Call) -> Answer:
     warnings += pinning_notices(config.mounts, str(call.node.standalone.volumes.folder))
     if config.ports and config.network in (HOST_NETWORK, NO_NETWORK):
         warnings.append(f"Published ports are discarded when using {config.network} network mode")
+    warnings += discarded_addresses(body, config.network)
     host = Fields(body).child("HostConfig")
     if host is not None and host.flag("OomKillDisable"):
         warnings.append("OomKillDisable discarded: give more --memory, or --oom-score-adj")
