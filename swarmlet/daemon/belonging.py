@@ -56,6 +56,7 @@ from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable
 from swarmlet.model import ClusterId, NodeId, Role, TaskId
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.state import SCHEMA
+from swarmlet.waiting import wait_any
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
@@ -68,7 +69,7 @@ logger = logging.getLogger(__name__)
 
 #: Seconds that init waits for its own vote and the first entries: for slow machines.
 FOUND_PATIENCE = 120.0
-#: Seconds that join waits for the first session; the node goes on trying after that.
+#: Seconds that join and a change of role wait for the first session; the node goes on trying.
 SESSION_PATIENCE = 15.0
 #: Seconds that join then waits for a manager's vote, which it gets when it has the log.
 VOTE_PATIENCE = 15.0
@@ -122,6 +123,7 @@ class Belonging:
         self._node_gone = trio.Event()
         self._changing = trio.Lock()  # one init, join or leave at a time
         self._pending = False
+        self._excused_until = 0.0  # it changes its role, and is active though it has no session
         self._error = ""
 
     # Life.
@@ -221,7 +223,8 @@ class Belonging:
             return replace(of_host, state=state, error=self._error)
         fault = node.manager.fault if node.manager is not None else node.lock
         takes_part = node.manager is not None and not fault
-        in_touch = node.agent.link.connected or takes_part
+        is_excused = trio.current_time() < self._excused_until
+        in_touch = node.agent.link.connected or takes_part or is_excused
         state = LocalState.ACTIVE if in_touch else LocalState.PENDING
         return replace(
             of_host,
@@ -500,7 +503,14 @@ class Belonging:
             if node is None:
                 return
             membership, credentials = node.membership, node.credentials
+            # The session ends on purpose: the node is not looking for its managers.
+            until = self._excused_until = trio.current_time() + SESSION_PATIENCE
             await node.stop(back_in=BACK_IN)
             await self._end()
             logger.info("role changed role=%s", credentials.role)
-            await self._begin(membership, credentials, must_listen=False)
+            node = await self._begin(membership, credentials, must_listen=False)
+            gone = self._node_gone
+        with trio.move_on_at(until):
+            await wait_any([node.agent.link.wait_connected, gone.wait])
+        if self._excused_until == until:  # else the next change has begun
+            self._excused_until = 0.0

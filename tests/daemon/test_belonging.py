@@ -1,0 +1,71 @@
+"""What a host says of itself while its node ends one life and begins another."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+import trio
+from trio.testing import MockClock, wait_all_tasks_blocked
+
+from swarmlet.api.backend import LocalState, LocalStatus
+from swarmlet.daemon import belonging
+from swarmlet.daemon.belonging import SESSION_PATIENCE, Belonging
+from swarmlet.daemon.config import Settings
+
+
+def node_without_session(**given: Any) -> Mock:
+    node = Mock(manager=None, lock="", credentials=given["credentials"], managers=tuple)
+    node.session = trio.Event()
+    node.agent.link = Mock(connected=False, last_error="away", wait_connected=node.session.wait)
+
+    async def run(*, task_status: trio.TaskStatus[None], **_: object) -> None:
+        task_status.started()
+        await trio.sleep_forever()
+
+    async def stop(**_: object) -> None:
+        await trio.sleep(1)
+
+    node.run, node.stop = run, stop
+    return node
+
+
+@asynccontextmanager
+async def changing_role(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Any]:
+    monkeypatch.setattr(belonging, "Node", node_without_session)
+    monkeypatch.setattr(belonging, "removed_text", lambda *_: "")
+    names = ("boundary", "images", "supervisor", "volumes", "amendments", "network", "respond")
+    async with trio.open_nursery() as nursery:
+        settings = Settings(state_dir=folder, run_dir=folder)
+        parts = {name: Mock() for name in names}
+        host = Belonging(settings=settings, nursery=nursery, begun=Mock(), **parts)
+        node: Any = await host._begin(Mock(), Mock())
+        node.on_role()
+        await wait_all_tasks_blocked()
+        yield host
+        nursery.cancel_scope.cancel()
+
+
+def state_of(host: Belonging) -> tuple[str, str]:
+    status = host.status(LocalStatus(state=LocalState.INACTIVE, name="h1", version=""))
+    return status.state, status.error
+
+
+@pytest.mark.parametrize("finds_managers", [True, False])
+async def test_a_node_is_active_while_it_changes_its_role(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, finds_managers: bool
+) -> None:
+    async with changing_role(tmp_path, monkeypatch) as host:
+        before = host.node
+        assert state_of(host) == ("active", "")
+        await trio.sleep(2)
+        assert host.node is not before
+        assert state_of(host) == ("active", "")
+        if finds_managers:  # and loses them again
+            host.node.session.set()
+        await trio.sleep(1 if finds_managers else SESSION_PATIENCE)
+        assert state_of(host) == ("pending", "away")
