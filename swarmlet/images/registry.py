@@ -18,10 +18,11 @@ import math
 import random
 import re
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import field
 from ipaddress import ip_address
+from typing import TypeVar
 from urllib.parse import urlencode
 
 import trio
@@ -65,6 +66,7 @@ from swarmlet.images.trust import Trust
 from swarmlet.quickclass import dataclass
 
 logger = logging.getLogger(__name__)
+T = TypeVar("T")
 
 #: Docker Hub's name is not its address.
 HUB = "registry-1.docker.io"
@@ -520,10 +522,26 @@ async def resolve_by_mirrors(sources: list[Registry]) -> Descriptor | None:
 
     One that fails is taken out of *sources*, so that no later request waits for it.
     """
+    return await _ask_mirrors(sources, Registry.resolve)
+
+
+async def tags_of(
+    reference: Reference, policy: RegistryPolicy, credentials: Credentials | None
+) -> list[str]:
+    """Return the repository's tags at the first mirror that has any, or else at its registry."""
+    check_registry(reference)
+    async with open_sources(reference, policy, credentials=credentials) as sources:
+        return await _ask_mirrors(sources, Registry.tags) or await sources[-1].tags()
+
+
+async def _ask_mirrors(
+    sources: list[Registry], ask: Callable[[Registry], Awaitable[T]]
+) -> T | None:
     for source in sources[:-1]:
         try:
             with trio.fail_after(MIRROR_PATIENCE):
-                return await source.resolve()
+                if answer := await ask(source):
+                    return answer
         except (ImageNotFound, BlobNotFound) as error:
             logger.info("mirror skipped source=%s reason=%s", source, error)
         except (RegistryError, trio.TooSlowError) as error:

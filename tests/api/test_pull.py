@@ -9,9 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.images.policy import RegistryPolicy
+from tests.api.fake import H1
 from tests.api.serving import Api
 from tests.images.making import make_image, oci_archive, tar_of
-from tests.images.registries import HTPASSWD, running_registry
+from tests.images.registries import HTPASSWD, free_port, running_registry
 from tests.images.test_registry import push
 
 pytestmark = [
@@ -60,6 +62,17 @@ async def test_image_is_pulled_by_name_and_by_digest(api: Api, tmp_path: Path) -
         assert "error" not in told(reply.text)[-1]
         for tag in ("1", "2"):
             assert (await api.call("GET", f"/images/{name}:{tag}/json")).json["Id"] == IMAGE.id
+        # The tags are asked of mirrors first, too; of the registry if none of them answers.
+        off = f"127.0.0.1:{free_port()}"
+        mirrors = {off: (off, registry.host), registry.host: (off,)}
+        api.fake.nodes[H1].images.registries = RegistryPolicy(mirrors=mirrors)
+        for host in mirrors:
+            reply = await api.call("POST", f"/images/create?fromImage={host}/team/web")
+            assert "error" not in told(reply.text)[-1]
+            for tag in ("1", "2"):
+                assert f" for {host}/team/web:{tag}".encode() in reply.text
+        reply = await api.call("POST", "/images/create?fromImage=localhost/web")
+        assert "never pulled" in reply.json["message"]
 
 
 async def test_credentials_of_the_client_are_used(api: Api, tmp_path: Path) -> None:

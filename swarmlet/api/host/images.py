@@ -258,7 +258,7 @@ def _pull(call: Call) -> Answer:
     platform = read_asked_platform(call)
     reference = parse_reference(with_tag(name, tag))
     # Loaded when it is used: it brings TLS and much else with it.
-    from swarmlet.images.registry import Registry, decode_credentials_untrusted, pull
+    from swarmlet.images.registry import decode_credentials_untrusted, pull, tags_of
 
     store = call.node.images
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
@@ -279,10 +279,8 @@ def _pull(call: Call) -> Answer:
         nonlocal now
         wanted, lines = [reference], []
         if all_tags:
-            async with Registry(
-                reference, credentials=credentials, policy=store.registries
-            ) as registry:
-                wanted = [replace(reference, tag=one) for one in await registry.tags()]
+            tags = await tags_of(reference, store.registries, credentials)
+            wanted = [replace(reference, tag=one) for one in tags]
         for now in wanted:
             before = _content_of(store, now)
             image = await pull(store, now, credentials=credentials, platform=platform)
