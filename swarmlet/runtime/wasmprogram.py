@@ -70,6 +70,9 @@ IMPORTS, EXPORTS, COMPONENT_EXPORTS = 2, 7, 11
 START = b"\x06_start"
 #: Seconds for the program to say its release.
 TIMEOUT = 60.0
+CPUINFO = "/proc/cpuinfo"
+#: What the extensions of the instruction set are called there: on x86, Arm, RISC-V and s390.
+FEATURES = (b"flags", b"Features", b"isa", b"facilities")
 PT_INTERP = 3  # <elf.h>
 
 
@@ -211,7 +214,9 @@ def prepare(
     data = look(layers, paths)
     if not data.startswith(MODULE):
         return engine
-    kept = f"{folder}/{hashlib.sha256(os.path.basename(copy).encode() + data).hexdigest()}"
+    # The program refuses code for features that this processor lacks, and disks move between hosts.
+    made_by = os.path.basename(copy).encode() + _features()
+    kept = f"{folder}/{hashlib.sha256(made_by + data).hexdigest()}"
     if _is_compiled(kept):
         os.utime(kept)
     else:
@@ -219,6 +224,13 @@ def prepare(
     engine.compiled = _show(kernel, kept)
     engine.digest = hashlib.sha256(data).digest()
     return engine
+
+
+def _features() -> bytes:
+    """Return the line that says what the first processor can do; b"" if there is none."""
+    with suppress(OSError), open(CPUINFO, "rb") as file:
+        return next((line for line in file if line.partition(b":")[0].strip() in FEATURES), b"")
+    return b""
 
 
 def _show(kernel: Linux, path: str) -> int:

@@ -6,6 +6,7 @@ import os
 import struct
 import tracemalloc
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import wasmtime
@@ -103,3 +104,19 @@ def test_the_loader_may_be_named_far_behind_the_head_of_the_program(tmp_path: Pa
     program.write_bytes(head)
     with pytest.raises(LaunchError, match="is cut short"):
         wasmprogram.copy_of(str(program), str(tmp_path / "copies"))
+
+
+@pytest.mark.parametrize("name", ["flags\t\t", "Features\t"])
+def test_the_program_compiles_again_for_a_processor_with_other_features(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    cpuinfo, compiler = tmp_path / "cpuinfo", Mock(return_value=b"\x7fELF")
+    (tmp_path / wasmprogram.RELEASE).write_text("36")
+    monkeypatch.setattr(wasmprogram, "CPUINFO", str(cpuinfo), raising=False)
+    monkeypatch.setattr(wasmprogram, "copy_of", lambda *_: str(tmp_path))
+    monkeypatch.setattr(wasmprogram, "look", lambda *_: HELLO)
+    monkeypatch.setattr(wasmprogram, "compile_apart", compiler)
+    for clock, features, compiled in ((600, "fp aes", 1), (1500, "fp aes", 1), (1500, "fp", 2)):
+        cpuinfo.write_text(f"processor\t: 0\ncpu MHz\t\t: {clock}\n{name}: {features}\n")
+        wasmprogram.prepare(Mock(), "/bin/sh", "", str(tmp_path / "modules"), [], ["/a.wasm"])
+        assert compiler.call_count == compiled
