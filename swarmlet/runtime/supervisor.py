@@ -164,7 +164,7 @@ class Supervisor:
         )
         if container_id in self.table.records:
             raise RuntimeFailure(container_id, f"the container {container_id} exists already")
-        record = self.table.records[container_id] = Record(state)
+        record = self.table.add(state)
         # Without a checkpoint between the entry and the try: a cancellation would leave it.
         record.lock.acquire_nowait()
         try:

@@ -144,6 +144,7 @@ class ContainerTable:
         self.driver = driver
         self.zygote_pid = 0
         self.records: dict[str, Record] = {}
+        self.added = 0  # how many records there ever were
         self.execs: dict[tuple[str, str], ExecEnd] = {}
         self._subscriptions: list[Subscription] = []
         self.client: Client | None = None
@@ -237,7 +238,7 @@ class ContainerTable:
                     logger.warning("removed leftovers of a container id=%s", name)
                     await self._sweep(name)
                 else:
-                    self.records[name] = Record(state)
+                    self.add(state)
                     self.driver.put_below(name, state.spec.cgroup_parent)
 
     async def _adopt(self, client: Client) -> None:
@@ -432,6 +433,11 @@ class ContainerTable:
     def containers(self) -> Mapping[str, ContainerState]:
         """A picture of every container, by id."""
         return {container_id: record.state for container_id, record in self.records.items()}
+
+    def add(self, state: ContainerState) -> Record:
+        record = self.records[state.id] = Record(state)
+        self.added += 1
+        return record
 
     def state_of(self, container_id: str) -> ContainerState | None:
         """The container as it is now; None if there is none."""

@@ -96,6 +96,7 @@ class FakeSupervisor:
         self._folder = self.state_dir = folder
         self.table = self  # the engine asks it for the folder
         self.containers: dict[str, ContainerState] = {}
+        self.added = 0
         self.killed: list[tuple[str, str]] = []
         self.ended: dict[str, trio.Event] = {}
 
@@ -121,6 +122,7 @@ class FakeSupervisor:
             pid=4321,
         )
         self.containers[id_] = state.changed(**changes)
+        self.added += 1
         self.ended[id_] = trio.Event()
         (self._folder / id_).mkdir(parents=True)
         (self._folder / id_ / "log.json").touch()

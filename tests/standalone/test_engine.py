@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -289,6 +290,37 @@ async def test_a_volume_that_a_task_has_claimed_is_in_use(engine: Engine) -> Non
     engine.volumes.claims["task"] = {"data"}
     with pytest.raises(Conflict, match=r"in use - \[task\]"):
         await engine.remove_volume("data")
+
+
+async def test_volumes_are_removed_without_a_look_at_all_containers_for_each(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    looks = Mock(side_effect=vars(Supervisor)["containers"].fget)
+    for name in ("one", "two", "six", "data"):
+        await engine.create_volume(name, labels={}, options={})
+    await engine.remove_volume("one")
+    with monkeypatch.context() as patch:
+        patch.setattr(Supervisor, "containers", property(looks))
+        await engine.remove_volume("two")
+        await engine.remove_volume("six")
+    assert not looks.called
+    # Those that come and go after that look count all the same: by hand, and of tasks.
+    point = MountPoint(kind=MountKind.VOLUME, source="data", target="/data")
+    config = ContainerConfig(
+        image="busybox", command=("sleep", "100"), network="none", mounts=(point,)
+    )
+    container = await engine.create(config)
+    with pytest.raises(Conflict, match=container.id):
+        await engine.remove_volume("data")
+    await engine.start(container)
+    spec = engine.supervisor.containers[container.id].spec
+    assert engine.volume_users.all() == {"data": [container.id]}
+    await engine.supervisor.create("task.0", replace(spec, annotations={}))
+    await engine.remove(container, force=True)
+    with pytest.raises(Conflict, match=r"in use - \[task\.0\]"):
+        await engine.remove_volume("data")
+    await engine.supervisor.remove("task.0", force=True)
+    await engine.remove_volume("data")
 
 
 async def test_only_its_own_stop_signal_switches_the_restart_policy_off(engine: Engine) -> None:

@@ -439,7 +439,7 @@ class Engine(Holdings):
 
     async def remove_volume(self, name: str) -> int:
         """Remove it and return its size. Raises Conflict while it is in use, NoSuch, OSError."""
-        size = await remove_volume(self.volumes, name, partial(self.users_of_volume, name))
+        size = await remove_volume(self.volumes, name, partial(self.volume_users.of, name))
         self.publish("volume", "destroy", name, {"driver": "local"})
         return size
 

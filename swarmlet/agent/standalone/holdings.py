@@ -14,7 +14,6 @@ from pathlib import Path
 
 from overlay.topology import IPNetwork
 from swarmlet.agent.building import MARK
-from swarmlet.agent.entry import task_of
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.container import Container
@@ -28,7 +27,7 @@ from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord, 
 from swarmlet.agent.standalone.rootfs import has_runtimes_mtab
 from swarmlet.agent.standalone.sandboxes import Sandboxes
 from swarmlet.agent.standalone.starting import Starter
-from swarmlet.agent.standalone.table import Table, volumes_in_use
+from swarmlet.agent.standalone.table import Table, VolumeUsers
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.boundary import Boundary
 from swarmlet.images.errors import ImageError
@@ -71,6 +70,7 @@ class Holdings:
         self.table = Table()
         self.left = Bell()  # a user has left a volume
         self.volumes = Volumes(state_dir / "volumes", self.left.ring)
+        self.volume_users = VolumeUsers(self.table, supervisor, self.volumes)
         self.networks = NetworkTable(
             state_dir / "local" / "networks", network, self._records, publish, rng, pools
         )
@@ -173,7 +173,7 @@ class Holdings:
 
     async def remove_files(self, record: ContainerRecord, *, volumes: bool) -> None:
         if volumes:
-            others = partial(self.volumes_in_use, besides=record.id)
+            others = partial(self.volume_users.of, besides=record.id)
             await remove_anonymous(self.volumes, record, others)
         await run_long(partial(self.starter.remove, record))
 
@@ -182,24 +182,6 @@ class Holdings:
             await self.supervisor.remove(id_, force=True)
         except Exception as exc:
             logger.warning("container not removed id=%s reason=%s", id_, exc)
-
-    def volumes_in_use(self, *, besides: str = "") -> dict[str, list[str]]:
-        """Containers of each volume that is in use, tasks' ones included, by its name.
-
-        A task that waits for its container stands in for it.
-        """
-        used = volumes_in_use(
-            self.table, self.supervisor.containers.values(), self.volumes.folder, besides
-        )
-        made = {(name, task_of(id_)) for name, ids in used.items() for id_ in ids}
-        for task, names in self.volumes.claims.items():
-            for name in names:
-                if (name, task) not in made:
-                    used.setdefault(name, []).append(task)
-        return used
-
-    def users_of_volume(self, name: str) -> list[str]:
-        return self.volumes_in_use().get(name, [])
 
     def new(self, record: ContainerRecord, stage: Stage) -> Container:
         return Container(record, self.supervisor.state_of, stage, streak=Streak(record.restarts))

@@ -15,7 +15,6 @@ from collections.abc import (
     Collection,
     Iterable,
     Iterator,
-    Mapping,
     Sequence,
 )
 from contextlib import asynccontextmanager, suppress
@@ -123,17 +122,13 @@ async def remove_volume(
 
 
 async def remove_anonymous(
-    volumes: Volumes, record: ContainerRecord, others: Callable[[], Mapping[str, Sequence[str]]]
+    volumes: Volumes, record: ContainerRecord, others: Callable[[str], Collection[str]]
 ) -> None:
     """Remove the volumes that a container has without a name, but for those that *others* have."""
-
-    def users(name: str) -> Sequence[str]:
-        return others().get(name, ())
-
     for point in record.config.mounts:
         if point.anonymous:
             with suppress(Conflict, NoSuch):
-                await remove_volume(volumes, point.source, partial(users, point.source))
+                await remove_volume(volumes, point.source, partial(others, point.source))
 
 
 async def _unmount(volumes: Volumes, name: str) -> None:

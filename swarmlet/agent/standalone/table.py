@@ -5,13 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
+from swarmlet.agent.entry import task_of
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import Invalid, NoSuch
 from swarmlet.agent.standalone.records import ContainerRecord, MountKind
+from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.runtime.state import ContainerState
+from swarmlet.runtime.supervisor import Supervisor
 
 
 class Table(dict[str, Container]):
+    added = 0  # how many containers were ever put in
+
+    def __setitem__(self, id_: str, container: Container) -> None:
+        super().__setitem__(id_, container)
+        self.added += 1
+
     def records(self) -> list[ContainerRecord]:
         return [container.record for container in self.values()]
 
@@ -39,17 +48,64 @@ class Table(dict[str, Container]):
         return owner
 
 
-def volumes_in_use(
-    table: Table, states: Iterable[ContainerState], folder: Path, besides: str
+class VolumeUsers:
+    """The containers of volumes: those of *table*, whether they run or not, and those of tasks.
+
+    A task that waits for its container stands in for it. A container keeps the volumes that it was
+    made with, so all are looked at again only when one has come: not for each volume of a prune.
+    """
+
+    def __init__(self, table: Table, supervisor: Supervisor, volumes: Volumes) -> None:
+        self._table = table
+        self._supervisor = supervisor
+        self._volumes = volumes
+        self._known: dict[str, list[str]] = {}  # by volume; some may be gone since
+        self._known_at = (-1, -1)
+
+    def all(self) -> dict[str, list[str]]:
+        """Those of each volume that is in use, by its name."""
+        claims: dict[str, list[str]] = {}
+        for task, names in self._volumes.claims.items():
+            for name in names:
+                claims.setdefault(name, []).append(task)
+        found = {
+            name: self._with_claims(name, claims.get(name, ()))
+            for name in {**self._containers(), **claims}
+        }
+        return {name: users for name, users in found.items() if users}
+
+    def of(self, name: str, *, besides: str = "") -> list[str]:
+        """Those of one volume. The container *besides* of the table does not count."""
+        claims = [task for task, names in self._volumes.claims.items() if name in names]
+        users = self._with_claims(name, claims)
+        return [id_ for id_ in users if id_ != besides or id_ not in self._table]
+
+    def _with_claims(self, name: str, claims: Iterable[str]) -> list[str]:
+        ids = [
+            id_
+            for id_ in self._containers().get(name, ())
+            if id_ in self._table or self._supervisor.state_of(id_) is not None
+        ]
+        made = set(map(task_of, ids))
+        return [*ids, *(task for task in claims if task not in made)]
+
+    def _containers(self) -> dict[str, list[str]]:
+        now = self._table.added, self._supervisor.table.added
+        if now != self._known_at:
+            states = self._supervisor.containers.values()
+            self._known = _by_volume(self._table, states, self._volumes.folder)
+            self._known_at = now
+        return self._known
+
+
+def _by_volume(
+    table: Table, states: Iterable[ContainerState], folder: Path
 ) -> dict[str, list[str]]:
-    """Containers of each volume in *folder*, by its name: those of *table*, whether they run or
-    not, and of tasks, which *states* has as well. The container *besides* does not count."""
     used: dict[str, list[str]] = {}
-    for container in list(table.values()):
-        if container.id != besides:
-            for point in container.record.config.mounts:
-                if point.kind is MountKind.VOLUME:
-                    used.setdefault(point.source, []).append(container.id)
+    for container in table.values():
+        for point in container.record.config.mounts:
+            if point.kind is MountKind.VOLUME:
+                used.setdefault(point.source, []).append(container.id)
     for state in states:
         if state.id not in table:
             for mount in state.spec.mounts:

@@ -54,7 +54,7 @@ async def list_volumes(call: Call) -> Answer:
     filters = parse_filters(call.request.query, FILTERS)
     dangling = wants_true(filters, "dangling") if "dangling" in filters else None
     found = await _all_volumes(call.node)
-    used = call.node.standalone.volumes_in_use()
+    used = call.node.standalone.volume_users.all()
     rows = [
         write_volume(call.node, record)
         for record in found.values()
@@ -90,7 +90,7 @@ def write_volume(node: LocalNode, record: VolumeRecord) -> dict[str, Any]:
 async def measured_volumes(node: LocalNode) -> list[dict[str, Any]]:
     """Every volume with its size and how many containers have it."""
     found = await _all_volumes(node)
-    used = node.standalone.volumes_in_use()
+    used = node.standalone.volume_users.all()
     # As in Docker: the size of a mounted file system is not counted.
     plain = [name for name, record in found.items() if not record.options]
     measured = await measure_trees(map(node.standalone.volumes.data, plain))
@@ -197,7 +197,7 @@ async def prune_volumes(call: Call) -> Answer:
     every = call.request.is_before(1, 42)
     every = every or ("all" in filters and wants_true(filters, "all"))
     found = await _all_volumes(call.node)
-    volumes, used = call.node.standalone.volumes, call.node.standalone.volumes_in_use()
+    volumes, used = call.node.standalone.volumes, call.node.standalone.volume_users.all()
     removed, freed = [], 0
     for name, record in found.items():
         if record.options or not (record.anonymous or every) or name in used:
