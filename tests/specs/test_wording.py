@@ -103,6 +103,24 @@ async def test_empty_options_of_a_mount_are_shown_to_every_client(node: Leader) 
     assert (await update(node, listed["Spec"]))["Spec"] == written
 
 
+async def test_a_zero_that_was_given_is_shown_to_every_client(node: Leader) -> None:
+    """Ansible does not say insertDefaults, and to it a zero differs from nothing."""
+    zeros: dict[str, Any] = {
+        "ContainerSpec": {"Image": "a", "StopGracePeriod": 0, "Init": False},
+        "RestartPolicy": {"Delay": 0, "MaxAttempts": 0, "Window": 0},
+        "Resources": {"MemorySwappiness": 0},
+    }
+    await create(node, "service", BARE | {"TaskTemplate": zeros})
+    for label in ("a", "b"):  # also after an update of something else
+        spec = (await shown(node, ""))["Spec"]
+        for name, given in zeros.items():
+            assert spec["TaskTemplate"][name].items() >= given.items()
+        await update(node, spec | {"Labels": {label: ""}})
+    await update(node, BARE)
+    task = (await shown(node, ""))["Spec"]["TaskTemplate"]
+    assert not {"Window", "MemorySwappiness"} & {*task["RestartPolicy"], *task["Resources"]}
+
+
 async def test_a_task_says_which_target_is_the_hosts_network(node: Leader) -> None:
     task = BARE["TaskTemplate"] | {"Networks": [{"Target": "host"}]}
     await create(node, "service", BARE | {"TaskTemplate": task})

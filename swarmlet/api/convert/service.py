@@ -20,6 +20,7 @@ does not know. So in an update a spec without that object keeps what the service
 from __future__ import annotations
 
 import dataclasses
+import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -441,6 +442,10 @@ def write_service_spec(spec: ServiceSpec) -> dict[str, Any]:
         name = f"{mount['Type'].capitalize()}Options"
         if f"TaskTemplate.ContainerSpec.Mounts.{place}.{name}" in spec.as_written:
             mount[name] = {}
+    # Nor are these: to Ansible a window of 0 differs from none.
+    for part, name in (("RestartPolicy", "Window"), ("Resources", "MemorySwappiness")):
+        if text := spec.as_written.get(f"TaskTemplate.{part}.{name}"):
+            document["TaskTemplate"][part].setdefault(name, json.loads(text))
     if not spec.is_job:
         document["UpdateConfig"] = _write_update(spec.update)
         document["RollbackConfig"] = _write_update(spec.rollback)
