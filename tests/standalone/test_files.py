@@ -160,6 +160,13 @@ async def test_diff_export_and_commit_say_what_a_container_changed(tmp_path: Pat
         assert sorted(changes) == expected
         await b.docker("create", "--name", "idle", "busybox", "true")
         assert await b.out("diff", "idle") == ""
+        for command, what in (("export", "work"), ("save", "busybox")):
+            # Whatever the umask and an earlier file allow: others may not read all that it holds.
+            file = tmp_path / f"{command}.tar"
+            file.touch()
+            file.chmod(0o644)
+            await b.host.run("sh", "-c", f"umask 0; swarmlet {command} -o {file} {what}")
+            assert (tarfile.is_tarfile(file), file.stat().st_mode & 0o777) == (True, 0o600)
         await b.docker("export", "-o", str(tmp_path / "root.tar"), "work")
         with tarfile.open(tmp_path / "root.tar") as tar:
             names = tar.getnames()
