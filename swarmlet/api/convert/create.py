@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
+from swarmlet.agent.building import volume_path
 from swarmlet.agent.checking import check_command
 from swarmlet.agent.standalone.networks import (
     has_own_network,
@@ -137,7 +138,7 @@ def read_exposed(fields: Fields) -> tuple[str, ...]:
 
 
 def read_volumes(fields: Fields) -> tuple[str, ...]:
-    return tuple(plain_path(f"/{place}") for place in _object_keys(fields, "Volumes"))
+    return tuple(map(volume_path, _object_keys(fields, "Volumes")))
 
 
 def _object_keys(fields: Fields, name: str) -> list[str]:
