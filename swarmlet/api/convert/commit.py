@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from swarmlet.agent.building import merge_env
 from swarmlet.api.convert.create import (
     read_command,
     read_env,
@@ -23,13 +24,10 @@ def with_given(image: ImageConfig, body: Any) -> ImageConfig:
     """Return *image* with what *body* says. Raises SpecError."""
     fields = Fields(body)
     entrypoint, cmd = read_command(fields, "Entrypoint"), read_command(fields, "Cmd")
-    env = read_env(fields)
-    names = {entry.partition("=")[0] for entry in env}
-    kept = tuple(entry for entry in image.env if entry.partition("=")[0] not in names)
     return replace(
         image,
         user=fields.text("User") or image.user,
-        env=(*kept, *(entry for entry in env if "=" in entry)),  # a name alone takes it away
+        env=merge_env((*image.env, *read_env(fields))),
         entrypoint=image.entrypoint if entrypoint is None else entrypoint,
         # The container's arguments are not for another program.
         cmd=cmd if cmd or entrypoint else image.cmd,
