@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
+from swarmlet.build.patterns import Ignored, dockerfile_names, ignore_files
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.buildcontext import (
     describe_files,
@@ -36,8 +37,6 @@ from swarmlet.docker.sizes import parse_size
 
 if TYPE_CHECKING:
     from rich.text import Text
-
-    from swarmlet.build.patterns import Ignored
 
 DOCKERFILE = "Dockerfile"
 #: What --call asks for, and BuildKit's word for it.
@@ -367,9 +366,8 @@ def _find_context(
     root = Path(context)
     if not root.is_dir():
         raise Failure(f"{context}: this is not a folder; name the one that the Dockerfile is in")
-    path = Path(dockerfile) if dockerfile else root / DOCKERFILE
-    if not dockerfile and not path.exists() and (root / DOCKERFILE.lower()).exists():
-        path = root / DOCKERFILE.lower()
+    usual = [root / name for name in dockerfile_names(DOCKERFILE)]
+    path = Path(dockerfile) if dockerfile else next(filter(Path.exists, usual), usual[0])
     always: list[str] = []
     document["ShownAs"] = DOCKERFILE if dockerfile == "-" else str(path)
     if dockerfile == "-":
@@ -378,7 +376,7 @@ def _find_context(
     elif path.resolve().is_relative_to(root.resolve()) and path.is_file():
         name = path.resolve().relative_to(root.resolve()).as_posix()
         document["Dockerfile"] = name
-        always = [name, f"{name}.dockerignore", ".dockerignore"]
+        always = [name, *ignore_files(name)]
     else:
         try:
             document["Text"] = base64.b64encode(path.read_bytes()).decode()
