@@ -68,9 +68,11 @@ def _bindings(host: Fields, config: ContainerConfig) -> Bindings | None:
 
 
 def _mounts(host: Fields, config: ContainerConfig) -> list[dict[str, Any]] | None:
-    written = write_mounts(config.mounts) or []
+    written, differs = write_mounts(config.mounts) or [], False
     for mount, given in zip(written, host.children("Mounts"), strict=True):
         kind = mount["Type"]
         if value := own_options(given, kind).take(name := MOUNT_OPTIONS[kind]):
-            mount.setdefault(f"{kind.capitalize()}Options", {})[name] = value
-    return None if written == write_mounts(config.mounts) else written
+            options = mount.setdefault(f"{kind.capitalize()}Options", {})
+            differs |= options.get(name) != value
+            options[name] = value
+    return written if differs else None
