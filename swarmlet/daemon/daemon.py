@@ -118,7 +118,10 @@ class Daemon:
                 both.start_soon(foundation.start, self.images.run)
                 both.start_soon(foundation.start, self.supervisor.run)
             await foundation.start(self.network.run)
-            of_tasks = TaskEvents(self.events, self.supervisor, self._describe, self.boundary)
+            renamed = self.standalone.amendments.name_of
+            of_tasks = TaskEvents(
+                self.events, self.supervisor, self._describe, self.boundary, renamed
+            )
             foundation.start_soon(of_tasks.run)
             foundation.start_soon(watch_oom_kills, self.supervisor.table)
             await self.standalone.load()

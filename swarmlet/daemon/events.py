@@ -102,7 +102,7 @@ class EventBus:
 class TaskEvents:
     """Publishes what happens to the containers of tasks; agent/standalone does so for the others.
 
-    *describe* gives name and image of a task's container.
+    *describe* gives name and image of a task's container, *renamed* the name that a user gave it.
     """
 
     def __init__(
@@ -111,8 +111,10 @@ class TaskEvents:
         supervisor: Supervisor,
         describe: Callable[[str], Mapping[str, str]],
         boundary: Boundary,
+        renamed: Callable[[str], str] = lambda _: "",
     ) -> None:
         self._bus = bus
+        self._renamed = renamed
         self._supervisor = supervisor
         self._describe = describe
         self._boundary = boundary
@@ -136,7 +138,7 @@ class TaskEvents:
             self._tell_changes(container)
             if action and container in self._known:
                 _, attributes = self._known[container]
-                self._bus.tell("container", action, container, {**attributes, **more})
+                self._publish(action, container, {**attributes, **more})
         except Exception as exc:
             self._boundary.explain(f"events of container/{container}", exc)
 
@@ -145,7 +147,7 @@ class TaskEvents:
         before, attributes = self._known.get(container, (None, {}))
         if state is None:
             if self._known.pop(container, None) is not None:
-                self._bus.tell("container", "destroy", container, attributes)
+                self._publish("destroy", container, attributes)
             return
         if MARK in state.spec.annotations or state is before:
             return
@@ -155,7 +157,11 @@ class TaskEvents:
         self._known[container] = state, attributes
         for action in _actions(before, state):
             more = {"exitCode": str(state.exit.code)} if state.exit is not None else {}
-            self._bus.tell("container", action, container, {**attributes, **more})
+            self._publish(action, container, {**attributes, **more})
+
+    def _publish(self, action: str, container: str, attributes: Mapping[str, str]) -> None:
+        name = self._renamed(container) or attributes["name"]
+        self._bus.tell("container", action, container, {**attributes, "name": name})
 
 
 def _actions(before: ContainerState | None, state: ContainerState) -> Iterator[str]:

@@ -59,6 +59,12 @@ async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
         name = "--driver-opt=com.docker.network.endpoint.ifname=eth1"
         assert "'eth1'" in await refused("network", "connect", name, "shed", "web.1")
 
+        task = await out("inspect", "-f", "{{.Id}}", "web.1")
+        assert "already in use" in await refused("rename", "web.1", "db")
+        await host.run("docker", "rename", "web.1", "first")
+        assert "already in use" in await refused("rename", "db", "first")
+        assert "same name" in await refused("rename", "first", "first")
+
         # The daemon looks at each task when it starts, and would put the service's limits back.
         await host.stop_daemon()
         await host.start_daemon()
@@ -66,6 +72,7 @@ async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
         await s.running("web")
         assert (await memory(), await out("exec", "web.1", "nproc")) == ("48MiB", "1")
         assert await is_reached()
+        assert await out("inspect", "-f", "{{.Id}} {{.Name}}", "first") == f"{task} /first"
 
         await host.run("docker", "network", "disconnect", "yard", "web.1")
         assert not await is_reached()
@@ -74,6 +81,9 @@ async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
         await eventually(memory, until=lambda said: said == "96MiB")
         await host.run("docker", "service", "rm", "web")
         await eventually(lambda: out("network", "rm", "shed"), until=bool)
+        events = ("events", "--since=0", "--until=0s", "--format={{.Action}}", "-f=container=first")
+        await eventually(lambda: out(*events), until=lambda said: "destroy" in said)
+        await host.run("docker", "create", "--name", "first", "busybox", "true")
 
         deaf = "--stop-signal", "SIGCONT", "--stop-grace-period", "5m", "--network", "shop"
         await s.create("old", "--sysctl", "net.ipv6.conf.all.disable_ipv6=1", *deaf)

@@ -1,15 +1,15 @@
-"""What users change of a task by hand: its limits (`update`), and networks of this host.
+"""What users change of a task by hand: its limits (`update`), networks of this host, its name.
 
 No manager knows of it. It lasts as long as the task, also when the container or the host starts
 again; the task that replaces this one is as its service says. Limits last until those of the
-service change.
+service change. A name (`rename`) is one container's, until that is removed.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import replace
+from dataclasses import field, replace
 from pathlib import Path
 
 import trio
@@ -55,6 +55,7 @@ class Amendment:
 @dataclass(frozen=True, slots=True)
 class Stored:
     amendments: tuple[Amendment, ...] = ()
+    names: Mapping[str, str] = field(default_factory=dict)  # by the ids of containers
 
 
 async def _resources_here(limits: Limits) -> Resources:
@@ -81,6 +82,8 @@ class Amendments:
         self._show = show
         self._changing = trio.Lock()
         self._table: Mapping[str, Amendment] = {}
+        # Also of removed containers, until the next rename: their last events have the name.
+        self._names: Mapping[str, str] = {}
 
     async def load(self) -> None:
         try:
@@ -89,6 +92,15 @@ class Amendments:
             logger.error("tasks are as their services say again reason=%s", exc)
             found = None
         self._table = {one.record.id: one for one in found.amendments} if found else {}
+        self._names = found.names if found else {}
+
+    def name_of(self, container: str) -> str:
+        """The name that a user gave the *container* of a task; "" if none did."""
+        return self._names.get(container, "")
+
+    def names(self) -> dict[str, str]:
+        """Those of the containers that there are, by their ids."""
+        return {id_: name for id_, name in self._names.items() if self._supervisor.state_of(id_)}
 
     def records(self) -> Iterator[ContainerRecord]:
         return (one.record for one in self._table.values())
@@ -134,6 +146,17 @@ class Amendments:
                 await self._store()
             except BaseException:
                 self._table = before
+                raise
+
+    async def rename(self, container: str, name: str, check: Callable[[str], None]) -> None:
+        """*check* raises for a name that cannot be had. Raises OSError besides."""
+        async with self._changing:
+            check(name)
+            before, self._names = self._names, {**self.names(), container: name}
+            try:
+                await self._store()
+            except BaseException:
+                self._names = before
                 raise
 
     async def connect(
@@ -225,7 +248,8 @@ class Amendments:
             raise
 
     async def _store(self) -> None:
-        await trio.to_thread.run_sync(write_record, self._path, Stored(tuple(self._table.values())))
+        stored = Stored(tuple(self._table.values()), self.names())
+        await trio.to_thread.run_sync(write_record, self._path, stored)
 
 
 def _with_networks(record: ContainerRecord, attachments: tuple[Attachment, ...]) -> ContainerRecord:

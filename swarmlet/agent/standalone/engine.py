@@ -31,7 +31,7 @@ from swarmlet.agent.standalone.imagemounts import with_images_found
 from swarmlet.agent.standalone.lifecycle import Stage, Streak
 from swarmlet.agent.standalone.loops import Loops
 from swarmlet.agent.standalone.mounting import mounted, remove_volume
-from swarmlet.agent.standalone.names import generate, is_name, new_id
+from swarmlet.agent.standalone.names import generate, new_id
 from swarmlet.agent.standalone.platforms import choose_image
 from swarmlet.agent.standalone.records import (
     OF_CONTAINER,
@@ -96,10 +96,10 @@ class Engine(Holdings):
             raise Conflict(f"{CONTAINERS_MAX} containers are here already: remove some first")
         name = name.removeprefix("/")
         if name:
-            self._check_name(name)
+            self.check_name(name)
         record = ContainerRecord(
             id=new_id(self.rng),
-            name=name or generate({c.name for c in self.table.values()}, self.rng),
+            name=name or generate(self.names_taken(), self.rng),
             created_at=time.time(),
             config=self._resolve(merged, await self._find_in_swarm(merged)),
             image=image.digest,
@@ -130,21 +130,6 @@ class Engine(Holdings):
         logger.info("local container created id=%s name=%s", record.id, record.name)
         self.tell(container, "create")
         return container
-
-    def _check_name(self, name: str) -> None:
-        """Raises Invalid for what cannot be a name, Conflict for one that is another's."""
-        if not is_name(name):
-            raise Invalid(
-                f"Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed, "
-                "two to 255 characters"
-            )
-        for other in self.table.values():
-            if other.name == name:
-                raise Conflict(
-                    f'Conflict. The container name "/{name}" is already in use by container '
-                    f'"{other.id}". You have to remove (or rename) that container to be able to '
-                    "reuse that name."
-                )
 
     async def _find_in_swarm(self, config: ContainerConfig) -> Mapping[str, Attachment]:
         """Return the swarm's networks that *config* names. Raises LocalError."""
@@ -449,9 +434,7 @@ class Engine(Holdings):
         name = name.removeprefix("/")
         async with self.loops.hold(container):
             before = container.name
-            if name == before:
-                raise Invalid("Renaming a container with the same name as its current name")
-            self._check_name(name)
+            self.check_name(name, before=before)
             container.record = container.record.changed(name=name)
             await self.starter.store(container.record)
             if container.is_up:

@@ -109,3 +109,10 @@ class StartFailed(LocalError):
 
 class Taken(ValueError):
     """A port or an address cannot be had; the text says who has it and what to do."""
+
+
+def name_in_use(name: str, container: str) -> Conflict:
+    return Conflict(
+        f'Conflict. The container name "/{name}" is already in use by container "{container}". '
+        "You have to remove (or rename) that container to be able to reuse that name."
+    )

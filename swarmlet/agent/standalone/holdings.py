@@ -17,9 +17,11 @@ from swarmlet.agent.building import MARK
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.errors import Invalid, name_in_use
 from swarmlet.agent.standalone.imagemounts import ImageMounts
 from swarmlet.agent.standalone.lifecycle import Stage, Streak
 from swarmlet.agent.standalone.mounting import remove_anonymous
+from swarmlet.agent.standalone.names import is_name
 from swarmlet.agent.standalone.nettable import NetworkTable, Publish
 from swarmlet.agent.standalone.networks import POOLS, SubnetPool
 from swarmlet.agent.standalone.overlays import Overlays, Swarm
@@ -182,6 +184,26 @@ class Holdings:
             await self.supervisor.remove(id_, force=True)
         except Exception as exc:
             logger.warning("container not removed id=%s reason=%s", id_, exc)
+
+    def check_name(self, name: str, *, before: str = "") -> None:
+        """Raises Invalid for what cannot be a name, Conflict for one that is another's.
+
+        *before* is the present name of a container that is being renamed.
+        """
+        if before and name == before:
+            raise Invalid("Renaming a container with the same name as its current name")
+        if not is_name(name):
+            raise Invalid(
+                f"Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed, "
+                "two to 255 characters"
+            )
+        if other := self.names_taken().get(name):
+            raise name_in_use(name, other)
+
+    def names_taken(self) -> dict[str, str]:
+        """The ids of containers by their names: those run by hand, and renamed ones of tasks."""
+        taken = {container.name: id_ for id_, container in self.table.items()}
+        return taken | {name: id_ for id_, name in self.amendments.names().items()}
 
     def new(self, record: ContainerRecord, stage: Stage) -> Container:
         return Container(record, self.supervisor.state_of, stage, streak=Streak(record.restarts))

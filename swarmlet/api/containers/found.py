@@ -52,6 +52,7 @@ class Found:
     error: str = ""  # why its last start failed
     fault: str = ""  # what went wrong with it in the daemon
     standalone: Container | None = None
+    is_renamed: bool = False  # a task's, by hand
 
     @property
     def id(self) -> str:
@@ -64,7 +65,7 @@ class Found:
     @property
     def short_name(self) -> str:
         """Of a task's container without the id: `web.1`."""
-        return self.name.rpartition(".")[0] if self.task else self.name
+        return self.name.rpartition(".")[0] if self.task and not self.is_renamed else self.name
 
     @property
     def config(self) -> ContainerConfig:
@@ -133,8 +134,11 @@ def find_container(node: LocalNode, reference: str) -> Found:
     # Only names and ids are compared: to describe each container takes a hundred times as long.
     local = node.standalone.containers
     named = [_by_hand(node, c) for c in local.values() if c.record.name == name]
+    for id_, given in node.standalone.amendments.names().items():
+        if given == name and (state := node.supervisor.state_of(id_)) is not None:
+            return _task_of(node, state)
     if named and "." not in name:
-        return named[0]  # tasks' containers have names with dots
+        return named[0]  # the names that services give have dots
     others = [s for id_, s in node.supervisor.containers.items() if id_ not in local]
     tasks = [s for s in others if MARK not in s.spec.annotations]
     # web.1.ID: several containers of a task differ in the last part.
@@ -213,10 +217,11 @@ def _of_task(node: LocalNode, state: ContainerState, known: TaskContainer | None
     if runs:
         config = _amended(node, state, config)
     digest = config.image.partition("@")[2] or config.image
+    given = node.standalone.amendments.name_of(state.id)
     return Found(
         record=ContainerRecord(
             id=state.id,
-            name=known.name if known is not None else _name_of(state),
+            name=given or (known.name if known is not None else _name_of(state)),
             created_at=state.created_at,
             config=config,
             image=digest,
@@ -232,6 +237,7 @@ def _of_task(node: LocalNode, state: ContainerState, known: TaskContainer | None
         state=state,
         address=next(iter(addresses), "") if runs else "",
         health=_shown(known.health, PHASES[state.status]) if known is not None else HealthLog(),
+        is_renamed=bool(given),
     )
 
 

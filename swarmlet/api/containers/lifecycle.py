@@ -1,8 +1,8 @@
 """What is done to containers: made, started, stopped, changed, removed.
 
 Containers run by hand obey to the word. Those of tasks belong to the swarm: they can be signalled,
-stopped, paused and waited for, and what becomes of them then is their service's policy; the rest is
-refused with the command that does it.
+stopped, paused, renamed and waited for, and what becomes of them then is their service's policy;
+the rest is refused with the command that does it.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import trio
 
 from swarmlet.agent.entry import companion_of, task_of
 from swarmlet.agent.standalone.container import Container
-from swarmlet.agent.standalone.errors import NoSuch, not_running
+from swarmlet.agent.standalone.errors import NoSuch, name_in_use, not_running
 from swarmlet.agent.standalone.mounting import pinning_notices, propagation_notices
 from swarmlet.agent.standalone.platforms import choose_image, platform_notices
 from swarmlet.agent.standalone.records import (
@@ -30,7 +30,7 @@ from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Stream
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.besidetasks import with_tasks_found
 from swarmlet.api.containers.execs import terminal_size
-from swarmlet.api.containers.found import Found, find_container, tell
+from swarmlet.api.containers.found import Found, all_containers, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.create import read_create, read_restart
 from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
@@ -253,9 +253,23 @@ async def rename_container(call: Call) -> Answer:
     name = call.request.query.text("name")
     if not name:
         raise ApiError(400, "Neither old nor new names may be empty")
-    container = _by_hand(call, "rename", "a task's name is its service's and its slot's")
-    await call.node.standalone.rename(container, name)
+    found = find_container(call.node, call.params["id"])
+    if found.standalone is not None:
+        await call.node.standalone.rename(found.standalone, name)
+    else:
+        await _rename_task(call, found, name.removeprefix("/"))
     return Response(204)
+
+
+async def _rename_task(call: Call, found: Found, name: str) -> None:
+    def check(name: str) -> None:
+        call.node.standalone.check_name(name, before=found.name)
+        for other in all_containers(call.node):  # with the names that services give
+            if other.name == name:
+                raise name_in_use(name, other.id)
+
+    await call.node.standalone.amendments.rename(found.id, name, check)
+    tell(call.node, found, "rename", name=name, oldName=f"/{found.name}")
 
 
 async def update_container(call: Call) -> Answer:
