@@ -77,21 +77,6 @@ async def test_the_mode_may_be_the_id_of_a_network_of_the_swarm(tmp_path: Path) 
         assert found == [("shop", MAC, ("pg:db",)), ("yard", "", ())]
 
 
-@pytest.mark.parametrize("mode", ["host", "none", "container:web"])
-async def test_older_clients_are_refused_a_mac_without_an_interface(
-    tmp_path: Path, mode: str
-) -> None:
-    body = {"Image": "busybox", "MacAddress": MAC, "HostConfig": {"NetworkMode": mode}}
-    async with open_api(tmp_path) as api:
-        api.fake.nodes[H1].standalone.create = AsyncMock(side_effect=Conflict("far enough"))
-        old = await api.call("POST", "/v1.43/containers/create", body)
-        assert old.status == 400
-        assert "conflicting options: mac-address and the network mode" in old.json["message"]
-        for version, other in (("v1.44", body), ("v1.43", body | {"HostConfig": {}})):
-            taken = await api.call("POST", f"/{version}/containers/create", other)
-            assert "conflicting" not in taken.json["message"]
-
-
 @pytest.mark.parametrize(("network", "address"), [("bridge", "172.31.192.2/20"), ("none", "")])
 async def test_a_built_in_network_shows_a_container_as_the_container_shows_itself(
     tmp_path: Path, network: str, address: str

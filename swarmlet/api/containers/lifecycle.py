@@ -35,7 +35,7 @@ from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.create import read_create, read_restart
 from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
 from swarmlet.api.convert.machines import discarded_in_machine
-from swarmlet.api.convert.networkmodes import check_old_mac, discarded_addresses
+from swarmlet.api.convert.networkmodes import discarded_addresses
 from swarmlet.api.host.images import read_asked_platform
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
@@ -53,8 +53,6 @@ async def _read_config(call: Call, body: object) -> ContainerConfig:
     in two ways. For a network of the swarm only the managers know that they are the same."""
     networks, overlays = call.node.standalone.networks, call.node.standalone.overlays
     config = read_create(body, networks.identify)
-    if call.request.is_before(1, 44):
-        check_old_mac(body)
     named = [a.network for a in config.attachments]
     if len(named) < 2 or config.network in named:
         return config

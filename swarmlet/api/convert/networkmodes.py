@@ -1,6 +1,6 @@
 """Addresses that are asked for a container that has no interface of its own. Pure.
 
-Each *body* is that of `POST /containers/create`, which read_create() has taken.
+The *body* is that of `POST /containers/create`, which read_create() has taken.
 """
 
 from __future__ import annotations
@@ -9,16 +9,7 @@ from typing import Any
 
 from swarmlet.agent.standalone.networks import has_own_network
 from swarmlet.api.convert.create import read_endpoint
-from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-
-
-def check_old_mac(body: Any) -> None:
-    """Raise SpecError where Docker does for clients before API 1.44. Later ones it lets pass."""
-    fields = Fields(body)
-    mode = fields.within("HostConfig").text("NetworkMode")
-    if fields.text("MacAddress") and not has_own_network(mode):
-        raise SpecError("MacAddress", "conflicting options: mac-address and the network mode")
 
 
 def discarded_addresses(body: Any, mode: str) -> list[str]:
