@@ -7,8 +7,6 @@ value of the type it names, or with the reader's one kind of error.
 
 from __future__ import annotations
 
-import math
-
 from swarmlet.fields.errors import SpecError
 
 TYPE_CHECKING = False
@@ -141,7 +139,7 @@ class Field:
         if self.value is None and default is not None:
             return default
         value = self.value if type(self.value) is int else self.of_type(float)
-        if abs(value) > INTEGER_MAX or not math.isfinite(value):
+        if not abs(value) <= INTEGER_MAX:  # NaN is neither above nor below
             self.refuse("is not a finite number that fits in 63 bits")
         return float(value)
 

@@ -6,7 +6,6 @@ Sync: call it in a worker thread. The standard library alone.
 from __future__ import annotations
 
 import _thread
-import contextlib
 import errno
 import itertools
 import os
@@ -123,6 +122,8 @@ def close_late() -> None:
 
 def size_of(place: str | os.PathLike[str]) -> int:
     """Bytes of all files below *place*, as far as they can be seen; hard links count once."""
+    import contextlib  # with what it loads, a tenth of a call of `swarmlet-oci`, which only removes
+
     total, linked = 0, set()
     folders = [os.fspath(place)]  # os.walk recurses before Python 3.12, and a tree can be deeper
     while folders:

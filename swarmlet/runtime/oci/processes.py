@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Field
 from swarmlet.runtime import defaults
@@ -15,6 +13,7 @@ from swarmlet.runtime.values import changed
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 
