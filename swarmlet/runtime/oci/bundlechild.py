@@ -58,6 +58,7 @@ class BundleChild(Child):
         self.listener = listener
         self.kept_above = kept_above
         self.state = b"{}"
+        self.of_sockets: dict[str, str] = {}
 
     def synchronize(self) -> None:
         self.channel.send(HOOKS)
@@ -152,6 +153,13 @@ class BundleChild(Child):
             return  # the container's user may have access where this root has none
         if not (stat.S_ISREG(mode) and self.kernel.access(path, os.X_OK)):
             raise LaunchError(errno.EACCES, f'command "{command}" is not executable', path)
+
+    def tell_of_sockets(self, count: int) -> None:
+        # Only this process knows its number in a PID namespace that it shares.
+        self.of_sockets = {"LISTEN_FDS": str(count), "LISTEN_PID": str(self.kernel.getpid())}
+
+    def _variables(self, env: list[str]) -> dict[str, str]:
+        return self.of_sockets | super()._variables(env)
 
     def wait_for_start(self) -> None:
         self.channel.send(READY)

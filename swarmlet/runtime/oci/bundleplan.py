@@ -32,6 +32,7 @@ from swarmlet.runtime.oci.steps import (
     HookCall,
     MountCopy,
     Synchronize,
+    TellOfSockets,
 )
 from swarmlet.runtime.parts import DeviceRule, Process
 from swarmlet.runtime.plan import Clone
@@ -85,21 +86,24 @@ def bundle_plan(
     seccomp: bytes | None,
     *,
     keyring: bool = True,
+    sockets: int = 0,
 ) -> BundlePlan:
     """Return the plan of *config*; *group* is its name below the driver's parent.
 
-    *state* is the container's own folder on the host. Raises SpecError for what is invalid.
+    *state* is the container's own folder on the host; *sockets* are those that systemd passes.
+    Raises SpecError for what is invalid.
     """
     if config.process is None:
         raise SpecError("process", "is required to create a container")
     if not config.process.args:
         raise SpecError("process.args", "must not be empty")
     containers.check_host(config.process, host)
+    told = [TellOfSockets(sockets)] if sockets else []
     return BundlePlan(
         prepare=tuple(prepare(config, driver, group)),
         clone=clone(config),
         birth=tuple(birth(config, config.process, host, driver, group, state, keyring=keyring)),
-        launch=tuple(launch(config, config.process, host, seccomp)),
+        launch=(*told, *launch(config, config.process, host, seccomp)),
     )
 
 

@@ -104,9 +104,15 @@ class Maker(Runtime):
         mounted = shared_mount(config)
         seccomp = self._filter(config, config.process)
         folder = self.store.folder(container_id)
-        first = with_sockets(config, wishes.listening)  # an exec is not told of them
         made = bundleplan.bundle_plan(
-            first, self.host, driver, group, folder, seccomp, keyring=wishes.keyring
+            config,
+            self.host,
+            driver,
+            group,
+            folder,
+            seccomp,
+            keyring=wishes.keyring,
+            sockets=wishes.listening,
         )
         # Before the cleanup below, which kills what is in the group. A taken id has its own words.
         if not os.path.exists(folder):
@@ -228,17 +234,6 @@ class Maker(Runtime):
 
 
 # Making a child.
-
-
-def with_sockets(config: Config, count: int) -> Config:
-    """Tell the command of *count* sockets (sd_listen_fds(3)), unless the bundle does."""
-    if not count or config.process is None:
-        return config
-    env = config.process.env
-    given = {entry.partition("=")[0] for entry in env}
-    wanted = {"LISTEN_FDS": count, "LISTEN_PID": 1}
-    more = (f"{name}={number}" for name, number in wanted.items() if name not in given)
-    return changed(config, process=changed(config.process, env=(*env, *more)))
 
 
 def conversation(

@@ -49,6 +49,13 @@ class CheckCommand:
     env: tuple[str, ...]
 
 
+@value
+class TellOfSockets:
+    """Tell the command of *count* sockets (sd_listen_fds(3)), unless the bundle does."""
+
+    count: int
+
+
 # Where the container has no mount namespace of its own:
 
 
