@@ -177,3 +177,23 @@ def test_a_failed_creation_leaves_the_engines_mount(bench: Bench, source: str) -
         assert bench.picture() == before
     finally:
         subprocess.run(["umount", bench.rootfs], check=False)
+
+
+@pytest.mark.parametrize("users", [False, True])
+def test_without_a_pivot_the_host_is_as_hidden(bench: Bench, users: bool) -> None:
+    made = document("sleep", "1000")
+    # To map root in a user namespace of its own.
+    made["process"]["capabilities"] = dict.fromkeys(
+        ("bounding", "effective", "permitted"), ("CAP_SETFCAP",)
+    )
+    if users:
+        made["linux"]["namespaces"].append({"type": "user"})
+        made["linux"] |= {"uidMappings": IDS, "gidMappings": IDS}
+    bench.call("run", "--no-pivot", "--detach", "-b", str(bench.bundle(made)), "c")
+    names = sorted(os.listdir(bench.rootfs))
+    for root in ("/", "/..", "/proc/1/root/"):
+        assert bench.call("exec", "c", "ls", root).stdout.split() == names
+    nested = ("busybox", "unshare", "-Urmpf", "busybox", "mount", "-t", "proc", "proc", "/tmp")
+    assert "mount: permission denied" in bench.call("exec", "c", *nested, code=1).stderr
+    bench.call("delete", "--force", "c")
+    assert bench.picture() == {"states": [], "groups": [], "mounts": []}

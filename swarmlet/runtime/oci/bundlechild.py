@@ -26,6 +26,8 @@ from swarmlet.runtime.channels import Channel
 from swarmlet.runtime.child import READY, Child
 from swarmlet.runtime.launcher import EXIT_FAILED, LaunchError
 from swarmlet.runtime.light import suppress
+from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
+from swarmlet.runtime.oci.mounts import VIEWS
 from swarmlet.runtime.oci.records import GO
 
 TYPE_CHECKING = False
@@ -96,6 +98,26 @@ class BundleChild(Child):
         os.chroot(".")
         self.kernel.chdir("/")
         self.kernel.umask(0)
+
+    def move_root(self, root: str) -> None:
+        self.kernel.chdir(root)
+        inside = f"{self.kernel.getcwd()}/"
+        # The host's mounts stay below the new root. While a whole proc or sysfs is among them, the
+        # kernel lets a user namespace mount another, in which nothing is masked.
+        for mount in reversed(mounts_in(read_mountinfo())):
+            if mount.fstype in VIEWS and mount.root == "/" and not mount.target.startswith(inside):
+                self._take_away(mount.target)
+        self.kernel.mount(".", "/", "", syscalls.MS_MOVE, "")
+        self.change_root(".")
+
+    def _take_away(self, target: str) -> None:
+        try:
+            self.kernel.umount(target, syscalls.MNT_DETACH)
+        except FileNotFoundError:
+            pass  # it went with a mount above it
+        except OSError:
+            # A user namespace cannot unmount what it has inherited, but it can cover it.
+            self.kernel.mount("tmpfs", target, "tmpfs", syscalls.MS_RDONLY, "size=4k")
 
     def enter_beside(self, flags: int, pid: int) -> None:
         root = self.kernel.open(f"/proc/{pid}/root", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

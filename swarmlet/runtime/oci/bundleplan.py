@@ -31,6 +31,7 @@ from swarmlet.runtime.oci.steps import (
     EnterMounts,
     HookCall,
     MountCopy,
+    MoveRoot,
     Synchronize,
     TellOfSockets,
 )
@@ -86,6 +87,7 @@ def bundle_plan(
     seccomp: bytes | None,
     *,
     keyring: bool = True,
+    pivot: bool = True,
     sockets: int = 0,
 ) -> BundlePlan:
     """Return the plan of *config*; *group* is its name below the driver's parent.
@@ -99,10 +101,11 @@ def bundle_plan(
         raise SpecError("process.args", "must not be empty")
     containers.check_host(config.process, host)
     told = [TellOfSockets(sockets)] if sockets else []
+    born = birth(config, config.process, host, driver, group, state, keyring=keyring, pivot=pivot)
     return BundlePlan(
         prepare=tuple(prepare(config, driver, group)),
         clone=clone(config),
-        birth=tuple(birth(config, config.process, host, driver, group, state, keyring=keyring)),
+        birth=tuple(born),
         launch=(*told, *launch(config, config.process, host, seccomp)),
     )
 
@@ -180,6 +183,7 @@ def birth(
     state: str,
     *,
     keyring: bool,
+    pivot: bool,
 ) -> list[Any]:
     namespaces = config.namespaces
     joined = tuple(driver.joins(group, config.resources, more=COUNTED))
@@ -226,7 +230,7 @@ def birth(
     if config.hooks.get("createContainer"):
         steps.append(CallHooks("createContainer", calls(config.hooks["createContainer"])))
     if has_own(config):
-        steps.append(PivotRoot(root))
+        steps.append(PivotRoot(root) if pivot else MoveRoot(root))
     else:
         # All that is mounted from now on is below the root's mount, and goes with it.
         steps += [ChangeRoot(root), SetPropagation(linux.MS_REC | linux.MS_PRIVATE)]

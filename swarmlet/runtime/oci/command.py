@@ -360,8 +360,6 @@ def bundle_of(options: Options) -> str:
 
 
 def wishes_of(options: Options, on_master: Callable[[int], None] | None = None) -> Wishes:
-    if options.flag("no-pivot"):
-        raise UsageError("--no-pivot is not supported: the root must be on a file system")
     from swarmlet.runtime.oci.creation import Wishes
 
     preserved = options.number("preserve-fds", 0)
@@ -377,6 +375,7 @@ def wishes_of(options: Options, on_master: Callable[[int], None] | None = None) 
         preserve_fds=kept,
         listening=listening if is_meant else 0,
         keyring=not options.flag("no-new-keyring"),
+        pivot=not options.flag("no-pivot"),
         on_master=on_master,
     )
 

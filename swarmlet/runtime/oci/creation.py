@@ -58,6 +58,7 @@ class Wishes:
     #: how many of these are sockets of systemd's
     listening: int = 0
     keyring: bool = True
+    pivot: bool = True
     #: takes a terminal's master when there is no console socket
     on_master: Callable[[int], None] | None = None
 
@@ -112,6 +113,7 @@ class Maker(Runtime):
             folder,
             seccomp,
             keyring=wishes.keyring,
+            pivot=wishes.pivot,
             sockets=wishes.listening,
         )
         # Before the cleanup below, which kills what is in the group. A taken id has its own words.

@@ -33,6 +33,13 @@ class CallStartHooks:
 
 
 @value
+class MoveRoot:
+    """Put *root* over the host's root: pivot_root(2) refuses to leave an initramfs."""
+
+    root: str
+
+
+@value
 class MountCopy:
     """Mount a tmpfs that holds what was at *target* before (the option tmpcopyup)."""
 
