@@ -92,7 +92,7 @@ EXEC = {
     "ignore-paused": "ignore-paused",
 }
 #: Flags of exec that are refused where they say something.
-EXEC_UNSUPPORTED = ("process-label", "cgroup", "ignore-paused")
+EXEC_UNSUPPORTED = ("process-label", "ignore-paused")
 #: Commands of runc's that are not here.
 UNSUPPORTED = {"checkpoint": "checkpoints", "restore": "checkpoints"}
 #: As Go writes durations.
@@ -196,13 +196,14 @@ class Command:
         return 0
 
     def do_exec(self, words: list[str]) -> int:
-        options, rest = parse(words, EXEC, many=frozenset({"env", "cap", "additional-gids"}))
+        many = frozenset({"env", "cap", "additional-gids", "cgroup"})
+        options, rest = parse(words, EXEC, many=many)
         if not rest:
             raise UsageError("exec: give the id of a container, and a command")
         for name in EXEC_UNSUPPORTED:
             if options.get(name, "false") not in ("", "false"):
                 raise UsageError(f"exec: --{name} is not supported")
-        from swarmlet.runtime.oci.processes import process_of
+        from swarmlet.runtime.oci.processes import process_of, subgroups_of
 
         container_id, args = rest[0], tuple(rest[1:])
         runtime = self.maker
@@ -211,7 +212,7 @@ class Command:
         masters: list[int] = []
         detach = options.flag("detach")
         wishes = wishes_of(options, None if detach else masters.append)
-        made = runtime.execute(container_id, process, wishes)
+        made = runtime.execute(container_id, process, wishes, subgroups_of(options))
         if detach:
             return 0
         from swarmlet.runtime.oci import foreground

@@ -35,13 +35,15 @@ from swarmlet.runtime.oci.records import DEFAULT_PARENT, START, Mounted, Record,
 from swarmlet.runtime.oci.steps import CheckCommand, MountCopy
 from swarmlet.runtime.parts import Process
 from swarmlet.runtime.plan import Clone, map_text
-from swarmlet.runtime.steps import wire
+from swarmlet.runtime.steps import JoinCgroup, wire
 from swarmlet.runtime.values import changed, named_value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
     from typing import Any
+
+    from swarmlet.runtime.host import Host
 
 #: Bytes of a config.json.
 CONFIG_BYTES_MAX = 16 << 20
@@ -198,8 +200,13 @@ class Maker(Runtime):
 
     # Further processes.
 
-    def execute(self, container_id: str, process: Process, wishes: Wishes) -> Newborn:
-        """Run *process* in the running container; return when execve succeeded."""
+    def execute(
+        self, container_id: str, process: Process, wishes: Wishes, subgroups: Mapping[str, str]
+    ) -> Newborn:
+        """Run *process* in the running container; return when execve succeeded.
+
+        *subgroups* are groups below the container's for it, by controller; "" stands for all.
+        """
         record = self.store.read(container_id)
         status = self.store.status(record)
         if status != "running":
@@ -212,13 +219,17 @@ class Maker(Runtime):
         first, launch = bundleplan.exec_plan(
             config, process, self.host, driver, record.group, seccomp, record.pid
         )
-        first = without_missing_groups(first)
+        first = in_subgroups(without_missing_groups(first), subgroups, self.host)
+        if "" in subgroups:
+            unified = existing_group(driver.unified(record.group) + subgroups[""])
+        else:
+            unified = driver.unified_of(record.group, record.pid)
         pidfd = self._pidfd(record)
         clone = Clone(flags=0)
         child, said = conversation(
             container_id,
             clone,
-            driver.unified_of(record.group, record.pid),
+            unified,
             plan_file(first, launch, clone, wait=False),
             trees=[],
             wishes=wishes,
@@ -236,6 +247,27 @@ class Maker(Runtime):
 
 
 # Making a child.
+
+
+def in_subgroups(birth: Sequence[Any], subgroups: Mapping[str, str], host: Host) -> list[Any]:
+    """Return *birth* with *subgroups* in place of the groups of cgroup v1 that it joins."""
+    steps, unused = [], set(subgroups) - {""}
+    for step in birth:
+        if isinstance(step, JoinCgroup):
+            hierarchy = next(h for h in host.hierarchies if step.path.startswith(f"{h.path}/"))
+            unused -= set(hierarchy.controllers)
+            paths = [subgroups[name] for name in ("", *hierarchy.controllers) if name in subgroups]
+            step = JoinCgroup(existing_group(step.path + paths[0])) if paths else step
+        steps.append(step)
+    if unused:
+        raise SpecError("--cgroup", f"the container has no group of cgroup v1 for {min(unused)!r}")
+    return steps
+
+
+def existing_group(path: str) -> str:
+    if not os.path.isdir(path):
+        raise SpecError("--cgroup", f"there is no group {path}; make it first")
+    return path
 
 
 def conversation(

@@ -59,3 +59,19 @@ def process_of(
     )
     validate_process(process)
     return process
+
+
+def subgroups_of(options: Options) -> dict[str, str]:
+    """Return the paths of `--cgroup [CONTROLLER,…:]PATH` by controller; "" stands for all."""
+    given = options.all("cgroup")
+    found: dict[str, str] = {}
+    for text in given:
+        controllers, colon, path = text.partition(":") if ":" in text else ("", "", text)
+        parts = [part for part in path.split("/") if part not in ("", ".")]
+        if ".." in parts:
+            raise UsageError(f"--cgroup: {path!r} leads out of the container's group")
+        for name in controllers.split(","):
+            if name in found or (not name and (colon or len(given) > 1)):
+                raise UsageError("--cgroup: give one PATH, or CONTROLLER:PATH once for each")
+            found[name] = "".join(f"/{part}" for part in parts)
+    return found
