@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+
 import pytest
 
 from swarmlet.runtime.host import probe
-from tests.runtime.bundles import Bench, document
+from tests.runtime.bundles import IDS, Bench, document
 
 pytestmark = pytest.mark.level4
 
@@ -37,3 +40,32 @@ def test_a_process_goes_into_groups_below_the_containers(bench: Bench) -> None:
         assert sorted(moved("--cgroup", "memory,pids:/sub")) == ["memory", "pids"]
     bench.call("delete", "--force", "c")
     assert bench.groups() == []
+
+
+@pytest.mark.parametrize("users", [False, True])
+def test_a_process_may_run_before_the_start(bench: Bench, users: bool) -> None:
+    made = document("sleep", "1000")
+    if users:
+        made["linux"]["namespaces"].append({"type": "user"})
+        made["linux"] |= {"uidMappings": IDS, "gidMappings": IDS}
+    bench.call("create", "-b", str(bench.bundle(made)), "c")
+    done = bench.call("exec", "c", "sh", "-c", "hostname; cat /proc/1/environ", code=1)
+    assert done.stdout == "box\n"
+    assert "Permission denied" in done.stderr, "the process that waits is still the engine's"
+    tracing = bench.call("exec", "--cap", "CAP_SYS_PTRACE", "c", "true", code=255)
+    assert "start it first" in tracing.stderr
+    assert bench.state("c")["status"] == "created"
+    bench.call("start", "c")
+    assert bench.state("c")["status"] == "running"
+
+
+def test_no_process_runs_before_the_container_has_its_root(bench: Bench) -> None:
+    made = document("true")
+    held = bench.base / "held"
+    os.mkfifo(held)
+    made["hooks"] = {"createRuntime": [{"path": "/bin/sh", "args": ["sh", "-c", f"cat {held}"]}]}
+    maker = subprocess.Popen([*bench.argv, "create", "-b", str(bench.bundle(made)), "c"])
+    with maker, held.open("w"):  # the hook runs, until this is closed
+        assert bench.state("c")["status"] == "creating"
+        assert "that is creating" in bench.call("exec", "c", "true", code=255).stderr
+    assert bench.state("c")["status"] == "created"

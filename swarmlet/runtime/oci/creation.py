@@ -31,7 +31,7 @@ from swarmlet.runtime.oci.lifecycle import (
     now,
     short_path,
 )
-from swarmlet.runtime.oci.records import DEFAULT_PARENT, START, Mounted, Record, state_of
+from swarmlet.runtime.oci.records import DEFAULT_PARENT, START, UNBORN, Mounted, Record, state_of
 from swarmlet.runtime.oci.steps import CheckCommand, MountCopy
 from swarmlet.runtime.parts import Process
 from swarmlet.runtime.plan import Clone, map_text
@@ -148,7 +148,8 @@ class Maker(Runtime):
     ) -> Record:
         trees = self._prepare(record, made.prepare)
         map_mounts(config, trees)
-        listener = listen(self.store.folder(record.id))
+        folder = self.store.folder(record.id)
+        listener = listen(folder)
         if config.time:
             enter_time(config)
         child, said = conversation(
@@ -182,6 +183,8 @@ class Maker(Runtime):
                     raise self._failure(record, failed, [*made.birth, *made.launch])
         listener.close()
         self.store.write(record)
+        # Only now is it "created": an exec before would find the host's files.
+        os.rename(f"{folder}/{UNBORN}", f"{folder}/{START}")
         write_pid(wishes.pid_file, record.pid)
         return record
 
@@ -203,15 +206,20 @@ class Maker(Runtime):
     def execute(
         self, container_id: str, process: Process, wishes: Wishes, subgroups: Mapping[str, str]
     ) -> Newborn:
-        """Run *process* in the running container; return when execve succeeded.
+        """Run *process* in the container, also before its start; return when execve succeeded.
 
         *subgroups* are groups below the container's for it, by controller; "" stands for all.
         """
         record = self.store.read(container_id)
         status = self.store.status(record)
-        if status != "running":
+        if status not in ("created", "running"):
             text = f"cannot exec in a container that is {status}"
             raise RuntimeFailure(container_id, text)
+        held = process.capabilities
+        if status == "created" and "CAP_SYS_PTRACE" in (*held.bounding, *held.permitted):
+            # The process that waits has all capabilities and no filter yet.
+            text = "cannot exec with CAP_SYS_PTRACE in a container that is created"
+            raise RuntimeFailure(container_id, text, advice="start it first")
         check_terminal(process, wishes)
         config = self.store.config(record)
         driver = record.driver(self.host)
@@ -350,7 +358,7 @@ def listen(folder: str) -> Channel:
     """Return the socket at which the child waits for `start`."""
     listener = Channel()
     with short_path(folder) as path:
-        listener.bind(f"{path}/{START}")
+        listener.bind(f"{path}/{UNBORN}")
     listener.listen(8)
     return listener
 

@@ -6,6 +6,7 @@ Files of a container:
     state.json   what `state` shows, and the names of its groups; written whole, then renamed
     config.json  the document as it was when the container was made
     start        the socket at which its first process waits; there until it was started
+    unborn       the name of that socket until the process is in its root
     root/        where its root is mounted, in its own mount namespace
 """
 
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 
 #: Of the OCI runtime specification that is understood.
 VERSION = "1.2.0"
-STATE, CONFIG, START = "state.json", "config.json", "start"
+STATE, CONFIG, START, UNBORN = "state.json", "config.json", "start", "unborn"
 #: What `start` says there.
 GO = b"go"
 #: The parent of groups of containers for which the engine names none.
@@ -141,6 +142,8 @@ class Store:
             return "creating"
         if not record.alive:
             return "stopped"
+        if os.path.exists(f"{self.folder(record.id)}/{UNBORN}"):
+            return "creating"
         # First: a process that is frozen before the start would never answer it.
         with suppress(OSError), open(f"{record.unified}/cgroup.events") as events:
             if "frozen 1" in events.read():
