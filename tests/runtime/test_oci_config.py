@@ -23,6 +23,7 @@ from swarmlet.runtime.oci.bundlechild import BundleChild
 from swarmlet.runtime.oci.config import Config, read_config
 from swarmlet.runtime.oci.processes import process_of
 from swarmlet.runtime.oci.reports import template
+from swarmlet.runtime.oci.steps import MountTmpfs
 from swarmlet.runtime.parts import DeviceRule, HugetlbLimit, IoLimit
 from swarmlet.runtime.steps import EnterProfile
 from swarmlet.runtime.values import changed
@@ -401,7 +402,7 @@ def test_mounts_are_made_in_the_order_of_the_document() -> None:
     targets = ["/b", "/a/deep", "/a"]
     mounts = [{"destination": path, "type": "tmpfs"} for path in targets]
     made = plan_of(read(mounts=mounts))
-    found = [step.target for step in made.birth if isinstance(step, common.Mount)]
+    found = [step.target for step in made.birth if isinstance(step, MountTmpfs)]
     assert found == targets
 
 

@@ -197,3 +197,13 @@ def test_without_a_pivot_the_host_is_as_hidden(bench: Bench, users: bool) -> Non
     assert "mount: permission denied" in bench.call("exec", "c", *nested, code=1).stderr
     bench.call("delete", "--force", "c")
     assert bench.picture() == {"states": [], "groups": [], "mounts": []}
+
+
+def test_a_tmpfs_has_the_mode_of_the_folder_that_it_covers(bench: Bench) -> None:
+    (bench.rootfs / "home").chmod(0o2750)
+    wanted = {"/root": [], "/home": ["ro", "size=1m"], "/tmp": ["mode=711"], "/new": []}
+    made = document("busybox", "stat", "-c", "%a", *wanted)
+    for target, options in wanted.items():
+        made["mounts"].append({"destination": target, "type": "tmpfs", "options": options})
+    said = bench.call("run", "-b", str(bench.bundle(made)), "c").stdout
+    assert said.split() == ["700", "2750", "711", "1777"]

@@ -126,12 +126,20 @@ class BundleChild(Child):
         self.kernel.close(root)
         self.change_root(".")
 
+    def mount_tmpfs(self, source: str, target: str, flags: int, data: str) -> None:
+        try:
+            mode = stat.S_IMODE(self.kernel.stat(target).st_mode)
+        except FileNotFoundError:
+            # No mode to keep: the kernel's own lets all write.
+            self.ensure_directory(target, 0o755)
+        else:
+            data = f"mode={mode:o},{data}"  # of two the later counts
+        self.mount(source, target, "tmpfs", flags, data)
+
     def mount_copy(self, target: str, flags: int, data: str) -> None:
         flags_of_tmpfs = flags & ~syscalls.MS_RDONLY
         if not os.path.exists(target):
-            # Nothing to copy, and no mode to keep: the kernel's own lets all write.
-            self.ensure_directory(target, 0o755)
-            self.mount("tmpfs", target, "tmpfs", flags, data)
+            self.mount_tmpfs("tmpfs", target, flags, data)
             return
         before = os.open(target, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         found = os.fstat(before)

@@ -31,6 +31,7 @@ from swarmlet.runtime.oci.steps import (
     EnterMounts,
     HookCall,
     MountCopy,
+    MountTmpfs,
     MoveRoot,
     Synchronize,
     TellOfSockets,
@@ -240,10 +241,7 @@ def birth(
             # Devices and mounts come into it first (`podman run --read-only-tmpfs=false`).
             sealed.append(Mount("", "/dev", "", mount.flags | linux.MS_REMOUNT | linux.MS_BIND))
             mount = changed(mount, flags=mount.flags & ~linux.MS_RDONLY)
-        if mount.copy_up:
-            steps.append(MountCopy(mount.target, mount.flags, mount.data))
-        else:
-            steps += mounted(mount, groups)
+        steps += put_in_place(mount, groups)
     if not any(mount.bind and mount.target.rstrip("/") == "/dev" for mount in config.mounts):
         # Else the bundle brings a /dev of its own.
         steps += rootfs.devices(config.devices, own_users=own_users(config))
@@ -257,6 +255,20 @@ def birth(
     if config.readonly:
         steps.append(MakeRootReadonly())
     steps.append(CheckCommand(process.args, process.env))
+    return steps
+
+
+def put_in_place(mount: MountPoint, groups: Groups) -> list[Any]:
+    """Return what mounts *mount*; a tmpfs takes after the folder that it covers, as with runc."""
+    steps: list[Any]
+    if mount.copy_up:
+        steps = [MountCopy(mount.target, mount.flags, mount.data)]
+    elif mount.fstype == "tmpfs" and not mount.slot:
+        steps = [MountTmpfs(mount.source, mount.target, mount.flags, mount.data)]
+    else:
+        return mounted(mount, groups)
+    if mount.propagation & linux.MS_SHARED:
+        steps.append(Mount("", mount.target, "", linux.MS_SHARED))
     return steps
 
 

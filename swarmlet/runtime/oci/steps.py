@@ -40,6 +40,16 @@ class MoveRoot:
 
 
 @value
+class MountTmpfs:
+    """Mount a tmpfs with the mode of the folder that it covers, unless *data* has one."""
+
+    source: str
+    target: str
+    flags: int
+    data: str
+
+
+@value
 class MountCopy:
     """Mount a tmpfs that holds what was at *target* before (the option tmpcopyup)."""
 
