@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from swarmlet.runtime.host import probe
 from tests.runtime.bundles import IDS, Bench, document
 
 pytestmark = pytest.mark.level4
@@ -207,3 +208,16 @@ def test_a_tmpfs_has_the_mode_of_the_folder_that_it_covers(bench: Bench) -> None
         made["mounts"].append({"destination": target, "type": "tmpfs", "options": options})
     said = bench.call("run", "-b", str(bench.bundle(made)), "c").stdout
     assert said.split() == ["700", "2750", "711", "1777"]
+
+
+@pytest.mark.parametrize("covered", [False, True])
+def test_read_only_groups_are_so_as_a_whole(bench: Bench, covered: bool) -> None:
+    made = document("mkdir", "/sys/fs/cgroup/new")
+    made["mounts"].append({"destination": "/sys/fs/cgroup", "type": "cgroup", "options": ["ro"]})
+    if covered:
+        made["mounts"].append({"destination": "/sys/fs", "type": "tmpfs"})
+        made["mounts"].append({"destination": "/sys/fs/cgroup", "type": "tmpfs"})
+    elif probe().hybrid:
+        made["mounts"].append({"destination": "/sys/fs/cgroup/systemd", "type": "tmpfs"})
+    done = bench.call("run", "-b", str(bench.bundle(made)), "c", code=0 if covered else 1)
+    assert covered or "/new': Read-only file system" in done.stderr

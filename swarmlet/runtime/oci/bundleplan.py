@@ -18,7 +18,7 @@ from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.cgroups import COUNTED, Driver
 from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.host import Host
-from swarmlet.runtime.mounts import CGROUPS, Groups, attributes_of, hold, mounted
+from swarmlet.runtime.mounts import CGROUPS, SAFE, Groups, MountPoint, attributes_of, hold, mounted
 from swarmlet.runtime.oci.config import Config, Hook
 from swarmlet.runtime.oci.mounts import VIEWS
 from swarmlet.runtime.oci.resources import ControlFile
@@ -237,10 +237,17 @@ def birth(
         steps += [ChangeRoot(root), SetPropagation(linux.MS_REC | linux.MS_PRIVATE)]
     sealed: list[Any] = []
     for mount in config.mounts:
-        if mount.target.rstrip("/") == "/dev" and mount.flags & linux.MS_RDONLY and not mount.bind:
-            # Devices and mounts come into it first (`podman run --read-only-tmpfs=false`).
-            sealed.append(Mount("", "/dev", "", mount.flags | linux.MS_REMOUNT | linux.MS_BIND))
-            mount = changed(mount, flags=mount.flags & ~linux.MS_RDONLY)
+        folder = f"{mount.target.rstrip('/')}/"
+        sealed = [step for step in sealed if not step.target.startswith(folder)]  # it covers them
+        if mount.flags & linux.MS_RDONLY and not mount.bind:
+            again = mount.flags | linux.MS_REMOUNT | linux.MS_BIND
+            if folder == "/dev/":
+                # Devices and mounts come into it first (`podman run --read-only-tmpfs=false`).
+                sealed.append(Mount("", folder, "", again))
+                mount = changed(mount, flags=mount.flags & ~linux.MS_RDONLY)
+            elif mount.fstype in CGROUPS and host.hybrid:
+                # The tmpfs that holds the hierarchies; podman adds systemd's to it.
+                sealed.append(Mount("", folder, "", again | SAFE))
         steps += put_in_place(mount, groups)
     if not any(mount.bind and mount.target.rstrip("/") == "/dev" for mount in config.mounts):
         # Else the bundle brings a /dev of its own.
@@ -248,8 +255,8 @@ def birth(
     steps += rootfs.terminal(process)
     steps += rootfs.inner_settings(process, namespaces, config.hostname, config.domainname)
     # Last, since each would refuse something above.
-    steps += rootfs.hidden(config.masked_paths, config.readonly_paths)
     steps += sealed
+    steps += rootfs.hidden(config.masked_paths, config.readonly_paths)
     if config.propagation and config.propagation != linux.MS_PRIVATE:
         steps.append(SetPropagation(config.propagation))
     if config.readonly:
