@@ -10,12 +10,12 @@ from collections.abc import Iterable
 
 import trio
 
-from swarmlet.files.trees import size_of
+from swarmlet.files.trees import usage_of
 from swarmlet.waiting import Together
 
 
-async def _measure(paths: set[str]) -> dict[str, int]:
-    return await trio.to_thread.run_sync(lambda: {path: size_of(path) for path in paths})
+async def _measure(paths: set[str]) -> dict[str, tuple[int, int]]:
+    return await trio.to_thread.run_sync(lambda: {path: usage_of(path) for path in paths})
 
 
 _measuring = Together(_measure)
@@ -23,6 +23,11 @@ _measuring = Together(_measure)
 
 async def measure_trees(paths: Iterable[str | os.PathLike[str]]) -> list[int]:
     """Return the bytes below each path."""
+    return [size for size, _ in await measure_usage(paths)]
+
+
+async def measure_usage(paths: Iterable[str | os.PathLike[str]]) -> list[tuple[int, int]]:
+    """Return the bytes and the inodes below each path."""
     asked = [os.fspath(path) for path in paths]
     found = await _measuring.ask(asked) if asked else {}
     return [found[path] for path in asked]

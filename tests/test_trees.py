@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from swarmlet.files import trees
-from swarmlet.files.trees import remove_tree, size_of
+from swarmlet.files.trees import remove_tree, size_of, usage_of
 
 
 def make_chain(top: Path, depth: int) -> None:
@@ -114,7 +115,9 @@ def test_sizes_of_a_deep_tree_and_of_links(tmp_path: Path) -> None:
     (top / "file").write_bytes(bytes(100))
     (top / "d" / "same").hardlink_to(top / "file")
     (top / "root").symlink_to("/")
+    inodes = ["find", str(top), "-mindepth", "1", "-printf", "%i "]
     try:
         assert size_of(top) == 101
+        assert usage_of(top)[1] == len(set(subprocess.check_output(inodes).split()))
     finally:
         remove_tree(top)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import trio
 
 from swarmlet import treesizes
-from swarmlet.files.trees import size_of
+from swarmlet.files.trees import usage_of
 
 
 async def test_those_who_ask_together_share_a_look(tmp_path, monkeypatch):
     looks, answers = [], []
-    monkeypatch.setattr(treesizes, "size_of", lambda path: looks.append(path) or size_of(path))
+    monkeypatch.setattr(treesizes, "usage_of", lambda path: looks.append(path) or usage_of(path))
     (tmp_path / "file").write_bytes(bytes(7))
 
     async def ask():

@@ -313,9 +313,9 @@ class Runtime:
         return MESSAGES["ListContainerStatsResponse"](stats=await self._read_stats(rows))
 
     async def _read_stats(self, rows: list[dict[str, Any]]) -> list[Any]:
-        place = (await self._daemon.ask("GET", "/info"))["DockerRootDir"]
+        info = await self._daemon.ask("GET", "/info")
         return [
-            usage.read_stats(row, await self._ask_stats(row), place, time.time_ns()) for row in rows
+            usage.read_stats(row, await self._ask_stats(row), info, time.time_ns()) for row in rows
         ]
 
     async def _ask_stats(self, row: Mapping[str, Any]) -> dict[str, Any]:
@@ -344,11 +344,11 @@ class Runtime:
     async def _stats_of_pod(self, row: Mapping[str, Any]) -> Any:
         of_pod = await self._rows(CONTAINER, pod=row["Id"], sized=True)
         of_pod = [one for one in of_pod if one["State"] == "running"]
-        place = (await self._daemon.ask("GET", "/info"))["DockerRootDir"]
+        info = await self._daemon.ask("GET", "/info")
         own, *stats = [await self._ask_stats(one) for one in (row, *of_pod)]
         now = time.time_ns()
         containers = [
-            usage.read_stats(one, its, place, now) for one, its in zip(of_pod, stats, strict=True)
+            usage.read_stats(one, its, info, now) for one, its in zip(of_pod, stats, strict=True)
         ]
         return usage.read_pod_stats(row, containers, [own, *stats], now)
 

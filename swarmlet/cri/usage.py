@@ -12,17 +12,25 @@ from swarmlet.cri.records import config_of
 COUNTERS = ("rx_bytes", "rx_errors", "tx_bytes", "tx_errors")
 
 
-def read_stats(row: Mapping[str, Any], stats: Mapping[str, Any], place: str, now: int) -> Any:
+def read_stats(
+    row: Mapping[str, Any], stats: Mapping[str, Any], info: Mapping[str, Any], now: int
+) -> Any:
     """ContainerStats of a row of `/containers/json` with its size, and of Docker's stats.
 
-    *place* is on the file system that its files are on.
+    *info* is the daemon's `/info`.
     """
-    size = {"value": row.get("SizeRw") or 0}
-    return MESSAGES["ContainerStats"](
-        attributes=_attributes(row),
-        **_usage([stats], now),
-        writable_layer={"timestamp": now, "fs_id": {"mountpoint": place}, "used_bytes": size},
-    )
+    used = _usage([stats], now)
+    # Docker's limit of a container that has none is the host's memory.
+    if 0 < (limit := stats["memory_stats"].get("limit", 0)) < info["MemTotal"]:
+        left = limit - used["memory"]["working_set_bytes"]["value"]
+        used["memory"]["available_bytes"] = {"value": max(0, left)}
+    layer = {
+        "timestamp": now,
+        "fs_id": {"mountpoint": info["DockerRootDir"]},
+        "used_bytes": {"value": row.get("SizeRw") or 0},
+        "inodes_used": {"value": row.get("InodesRw") or 0},
+    }
+    return MESSAGES["ContainerStats"](attributes=_attributes(row), **used, writable_layer=layer)
 
 
 def read_pod_stats(

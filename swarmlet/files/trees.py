@@ -122,9 +122,14 @@ def close_late() -> None:
 
 def size_of(place: str | os.PathLike[str]) -> int:
     """Bytes of all files below *place*, as far as they can be seen; hard links count once."""
+    return usage_of(place)[0]
+
+
+def usage_of(place: str | os.PathLike[str]) -> tuple[int, int]:
+    """Return size_of(*place*), and how many inodes are below it."""
     import contextlib  # with what it loads, a tenth of a call of `swarmlet-oci`, which only removes
 
-    total, linked = 0, set()
+    total, inodes, linked = 0, 0, set()
     folders = [os.fspath(place)]  # os.walk recurses before Python 3.12, and a tree can be deeper
     while folders:
         with contextlib.suppress(OSError), os.scandir(folders.pop()) as entries:
@@ -132,6 +137,7 @@ def size_of(place: str | os.PathLike[str]) -> int:
                 try:
                     if entry.is_dir(follow_symlinks=False):
                         folders.append(entry.path)
+                        inodes += 1
                         continue
                     facts = entry.stat(follow_symlinks=False)
                 except OSError:  # removed meanwhile
@@ -141,4 +147,5 @@ def size_of(place: str | os.PathLike[str]) -> int:
                         continue
                     linked.add(facts.st_ino)
                 total += facts.st_size
-    return total
+                inodes += 1
+    return total, inodes

@@ -284,6 +284,15 @@ def main(folder: str, step: str) -> None:
     (stats,) = client.ask("ListContainerStats", filter={"id": web}).stats
     assert stats.memory.working_set_bytes.value > 0
     assert stats.writable_layer.fs_id.mountpoint
+    assert stats.memory.available_bytes.value == (64 << 20) - stats.memory.working_set_bytes.value
+    client.ask("ExecSync", container_id=web, cmd=["sh", "-c", "mkdir /new; : >/new/file"])
+    layer = client.ask("ContainerStats", container_id=web).stats.writable_layer
+    assert layer.inodes_used.value == stats.writable_layer.inodes_used.value + 2
+    free = create("free", "sleep", "1000", linux={})
+    assert not client.ask("ContainerStats", container_id=free).stats.memory.HasField(
+        "available_bytes"
+    )
+    client.ask("RemoveContainer", container_id=free)
     (of_pod,) = client.ask("ListPodSandboxStats").stats
     assert of_pod.linux.network.default_interface.name == "eth0"
     assert of_pod.linux.process.process_count.value >= 2

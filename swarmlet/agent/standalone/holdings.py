@@ -38,7 +38,7 @@ from swarmlet.images.store import ImageStore
 from swarmlet.runtime.rootfs import MOUNTS
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.treesizes import measure_trees
+from swarmlet.treesizes import measure_usage
 from swarmlet.waiting import Bell, run_long
 
 logger = logging.getLogger(__name__)
@@ -146,18 +146,21 @@ class Holdings:
 
     async def size_of(self, container: Container) -> tuple[int, int]:
         """Bytes of the container's own layer, and of its image."""
-        return (await self.sizes_of([(container.record, None)]))[0]
+        return (await self.sizes_of([(container.record, None)]))[0][:2]
 
     async def sizes_of(
         self, containers: Sequence[tuple[ContainerRecord, ContainerState | None]]
-    ) -> list[tuple[int, int]]:
-        """The same of several. That of a task comes with its state."""
+    ) -> list[tuple[int, int, int]]:
+        """The same of several, and inodes of the layer. That of a task comes with its state."""
         uppers = [
             self.starter.upper_of_task(state) if state else self.starter.upper(record)
             for record, state in containers
         ]
-        measured = zip(uppers, await measure_trees(uppers), containers, strict=True)
-        return [self._sizes(upper, own, record.image) for upper, own, (record, _) in measured]
+        measured = zip(uppers, await measure_usage(uppers), containers, strict=True)
+        return [
+            (*self._sizes(upper, own, record.image), inodes)
+            for upper, (own, inodes), (record, _) in measured
+        ]
 
     def _sizes(self, upper: str, own: int, digest: str) -> tuple[int, int]:
         if has_runtimes_mtab(upper):

@@ -132,11 +132,12 @@ def _link_names(node: LocalNode) -> dict[str, list[str]]:
 
 
 async def sizes_of(node: LocalNode, containers: list[Found]) -> dict[str, dict[str, int]]:
-    """SizeRw and SizeRootFs by the containers' ids."""
+    """SizeRw and SizeRootFs by the containers' ids, and InodesRw, which Docker has not."""
     asked = [(one.record, None if one.standalone else one.state) for one in containers]
+    sizes = await node.standalone.sizes_of(asked)
     return {
-        one.id: {"SizeRw": own, "SizeRootFs": own + image}
-        for one, (own, image) in zip(containers, await node.standalone.sizes_of(asked), strict=True)
+        one.id: {"SizeRw": own, "SizeRootFs": own + image, "InodesRw": inodes}
+        for one, (own, image, inodes) in zip(containers, sizes, strict=True)
     }
 
 
