@@ -201,6 +201,12 @@ class Runtime:
 
     async def _start(self, request: Any) -> Any:
         found = await self._inspect(request.container_id, CONTAINER)
+        state = records.state_of(found["State"]["Status"], found["State"]["Error"])
+        if state != Running.CREATED:
+            # The daemon would run it again; in Kubernetes each attempt is a container of its own.
+            how = "is running" if state == Running.RUNNING else "has exited"
+            text = f"container {found['Id']} {how}, and starts only once; create another"
+            raise Status(Code.FAILED_PRECONDITION, text)
         await self._daemon.ask("POST", f"/containers/{found['Id']}/start")
         self._logs.follow(found["Id"], records.log_path(found["Config"]["Labels"]))
         return MESSAGES["StartContainerResponse"]()

@@ -28,6 +28,8 @@ class Node:
         self.made: dict[str, tuple[str, dict[str, Any]]] = {}
         #: method, id and verb of all else
         self.done: list[tuple[str, ...]] = []
+        #: of every container
+        self.state = {"Status": "running", "Error": ""}
         daemon: Any = self
         self.runtime = runtime.Runtime(daemon, AsyncMock(), AsyncMock())
 
@@ -42,7 +44,7 @@ class Node:
         if word == "json":
             wanted = {tuple(label.split("=")) for label in query["filters"]["label"]}
             return [
-                {"Id": id_, "State": "running", "Created": 0, "ImageID": "", **made}
+                {"Id": id_, "State": self.state["Status"], "Created": 0, "ImageID": "", **made}
                 for id_, (_, made) in self.made.items()
                 if wanted <= made["Labels"].items()
             ]
@@ -51,7 +53,7 @@ class Node:
             raise Refused(404, "No such container")
         if method != "GET":
             self.done.append((method, found[0], *verb))
-        return {"Id": found[0], "Config": self.made[found[0]][1]}
+        return {"Id": found[0], "Config": self.made[found[0]][1], "State": self.state}
 
     async def call(self, name: str, **fields: Any) -> Any:
         return await self.runtime.handlers[name](MESSAGES[f"{name}Request"](**fields))
@@ -117,6 +119,18 @@ async def test_a_short_id_means_the_pod_with_its_containers(node: Node) -> None:
     assert node.done == [("POST", main, "stop"), ("POST", pod, "stop")]
     await node.call("RemovePodSandbox", pod_sandbox_id=pod[:13])
     assert {("DELETE", main), ("DELETE", pod)} <= set(node.done)
+
+
+@pytest.mark.parametrize(
+    ("status", "error", "said"),
+    [("running", "", "is running"), ("exited", "", "has exited"), ("created", "no", "has exited")],
+)
+async def test_a_container_starts_only_once(node: Node, status: str, error: str, said: str) -> None:
+    main = await node.container(await node.pod())
+    node.state = {"Status": status, "Error": error}
+    with pytest.raises(Status, match=said):
+        await node.call("StartContainer", container_id=main)
+    assert ("POST", main, "start") not in node.done
 
 
 async def test_the_containers_of_a_pod_that_is_gone_are_removed(node: Node) -> None:
