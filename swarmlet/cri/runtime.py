@@ -26,9 +26,12 @@ from swarmlet.cri.records import CONTAINER, KIND, POD, SANDBOX
 from swarmlet.cri.streaming import Streaming
 from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Code, Status
+from swarmlet.waiting import for_each
 
 #: The longest wait for a container that is to stop, beyond the time that it was given.
 STOP_SECONDS = 30.0
+#: Of one pod's containers.
+STOPS_AT_ONCE = 16
 #: Of ExecSync's answer: the rest is thrown away, as the interface demands.
 OUTPUT_BYTES_MAX = 16 << 20
 #: Of a file with a seccomp profile. Docker's default one has 20 KB.
@@ -147,9 +150,10 @@ class Runtime:
     async def _stop_pod(self, request: Any) -> Any:
         pod = await self._find(request.pod_sandbox_id, SANDBOX)
         # Its containers outlive a pod that was removed by hand.
-        for row in await self._rows(CONTAINER, pod=pod or request.pod_sandbox_id):
-            if row["State"] == "running":
-                await self._stop_one(row["Id"], 10)
+        rows = await self._rows(CONTAINER, pod=pod or request.pod_sandbox_id)
+        running = [row["Id"] for row in rows if records.state_of(row["State"]) == Running.RUNNING]
+        # By force, as the interface says: a kubelet has given them their time with StopContainer.
+        await for_each(running, lambda id_: self._stop_one(id_, 0), at_once=STOPS_AT_ONCE)
         if pod:
             await self._stop_one(pod, 0)
         return MESSAGES["StopPodSandboxResponse"]()

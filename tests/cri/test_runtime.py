@@ -7,6 +7,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
 from swarmlet.agent.building import capabilities_of
 from swarmlet.agent.standalone.names import is_name
@@ -131,6 +132,26 @@ async def test_a_container_starts_only_once(node: Node, status: str, error: str,
     with pytest.raises(Status, match=said):
         await node.call("StartContainer", container_id=main)
     assert ("POST", main, "start") not in node.done
+
+
+@pytest.mark.parametrize("status", ["running", "paused"])
+async def test_a_pods_containers_are_killed_together(
+    node: Node, status: str, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.abc.Clock
+) -> None:
+    pod = await node.pod()
+    containers = [await node.container(pod) for _ in range(3)]
+    node.state["Status"] = status
+    stops, ask = {}, node.ask
+
+    async def slowly(method: str, path: str, **query: Any) -> Any:
+        if path.endswith("/stop"):
+            stops[path.split("/")[2]] = trio.current_time(), query["t"]
+            await trio.sleep(1)
+        return await ask(method, path, **query)
+
+    monkeypatch.setattr(node, "ask", slowly)
+    await node.call("StopPodSandbox", pod_sandbox_id=pod)
+    assert stops == {**dict.fromkeys(containers, (0, 0)), pod: (1, 0)}
 
 
 async def test_the_containers_of_a_pod_that_is_gone_are_removed(node: Node) -> None:
