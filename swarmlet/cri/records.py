@@ -291,6 +291,11 @@ def moment(text: str) -> int:
     return seconds * NANOSECONDS + int(rest.ljust(9, "0")[:9] or 0)
 
 
+def _created_at(row: Mapping[str, Any]) -> int:
+    """Of a row of `/containers/json`; a daemon of an earlier release has whole seconds only."""
+    return int(row.get("CreatedNano") or row["Created"] * NANOSECONDS)
+
+
 def state_of(word: str, error: str = "") -> int:
     """ContainerState of Docker's word. With an *error* it was to start, and will never."""
     if word == "created":
@@ -305,7 +310,7 @@ def read_sandbox(row: Mapping[str, Any]) -> Any:
         id=row["Id"],
         metadata=config.metadata,
         state=READY if row["State"] == "running" else NOT_READY,
-        created_at=int(row["Created"] * NANOSECONDS),
+        created_at=_created_at(row),
         labels=dict(config.labels),
         annotations=dict(config.annotations),
     )
@@ -339,7 +344,7 @@ def read_container(row: Mapping[str, Any], error: str = "") -> Any:
         image_ref=row["ImageID"],
         image_id=row["ImageID"],
         state=state_of(row["State"], error),
-        created_at=int(row["Created"] * NANOSECONDS),
+        created_at=_created_at(row),
         labels=dict(config.labels),
         annotations=dict(config.annotations),
     )

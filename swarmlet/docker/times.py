@@ -32,8 +32,13 @@ def timestamp(at: float) -> str:
     """Return RFC 3339 with nanoseconds, as Go writes it; Go's zero time for 0."""
     if at <= 0:
         return "0001-01-01T00:00:00Z"
-    whole, fraction = divmod(round(at * 1_000_000), 1_000_000)
-    return f"{_second(whole)}.{fraction:06d}000Z"
+    whole, fraction = divmod(nanoseconds_at(at), 1_000_000_000)
+    return f"{_second(whole)}.{fraction:09d}Z"
+
+
+def nanoseconds_at(at: float) -> int:
+    """Return the moment that timestamp() writes: a float holds no more than microseconds of it."""
+    return round(at * 1_000_000) * 1000
 
 
 @lru_cache(SECONDS_KEPT)

@@ -272,6 +272,12 @@ def main(folder: str, step: str) -> None:
     ).containers
     status = client.ask("ContainerStatus", container_id=listed.id).status
     assert (listed.state, status.state, status.exit_code) == (2, 2, 128)
+    assert listed.created_at == status.created_at
+    (listed_pod,) = client.ask("ListPodSandbox", filter={"id": id_}).items
+    assert (
+        listed_pod.created_at
+        == client.ask("PodSandboxStatus", pod_sandbox_id=id_).status.created_at
+    )
     assert (status.reason, status.image.image) == ("StartError", "busybox:latest")
     limits = {"memory_limit_in_bytes": 64 << 20, "cpu_shares": 100}
     client.ask("UpdateContainerResources", container_id=web, linux=limits)

@@ -30,7 +30,7 @@ from swarmlet.api.convert.hostwording import write_bindings
 from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs
 from swarmlet.api.convert.options import write_options
 from swarmlet.docker.ages import human_age
-from swarmlet.docker.times import nanoseconds, timestamp
+from swarmlet.docker.times import nanoseconds, nanoseconds_at, timestamp
 from swarmlet.fields.reader import without_empty
 from swarmlet.model.lans import IPVLAN
 from swarmlet.model.subnets import length_of
@@ -84,6 +84,7 @@ def write_row(container: Found, around: Around, aliases: Iterable[str] = ()) -> 
         **without_empty({"ImageManifestDescriptor": around.manifest_of(record.image)}),
         "Command": command_text(config.argv),
         "Created": int(record.created_at),
+        "CreatedNano": nanoseconds_at(record.created_at),  # not Docker's: a kubelet sorts by it
         "Ports": write_ports_row(container, around),
         "Labels": dict(config.labels),
         "State": str(container.phase),
