@@ -239,21 +239,21 @@ class _GrowingPool:
 
     def __init__(self) -> None:
         self._threads = trio.CapacityLimiter(LONG_MAX)
-        self._line = trio.Lock()
-        self._ended = Bell()
+        self._line = trio.lowlevel.ParkingLot()
         self._running = 0
 
     async def run(self, work: Callable[[], T]) -> T:
-        async with self._line:
-            if self._running >= LONG_AT_ONCE:
-                with trio.move_on_after(LONG_PATIENCE):
-                    await self._ended.wait()
+        if self._running >= LONG_AT_ONCE:
+            # Each has a deadline of its own: to pass one on along the line would take a turn of the
+            # loop for each, and turns are long when hundreds wait.
+            with trio.move_on_after(LONG_PATIENCE * (len(self._line) + 1)):
+                await self._line.park()
         self._running += 1
         try:
             return await trio.to_thread.run_sync(work, limiter=self._threads)
         finally:
             self._running -= 1
-            self._ended.ring()
+            self._line.unpark()
 
 
 _long = _GrowingPool()

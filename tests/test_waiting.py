@@ -8,7 +8,15 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.waiting import FairTurns, Together, for_each, run_long, run_stoppable
+from swarmlet.waiting import (
+    LONG_AT_ONCE,
+    LONG_PATIENCE,
+    FairTurns,
+    Together,
+    for_each,
+    run_long,
+    run_stoppable,
+)
 
 
 async def test_who_comes_while_work_is_done_shares_the_next_go() -> None:
@@ -100,5 +108,26 @@ async def test_long_work_keeps_no_short_work_waiting() -> None:
         try:
             with trio.fail_after(30):
                 assert await trio.to_thread.run_sync(int, "1") == await run_long(lambda: 1)
+        finally:
+            may_end.set()
+
+
+async def test_the_wait_for_a_thread_is_bounded_by_the_clock_though_turns_are_long(mock_clock):
+    may_end, begun = threading.Event(), threading.Semaphore(0)
+
+    def work() -> None:
+        begun.release()
+        may_end.wait()
+
+    async with trio.open_nursery() as nursery:
+        try:
+            for _ in range(LONG_AT_ONCE + 20):
+                nursery.start_soon(run_long, work)
+            await trio.testing.wait_all_tasks_blocked()
+            assert all(begun.acquire(timeout=10) for _ in range(LONG_AT_ONCE))
+            assert not begun.acquire(blocking=False)
+            mock_clock.jump(21 * LONG_PATIENCE)
+            await trio.testing.wait_all_tasks_blocked()
+            assert all(begun.acquire(timeout=10) for _ in range(20))
         finally:
             may_end.set()
