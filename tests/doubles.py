@@ -21,7 +21,7 @@ from swarmlet.api.calls.http import Respond
 from swarmlet.daemon.overlays import SwarmNetworks
 from swarmlet.images.config import ImageConfig
 from swarmlet.runtime.failures import NoSuchContainer
-from swarmlet.runtime.logs import Entries
+from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.spec import ContainerSpec, Process, Resources
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
 from swarmlet.waiting import FairTurns

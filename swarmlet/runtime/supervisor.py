@@ -37,8 +37,9 @@ from swarmlet.runtime import apparmor, cgroups, controls, idranges, latejoins
 from swarmlet.runtime.failures import NoLog, NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
 from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
+from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logrequest import found_address
-from swarmlet.runtime.logs import Entries, read_logs
+from swarmlet.runtime.logs import read_logs
 from swarmlet.runtime.makers import Maker, Own
 from swarmlet.runtime.others.programs import Programs
 from swarmlet.runtime.plan import Plan, controllers, map_text, reduction

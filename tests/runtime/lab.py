@@ -19,7 +19,7 @@ import trio
 from swarmlet.files import trees
 from swarmlet.runtime import cgroups, hostside, syscalls
 from swarmlet.runtime.host import Host, probe
-from swarmlet.runtime.logs import Entries
+from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.plan import Place, removal
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.supervisor import Supervisor

@@ -14,8 +14,9 @@ from typing import Any
 import pytest
 
 from swarmlet.runtime import logs
+from swarmlet.runtime.logentries import parse_entries
 from swarmlet.runtime.logfile import JsonFileLog
-from swarmlet.runtime.logs import _has_exited, _Reader, parse_entries
+from swarmlet.runtime.logs import _has_exited, _Reader
 
 #: Four lines fill a file.
 FILE_BYTES = 260

@@ -24,9 +24,10 @@ from swarmlet.runtime import logs
 from swarmlet.runtime.compressing import Compressions
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.journal import JournalLog, field
+from swarmlet.runtime.logentries import parse_entries, parse_entry
 from swarmlet.runtime.logfile import LINE_BYTES_MAX, JsonFileLog, LineSplitter, timestamp
 from swarmlet.runtime.logrequest import found_address
-from swarmlet.runtime.logs import _Reader, parse_entries, parse_entry, parse_time, read_logs
+from swarmlet.runtime.logs import _Reader, parse_time, read_logs
 from swarmlet.runtime.pump import Poller
 from swarmlet.runtime.spec import LogConfig, LogServer
 from swarmlet.waiting import Stopped

@@ -49,7 +49,8 @@ from swarmlet.images.config import ImageConfig
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
-from swarmlet.runtime.logs import Entries, read_logs
+from swarmlet.runtime.logentries import Entries
+from swarmlet.runtime.logs import read_logs
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import signal_number, validate_resources
 from swarmlet.runtime.state import ContainerState

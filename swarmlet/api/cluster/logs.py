@@ -48,7 +48,7 @@ from swarmlet.model import (
     TaskTemplate,
 )
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.logs import Entries
+from swarmlet.runtime.logentries import Entries
 from swarmlet.state import ClusterState
 
 #: A node's time to answer, and to send the next line when its log is not followed.

@@ -14,7 +14,7 @@ import trio
 
 from swarmlet.docker.multiplexing import LogPlace
 from swarmlet.model import Task
-from swarmlet.runtime.logs import Entries
+from swarmlet.runtime.logentries import Entries
 
 #: Pieces of a source, each of what was read at once, that wait to be merged.
 SOURCE_PIECES_MAX = 1

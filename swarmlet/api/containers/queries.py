@@ -59,7 +59,7 @@ from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import NotFound
-from swarmlet.runtime.logs import Entries
+from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.state import ContainerState
 
 FILTERS = (
