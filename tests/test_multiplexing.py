@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import accumulate
+
+import pytest
+
 from swarmlet.docker.multiplexing import (
     KEPT_BYTES,
     STDERR,
     STDOUT,
+    FrameReader,
     LogPlace,
     encode_frame,
     encode_frames,
@@ -39,6 +44,29 @@ def test_frames_of_many_lines_are_those_of_each() -> None:
     lines = [b"", b"a\n", bytes(KEPT_BYTES), b"b\n", bytes(70_000)]
     for stream in (STDOUT, STDERR):
         assert encode_frames(stream, lines) == b"".join(encode_frame(stream, x) for x in lines)
+
+
+def test_many_lines_are_taken_as_each_would_be() -> None:
+    place = LogPlace()
+    assert place.are_new(["1", "3", "2", "3"], [1, 2, 5, 1])
+    assert place.are_new(["3", "2"], [1, 1])
+    assert place.are_new([], [])
+    place.resume()
+    assert not place.are_new(["3"], [6])
+    assert place.known("3", 6) == 4
+    assert place.are_new(["4"], [1])
+
+
+@pytest.mark.parametrize("size", [1, 7, 8, 9, 50])
+def test_frames_come_as_soon_as_they_are_whole(size: int) -> None:
+    lines = [b"", b"a", bytes(20), b""]
+    text, reader = encode_frames(STDERR, lines), FrameReader()
+    ends = list(accumulate(8 + len(line) for line in lines))
+    found: list[tuple[int, bytes]] = []
+    for start in range(0, len(text), size):
+        found += reader.feed(text[start : start + size])
+        assert len(found) == sum(end <= start + size for end in ends)
+    assert found == [(STDERR, line) for line in lines]
 
 
 def test_lines_of_one_time_are_known_in_part() -> None:

@@ -6,6 +6,11 @@ Pure. Used where a container has no terminal: logs, attach, exec (API: stream fo
 from __future__ import annotations
 
 import struct
+from itertools import compress
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 STDOUT, STDERR = 1, 2
 STREAMS = {"stdout": STDOUT, "stderr": STDERR}
@@ -44,11 +49,15 @@ class _Heads(dict[int, bytes]):
 _HEADS = {stream: _Heads(stream) for stream in (STDOUT, STDERR)}
 
 
-def encode_frames(stream: int, lines: list[bytes]) -> bytes:
-    """Return a frame of STDOUT or STDERR for each of *lines*."""
-    pieces = [b""] * (2 * len(lines))
-    pieces[::2] = map(_HEADS[stream].__getitem__, map(len, lines))
-    pieces[1::2] = lines
+def encode_frames(stream: int, lines: list[bytes], before: bytes = b"") -> bytes:
+    """Return a frame of STDOUT or STDERR for each of *lines*, with *before* in front of it."""
+    heads, more = _HEADS[stream], len(before)
+    if len(lines) == 1:
+        return heads[more + len(lines[0])] + before + lines[0]
+    step = 3 if before else 2
+    pieces = [before] * (step * len(lines))
+    pieces[::step] = [heads[more + len(line)] for line in lines]
+    pieces[step - 1 :: step] = lines
     return b"".join(pieces)
 
 
@@ -61,20 +70,27 @@ class FrameReader:
 
     def __init__(self) -> None:
         self._buffer = bytearray()
+        self._needed = HEADER.size  # for the next frame, as far as is known
 
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
         """Return the frames that are complete now. Raises BadFrame."""
         self._buffer += data
-        frames = []
-        while len(self._buffer) >= HEADER.size:
-            stream, length = HEADER.unpack_from(self._buffer)
-            if stream not in (0, STDOUT, STDERR) or length > FRAME_BYTES_MAX:
+        if len(self._buffer) < self._needed:
+            return []
+        # A log has millions: the loop has nothing but local names, and copies each frame once.
+        text, unpack, head = bytes(self._buffer), HEADER.unpack_from, HEADER.size
+        frames, size, start, end = [], len(text), 0, head
+        while end <= size:
+            stream, length = unpack(text, start)
+            if stream > STDERR or length > FRAME_BYTES_MAX:
                 raise BadFrame(f"stream {stream}, {length} bytes")
-            end = HEADER.size + length
-            if len(self._buffer) < end:
+            end += length
+            if end > size:
                 break
-            frames.append((stream, bytes(self._buffer[HEADER.size : end])))
-            del self._buffer[:end]
+            frames.append((stream, text[start + head : end]))
+            start, end = end, end + head
+        del self._buffer[:start]
+        self._needed = end - start
         return frames
 
 
@@ -103,6 +119,17 @@ class LogPlace:
     def is_new(self, time_text: str) -> bool:
         """Take the next line; return whether it was not read before."""
         return not self.known(time_text, 1)
+
+    def are_new(self, times: list[str], counts: Iterable[int]) -> bool:
+        """Take so many lines of each of *times*, if none can have been read before; else none."""
+        if self._is_resuming:
+            return False
+        newest = max(times, default="")
+        if newest > self.time:
+            self.time, self._seen = newest, 0
+        if newest == self.time:
+            self._seen += sum(compress(counts, map(newest.__eq__, times)))
+        return True
 
     def known(self, time_text: str, count: int) -> int:
         """Take the next *count* lines, which have one time; return how many were read before."""

@@ -1,16 +1,24 @@
-"""From the lines of a json-file log (logfile.py) back to what the container wrote. Pure."""
+"""From the lines of a json-file log (logfile.py) back to what the container wrote. Pure.
+
+To parse each line as JSON takes many times as long as to read it. But the entries of our writer
+differ only in their texts, their streams and the digits of their times. A block of such is regular:
+it is cut, checked and unescaped as a whole, by loops in C. Anything else is parsed line by line,
+which also defines the result.
+"""
 
 from __future__ import annotations
 
 import json
+import re
+from io import BytesIO
+from itertools import compress, count, pairwise
+from operator import itemgetter, ne
 from typing import TypeAlias
 
-from swarmlet.runtime.logfile import LINE_END
-
-#: Entries of fewer bytes are no run: to look for its end would cost more than to parse each.
-RUN_BYTES_MIN = 8192
-#: The same where times count: there each entry that is not in a run is merged and written alone.
-TIMED_RUN_BYTES_MIN = 1024
+#: A block that is not regular is tried again in parts of this size: most of them are.
+PART_BYTES = 8192
+#: So few bytes, as a follower gets them, are parsed sooner than they are checked.
+ALONE_BYTES = 1024
 
 #: Entries that were written at once: their stream, their time as in the file, with nanoseconds, and
 #: their lines, each of which ends with b"\\n" unless it was cut or unended. Logs have millions of
@@ -18,112 +26,131 @@ TIMED_RUN_BYTES_MIN = 1024
 #: other on one stream may be one, with the time of the first.
 Entries: TypeAlias = tuple[str, str, list[bytes]]
 
-
-#: What stands in each of our entries before its text, and behind it.
-_BEFORE, _BEHIND = b'{"log":"', b'","stream":"'
-#: Steps to the end of a run: the last is shorter than any entry.
-_STEPS = [1 << power for power in range(15, 5, -1)]
+#: What stands before the text of each entry, and how its tail begins: all behind a whole line.
+_BEFORE, _BEHIND = b'{"log":"', b'\\n","stream":"'
+#: A tail, after its backslash.
+_TAIL = re.compile(
+    rb'n","stream":"std(?:out|err)",(?:"attrs":\{(?:"(?:[^"\\]|\\.)*+"[:,]?)*+\},)?'
+    rb'"time":"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}Z"\}\n'
+)
+_TIME = slice(-len(b'2024-01-01T00:00:00.123456789Z"}\n'), -len(b'"}\n'))
+#: By the first letter in which they differ.
+_STREAMS = {ord("o"): "stdout", ord("e"): "stderr"}
+_ONE_STREAM = re.compile(rb"o+|e+")
+_ZEROS = bytes.maketrans(b"123456789", b"000000000")
+#: Not strict: it takes the ends of lines inside a string, so that one string can hold a block.
+_JSON = json.JSONDecoder(strict=False)
 
 
 def parse_entries(text: bytes, *, timed: bool = True) -> list[Entries]:
     """Return the entries in *text*, whole lines of the file, without those that are torn.
 
-    What a container wrote at once is a run of entries that are alike but for their texts, and is
-    parsed as one; what it wrote line by line only if the times do not matter.
+    Lines that follow each other on one stream come together: if *timed*, only those of one time.
     """
-    found: list[Entries] = []
-    start, least = 0, TIMED_RUN_BYTES_MIN if timed else RUN_BYTES_MIN
+    if len(text) > ALONE_BYTES and (found := _parse_regular(text, timed)):
+        return found
+    found, start = [], 0
     while start < len(text):
-        end, behind = _end_of_run(text, start)
-        run = _parse_run(text[start:end], behind) if end - start > least else None
-        if run is not None:
-            found.append(run)
-        else:
-            end = text.find(b"\n", start + RUN_BYTES_MIN) + 1 or len(text)
-            piece = text[start:end]
-            found += (not timed and _parse_stream(piece)) or _parse_each(piece)
+        end = text.find(b"\n", start + PART_BYTES) + 1 or len(text)
+        part = text[start:end]
+        found += (len(part) < len(text) and _parse_regular(part, timed)) or _parse_each(part)
         start = end
     return found
 
 
-#: What stands between two texts: a stream and a time, which have one length, and constant words.
-_ENDED, _BETWEEN = b'\\n","stream":"', b'"}\n' + _BEFORE
-_MIDDLES = {_ENDED + stream + b'","time":"' for stream in (b"stdout", b"stderr")}
-_TIME_BYTES = len("2024-01-01T00:00:00.123456789Z")
-_MIDDLE_BYTES = len(min(_MIDDLES))
-
-
-def _parse_stream(text: bytes) -> list[Entries]:
-    """Return the entries in *text* as one; none if they differ in more than their times."""
-    # No text has a quote that is not escaped, so this is between two entries and nowhere else.
-    parts = text[len(_BEFORE) : -len(_BETWEEN) + len(_BEFORE)].split(_BETWEEN)
-    behind = -_TIME_BYTES - _MIDDLE_BYTES
-    middles = {part[behind:-_TIME_BYTES] for part in parts}
-    middle = middles.pop()
-    is_ours = text.startswith(_BEFORE) and text.count(b"\n") == len(parts)
-    if middles or middle not in _MIDDLES or not is_ours:
+def _parse_regular(text: bytes, timed: bool) -> list[Entries]:
+    """Return the entries in *text*; none unless it is regular."""
+    first = text[: text.find(b"\n") + 1]
+    behind = first.rfind(_BEHIND)
+    if behind < 0 or not _TAIL.fullmatch(first, behind + 1) or parse_entry(first) is None:
         return []
-    stream = middle[len(_ENDED) :][:6].decode()
-    time = parts[0][-_TIME_BYTES:].decode()
+    fronts, tails = _cut(text, first, len(first) - behind)
+    letter = tails[0].find(b'"std') + len(b'"std')
+    # Where a tail differs from the one before, entries begin; no other needs a look.
+    starts = [0, *compress(count(1), map(ne, tails, tails[1:]))]
+    distinct = tails if len(starts) == len(tails) else [tails[start] for start in starts]
+    joined = b"".join(distinct)
+    if not _are_alike(distinct, joined):
+        return []
+    lines = _lines_of(fronts, len(tails))
+    if not lines:
+        return []
+    if not timed:
+        letters = joined[letter :: len(tails[0])]
+        starts = [starts[same.start()] for same in _ONE_STREAM.finditer(letters)]
+    return [
+        (_STREAMS[tails[start][letter]], tails[start][_TIME].decode(), lines[start:end])
+        for start, end in pairwise([*starts, len(lines)])
+    ]
+
+
+def _cut(text: bytes, first: bytes, tail_bytes: int) -> tuple[bytes, list[bytes]]:
+    """Return what the entries in *text* have before their tails, as lines of a text, and those."""
+    if first.count(b"\\") == 1:
+        # Likely only the ends of lines are escaped. To cut there takes half as long as slices do.
+        halves = BytesIO(text.replace(b"\\", b"\n")).readlines()
+        # replace() finds a byte by memchr(3), and count() does not.
+        if len(halves) == 2 * (len(text) - len(text.replace(b"\n", b""))):
+            return b"".join(halves[::2]), halves[1::2]
+    rows = BytesIO(text).readlines()
+    fronts = [*map(itemgetter(slice(-tail_bytes)), rows), b""]
+    return b"\n".join(fronts), list(map(itemgetter(slice(-tail_bytes, None)), rows))
+
+
+def _are_alike(tails: list[bytes], joined: bytes) -> bool:
+    """Whether *tails*, which are *joined* too, differ only in digits and in their streams."""
+    found, first = joined.translate(_ZEROS), tails[0].translate(_ZEROS)
+    if found == first * len(tails):
+        return True
+    errors, output = b'"stream":"stderr"', b'"stream":"stdout"'
+    return found.replace(errors, output) == first.replace(errors, output) * len(tails)
+
+
+def _lines_of(fronts: bytes, number: int) -> list[bytes]:
+    """Return the lines that the *fronts* of *number* entries hold; none if one is not ours."""
+    escaped = fronts[len(_BEFORE) :].replace(b"\n" + _BEFORE, b"\n")
+    if not fronts.startswith(_BEFORE) or len(fronts) - len(escaped) != number * len(_BEFORE):
+        return []
     try:
-        return [(stream, time, _plain([part[:behind] for part in parts], text))]
+        lines = BytesIO(_unescape(escaped)).readlines()
     except ValueError:
-        return []  # not ours
+        return []
+    return lines if len(lines) == number else []
 
 
-def _end_of_run(text: bytes, start: int) -> tuple[int, bytes]:
-    """Return where the run of entries ends that begins at *start*, and what follows their texts.
-
-    It is the same in the whole run, whose end a binary search finds.
-    """
-    end = text.find(b"\n", start) + 1 or len(text)
-    behind = text[text.find(_BEHIND, start, end) : end]
-    if not text.endswith(behind, start, text.find(b"\n", end) + 1):
-        return end, behind  # it was written alone, as most are
-    for step in _STEPS:
-        further = text.find(b"\n", end + step) + 1
-        if text.endswith(behind, start, further):
-            end = further
-    return end, behind
+def _unescape(escaped: bytes) -> bytes:
+    """Return what the inside of a JSON string stands for. Raises ValueError."""
+    if not escaped.isascii():
+        escaped.decode()  # a damaged file may have other bytes than UTF-8
+    if b"\\" not in escaped and b'"' not in escaped:
+        return escaped
+    # Of programs that log in JSON: a backslash before each quote, and no other.
+    plain = escaped.translate(None, b"\\")
+    if len(escaped) - len(plain) == escaped.count(b'"') == escaped.count(b'\\"'):
+        return plain
+    text: str = _JSON.decode(f'"{escaped.decode()}"')
+    return text.encode()
 
 
-def _parse_run(text: bytes, behind: bytes) -> Entries | None:
-    """Return the entries in *text*, which have *behind* after their texts; None if one has not."""
-    ended = b"\\n" + behind
-    lines = text[len(_BEFORE) : -len(ended)].split(ended + _BEFORE)
-    if text.count(b"\n") != len(lines) or not text.startswith(_BEFORE) or not text.endswith(ended):
-        return None
-    try:
-        found = json.loads(_BEFORE + behind)
-        return found["stream"], found["time"], _plain(lines, text)
-    except (ValueError, KeyError, TypeError, AttributeError):
-        return None  # not ours
-
-
-def _plain(lines: list[bytes], text: bytes) -> list[bytes]:
-    """Return *lines* as they were written. They are from *text*, without their escaped ends."""
-    if text.count(b"\\") > len(lines):  # more than the ends of lines is escaped
-        marked = LINE_END.join(lines)
-        plain = marked.replace(b'\\"', b'"')
-        if b"\\" in plain:  # not only quotes
-            plain = json.loads(b'"%b"' % marked, strict=False).encode(errors="surrogatepass")
-        lines = plain.split(LINE_END)
-    return [line + b"\n" for line in lines]
+_NOT_AN_ENTRY = (ValueError, KeyError, TypeError, AttributeError, RecursionError)
 
 
 def _parse_each(text: bytes) -> list[Entries]:
     try:
         # All at once, as one array, takes a third of the time.
-        return [_entry(found) for found in json.loads(b"[%b]" % text[:-1].replace(b"\n", b","))]
-    except (ValueError, KeyError, TypeError, AttributeError):
-        return [line for raw in text.split(b"\n") if (line := parse_entry(raw)) is not None]
+        found = _JSON.decode((b"[%b]" % text.removesuffix(b"\n").replace(b"\n", b",")).decode())
+        if len(found) == text.count(b"\n"):  # else a damaged line has passed for two, or for half
+            return [_entry(one) for one in found]
+    except _NOT_AN_ENTRY:
+        pass
+    return [line for raw in text.split(b"\n") if (line := parse_entry(raw)) is not None]
 
 
 def parse_entry(raw: bytes) -> Entries | None:
     """Return the entry in one line of the file; None for a torn one."""
     try:
-        return _entry(json.loads(raw))
-    except (ValueError, KeyError, TypeError, AttributeError):
+        return _entry(_JSON.decode(raw.decode()))
+    except _NOT_AN_ENTRY:
         return None
 
 

@@ -30,13 +30,15 @@ from swarmlet.runtime.watching import watching
 from swarmlet.waiting import run_stoppable
 
 #: Bytes read from a log file at a time. To parse them takes the daemon's loop half a millisecond,
-#: and a whole one if the container wrote line by line. Larger ones are mapped again for each read.
+#: and two if each line has its own time, which counts. Larger ones are mapped again for each read.
 READ_BYTES = 120 * 1024
 #: So many reads for one visit to the worker thread, which costs as much as parsing what one brings.
 READS_AT_ONCE = 8
 #: What all readers of a process read ahead together, and what each may all the same: the logs of
 #: a service with hundreds of tasks are read side by side.
-AHEAD_BYTES, AHEAD_BYTES_MIN = 2 << 20, 16 * 1024
+AHEAD_BYTES, AHEAD_BYTES_MIN = 3 << 20, 16 * 1024
+#: Less than this, as followers get it, does not queue behind those who read much.
+TURN_BYTES_MIN = 4096
 #: A line of a log file: 16 KiB of text, each byte at most six in JSON, and the rest.
 ENTRY_BYTES_MAX = 128 * 1024
 #: Tries to find a file between two rotations. After them lines may be missed, or come twice.
@@ -62,7 +64,7 @@ async def read_logs(
 
     With *follow*, go on until *ended* says that the container writes no more; without, to where the
     log ends now, however fast it grows. *tail* counts entries of both streams, as Docker does.
-    Without *timed*, lines of one stream come together, with one time, which takes half as long.
+    Without *timed*, lines of one stream come together, with one time, which is quicker.
     """
     wanted = {name for name, on in (("stdout", stdout), ("stderr", stderr)) if on}
     # Python knows microseconds: entries of the whole last one are included.
@@ -79,14 +81,14 @@ async def read_logs(
         while True:
             # The order matters: what is written before the end is read after it was seen.
             over = not follow or ended() or _has_exited(path)
-            if cached := reader.read_cached():
-                texts = [cached]
-                await trio.lowlevel.checkpoint()
-            else:
+            texts = [reader.read_cached()]
+            if not texts[0]:
                 texts = await trio.to_thread.run_sync(reader.read_some)
-            for text in texts:
+            has_read = bool(texts)
+            while texts:
+                await wait_for_turn(len(texts[0]))
                 # Here, not in the thread: that would hold Python's lock each time others need it.
-                piece = parse_entries(text, timed=timed or is_early)
+                piece = parse_entries(texts.pop(0), timed=timed or is_early)
                 if is_early:
                     piece = list(dropwhile(lambda one: _time_of(one) < first_moment, piece))
                     is_early = not piece
@@ -100,11 +102,30 @@ async def read_logs(
                         return
                 if piece:
                     yield piece
-            if texts:
+            if has_read:
                 continue
             if over or watch is None:
                 return
             await watch.wait()
+
+
+_TURNS: trio.lowlevel.RunVar[trio.Lock] = trio.lowlevel.RunVar("turns at logs")
+
+
+async def wait_for_turn(size: int) -> None:
+    """Wait before the work on *size* bytes of a log: one such piece is done in a round of the loop.
+
+    Else each step of another request would wait for a piece of each of hundreds of logs.
+    """
+    if size < TURN_BYTES_MIN:
+        await trio.lowlevel.checkpoint()
+        return
+    try:
+        turns = _TURNS.get()
+    except LookupError:
+        _TURNS.set(turns := trio.Lock())
+    async with turns:  # a checkpoint; the next in line wakes in the round after this one
+        pass
 
 
 def _has_exited(path: str) -> bool:
@@ -176,14 +197,15 @@ class _File:
     def size(self) -> int:
         return os.fstat(self.stream.fileno()).st_size
 
-    def read_cached(self, size: int) -> bytes:
+    def read_cached(self, size: int) -> bytearray:
         """Read what needs no disk; nothing if the file system or this Python cannot tell."""
         buffer, offset, count = bytearray(size), self.stream.tell(), 0
         if not self._compressed:
             with contextlib.suppress(OSError, NotImplementedError):
                 count = os.preadv(self.stream.fileno(), [buffer], offset, RWF_NOWAIT)
                 self.stream.seek(offset + count)
-        return bytes(memoryview(buffer)[:count])
+        del buffer[count:]
+        return buffer
 
     def seek_last(self, count: int, end: int, go_on: Callable[[], None]) -> int:
         """Stand before the last *count* lines of those up to *end*.
@@ -301,6 +323,7 @@ class _Reader:
         self._end = 0
         self._is_last = False  # whether that is the file at hand
         self._rest = b""
+        self._has_read = False
 
     def start(
         self, tail: int | None = None, since: str = "", go_on: Callable[[], None] = lambda: None
@@ -343,6 +366,8 @@ class _Reader:
 
     @property
     def _share(self) -> int:
+        if not self._has_read:
+            return AHEAD_BYTES_MIN  # hundreds of others may be about to begin
         return max(AHEAD_BYTES_MIN, AHEAD_BYTES // max(1, len(self._all)))
 
     def read(self) -> bytes:
@@ -363,13 +388,15 @@ class _Reader:
         """As read(), but it never waits for a disk, and so needs no thread; it may find none."""
         return self._whole_lines(self._file.read_cached(self._readable())) if self._file else b""
 
-    def _whole_lines(self, chunk: bytes) -> bytes:
-        text = self._rest + chunk
-        end = text.rfind(b"\n") + 1
-        self._rest = text[end:]
+    def _whole_lines(self, chunk: bytes | bytearray) -> bytes:
+        self._has_read |= bool(chunk)
+        text, end = b"", chunk.rfind(b"\n") + 1
+        if end:
+            text, self._rest = self._rest + memoryview(chunk)[:end], b""  # one copy
+        self._rest += chunk[end:]
         if len(self._rest) > ENTRY_BYTES_MAX:
             self._rest = b""  # no entry of ours
-        return text[:end]
+        return text
 
     def _take(self, file: _File) -> None:
         """Go on with *file* in place of the file at hand."""

@@ -17,9 +17,9 @@ from swarmlet.api.cluster.logs import ORDER_SECONDS
 from swarmlet.api.cluster.merging import Merge, Source
 from swarmlet.api.containers.logoptions import (
     LogOptions,
-    read_run,
+    read_runs,
+    write_details,
     write_entries,
-    write_head,
     write_runs,
 )
 from swarmlet.docker.loglines import read_details
@@ -108,14 +108,14 @@ def test_the_leader_reads_runs_as_it_reads_the_single_lines_of_older_nodes(detai
     singly = FrameReader().feed(write_entries(options, written, said, terminal=False))
     assert (len(in_runs), len(singly)) == (3, 5)
     for sent in (in_runs, singly):
-        runs = [read_run(options, frame) for _, frame in sent]
-        found = [(at, line) for at, _, some in runs for line in some]
+        told, runs = read_runs(options, sent)
+        found = [(at, line) for _, at, some in runs for line in some]
         assert found == [(at, line) for _, at, some in written for line in some]
-        assert read_details(runs[0][1]) == (said if details else {})
+        assert read_details(told) == (said if details else {})
 
 
 def test_details_are_quoted_so_that_the_client_can_split_them() -> None:
-    head = write_head(LogOptions(details=True), "", {"team": "a, b=c", "path": "/x y"})
+    head = write_details({"team": "a, b=c", "path": "/x y"})
     assert head == b"path=%2Fx+y,team=a%2C+b%3Dc "
 
 
@@ -420,8 +420,8 @@ def _source() -> Source:
     return Source(Task(id=TaskId("t"), service=ServiceId("s"), spec_version=1), "t")
 
 
-def _line(at: str) -> tuple[str, str, list[bytes]]:
-    return "stdout", at, [b""]
+def _line(at: str) -> tuple[str, bytes]:
+    return at, at.encode()
 
 
 async def test_merge_waits_for_certainty_when_nothing_is_followed() -> None:
@@ -430,51 +430,54 @@ async def test_merge_waits_for_certainty_when_nothing_is_followed() -> None:
     merge.add(one)
     merge.add(two)
     merge.close()
-    await one.send([_line("2")])
-    one.close()
+
+    async def send_one() -> None:
+        await one.send([_line("2")])
+        one.close()
+
     async with trio.open_nursery() as nursery:
-        found = []
+        nursery.start_soon(send_one)
+        found: list[bytes] = []
 
         async def collect() -> None:
             while await merge.wait():
-                while merged := merge.take():
-                    found.append(merged[1][1])
+                found.extend(merge.take(100))
 
         nursery.start_soon(collect)
         await trio.testing.wait_all_tasks_blocked()
         assert found == []  # two may have an older one
         await two.send([_line("1"), _line("3")])
         two.close()
-    assert found == ["1", "2", "3"]
+    assert found == [b"1", b"2", b"3"]
 
 
 async def test_merge_that_follows_waits_once_for_a_silent_source(
-    autojump_clock: trio.testing.MockClock,
+    autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
 ) -> None:
     merge = Merge(patience=ORDER_SECONDS)
     busy, silent = _source(), _source()
     merge.add(busy)
     merge.add(silent)
     began = trio.current_time()
-    await busy.send([_line(f"{number:02}") for number in range(50)])
+    nursery.start_soon(busy.send, [_line(f"{number:02}") for number in range(50)])
     for number in range(50):
-        while (merged := merge.take()) is None:
+        while not (merged := merge.take(1)):
             assert await merge.wait()
-        assert merged[1][1] == f"{number:02}"
+        assert merged == [b"%02d" % number]
     assert trio.current_time() - began == pytest.approx(ORDER_SECONDS)
 
 
 async def test_merge_that_follows_waits_once_for_all_that_fell_silent(
-    autojump_clock: trio.testing.MockClock,
+    autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
 ) -> None:
     merge, began = Merge(patience=ORDER_SECONDS), trio.current_time()
     for number in reversed(range(100)):
         merge.add(source := _source())
-        await source.send([_line(f"{number:02}")])
+        nursery.start_soon(source.send, [_line(f"{number:02}")])
     for number in range(100):
-        while (merged := merge.take()) is None:
+        while not (merged := merge.take(1)):
             assert await merge.wait()
-        assert merged[1][1] == f"{number:02}"
+        assert merged == [b"%02d" % number]
     assert trio.current_time() - began == pytest.approx(ORDER_SECONDS)
 
 
@@ -490,15 +493,15 @@ async def test_merge_that_follows_waits_for_a_source_that_it_has_held_up(
             await long.send([_line(str(number))])
             await trio.sleep(ORDER_SECONDS / 2)
 
-    await short.send([_line("9")])
     async with trio.open_nursery() as nursery:
+        nursery.start_soon(short.send, [_line("9")])
         nursery.start_soon(read_on)
         for number in range(10):
             if number % 3 == 0:
                 await trio.sleep(60)  # a slow client
-            while (merged := merge.take()) is None:
+            while not (merged := merge.take(1)):
                 assert await merge.wait()
-            assert merged[1][1] == str(number)
+            assert merged == [b"%d" % number]
 
 
 async def test_task_that_was_just_started_again_shows_its_last_words(web: Api) -> None:

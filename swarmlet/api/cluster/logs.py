@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, closing
 from dataclasses import replace
+from operator import itemgetter
 
 import trio
 
@@ -26,14 +27,14 @@ from swarmlet.api.cluster.merging import Merge, Source
 from swarmlet.api.containers.logoptions import (
     LogOptions,
     parse_log_options,
-    read_run,
-    write_entries,
+    read_runs,
+    write_each,
     write_query,
 )
 from swarmlet.api.containers.queries import containers_of_task, open_logs
 from swarmlet.api.convert.node import node_name
 from swarmlet.docker.loglines import read_details
-from swarmlet.docker.multiplexing import STDERR, BadFrame, FrameReader, content_type
+from swarmlet.docker.multiplexing import BadFrame, FrameReader, LogPlace, content_type
 from swarmlet.docker.times import parse_timestamp, timestamp
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.view import View
@@ -49,6 +50,7 @@ from swarmlet.model import (
 )
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logentries import Entries
+from swarmlet.runtime.logs import wait_for_turn
 from swarmlet.state import ClusterState
 
 #: A node's time to answer, and to send the next line when its log is not followed.
@@ -78,6 +80,20 @@ NO_CONTAINER = "its node has no container of the task"
 def _note(text: str, at: str = "") -> Entries:
     """Return a line of our own for standard error."""
     return "stderr", at or timestamp(time.time()), [f"{text}\n".encode()]
+
+
+_TIME, _LINES = itemgetter(1), itemgetter(2)
+
+
+def _new_in(piece: list[Entries], place: LogPlace) -> list[Entries]:
+    """Return what of *piece* was not read before, and go on to its end."""
+    if place.are_new(list(map(_TIME, piece)), map(len, map(_LINES, piece))):
+        return piece
+    return [
+        (stream, at, some[known:])
+        for stream, at, some in piece
+        if (known := place.known(at, len(some))) < len(some)
+    ]
 
 
 class NoContainer(Exception):
@@ -110,30 +126,27 @@ class ServiceLogs:
         """*of*: the one container of a single task that is meant."""
         async with trio.open_nursery() as nursery:
             self._asked.update(task.id for task in tasks)
+            self._crowds.update(task.node for task in tasks[:SOURCES_MAX])
             shown = 0
             for task in tasks:
                 if len(self._merge) >= SOURCES_MAX:
                     break
                 self._start(nursery, task, self._options, "" if of == task.id else of)
-                self._crowds[task.node] += 1
                 shown += 1
+                await trio.lowlevel.checkpoint()  # each begins with a thread or a handshake
             if self._options.follow and self._service is not None:
                 nursery.start_soon(self._watch_for_tasks, nursery)
             else:
                 self._merge.close()
-            waiting = bytearray()
             while True:
-                while len(waiting) < SEND_BYTES and (merged := self._merge.take()) is not None:
-                    waiting += self._write(*merged)
-                if waiting:
-                    await send(bytes(waiting))
-                    waiting.clear()
+                if merged := self._merge.take(SEND_BYTES):
+                    await send(b"".join(merged))
                 elif not await self._merge.wait():
                     break
             nursery.cancel_scope.cancel()
         if shown < len(tasks):
             text = f"warning: only the newest {shown} of {len(tasks)} tasks are shown"
-            await send(self._write(Source(tasks[0], ""), _note(text)))
+            await send(b"".join(self._write(Source(tasks[0], ""), [_note(text)])))
 
     def _start(self, nursery: trio.Nursery, task: Task, options: LogOptions, of: str = "") -> None:
         self._asked.add(task.id)
@@ -198,13 +211,7 @@ class ServiceLogs:
         try:
             async with aclosing(self._read(source, options)) as lines:
                 async for piece in lines:
-                    new = [
-                        (stream, at, some[known:] if known else some)
-                        for stream, at, some in piece
-                        if (known := source.place.known(at, len(some))) < len(some)
-                    ]
-                    if new:
-                        await source.send(new)
+                    await self._send(source, _new_in(piece, source.place))
         except NoContainer:
             return NO_CONTAINER
         except (ControlError, RuntimeFailure, Broken, BadFrame, ApiError) as exc:
@@ -234,7 +241,7 @@ class ServiceLogs:
         if node is None:
             problem = "the node was removed from the swarm"
         where = _described(node, source.task)
-        await source.send([_note(f"warning: {text.format(where)}: {problem}", at)])
+        await self._send(source, [_note(f"warning: {text.format(where)}: {problem}", at)])
 
     def _before_gap(self, source: Source) -> str:
         """A time before the lines still to come: a client goes on from the latest that it saw."""
@@ -268,14 +275,14 @@ class ServiceLogs:
         if options.tail is not None:
             kept = kept[max(0, len(kept) - options.tail) :]
         if options.stdout and kept:
-            await source.send([("stdout", at, [f"{text}\n".encode() for text in kept])])
+            await self._send(source, [("stdout", at, [f"{text}\n".encode() for text in kept])])
         if options.stderr and kept:
             code = f" with exit code {kept_of.exit_code}" if kept_of.exit_code is not None else ""
             text = (
                 f"note: the container is gone; these were its last lines. It ended{code}: "
                 f"{kept_of.error or kept_of.message}"
             )
-            await source.send([_note(text, at)])
+            await self._send(source, [_note(text, at)])
 
     def _read(self, source: Source, options: LogOptions) -> AsyncGenerator[list[Entries], None]:
         """What the task's log has, in pieces; the last of what is known goes out at once."""
@@ -318,19 +325,25 @@ class ServiceLogs:
                     chunk = await upstream.receive()
                 if not chunk:
                     return
-                piece = []
-                for stream, data in reader.feed(chunk):
-                    time_text, details, lines = read_run(options, data)
-                    if details and not source.attributes:
-                        source.attributes = read_details(details)
-                    piece.append(("stderr" if stream == STDERR else "stdout", time_text, lines))
+                await wait_for_turn(len(chunk))
+                details, piece = read_runs(options, reader.feed(chunk))
+                if details and not source.attributes:
+                    source.attributes = read_details(details)
+                del chunk  # hundreds of sources wait below
                 if piece:
                     yield piece
         finally:
             with trio.CancelScope(shield=True):
                 await upstream.aclose()
 
-    def _write(self, source: Source, entries: Entries) -> bytes:
+    async def _send(self, source: Source, piece: list[Entries]) -> None:
+        """Hand *piece* to the merge, and empty it: hundreds of sources wait here at once."""
+        written = list(zip(map(_TIME, piece), self._write(source, piece), strict=True))
+        piece.clear()
+        if written:
+            await source.send(written)
+
+    def _write(self, source: Source, piece: list[Entries]) -> list[bytes]:
         task, name = source.task, source.name
         details = {
             **source.attributes,
@@ -341,8 +354,8 @@ class ServiceLogs:
         }
         # Docker's client knows of one container in a task, and says nothing of others.
         mark = f"{name} | " if name and self._options.container is None else ""
-        return write_entries(
-            self._options, [entries], details, terminal=self._terminal, mark=mark.encode()
+        return write_each(
+            self._options, piece, details, terminal=self._terminal, mark=mark.encode()
         )
 
 

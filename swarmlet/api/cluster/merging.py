@@ -9,15 +9,15 @@ import heapq
 import math
 from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping, Sequence
+from typing import TypeAlias
 
 import trio
 
 from swarmlet.docker.multiplexing import LogPlace
 from swarmlet.model import Task
-from swarmlet.runtime.logentries import Entries
 
-#: Pieces of a source, each of what was read at once, that wait to be merged.
-SOURCE_PIECES_MAX = 1
+#: Lines of one time, as the client reads them: a source writes a whole piece at once.
+Written: TypeAlias = tuple[str, bytes]
 
 
 class Source:
@@ -34,16 +34,17 @@ class Source:
         self.is_over = False
         self.sent_at = math.inf  # when its last piece came; infinite while one does
         self.on_news: Callable[[Source], None] = lambda _: None
-        self._in, self._out = trio.open_memory_channel[Sequence[Entries]](SOURCE_PIECES_MAX)
-        self.lines: deque[Entries] = deque()  # that were not merged yet
+        self._in, self._out = trio.open_memory_channel[Sequence[Written]](0)
+        self.lines: deque[Written] = deque()  # that were not merged yet
         self.attributes: Mapping[str, str] = {}  # what its log's options add to the details
         self.place = LogPlace()  # what its node has sent
 
-    async def send(self, piece: Sequence[Entries]) -> None:
+    async def send(self, piece: Sequence[Written]) -> None:
+        """Return when the merge has taken *piece*: only then is it worth reading the next."""
         self.sent_at = math.inf
+        self.on_news(self)  # which is looked into no sooner than this task waits
         await self._in.send(piece)
         self.sent_at = trio.current_time()
-        self.on_news(self)
 
     def close(self) -> None:
         self._in.close()
@@ -101,22 +102,31 @@ class Merge:
             self._news.add(source)
             self._more.set()
 
-    def take(self) -> tuple[Source, Entries] | None:
-        """Return the oldest lines if it is certain that they are."""
-        if self._news or self._awaited:
-            self._look()
-        if self._awaited or not self._heads:
-            return None
-        _, place, source = self._heads[0]
-        entries = source.lines.popleft()
-        if source.lines:
-            heapq.heapreplace(self._heads, (source.lines[0][1], place, source))
-        else:
-            heapq.heappop(self._heads)
-            self._empty[source] = place
-            self._awaited[source] = min(source.sent_at, trio.current_time()) + self._patience
-            self._news.add(source)
-        return source, entries
+    def take(self, bytes_max: int) -> list[bytes]:
+        """Return the oldest lines as far as it is certain that they are, about *bytes_max*."""
+        heads, taken = self._heads, []
+        while bytes_max > 0:
+            if self._news or self._awaited:
+                self._look()
+            if self._awaited or not heads:
+                break
+            while bytes_max > 0:  # all that is done for each line
+                _, place, source = heads[0]
+                lines = source.lines
+                text = lines.popleft()[1]
+                taken.append(text)
+                bytes_max -= len(text)
+                if not lines:
+                    heapq.heappop(heads)
+                    self._await(source, place)
+                    break
+                heapq.heapreplace(heads, (lines[0][0], place, source))
+        return taken
+
+    def _await(self, source: Source, place: int) -> None:
+        self._empty[source] = place
+        self._awaited[source] = min(source.sent_at, trio.current_time()) + self._patience
+        self._news.add(source)
 
     def _look(self) -> None:
         while self._news:
@@ -126,7 +136,7 @@ class Merge:
                 place = self._empty.pop(source)
                 self._awaited.pop(source, None)
                 if source.lines:
-                    heapq.heappush(self._heads, (source.lines[0][1], place, source))
+                    heapq.heappush(self._heads, (source.lines[0][0], place, source))
         now = trio.current_time()
         while self._awaited and next(iter(self._awaited.values())) <= now:
             self._awaited.popitem(last=False)

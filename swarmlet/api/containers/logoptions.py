@@ -6,13 +6,12 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 from io import BytesIO
-from itertools import groupby
-from operator import itemgetter
 from urllib.parse import urlencode
 
 from swarmlet.api.calls.exchange import ApiError, Query
-from swarmlet.docker.multiplexing import STDOUT, STREAMS, encode_frames
+from swarmlet.docker.multiplexing import STDERR, STDOUT, STREAMS, encode_frames
 from swarmlet.quickclass import dataclass
+from swarmlet.runtime.logentries import Entries
 
 #: Just before the year 10000, where datetime ends. Milliseconds taken for seconds are later.
 LAST_MOMENT = 253_402_000_000
@@ -82,12 +81,6 @@ def write_query(options: LogOptions) -> str:
     return urlencode({name: value for name, value in values.items() if value != ""})
 
 
-def write_head(options: LogOptions, time_text: str, details: Mapping[str, str]) -> bytes:
-    """What stands before a line's text."""
-    head = f"{time_text} ".encode() if options.timestamps else b""
-    return head + write_details(details) if options.details else head
-
-
 def write_details(details: Mapping[str, str]) -> bytes:
     return _write_pairs(tuple(details.items()))
 
@@ -98,48 +91,58 @@ def _write_pairs(pairs: tuple[tuple[str, str], ...]) -> bytes:
 
 
 def write_entries(
+    options: LogOptions, entries: Iterable[Entries], details: Mapping[str, str], *, terminal: bool
+) -> bytes:
+    """What one container wrote as the client reads it."""
+    return b"".join(write_each(options, entries, details, terminal=terminal))
+
+
+def write_each(
     options: LogOptions,
-    entries: Iterable[tuple[str, str, list[bytes]]],
+    entries: Iterable[Entries],
     details: Mapping[str, str],
     *,
     terminal: bool,
     mark: bytes = b"",
-) -> bytes:
-    """What one container wrote as the client reads it: the stream, time and lines of each write.
-
-    *mark* stands before the text of each line.
-    """
-    pieces: list[bytes] = []
-    has_head = options.timestamps or options.details or mark
-    for stream, written in groupby(entries, itemgetter(0)):
-        together: list[bytes] = []
-        for _, time_text, lines in written:
-            if has_head:
-                head = write_head(options, time_text, details) + mark
-                lines = [head + line for line in lines]
-            together += lines
-        if not terminal:
-            together = [encode_frames(STREAMS.get(stream, STDOUT), together)]
-        pieces += together
-    return b"".join(pieces)
+) -> list[bytes]:
+    """As write_entries(), for each of *entries*. *mark* stands before the text of each line."""
+    said = (write_details(details) if options.details else b"") + mark
+    after_time, is_timed = b" " + said, options.timestamps
+    written = []
+    for stream, time_text, lines in entries:
+        before = time_text.encode() + after_time if is_timed else said
+        if terminal:
+            written.append(before + before.join(lines))
+        else:
+            written.append(encode_frames(STREAMS.get(stream, STDOUT), lines, before))
+    return written
 
 
 def write_runs(
-    options: LogOptions, entries: Iterable[tuple[str, str, list[bytes]]], details: Mapping[str, str]
+    options: LogOptions, entries: Iterable[Entries], details: Mapping[str, str]
 ) -> bytes:
     """As write_entries(), for the leader: lines that were written at once share frame and head."""
-    said = write_details(details) if options.details else b""
+    after_time = b" " + write_details(details) if options.details else b" "
     frames = []
     for stream, time_text, lines in entries:
-        head, text = b"%b %b" % (time_text.encode(), said), b"".join(lines)
-        is_whole = text.count(b"\n") == len(lines)  # else read_run() would not find the same ones
-        texts = [head + text] if is_whole else [head + line for line in lines]
-        frames.append(encode_frames(STREAMS.get(stream, STDOUT), texts))
+        # Else read_runs() would not find the same lines.
+        if len(lines) > 1 and (text := b"".join(lines)).count(b"\n") == len(lines):
+            lines = [text]
+        before = time_text.encode() + after_time
+        frames.append(encode_frames(STREAMS.get(stream, STDOUT), lines, before))
     return b"".join(frames)
 
 
-def read_run(options: LogOptions, frame: bytes) -> tuple[str, bytes, list[bytes]]:
-    """Return time, details and lines of a frame of write_runs(), or of an older node's one line."""
-    time_text, _, text = frame.partition(b" ")
-    details, _, text = text.partition(b" ") if options.details else (b"", b"", text)
-    return time_text.decode("ascii", "replace"), details, BytesIO(text).readlines() or [b""]
+def read_runs(
+    options: LogOptions, frames: Iterable[tuple[int, bytes]]
+) -> tuple[bytes, list[Entries]]:
+    """Return details and entries of *frames* of write_runs(), or of an older node's lines."""
+    details, entries, has_details = b"", [], options.details
+    for stream, frame in frames:
+        time_text, _, text = frame.partition(b" ")
+        if has_details:
+            details, _, text = text.partition(b" ")
+        lines = BytesIO(text).readlines() or [b""]
+        name = "stderr" if stream == STDERR else "stdout"
+        entries.append((name, time_text.decode("ascii", "replace"), lines))
+    return details, entries
