@@ -191,7 +191,7 @@ def logs(
             sys.stdout.buffer.write(piece)
             sys.stdout.buffer.flush()
         return
-    print_log(app.client, path, query, lambda at, text: at + b" " + text if timestamps else text)
+    print_log(app.client, path, query, timestamps=timestamps)
 
 
 def moment(text: str) -> str | None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 import time
+from itertools import compress, groupby, repeat
+from operator import itemgetter
 
 from swarmlet.api.client import Client, ClientError, Refused, Unreachable
 from swarmlet.docker.loglines import read_frames, read_unframed
@@ -11,7 +13,7 @@ from swarmlet.docker.multiplexing import STDERR, LogPlace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Mapping
     from typing import Any
 
 
@@ -20,39 +22,39 @@ BACK_WITHIN = 60.0
 LOOK_EVERY = 0.25
 
 
+_STREAM, _TEXT = itemgetter(0), itemgetter(1)
+
+
 def print_log(
     client: Client,
     path: str,
     query: Mapping[str, Any],
-    show: Callable[[bytes, bytes], bytes],
+    show: Callable[[list[bytes]], list[bytes]] = lambda lines: lines,
     *,
+    timestamps: bool = False,
     terminal: bool = False,
 ) -> None:
-    """Print what *show* makes of the time and the rest of each line. Raises ClientError.
+    """Print what *show* makes of lines, which it gets without their times. Raises ClientError.
 
     What was written to a *terminal* comes without frames.
     """
-    out = sys.stdout.buffer
-
-    def pieces() -> Iterator[bytes]:
-        for piece in client.stream("GET", path, query=query):
-            yield piece
-            out.flush()  # before the wait for the next one, and not for each line
-
     read = read_unframed if terminal else read_frames
-    query = {**query, "timestamps": True}
+    # Only a follower must know where it is, and times make a log dearer for both sides.
+    timed = timestamps or bool(query.get("follow"))
+    query = {**query, "timestamps": timed}
     place, began = LogPlace(), time.time()
     while True:
         try:
-            for stream, line in read(pieces()):
-                time_text, _, rest = line.partition(b" ")
-                if place.is_new(time_text.decode("ascii", "replace")):
-                    own = sys.stderr.buffer if stream == STDERR else sys.stdout.buffer
-                    if own is not out:
-                        out.flush()
-                        out = own
-                    out.write(show(time_text, rest))
-            out.flush()
+            for piece in read(client.stream("GET", path, query=query)):
+                for stream, frames in groupby(piece, _STREAM):
+                    lines = list(map(_TEXT, frames))
+                    if timed:
+                        lines = _show_new(lines, place, show, timestamps=timestamps)
+                    else:
+                        lines = show(lines)
+                    out = sys.stderr.buffer if stream == STDERR else sys.stdout.buffer
+                    out.write(b"".join(lines))
+                    out.flush()
             return
         except Unreachable as exc:
             if not query.get("follow"):
@@ -70,6 +72,24 @@ def print_log(
             if not since or parse_timestamp(since, "since") < began:
                 since = f"{began:.6f}"
             query = {**query, "since": since, "tail": "all"}
+
+
+def _show_new(
+    lines: list[bytes],
+    place: LogPlace,
+    show: Callable[[list[bytes]], list[bytes]],
+    *,
+    timestamps: bool,
+) -> list[bytes]:
+    """Return what is printed for those of *lines*, which have times, that were not read before."""
+    parts = [line.partition(b" ") for line in lines]
+    times = b" ".join(map(itemgetter(0), parts)).decode("ascii", "replace").split(" ")
+    if not place.are_new(times, repeat(1)):
+        parts = list(compress(parts, map(place.is_new, times)))
+    shown = show(list(map(itemgetter(2), parts)))
+    if timestamps:
+        return [part[0] + b" " + text for part, text in zip(parts, shown, strict=True)]
+    return shown
 
 
 def _wait_for(client: Client, path: str, failure: ClientError) -> None:

@@ -120,14 +120,23 @@ def show_logs(
         pairs = ",".join(f"{key}={value}" for key, value in sorted(details.items()))
         return names.of(details), f" | {pairs} " if options.get("details") else " | "
 
-    def show(time_text: bytes, rest: bytes) -> bytes:
-        said, _, text = rest.partition(b" ")
-        if not options.get("raw"):
-            name, behind = head_of(said)
-            text = f"{name:<{names.width}}{behind}".encode() + text
-        return time_text + b" " + text if timestamps else text
+    heads: dict[bytes, bytes] = {}  # as they are printed, while no longer name comes
 
-    print_log(app.client, path, query, show, terminal=terminal)
+    def write_head(said: bytes) -> bytes:
+        width = names.width
+        name, behind = head_of(said)
+        if names.width > width:
+            heads.clear()
+        heads[said] = f"{name:<{names.width}}{behind}".encode()
+        return heads[said]
+
+    def show(lines: list[bytes]) -> list[bytes]:
+        parts = (line.partition(b" ") for line in lines)
+        if options.get("raw"):
+            return [text for _, _, text in parts]
+        return [(heads.get(said) or write_head(said)) + text for said, _, text in parts]
+
+    print_log(app.client, path, query, show, timestamps=timestamps, terminal=terminal)
 
 
 class _Names:

@@ -9,11 +9,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 
-def read_frames(pieces: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Cut (stream, line) out of the pieces of an answer, as they come."""
-    reader = FrameReader()
-    for piece in pieces:
-        yield from reader.feed(piece)
+def read_frames(pieces: Iterable[bytes]) -> Iterator[list[tuple[int, bytes]]]:
+    """Yield stream and text of the lines that each of the pieces of an answer completes."""
+    return map(FrameReader().feed, pieces)
 
 
 def split_details(line: bytes, *, timestamps: bool) -> tuple[str, dict[str, str], bytes]:
@@ -31,11 +29,11 @@ def read_details(text: bytes) -> dict[str, str]:
     return dict(parse_qsl(text.decode(errors="replace"), keep_blank_values=True, separator=","))
 
 
-def read_unframed(pieces: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
+def read_unframed(pieces: Iterable[bytes]) -> Iterator[list[tuple[int, bytes]]]:
     """As read_frames(), for the log of a terminal: one stream, and only newlines between lines."""
     rest = b""
     for piece in pieces:
         *lines, rest = (rest + piece).split(b"\n")
-        yield from ((STDOUT, line + b"\n") for line in lines)
+        yield [(STDOUT, line + b"\n") for line in lines]
     if rest:
-        yield STDOUT, rest
+        yield [(STDOUT, rest)]

@@ -11,6 +11,7 @@ import pytest
 
 from swarmlet.api.client import Unreachable
 from swarmlet.cli import following
+from swarmlet.docker.multiplexing import STDOUT, encode_frames
 from tests.api.fake import NOW
 from tests.cli.world import open_shell
 
@@ -34,8 +35,28 @@ def test_a_follower_that_has_seen_no_line_goes_on_from_its_start(
 
     client: Any = SimpleNamespace(stream=stream, get=lambda _: None)
     query = {"follow": True, "tail": "0", "since": since}
-    following.print_log(client, "/services/web/logs", query, lambda _, text: text)
+    following.print_log(client, "/services/web/logs", query)
     assert asked[1] == ("all", expected)
+
+
+@pytest.mark.parametrize("timestamps", [False, True])
+def test_a_follower_prints_each_line_once(
+    monkeypatch: pytest.MonkeyPatch, capsysbinary: pytest.CaptureFixture[bytes], timestamps: bool
+) -> None:
+    monkeypatch.setattr(following, "LOOK_EVERY", 0)
+    lines = [b"1 a\n", b"2 b c\n", b"2 d\n", b"2 e\n", b"3 f\n"]
+
+    def stream(*_: str, query: dict[str, Any]) -> Iterator[bytes]:
+        assert query["timestamps"]
+        if "since" in query:
+            yield encode_frames(STDOUT, lines[1:])
+            return
+        yield encode_frames(STDOUT, lines[:4])[:-1]
+        raise Unreachable("gone")
+
+    client: Any = SimpleNamespace(stream=stream, get=lambda _: None)
+    following.print_log(client, "/services/web/logs", {"follow": True}, timestamps=timestamps)
+    assert capsysbinary.readouterr().out == b"".join(x if timestamps else x[2:] for x in lines)
 
 
 def test_one_container_of_a_task_with_a_terminal(
