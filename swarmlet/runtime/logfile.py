@@ -26,7 +26,13 @@ if TYPE_CHECKING:
 LINE_BYTES_MAX = 16 * 1024
 #: The most that is written at once.
 BATCH_BYTES = 64 * 1024
-LINE_END = "\udfff".encode(errors="surrogatepass")
+#: The bytes that JSON escapes, but for the end of a line.
+_ESCAPES = {
+    bytes([byte]): encode_basestring(chr(byte))[1:-1].encode()
+    for byte in (*range(32), *b'\\"')
+    if byte != ord("\n")
+}
+_PLAIN = bytes(range(256)).translate(None, b"".join(_ESCAPES))
 
 
 class JsonFileLog:
@@ -169,12 +175,17 @@ def timestamp(at_ns: int) -> str:
 def _entries(text: bytes, tail: bytes) -> bytes:
     """Return the entries of the lines in *text*, each with *tail* behind what was written."""
     ended = text.endswith(b"\n")
-    # All lines at once. What was decoded has no surrogates, so one can stand for a line's end.
-    lines = text[: len(text) - ended].decode(errors="replace").replace("\n", "\udfff")
-    escaped = encode_basestring(lines)[1:-1].encode(errors="surrogatepass")
+    # All lines at once, and as bytes: most need nothing but their ends replaced.
+    lines = text[: len(text) - ended]
+    if not lines.isascii():
+        lines = lines.decode(errors="replace").encode()
+    special = lines.translate(None, _PLAIN)
+    while special:
+        byte = b"\\" if ord("\\") in special else special[:1]  # first: the others add some
+        lines, special = lines.replace(byte, _ESCAPES[byte]), special.translate(None, byte)
     last = b"\\n" if ended else b""
     between = b'\\n%b{"log":"' % tail
-    return b'{"log":"%b%b%b' % (escaped.replace(LINE_END, between), last, tail)
+    return b'{"log":"%b%b%b' % (lines.replace(b"\n", between), last, tail)
 
 
 def _bound(text: bytes, start: int) -> int:
