@@ -23,6 +23,8 @@ from tests.lab import Lab
 
 #: Lines of 100 bytes, which are 180 in the file.
 LINES, LINES_QUICK = 600_000, 100_000
+#: A file of a gigabyte.
+HUGE_LINES = 5_600_000
 WRITERS = 10
 #: Of a service, which write that many lines together.
 TASKS = 100
@@ -49,7 +51,11 @@ async def measure(report: Report, side: str, *, quick: bool) -> None:
         await bench.read("the last tenth of the lines", f"tail={lines // 10}")
         await bench.read("the last second", f"since={bench.written_at - 1:.3f}")
         await bench.read("everything", "tail=all")
+        await bench.read("everything, with times", "tail=all&timestamps=1")
         await bench.read_cold()
+        await bench.command("logs", "writer")
+        if not quick:
+            await bench.huge(HUGE_LINES // share)
         await bench.read_service(TASKS // share, lines)
         await bench.beside(WRITERS // share, RUNS_QUICK if quick else RUNS)
 
@@ -72,6 +78,12 @@ def _evict(descriptor: int) -> None:
     os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
+def _memory(processes: list[Path], field: str) -> dict[Path, int]:
+    """Return a *field* of the status of those *processes* that are still there, in bytes."""
+    found = {process: fields_of(str(process / "status")) for process in processes}
+    return {process: fields[field] * 1024 for process, fields in found.items() if field in fields}
+
+
 class Bench:
     def __init__(self, report: Report, side: str, cluster: Side) -> None:
         self._report = report
@@ -85,7 +97,7 @@ class Bench:
         self._report.add(self._side, row, unit, value)
 
     async def _run(self, name: str, script: str) -> None:
-        log = {"Type": "json-file", "Config": {"max-size": "1g"}}
+        log = {"Type": "json-file", "Config": {"max-size": "2g"}}
         body = {
             "Image": IMAGE,
             "Cmd": ["sh", "-c", script],
@@ -106,6 +118,27 @@ class Bench:
         self.written_at = parse_time(document["State"]["FinishedAt"]).timestamp()
         self._file = document["LogPath"]
 
+    async def huge(self, lines: int) -> None:
+        """A container writes a gigabyte as fast as it can, and that is read."""
+        watch = Stopwatch()
+        async with self._costs("writing a gigabyte"):
+            await self._run("huge", f"yes {TEXT} | head -n {lines}")
+            await self._call("POST", "/containers/huge/wait")
+            self._add("writing a gigabyte: time", "s", watch.seconds())
+        watch = Stopwatch()
+        await self.read("the gigabyte", "tail=all", "containers/huge")
+        self._add("logs: the gigabyte: time", "s", watch.seconds())
+        await self._call("DELETE", "/containers/huge")
+
+    async def command(self, *words: str) -> None:
+        """The client's side: it must not be the slower one."""
+        script = f"swarmlet {' '.join(words)} > /dev/null && times"
+        done = await self._host.run("sh", "-c", script, within=300)
+        # The last line is of the shell's children: user and system, each as 0m0.01s.
+        times = [word.rstrip("s").split("m") for word in done.stdout.split()[-2:]]
+        seconds = sum(60 * int(minutes) + float(rest) for minutes, rest in times)
+        self._add(f"swarmlet {' '.join(words[:-1])}: CPU of the command", "s", seconds)
+
     async def read_cold(self) -> None:
         """The whole log when none of it is in memory, beside a plain read of its file."""
         size, seconds = _read_from_disk(self._file)
@@ -125,6 +158,7 @@ class Bench:
         options = ("--name", "many", "--replicas", str(tasks), IMAGE, "sh", "-c", script)
         await self._host.run("swarmlet", *create, *options, within=300)
         await self.read("of a service's tasks", "details=1", "services/many")
+        await self.command("service", "logs", "many")
         await self._host.run("swarmlet", "leave", "--force", within=300)
 
     async def read(self, row: str, query: str, what: str = "containers/writer") -> None:
@@ -141,19 +175,20 @@ class Bench:
 
     @contextlib.asynccontextmanager
     async def _costs(self, row: str, listed: str = "containers") -> AsyncIterator[None]:
-        """Note the processor's time, the daemon's memory above rest, and another user's wait."""
-        assert self._host.daemon is not None
-        daemon = Path(f"/proc/{self._host.daemon.pid}")
-        (daemon / "clear_refs").write_text("5")  # proc(5): the peak begins anew
-        rest = fields_of(str(daemon / "status"))["VmRSS"]
+        """Note time and memory above rest of daemon and zygote, and another user's wait."""
+        ours = [Path(f"/proc/{one.pid}") for one in self._host.processes() if not one.nested]
+        for process in ours:
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a passing helper
+                (process / "clear_refs").write_text("5")  # proc(5): the peak begins anew
+        rest = _memory(ours, "VmRSS")
         used, waits = account(self._host).cpu_seconds, [0.0]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._look, LISTS[listed], waits)
             yield
             nursery.cancel_scope.cancel()
         self._add(f"{row}: CPU", "s", account(self._host).cpu_seconds - used)
-        peak = fields_of(str(daemon / "status"))["VmHWM"]
-        self._add(f"{row}: memory above rest", "MiB", (peak - rest) * 1024 / MIB)
+        above = sum(peak - rest[process] for process, peak in _memory(ours, "VmHWM").items())
+        self._add(f"{row}: memory above rest", "MiB", above / MIB)
         self._add(f"{row}: longest wait for a list", "ms", max(waits) * 1000)
 
     async def _look(self, target: str, waits: list[float]) -> None:
