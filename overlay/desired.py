@@ -302,6 +302,8 @@ class _Builder:
             for address in _host_addresses(network):
                 if address.version == 4 or self._topology.gateway_ipv6:  # else the link has none
                     yield InterfaceAddress(HOST, link, address, address.max_prefixlen)
+                if address.version == 4:  # Docker takes a subnet for free unless a route is in it
+                    yield Route(HOST, MAIN_TABLE, ip_network(address), IPv4Address(0), link)
         for sandbox in self._topology.sandboxes:
             if (gateway := sandbox.gateway) is None:
                 continue
