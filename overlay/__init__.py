@@ -95,9 +95,10 @@ What is left out
 Published ports by IPv6: a program answers them (Topology.redirects). One bandwidth for all
 interfaces of a sandbox together (each has its own token bucket, shaping.py: the sum would take an
 ifb). Forwarding is switched on, as by Docker, that of IPv6 where a sandbox has IPv6, and given back
-by remove_all(); what else a host then forwards between its own interfaces is for its own firewall
-to say. Where a Docker has shut the FORWARD chain, our interfaces pass by its chain for others
-(passage.py); any other firewall that drops by default must be told to let them pass.
+by remove_all() unless another program needs it; what else a host then forwards between its own
+interfaces is for its own firewall to say. Where a Docker has shut the FORWARD chain, our interfaces
+pass by its chain for others (passage.py); any other firewall that drops by default must be told to
+let them pass.
 
 Use
 ===

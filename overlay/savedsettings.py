@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from overlay import nftables
 from overlay.desired import FORWARDING_6
 
 PROC_SYS_NET = Path("/proc/sys/net")
@@ -30,8 +31,14 @@ class SavedSettings:
             self._keep_advertised_routes(saved)
 
     def restore(self) -> bool:
-        """Give the host its own back; False if nothing was changed."""
+        """Give the host its own back, once our tables are gone; False if nothing was changed.
+
+        Forwarding stays where another program needs it. A Docker that has found it switched on
+        does not look again, and its containers would be cut off.
+        """
         saved = self._read()
+        needed = _masqueraded() if saved else set()
+        saved = {name: value for name, value in saved.items() if name.split("/")[0] not in needed}
         for name, value in saved.items():
             with suppress(FileNotFoundError):  # a card's that is gone
                 (PROC_SYS_NET / name).write_text(value)
@@ -62,6 +69,19 @@ class SavedSettings:
         temporary = self._path.with_suffix(".new")
         temporary.write_text("".join(f"{name}={value}\n" for name, value in saved.items()))
         temporary.rename(self._path)
+
+
+def _masqueraded() -> set[str]:
+    """Which of "ipv4" and "ipv6" the host masquerades, as Docker, Podman and libvirt have it do."""
+    found = set()
+    with suppress(OSError):  # without nftables it has no such rules
+        # Those of iptables are listed as `xt target "MASQUERADE"` by some builds of nft.
+        tables = f"\n{nftables.open_nft()('list ruleset').lower()}".split("\ntable ")
+        found = {table.partition(" ")[0] for table in tables if "masquerade" in table}
+    for family, names in zip(("ip", "ip6"), nftables.LEGACY_TABLES, strict=True):
+        if names.exists() and "nat" in names.read_text().split():  # its rules cannot be seen
+            found.add(family)
+    return {name for name, own in (("ipv4", "ip"), ("ipv6", "ip6")) if found & {own, "inet"}}
 
 
 def _value_of(path: Path) -> str:

@@ -450,9 +450,10 @@ def remove_network(places: Places, report: Report) -> list[str]:
         left = [f"link {name}" for name in links_of_ours(kernel, places.prefix).values()]
         if rules := rules_of_ours(kernel):
             left.append(f"{len(rules)} routing rules")
+    left += remove_tables(places.prefix, report)
     if SavedSettings(places.run_dir).restore():
         report("gave the host its own network settings back")
-    return left + remove_tables(places.prefix, report)
+    return left
 
 
 def links_of_ours(kernel: IPRoute, prefix: str) -> dict[int, str]:

@@ -71,6 +71,36 @@ async def test_ports_and_the_way_out_work_beside_docker(tmp_path: Path) -> None:
         assert run_in(host.namespace, "sh", "-c", TABLES) == before
 
 
+NAT = (
+    "nft 'table {} other {{ chain out {{ type nat hook postrouting priority 0; masquerade; }}; }}'"
+)
+
+
+@pytest.mark.parametrize(
+    ("other", "stays"),
+    [
+        ("true", False),
+        (f"nft '{DOCKER}'", False),  # as any firewall
+        (NAT.format("ip6"), False),
+        (NAT.format("inet"), True),
+        ("iptables-nft -t nat -A POSTROUTING -j MASQUERADE", True),
+        ("iptables-legacy -t nat -A POSTROUTING -j MASQUERADE", True),
+    ],
+    ids=["nobody", "firewall", "ip6", "inet", "iptables", "legacy"],
+)
+async def test_forwarding_stays_for_who_masquerades(
+    tmp_path: Path, other: str, stays: bool
+) -> None:
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        run_in(host.namespace, "sysctl", "-qw", "net.ipv4.ip_forward=0")
+        async with reconciling(host):
+            await host.reconciler.converge(topology_of(lab, host, []))
+        run_in(host.namespace, "sh", "-c", other)
+        await host.reconciler.remove_all()
+        assert int(run_in(host.namespace, "sysctl", "-n", "net.ipv4.ip_forward")) == stays
+
+
 async def test_the_way_is_opened_when_the_kernel_tells_that_it_was_shut(tmp_path: Path) -> None:
     with laboratory(tmp_path, hosts=1) as lab:
         (host,) = lab.hosts
