@@ -16,6 +16,7 @@ import tempfile
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import datetime
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +48,11 @@ ip link add br0 up type bridge
 ip link add vx0 mtu 1450 master br0 up type vxlan id 1 dstport 4789 remote {other} nolearning
 ip link add v0 mtu 1450 master br0 up type veth peer name eth0 mtu 1450 netns {container}
 """
+#: What Docker asks of the kernel for an encrypted network: ESP with AES-GCM.
+IPSEC = (
+    "ip xfrm state add src 192.0.2.1 dst 192.0.2.2 proto esp spi 256 mode transport "
+    f"aead rfc4106(gcm(aes)) 0x{'01' * 20} 64"
+)
 
 #: The networks to compare with, by their names.
 Others = Mapping[str, Target]
@@ -75,7 +81,7 @@ async def _pair(side: str) -> AsyncIterator[Side]:
         cluster = Side(lab, side)
         await cluster.form()
         here, there = lab.hosts
-        networks = {"shop": SHOP, "vault": VAULT} if side == OURS else {"shop": SHOP}
+        networks = {"shop": SHOP, "vault": VAULT} if _can_encrypt(side) else {"shop": SHOP}
         for request in networks.values():
             await cluster.call(here, "POST", "/networks/create", request)
         await _create(cluster, "desk", here, networks)
@@ -165,10 +171,13 @@ async def _targets_of(report: Report, cluster: Side) -> dict[str, Target]:
         TO_A_TASK: _target(own, direct),
         "to a port in host mode": Target(outside, (there.address,), HOST_MODE),
     }
+    if _can_encrypt(cluster.side):
+        _, encrypted = await _addresses(cluster, "vault")
+        targets[f"{TO_A_TASK}, encrypted"] = _target(own, encrypted)
+    else:
+        _remark(report, "this kernel has no IPsec with AES-GCM: Docker cannot encrypt a network")
     if cluster.side != OURS and (missing := _missed_by_docker()):
-        text = f"{missing}: Docker's virtual IPs and published ports do not work"
-        if text not in report.remarks:
-            report.remark(text)
+        _remark(report, f"{missing}: Docker's virtual IPs and published ports do not work")
         return targets
     targets["to a virtual IP"] = _target(own, virtual)
     for where, hosts in (
@@ -179,6 +188,18 @@ async def _targets_of(report: Report, cluster: Side) -> dict[str, Target]:
         addresses = tuple(host.address for host in hosts)
         targets[f"to a published port, {where}"] = Target(outside, addresses, PUBLISHED)
     return targets
+
+
+def _remark(report: Report, text: str) -> None:
+    if text not in report.remarks:
+        report.remark(text)
+
+
+@cache
+def _can_encrypt(side: str) -> bool:
+    """Docker would make the network all the same, and its packets would be lost."""
+    trial = ["unshare", "--net", *IPSEC.split()]
+    return side == OURS or subprocess.run(trial, capture_output=True, check=False).returncode == 0
 
 
 def _missed_by_docker() -> str:
@@ -197,7 +218,7 @@ async def _beside_others(report: Report, cluster: Side, own: Path, others: Other
     tunnel = _target(_tunnel_of(here), str(tunnel_address(ip(there.address), 0)))
     pairs = {f"beside {name}": {OURS: direct, name: other} for name, other in others.items()}
     pairs["to a virtual IP, and without it"] = {OURS: virtual, DIRECT: direct}
-    pairs["encrypted"] = {OURS: _target(own, encrypted), ALONE: tunnel}
+    pairs[f"encrypted, beside {ALONE}"] = {OURS: _target(own, encrypted), ALONE: tunnel}
     async with _serving(_tunnel_of(there)):
         for what, targets in pairs.items():
             await _send(report, f"TCP, {what}", targets)
