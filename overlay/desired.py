@@ -74,6 +74,7 @@ from overlay.topology import (
     Topology,
     goes_by_lan,
 )
+from overlay.underlay import lan_chains
 
 #: The routing table that everyone uses (RT_TABLE_MAIN).
 MAIN_TABLE = 254
@@ -240,7 +241,7 @@ class _Builder:
         for network in topology.networks:
             yield ("network", network.id), None, partial(self._network, network)
         gateways = topology.gateway, topology.gateway_ipv6
-        surroundings = gateways, topology.ingress, self._underlay_mtu_bytes
+        surroundings = gateways, topology.ingress, topology.underlay, self._underlay_mtu_bytes
         surroundings = self._same("surroundings", surroundings)
         for sandbox in topology.sandboxes:
             networks = tuple(attachment.network for attachment in sandbox.attachments)
@@ -525,8 +526,10 @@ class _Builder:
             self._topology, sandbox, self._ingress_mtu_bytes, keeps_apart=self._keeps_apart
         )
         own += gateway_resolver_chains(self._topology, sandbox)
+        own += lan_chains(self._topology, sandbox, 4)
         yield Ruleset(str(sandbox.id), self._names.table, (*common, *own))
         if common_6 is not None:
+            common_6 += lan_chains(self._topology, sandbox, 6)
             yield Ruleset(str(sandbox.id), self._names.table_6, common_6)
 
     def _chains_on(self, networks: tuple[NetworkId, ...], version: int = 4) -> tuple[Chain, ...]:

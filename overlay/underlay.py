@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from overlay.naming import DETOURS, Naming
-from overlay.topology import Topology
+from overlay.tables import Chain
+from overlay.topology import Sandbox, Topology
 
 #: The chains that rules are for. The first two come before connections are tracked.
 PLACES = "arrived", "sent", "input", "forward", "postrouting"
@@ -46,6 +47,25 @@ def vxlan_rules(topology: Topology, naming: Naming, version: int, *, tracks: boo
         rules["arrived"] = (f"{frames} {family} daddr {own} notrack",)
         rules["sent"] = (f"{frames} {family} saddr {own} notrack",)
     return rules
+
+
+def lan_chains(topology: Topology, sandbox: Sandbox, version: int) -> tuple[Chain, ...]:
+    """Keep a sandbox on a LAN, whose packets pass no rule of the host, from posing as a host.
+
+    Under its own addresses it may send there: no host trusts those. One that manages its network
+    may have more of them, and could remove the rule. A chain of this type sees only the first
+    packet of a flow, and what it drops becomes no flow.
+    """
+    lans = {network.id for network in topology.networks if network.parent}
+    wires = [attachment for attachment in sandbox.attachments if attachment.network in lans]
+    if not wires or sandbox.manages_itself or topology.underlay.address.version != version:
+        return ()
+    addresses = (one for a in wires for one in (a.address, a.address_ipv6))
+    own = ", ".join(str(one) for one in addresses if one and one.version == version)
+    links = ", ".join(f'"{attachment.interface}"' for attachment in wires)
+    foreign = f"{'ip' if version == 4 else 'ip6'} saddr != {{ {own} }} " if own else ""
+    rule = f"udp dport {topology.underlay.port} oifname {{ {links} }} {foreign}drop"
+    return (Chain("posing", (rule,), "type nat hook output priority -101"),)
 
 
 def detour_rules(topology: Topology, link: str) -> Rules:
