@@ -539,6 +539,29 @@ async def test_lines_that_are_there_are_sent_together(web: Api, path: str) -> No
     await upstream.aclose()
 
 
+async def test_short_lines_with_details_do_not_fill_the_leaders_memory(
+    web: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node sends thousands of them in a few bytes, and the client gets details with each."""
+    written = [b"%d\n" % number for number in range(9000)]
+    held, send = [], Source.send
+
+    async def logs(*_: object, **__: object):
+        yield [
+            ("stdout", timestamp(NOW + at), written[at : at + 1500]) for at in range(0, 9000, 1500)
+        ]
+
+    async def measure(source: Source, piece) -> None:
+        held.append(sum(len(text) for _, text in piece))
+        await send(source, piece)
+
+    monkeypatch.setattr(web.fake.nodes[H2].supervisor, "logs", logs)
+    monkeypatch.setattr(Source, "send", measure)
+    reply = await web.call("GET", f"/services/web/logs?{ALL}&details=1&timestamps=1")
+    assert [line.split()[2] for line in lines(reply.text)] == list(map(str, range(9000)))
+    assert max(held) < 160 * 1024
+
+
 async def test_lines_of_side_cars_have_their_name_and_can_be_chosen(api: Api) -> None:
     sides = [{"Name": "proxy", "ContainerSpec": {"Image": "proxy:1"}}]
     spec = {**SPEC, "Mode": {"Global": {}}, "Swarmlet": {"Containers": sides}}

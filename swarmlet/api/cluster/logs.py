@@ -10,10 +10,12 @@ from __future__ import annotations
 
 import math
 import time
+from bisect import bisect
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, closing
 from dataclasses import replace
+from itertools import accumulate
 from operator import itemgetter
 
 import trio
@@ -61,6 +63,9 @@ TASK_SECONDS = 0.1
 NODE_SECONDS_MAX = 30.0
 #: Sent at once: a send for each line would take a hundred times as long as reading it.
 SEND_BYTES = 64 * 1024
+#: What may stand before the lines that a source hands to the merge at once. A node sends short
+#: lines by the thousand in a few bytes, and the client gets a hundred and more with each.
+HEADS_BYTES = 128 * 1024
 #: Sources at once: the history of a large service is long, and each holds a stream.
 SOURCES_MAX = 1500
 #: While following: so long a line waits for an older one of another source.
@@ -94,6 +99,19 @@ def _new_in(piece: list[Entries], place: LogPlace) -> list[Entries]:
         for stream, at, some in piece
         if (known := place.known(at, len(some))) < len(some)
     ]
+
+
+def _take_lines(piece: list[Entries], count: int) -> list[Entries]:
+    """Take the first *count* lines out of *piece*."""
+    ends = list(accumulate(map(len, map(_LINES, piece))))
+    whole = bisect(ends, count)
+    taken = piece[:whole]
+    del piece[:whole]
+    if piece and (left := count - (ends[whole - 1] if whole else 0)):
+        stream, at, lines = piece[0]
+        taken.append((stream, at, lines[:left]))
+        piece[0] = stream, at, lines[left:]
+    return taken
 
 
 class NoContainer(Exception):
@@ -338,9 +356,11 @@ class ServiceLogs:
 
     async def _send(self, source: Source, piece: list[Entries]) -> None:
         """Hand *piece* to the merge, and empty it: hundreds of sources wait here at once."""
-        written = list(zip(map(_TIME, piece), self._write(source, piece), strict=True))
-        piece.clear()
-        if written:
+        while piece:
+            (head,) = self._write(source, [("stdout", piece[0][1], [b"\n"])])
+            part = _take_lines(piece, HEADS_BYTES // len(head) + 1)
+            written = list(zip(map(_TIME, part), self._write(source, part), strict=True))
+            del part
             await source.send(written)
 
     def _write(self, source: Source, piece: list[Entries]) -> list[bytes]:
