@@ -158,6 +158,20 @@ async def test_a_container_is_whole_before_anything_else_is_done_to_it(
     assert engine.containers == {}
 
 
+async def test_a_name_that_was_taken_while_the_managers_were_asked_is_refused(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def find_while_another_comes(references: object) -> dict[str, Attachment]:
+        monkeypatch.undo()
+        await create(engine)
+        return {}
+
+    monkeypatch.setattr(engine.overlays, "find", find_while_another_comes)
+    with pytest.raises(Conflict, match="already in use"):
+        await create(engine)
+    assert [container.name for container in engine.table.values()] == ["web"]
+
+
 async def fail_to_create(engine: Engine) -> None:
     with pytest.raises(OSError, match="No space"):
         await create(engine)

@@ -93,6 +93,8 @@ class Engine(Holdings):
         """
         image = await choose_image(self.images, config.image, platform)
         merged = merge(await with_images_found(self.images, config), image.config)
+        # The last wait: from the checks on, no other call may come between.
+        of_swarm = await self._find_in_swarm(merged)
         if len(self.table) >= CONTAINERS_MAX:
             raise Conflict(f"{CONTAINERS_MAX} containers are here already: remove some first")
         name = name.removeprefix("/")
@@ -102,7 +104,7 @@ class Engine(Holdings):
             id=new_id(self.rng),
             name=name or generate(self.names_taken(), self.rng),
             created_at=time.time(),
-            config=self._resolve(merged, await self._find_in_swarm(merged)),
+            config=self._resolve(merged, of_swarm),
             image=image.digest,
             image_id=image.id,
         )
