@@ -24,6 +24,7 @@ PLAIN = {"HostIp": "", "HostPort": "81"}
         ("ExtraHosts", ["a:[2001:db8::1]", "b:192.0.2.1"]),
         ("Mounts", [VOLUME, BIND | {"BindOptions": {"ReadOnlyForceRecursive": True}}]),
         ("Mounts", [VOLUME | {"VolumeOptions": {"Subpath": "current/", "NoCopy": True}}]),
+        ("Mounts", [VOLUME | {"VolumeOptions": {"DriverConfig": {}}}]),
         ("Mounts", [TMPFS | {"TmpfsOptions": {"Options": [["noexec"], ["uid", "5"]]}}]),
     ],
 )

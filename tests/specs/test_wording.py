@@ -20,12 +20,14 @@ GENERIC = [
     {"NamedResourceSpec": {"Kind": "gpu", "Value": "one"}},
 ]
 LABEL = {"Disable": True, "User": "", "Role": "", "Type": "t", "Level": ""}
-CONTAINER = {
+CONTAINER: dict[str, Any] = {
     "Image": "a",
     "Privileges": {"SELinuxContext": LABEL, "NoNewPrivileges": True},
     "Mounts": [
         {"Type": "volume", "Source": "v", "Target": "/v/", "VolumeOptions": {}},
         {"Type": "bind", "Source": "/b", "Target": "/b", "BindOptions": {}},
+        {"Type": "volume", "Target": "/w", "VolumeOptions": {"DriverConfig": {}}},
+        {"Type": "volume", "Target": "/x", "VolumeOptions": {"DriverConfig": {}, "NoCopy": True}},
     ],
 }
 TASK = {
@@ -98,7 +100,8 @@ async def test_empty_options_of_a_mount_are_shown_to_every_client(node: Leader) 
     await create(node, "service", ODD)
     written = (await shown(node))["Spec"]
     (listed,) = (await node.ask("GET", "/services"))[1]
-    volume, bind = listed["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"]
+    volume, bind, *others = listed["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"]
+    assert others == CONTAINER["Mounts"][2:]
     assert (volume["VolumeOptions"], bind["BindOptions"]) == ({}, {})
     assert (await update(node, listed["Spec"]))["Spec"] == written
 

@@ -71,8 +71,13 @@ def _mounts(host: Fields, config: ContainerConfig) -> list[dict[str, Any]] | Non
     written, differs = write_mounts(config.mounts) or [], False
     for mount, given in zip(written, host.children("Mounts"), strict=True):
         kind = mount["Type"]
-        if value := own_options(given, kind).take(name := MOUNT_OPTIONS[kind]):
+        own = own_options(given, kind)
+        if value := own.take(name := MOUNT_OPTIONS[kind]):
             options = mount.setdefault(f"{kind.capitalize()}Options", {})
             differs |= options.get(name) != value
             options[name] = value
+        if kind == "volume" and own.has("DriverConfig"):
+            options = mount.setdefault("VolumeOptions", {})
+            differs |= "DriverConfig" not in options
+            options.setdefault("DriverConfig", {})
     return written if differs else None

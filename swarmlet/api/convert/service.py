@@ -440,8 +440,11 @@ def write_service_spec(spec: ServiceSpec) -> dict[str, Any]:
     # Empty options of a mount are no default of ours, so they are shown wherever they were given.
     for place, mount in enumerate(document["TaskTemplate"]["ContainerSpec"].get("Mounts", ())):
         name = f"{mount['Type'].capitalize()}Options"
-        if f"TaskTemplate.ContainerSpec.Mounts.{place}.{name}" in spec.as_written:
+        path = f"TaskTemplate.ContainerSpec.Mounts.{place}.{name}"
+        if path in spec.as_written:
             mount[name] = {}
+        if f"{path}.DriverConfig" in spec.as_written:
+            mount.setdefault(name, {}).setdefault("DriverConfig", {})
     # Nor are these: to Ansible a window of 0 differs from none.
     for part, name in (("RestartPolicy", "Window"), ("Resources", "MemorySwappiness")):
         if text := spec.as_written.get(f"TaskTemplate.{part}.{name}"):

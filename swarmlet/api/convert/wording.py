@@ -128,6 +128,9 @@ def _of_container(body: Any, shown: dict[str, Any]) -> Iterator[tuple[str, Any]]
         for name in ("BindOptions", "VolumeOptions", "TmpfsOptions"):
             if mount.has(name) and _at(shown, f"{path}.{name}") is None:
                 yield f"{path}.{name}", {}
+        driver = f"{path}.VolumeOptions.DriverConfig"
+        if mount.within("VolumeOptions").has("DriverConfig") and _at(shown, driver) is None:
+            yield driver, {}
     path = f"{CONTAINER}.Privileges"
     if _within(body, CONTAINER).has("Privileges") and _at(shown, path) is None:
         # Never empty: Docker's client writes false where it was shown nothing.
