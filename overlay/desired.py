@@ -397,6 +397,7 @@ class _Builder:
                 yield from self._on_wire(sandbox, network, attachment)
                 continue
             bridge = naming.overlay_namespace(network.id)
+            mtu_bytes = overlay_mtu_bytes(self._underlay_mtu_bytes, network)
             yield from wiring.shapers(sandbox, bridge, port, interface)
             yield from wiring.pair(
                 bridge,
@@ -404,12 +405,11 @@ class _Builder:
                 namespace,
                 interface,
                 attachment.mac,
-                overlay_mtu_bytes(self._underlay_mtu_bytes, network),
+                mtu_bytes,
                 isolated=network.apart,
                 has_ipv6=attachment.has_ipv6,
             )
-            yield from wiring.own_settings(namespace, attachment)
-            yield from wiring.link_local(namespace, attachment)
+            yield from wiring.own_settings(namespace, attachment, mtu_bytes)
             for part in (*network.more_subnets, network.subnet):
                 if part == network.subnet_of(attachment.address):
                     length = part.prefixlen
@@ -442,7 +442,7 @@ class _Builder:
                 isolated=True,
                 has_ipv6=gateway.address_ipv6 is not None,
             )
-            yield from wiring.own_settings(namespace, gateway)
+            yield from wiring.own_settings(namespace, gateway, self._underlay_mtu_bytes)
             # A host route only: other tasks on the bridge are not on the link for it, since the
             # bridge isolates its ports; whatever it may reach there goes through the host.
             networks = [self._networks[a.network] for a in sandbox.attachments]
@@ -457,14 +457,16 @@ class _Builder:
                 yield InterfaceAddress(namespace, gateway.interface, address, address.max_prefixlen)
                 by, everything = subnet[1], subnet.supernet(new_prefix=0)
                 outer = topology.outer_address(sandbox, address.version)
-                source = outer if outer != address else None
+                # Else the kernel takes the interface's first address, which may be link-local.
+                own = address if gateway.link_local else None
+                source = outer if outer != address else own
                 of_host = (ip_network(a) for a in host if a.version == address.version)
                 by_lan = self._way_by_lan(sandbox, address.version)
                 for destination in of_host if by_lan else (everything, *of_host):
                     yield Route(namespace, MAIN_TABLE, destination, by, gateway.interface, source)
-                if by_lan or (source and gateway.meets):
+                if by_lan or (source != own and gateway.meets):
                     # The host is there, and the default bridge, which takes no other source.
-                    yield Route(namespace, MAIN_TABLE, subnet, by, gateway.interface)
+                    yield Route(namespace, MAIN_TABLE, subnet, by, gateway.interface, own)
                 if sandbox.manages_itself:
                     # Else the kernel refuses `ip route add … via` the gateway of the default route.
                     direct = type(by)(0)
@@ -488,8 +490,7 @@ class _Builder:
         mac = attachment.mac if network.wire == "macvlan" else ""
         yield LinkSettings(namespace=namespace, name=interface, mac=mac, mtu_bytes=mtu_bytes)
         yield from wiring.ipv6_of(namespace, interface, attachment.has_ipv6)
-        yield from wiring.own_settings(namespace, attachment)
-        yield from wiring.link_local(namespace, attachment)
+        yield from wiring.own_settings(namespace, attachment, mtu_bytes)
         if sandbox.bytes_out:
             yield Shaper(namespace, interface, sandbox.bytes_out)
         own = network.subnet_of(attachment.address)

@@ -80,7 +80,7 @@ VETH_INFO_PEER = IFLA_SUBLINK_MODE = 1
 IFLA_IPVLAN_FLAGS = 2
 IFF_UP = 1
 # linux/if_addr.h, linux/neighbour.h, linux/fib_rules.h
-IFA_ADDRESS, IFA_LOCAL, IFA_BROADCAST = 1, 2, 4
+IFA_ADDRESS, IFA_LOCAL, IFA_BROADCAST, IFA_CACHEINFO = 1, 2, 4, 6
 IFA_F_NODAD = 2
 NDA_DST, NDA_LLADDR, NDA_MASTER = 1, 2, 9
 NUD_NOARP, NUD_PERMANENT = 0x40, 0x80
@@ -186,17 +186,21 @@ def mtu_bytes_of(sock: NetlinkSocket, address: IPAddress) -> int | None:
 
 
 def read_addresses(
-    sock: NetlinkSocket, family: int = socket.AF_INET
+    sock: NetlinkSocket, family: int = socket.AF_INET, *, link_local: bool = False
 ) -> Iterator[tuple[int, int, IPAddress, IPAddress]]:
     """Return of each address its link's index, its prefix length, itself and the other end.
 
-    On a link of more than two the other end is the address itself. Those that mean something on
-    their link only are left out.
+    On a link of more than two the other end is the address itself. Those of IPv6 that mean
+    something on their link only are left out; with *link_local* only the kernel's own, which lack
+    the flag that we set.
     """
     for body in sock.dump(RTM_GETADDR, IFADDR.pack(family, 0, 0, 0, 0)):
-        found, length, _, scope, index = IFADDR.unpack_from(body)
-        if found != family or (family == socket.AF_INET6 and scope != RT_SCOPE_UNIVERSE):
+        found, length, flags, scope, index = IFADDR.unpack_from(body)
+        if found != family:
             continue  # a kernel without IPv6 answers with what it has
+        is_given = link_local and scope == RT_SCOPE_LINK and flags & IFA_F_NODAD
+        if family == socket.AF_INET6 and scope != RT_SCOPE_UNIVERSE and not is_given:
+            continue
         values = attributes(body[IFADDR.size :])
         local = values.get(IFA_LOCAL) or values.get(IFA_ADDRESS)
         if local:
@@ -324,7 +328,7 @@ def _read_addresses(sock: NetlinkSocket, namespace: str, ours: Mapping[int, Link
     return {
         InterfaceAddress(namespace, ours[index].name, address, length)
         for family in _FAMILIES
-        for index, length, address, _ in read_addresses(sock, family)
+        for index, length, address, _ in read_addresses(sock, family, link_local=namespace != HOST)
         if index in ours
     }
 

@@ -16,6 +16,7 @@ from overlay.netlink import (
     FRA_TABLE,
     IFA_ADDRESS,
     IFA_BROADCAST,
+    IFA_CACHEINFO,
     IFA_F_NODAD,
     IFA_LOCAL,
     IFADDR,
@@ -236,6 +237,11 @@ def address_request(resource: InterfaceAddress, index: int, *, create: bool) -> 
         # The kernel gives none by itself, and programs that search their LAN ask for it.
         subnet = ipaddress.ip_network((address.packed, resource.prefix_length), strict=False)
         body += attribute(IFA_BROADCAST, subnet.broadcast_address.packed)
+    if address.version == 6 and address.is_link_local:
+        # Valid for ever and never preferred: programs go on sending from the kernel's own, the only
+        # one that other hosts know. It may be that very one, which our flag then makes ours.
+        body += attribute(IFA_CACHEINFO, struct.pack("=4I", 0, 0xFFFFFFFF, 0, 0))
+        return Message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, body)
     return Message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, body)
 
 

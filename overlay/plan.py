@@ -121,4 +121,6 @@ def _position(resource: Resource) -> tuple[int, bool, str, str]:
     # The sysctls of one interface can be set when it is there, and before it is up.
     late = isinstance(resource, Sysctl) and bool(resource.link)
     kind = Sublink if late else type(resource)
+    # The first address of an interface is the one that ifconfig shows, and that it sends from.
+    late |= isinstance(resource, InterfaceAddress) and resource.address.is_link_local
     return _POSITION[kind], late, resource.namespace, repr(resource.key)

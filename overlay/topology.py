@@ -172,7 +172,7 @@ class Attachment:
     mac: str
     interface: str = "eth0"
     address_ipv6: IPv6Address | None = None
-    link_local: tuple[IPv4Address, ...] = ()
+    link_local: tuple[IPAddress, ...] = ()
     settings: Settings = ()
     priority: int = 0
 
@@ -202,6 +202,8 @@ class GatewayPort:
     """A sandbox's interface on the host-local gateway subnet: its way to the outside.
 
     Those that are to *meet* reach each other by it; the others reach the host and the world only.
+    Nobody else reaches its *link_local* addresses: sandboxes meet through the host, and a route
+    there would take such an address from whoever has it on the host's own links.
     """
 
     address: IPAddress
@@ -211,6 +213,7 @@ class GatewayPort:
     settings: Settings = ()
     meets: bool = False
     priority: int = 0  # of one that meets: as that of an Attachment
+    link_local: tuple[IPAddress, ...] = ()
 
     def __post_init__(self) -> None:
         check_mac(self.mac)

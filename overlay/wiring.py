@@ -15,10 +15,10 @@ from overlay.resources import (
     Sysctl,
     Veth,
 )
-from overlay.topology import Attachment, GatewayPort, NetworkId, Sandbox
+from overlay.topology import IPV6_MTU_BYTES_MIN, Attachment, GatewayPort, NetworkId, Sandbox
 
-#: Of 169.254.0.0/16 (RFC 3927).
-LINK_LOCAL_LENGTH = 16
+#: By version of IP: of 169.254.0.0/16 (RFC 3927), and of fe80::/64 (RFC 4291).
+LINK_LOCAL_LENGTHS = {4: 16, 6: 64}
 #: rp_filter that accepts an answer by another interface than the question came from: the client
 #: of a published port is reached through the gateway, and asks through the ingress network.
 LOOSE = "2"
@@ -84,12 +84,20 @@ def ipv6_of(namespace: str, interface: str, has_ipv6: bool) -> Iterator[Resource
         yield sysctl_of(namespace, interface, "ipv6", "accept_ra", "0")
 
 
-def link_local(namespace: str, attachment: Attachment) -> Iterator[Resource]:
-    for address in attachment.link_local:
-        yield InterfaceAddress(namespace, attachment.interface, address, LINK_LOCAL_LENGTH)
+def own_settings(
+    namespace: str, port: Attachment | GatewayPort, mtu_bytes: int
+) -> Iterator[Resource]:
+    """What its user asks of an interface; it takes the place of what was said before.
 
-
-def own_settings(namespace: str, port: Attachment | GatewayPort) -> Iterator[Resource]:
+    A link-local address of IPv6 needs no subnet, so it turns IPv6 on where the network has none.
+    But the kernel has no IPv6 on an interface with a small MTU.
+    """
+    link_local = [a for a in port.link_local if a.version == 4 or mtu_bytes >= IPV6_MTU_BYTES_MIN]
+    if any(address.version == 6 for address in link_local):
+        yield from ipv6_of(namespace, port.interface, has_ipv6=True)
+    for address in link_local:
+        length = LINK_LOCAL_LENGTHS[address.version]
+        yield InterfaceAddress(namespace, port.interface, address, length)
     for folder, name, value in port.settings:
         yield Sysctl(namespace, f"{folder}/{port.interface}/{name}", value, port.interface)
 

@@ -36,6 +36,7 @@ class LocalSandbox:
     interface: str = "eth0"
     mac: str = ""
     settings: Settings = ()  # of that interface
+    link_local: tuple[IPAddress, ...] = ()  # that it has besides
     is_on_bridge: bool = False  # on the default network, where all reach each other
     priority: int = 0  # of that network
     network_in: int = 0  # the most that each interface takes in, in bits a second; 0: no limit
@@ -110,6 +111,7 @@ def local_sandbox(
             settings=sandbox.settings,
             meets=sandbox.is_on_bridge,
             priority=sandbox.priority,
+            link_local=sandbox.link_local,
         )
     return Sandbox(
         id=SandboxId(sandbox.id),

@@ -6,15 +6,16 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from ipaddress import IPv4Network, IPv6Network
+from ipaddress import IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
 
 import pytest
 import trio
 
-from overlay import netns
-from overlay.naming import Naming
-from overlay.topology import Network, NetworkId, Topology, VirtualIp
+from overlay import netns, witness
+from overlay.naming import Naming, link_local_of
+from overlay.resources import InterfaceAddress
+from overlay.topology import IPAddress, Network, NetworkId, Topology, VirtualIp
 from tests.overlay.lab import (
     PATIENCE,
     Host,
@@ -128,6 +129,31 @@ async def test_tasks_on_two_hosts_reach_each_other_by_ipv6(tmp_path: Path) -> No
                 answers = [await ask(one, VIRTUAL.address, kind) for kind in KINDS]
                 assert answers == [str(SIX[11])] * 2
             assert [await host.reconciler.heal() for host in lab.hosts] == [0, 0]
+
+
+async def test_link_local_addresses_are_told_from_the_kernels_own(tmp_path: Path) -> None:
+    given = IPv6Network("fe80::/64")[10]
+    with laboratory(tmp_path, hosts=2) as lab:
+        host = lab.hosts[0]
+        plain = topology_of(lab, host, TASKS)
+        (sandbox,) = plain.sandboxes
+        (attachment,) = sandbox.attachments
+        own = link_local_of(attachment.mac)
+
+        async def addresses(*asked: IPv6Address, mtu_bytes: int | None = None) -> set[IPAddress]:
+            one = replace(sandbox, attachments=(replace(attachment, link_local=asked),))
+            network = replace(DUAL, subnet_ipv6=None, mtu_bytes=mtu_bytes)
+            networks = tuple(network if n.id == DUAL.id else n for n in plain.networks)
+            await host.reconciler.converge(replace(plain, networks=networks, sandboxes=(one,)))
+            assert await host.reconciler.heal() == 0
+            there = witness.read(host.sandbox(sandbox.id), sandbox.id)
+            return {r.address for r in there if isinstance(r, InterfaceAddress)} & {given, own}
+
+        async with reconciling(host):
+            assert given in await addresses(given)
+            assert await addresses(given, own) == {given, own}
+            assert await addresses(own) == {own}
+            assert not await addresses(given, mtu_bytes=1000)
 
 
 async def test_tasks_go_out_by_ipv6_under_the_address_of_their_host(tmp_path: Path) -> None:

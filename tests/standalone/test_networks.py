@@ -216,11 +216,33 @@ async def _links_are_names_of_one_container(b: Box) -> None:
     assert "bad address" in said
     of_run = ("--network", "yard", "--link", "four:other")
     await b.docker("run", "--rm", *of_run, "busybox", "ping", "-c", "1", "other")
-    await b.docker("network", "connect", "--link-local-ip", "169.254.34.68", "yard", "one")
-    near = ("run", "--rm", "--network", "yard", "--link-local-ip", "169.254.0.9", "busybox")
-    await b.docker(*near, "ping", "-c", "1", "169.254.34.68")
-    await b.docker("network", "disconnect", "yard", "one")
     await b.docker("rm", "-f", "guest")
+
+
+async def _link_local_addresses_stay_on_their_link(b: Box) -> None:
+    """*one* and *two* are on the default bridge; yard has no IPv6."""
+    own = ("--link-local-ip", "169.254.10.1", "--link-local-ip", "fe80::10")
+    await b.docker("network", "connect", *own, "yard", "one")
+    on_yard = ("run", "--rm", "--network", "yard", "--link-local-ip", "169.254.10.2")
+    # The second is what the kernel makes of that MAC by itself.
+    near = (*on_yard, "--link-local-ip", "fe80::ff:fe00:9", "--mac-address", "02:00:00:00:00:09")
+    pings = "ping -c 1 169.254.10.1 && ping -c 1 fe80::10%eth0 && ifconfig eth0"
+    assert "inet addr:169.254." not in await b.out(*near, "busybox", "sh", "-c", pings)
+    off = ("--sysctl", "net.ipv6.conf.all.disable_ipv6=1")
+    assert "fe80" not in await b.out(*near, *off, "busybox", "ip", "address")
+    await b.docker("network", "disconnect", "yard", "one")
+
+    await b.docker("run", "-d", "--name", "near", *own, "busybox", *SERVE)
+    shown = "{{.NetworkSettings.Networks.bridge.IPAMConfig.LinkLocalIPs}}"
+    assert await b.out("inspect", "-f", shown, "near") == "[169.254.10.1 fe80::10]"
+    of_near = await b.out("exec", "near", "ip", "address", "show", "eth0")
+    assert "169.254.10.1/16" in of_near
+    assert "fe80::10/64" in of_near
+    two = (await b.inspect("two"))["NetworkSettings"]["Networks"]["bridge"]["IPAddress"]
+    for address in (two, b.lab.client_address):
+        await b.docker("exec", "near", "ping", "-c", "1", address)
+    assert "169.254.10." not in (await b.host.run("ip", "route", "show", "table", "all")).stdout
+    await b.docker("rm", "-f", "near")
 
 
 async def _a_network_chooses_its_addresses_outside(b: Box) -> None:
@@ -279,6 +301,7 @@ async def test_who_reaches_whom_on_a_host() -> None:
         await b.docker("exec", "three", "ping", "-c", "1", gateway)
         await b.docker("run", "--rm", "--link", "one:db", "busybox", "ping", "-c", "1", "db")
         await _links_are_names_of_one_container(b)
+        await _link_local_addresses_stay_on_their_link(b)
         await _a_network_chooses_its_addresses_outside(b)
         lan = ("-d", "macvlan", "-o", "parent=eth0", "--subnet", "192.0.2.0/24")
         await b.docker("network", "create", *lan, "--ip-range", "192.0.2.64/27", "lan")

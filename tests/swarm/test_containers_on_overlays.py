@@ -96,9 +96,10 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services(
         await h1.run("swarmlet", "run", "-d", "--name", "one", "busybox", "sleep", "1000")
         refused = await h1.run("docker", "network", "connect", "closed", "one", check=False)
         assert "not manually attachable" in refused.stderr
-        chosen = "--ip", "10.128.0.77", "--ip6", "fd00:20::77"
+        chosen = "--ip", "10.128.0.77", "--ip6", "fd00:20::77", "--link-local-ip", "fe80::10"
         await h1.run("docker", "network", "connect", *chosen, "shop", "one")
         assert await address_of(h1, "one", "shop") == "10.128.0.77"
+        assert "fe80::10/64" in (await h1.run("docker", "exec", "one", "ip", "address")).stdout
         assert ip_address(await address_of(h2, "db", "shop")) in ip_network("10.130.0.0/29")
         shown = json.loads((await h1.run("docker", "network", "inspect", "shop")).stdout)[0]
         assert [c["Subnet"] for c in shown["IPAM"]["Config"]][:2] == subnets[1::2]

@@ -408,7 +408,7 @@ class NetworkTable:
 
     def _resolved(self, asked: Attachment, swarm: Mapping[str, Attachment]) -> Attachment:
         if asked.network == DEFAULT_NETWORK:
-            if asked.asked_address or asked.asked_ipv6 or asked.link_local:
+            if asked.asked_address or asked.asked_ipv6:
                 raise Invalid(
                     "user specified IP address is supported on user defined networks only"
                 )

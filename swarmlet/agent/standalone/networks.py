@@ -219,7 +219,7 @@ def _sandbox(
                 mac=a.mac,
                 interface=a.interface,
                 address_ipv6=ipaddress.IPv6Address(a.address_ipv6) if a.address_ipv6 else None,
-                link_local=tuple(map(ipaddress.IPv4Address, a.link_local)),
+                link_local=_link_local(record, a),
                 settings=endpoint_settings(a.options),
                 priority=a.priority,
             )
@@ -228,6 +228,7 @@ def _sandbox(
         interface=interface,
         mac=default.asked_mac if default is not None else "",
         settings=endpoint_settings(default.options) if default is not None else (),
+        link_local=_link_local(record, default) if default is not None else (),
         is_on_bridge=default is not None,
         priority=default.priority if default is not None else 0,
         network_in=max(record.config.limits.network_in, 0),
@@ -238,6 +239,13 @@ def _sandbox(
         privileged=record.config.privileged,
         takes_ipv6=takes_ipv6([record.config.sysctls], {}),
     )
+
+
+def _link_local(record: ContainerRecord, attachment: Attachment) -> tuple[IPAddress, ...]:
+    """As with Docker, a container that turns IPv6 off starts without those of IPv6."""
+    has_ipv6 = takes_ipv6([record.config.sysctls], attachment.options)
+    asked = map(ipaddress.ip_address, attachment.link_local)
+    return tuple(one for one in asked if one.version == 4 or has_ipv6)
 
 
 def _aliases(attached: Iterable[Attachment]) -> Iterator[Alias]:

@@ -495,14 +495,15 @@ def read_endpoint(network: str, fields: Fields) -> Attachment:
     )
 
 
+#: Not is_link_local: to some releases of Python ::ffff:169.254.0.1 is, too.
+LINK_LOCAL = ipaddress.ip_network("169.254.0.0/16"), ipaddress.ip_network("fe80::/10")
+
+
 def _link_local(ipam: Fields) -> Iterator[str]:
     for text in ipam.texts("LinkLocalIPs"):
         address = _host_address(text, ipam.at("LinkLocalIPs"))
-        if ":" in address:
-            reason = "of IPv6 every interface has one of its own; leave it out"
-            raise SpecError(ipam.at("LinkLocalIPs"), reason)
-        if not (address and ipaddress.ip_address(address).is_link_local):
-            reason = f"{text[:40]!r} is not a link-local address, such as 169.254.34.68"
+        if not (address and any(ipaddress.ip_address(address) in one for one in LINK_LOCAL)):
+            reason = f"{text[:40]!r} is not a link-local address, such as 169.254.34.68 or fe80::68"
             raise SpecError(ipam.at("LinkLocalIPs"), reason)
         yield address
 
