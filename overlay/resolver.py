@@ -238,7 +238,8 @@ class Resolver:
         async with trio.open_nursery() as looking:
             for _ in due[:SANDBOXES_AT_ONCE]:
                 looking.start_soon(take_next)
-        if self._views and not self._is_swept:
+        # Not after an update meanwhile: its sandboxes have yet to take their sockets back.
+        if self._views and not (self._is_swept or self._changed):
             self._is_swept = True
             wanted = {served.kept_as for served in self._served.values()}
             try:

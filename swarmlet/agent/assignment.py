@@ -59,8 +59,7 @@ class Assignment:
 
     def unreadable(self, kind: Kind) -> Iterator[str]:
         """Ids of the items of *kind* that have no record."""
-        missing = self.items if len(self.items) != len(self.records) else ()
-        return (key.id for key in missing if key.kind is kind and key not in self.records)
+        return (key.id for key in self.items if key.kind is kind and key not in self.records)
 
 
 @dataclass(frozen=True, slots=True)

@@ -537,6 +537,39 @@ class Keeper:
         return [sock.dup() for sock in self.kept.get(name, [])]
 
 
+async def test_sockets_are_kept_for_a_sandbox_that_is_named_during_the_first_look(lab: Lab) -> None:
+    (host,) = lab.hosts
+    topology = topology_of(lab, host, [A, B])
+    keeper = Keeper()
+    keep, take, dropped = keeper.keep, keeper.take, []
+
+    async def start(first: Sequence[str]) -> None:
+        resolver = Resolver(run_dir=host.run_dir, upstreams=list, keeper=keeper)
+
+        async def take_while_all_are_named(name: str) -> list[socket.socket]:
+            resolver.update(views(topology))
+            return await take(name)
+
+        async def note_drops(name: str, sockets: Sequence[socket.socket]) -> None:
+            dropped.extend([] if sockets else [name])
+            await keep(name, sockets)
+
+        vars(keeper).update(take=take_while_all_are_named, keep=note_drops)
+        resolver.update({id_: view for id_, view in views(topology).items() if id_ in first})
+        async with trio.open_nursery() as nursery:
+            await nursery.start(resolver.run)
+            await eventually(lambda: resolver.statistics().sandboxes == 2)
+            nursery.cancel_scope.cancel()
+
+    async with reconciling(host):
+        await host.reconciler.converge(topology)
+        await start(["a", "b"])
+        await start(["a"])
+        for name in await keeper.names():
+            await keep(name, ())
+    assert dropped == []
+
+
 async def test_what_is_asked_during_a_restart_is_answered_by_the_next_resolver(lab: Lab) -> None:
     (host,) = lab.hosts
     name = Name(network=SHOP.id, name="web", addresses=(IPv4Address("10.1.0.100"),))
