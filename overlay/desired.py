@@ -58,7 +58,6 @@ from overlay.rulesets import (
     gateway_resolver_chains,
     host_ruleset,
     host_ruleset_6,
-    virtual_chains,
 )
 from overlay.shortcuts import shortcuts_for
 from overlay.tables import Chain
@@ -75,6 +74,7 @@ from overlay.topology import (
     goes_by_lan,
 )
 from overlay.underlay import lan_chains
+from overlay.virtual import virtual_chains
 
 #: The routing table that everyone uses (RT_TABLE_MAIN).
 MAIN_TABLE = 254

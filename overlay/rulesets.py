@@ -33,29 +33,24 @@ In a sandbox (connections of the task, and those that come in through the mesh):
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
 from itertools import product
-from typing import TypeAlias
 
-from overlay.balancing import Backend, dispatch, groups, translations
 from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import (
     PortRange,
     kept_by_programs,
-    live_backends,
     opening_rules,
     port_ranges,
     redirect_rules,
 )
 from overlay.tables import Chain
 from overlay.topology import (
-    IPAddress,
     NetworkId,
     Sandbox,
     Topology,
-    VirtualIp,
 )
 from overlay.underlay import detour_rules, vxlan_rules
+from overlay.virtual import Virtual
 
 #: Where a sandbox's programs expect the resolver (Docker's address), and where it listens. A
 #: container may bind 0.0.0.0:53 itself (a DNS server does), so 53 must stay free there; ours
@@ -67,9 +62,6 @@ NOBODY = RESOLVER_ADDRESS
 NOBODY_6 = "::1"
 #: IPv4 and TCP headers without options: an MTU less these is the largest segment.
 TCP_HEADERS_BYTES = 40
-
-#: The chains of each virtual IP, by network. Connections go to the last.
-Virtual: TypeAlias = dict[NetworkId, dict[IPAddress, tuple[Chain, ...]]]
 
 
 def host_ruleset(
@@ -286,41 +278,6 @@ def _bridge_chains(topology: Topology) -> Iterator[Chain]:
     ):
         verdicts = tuple((str(address), verdict) for address in meeting)
         yield Chain(name, (f"ip {field} vmap @{name}",), verdicts=verdicts)
-
-
-def virtual_chains(topology: Topology) -> Virtual:
-    """Return the chains of every virtual IP, by network; none where no backend lives.
-
-    The same in all sandboxes, so it is made once for all of them.
-    """
-    # By address: an address can stand for one thing only, whatever the store says.
-    chains: Virtual = {n.id: {} for n in topology.networks}
-    for vip in sorted(topology.virtual_ips, key=lambda vip: int(vip.address)):
-        backends = live_backends(topology, vip.network, vip.backends)
-        chains[vip.network][vip.address] = _balancing(vip, backends) if backends else ()
-    return chains
-
-
-def _balancing(vip: VirtualIp, backends: list[Backend]) -> tuple[Chain, ...]:
-    """Return the chain of *vip*, and before it those that it sends to."""
-
-    def rules(some: list[Backend]) -> tuple[str, ...]:
-        translated = (
-            f"{protocol.value} dport {port} {statement}"
-            for protocol, port, target in vip.translated
-            for statement in translations([replace(backend, port=target) for backend in some])
-        )
-        return (*translated, *translations(some))
-
-    name, parts = _chain_of(vip.address), groups(backends)
-    if len(parts) == 1:
-        return (Chain(name, rules(backends)),)
-    named = {f"{name}-{int(part[0].address):x}": part for part in parts}
-    return (*(Chain(own, rules(part)) for own, part in named.items()), Chain(name, dispatch(named)))
-
-
-def _chain_of(vip: IPAddress) -> str:
-    return f"vip-{vip}".replace(":", "_")  # nft takes no colon in a name
 
 
 def sandbox_ruleset(

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from overlay.balancing import Backend, spread, translation
 from overlay.naming import Naming
-from overlay.rulesets import entry_chains, host_ruleset, sandbox_ruleset, virtual_chains
+from overlay.rulesets import entry_chains, host_ruleset, sandbox_ruleset
 from overlay.tables import Chain, difference, whole
 from overlay.topology import (
     HostPort,
@@ -23,6 +23,7 @@ from overlay.topology import (
     Topology,
     VirtualIp,
 )
+from overlay.virtual import virtual_chains
 from tests.overlay.clusters import FEW, INGRESS, VTEPS, address_on, cluster, crowd, topologies
 
 A, B, C = (IPv4Address(f"10.0.0.{number}") for number in (11, 12, 13))

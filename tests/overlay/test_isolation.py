@@ -16,9 +16,10 @@ from hypothesis import given
 from overlay import NotConverged, netns, nftables
 from overlay.naming import Naming
 from overlay.reconciler import HEAL_SECONDS
-from overlay.rulesets import host_ruleset, sandbox_ruleset, virtual_chains
+from overlay.rulesets import host_ruleset, sandbox_ruleset
 from overlay.tables import Chain, difference, whole
 from overlay.topology import MTU_BYTES_MIN, VXLAN_PORT, Topology
+from overlay.virtual import virtual_chains
 from tests.overlay.clusters import FEW, topologies
 from tests.overlay.lab import (
     INGRESS,
