@@ -41,7 +41,7 @@ The life of a packet
 ====================
 
 Task a on host 1 connects to `http://web/`. The resolver says 10.1.0.100, a virtual IP. In a's own
-namespace the nft table (rulesets.py) makes it the next backend's address (balancing.py): 10.1.0.12
+namespace the nft table (rulesets.py) makes it the next backend's address (virtual.py): 10.1.0.12
 on host 2. a asks for its MAC by ARP; on host 1's bridge of the network, vx0 answers from its
 neighbour table. The frame goes to vx0, whose forwarding table knows the VTEP of the MAC, and over
 the underlay to host 2, where the bridge's static table knows the port. (Where the kernel can, a

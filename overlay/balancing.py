@@ -59,14 +59,22 @@ def groups(backends: Sequence[Backend]) -> list[list[Backend]]:
     """
     if len(backends) <= UNGROUPED_MAX:
         return [list(backends)]
+    return list(blocks(backends, GROUP_LEAST)[1].values())
+
+
+def blocks(backends: Sequence[Backend], least: int) -> tuple[int, dict[int, list[Backend]]]:
+    """Divide *backends* into the smallest blocks of addresses that hold *least* on average.
+
+    Return how many bits of an address count within a block, and the blocks by the other bits.
+    """
     found: dict[int, list[Backend]] = {}
-    for bits in range(GROUP_LEAST.bit_length(), backends[0].address.max_prefixlen + 1):
+    for bits in range(least.bit_length(), backends[0].address.max_prefixlen + 1):
         found = {}
         for backend in backends:
             found.setdefault(int(backend.address) >> bits, []).append(backend)
-        if len(found) * GROUP_LEAST <= len(backends):
+        if len(found) * least <= len(backends):
             break
-    return list(found.values())
+    return bits, found
 
 
 def dispatch(chains: Mapping[str, Sequence[Backend]]) -> tuple[str, ...]:

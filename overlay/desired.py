@@ -74,7 +74,7 @@ from overlay.topology import (
     goes_by_lan,
 )
 from overlay.underlay import lan_chains
-from overlay.virtual import virtual_chains
+from overlay.virtual import Circle, VirtualChains
 
 #: The routing table that everyone uses (RT_TABLE_MAIN).
 MAIN_TABLE = 254
@@ -218,7 +218,7 @@ class _Builder:
         self._underlay_mtu_bytes = underlay_mtu_bytes
         self._same = drafts.same
         self._networks = {n.id: drafts.same(("definition", n.id), n) for n in topology.networks}
-        self._virtual = virtual_chains(topology)
+        self._virtual = VirtualChains(topology)
         self._common_chains: dict[tuple[object, ...], tuple[Chain, ...]] = {}
         ingress = self._networks[topology.ingress.network] if topology.ingress else None
         self._ingress_mtu_bytes = overlay_mtu_bytes(underlay_mtu_bytes, ingress)
@@ -247,9 +247,10 @@ class _Builder:
             networks = tuple(attachment.network for attachment in sandbox.attachments)
             basis = surroundings, sandbox, tuple(self._networks[network] for network in networks)
             yield (LINKS, sandbox.id), basis, partial(self._sandbox, sandbox)
-            chains, chains_6 = self._chains_on(networks), None
+            circles = self._virtual.circles_of(sandbox)
+            chains, chains_6 = self._chains_on(networks, circles), None
             if any(attachment.has_ipv6 for attachment in sandbox.attachments):
-                chains_6 = self._chains_on(networks, version=6)
+                chains_6 = self._chains_on(networks, circles, version=6)
             rules = partial(self._rules, sandbox, chains, chains_6)
             yield (RULES, sandbox.id), (basis, chains, chains_6), rules
 
@@ -533,11 +534,13 @@ class _Builder:
             common_6 += lan_chains(self._topology, sandbox, 6)
             yield Ruleset(str(sandbox.id), self._names.table_6, common_6)
 
-    def _chains_on(self, networks: tuple[NetworkId, ...], version: int = 4) -> tuple[Chain, ...]:
-        """Return the chains that all sandboxes on *networks* have."""
-        key = networks, version
+    def _chains_on(
+        self, networks: tuple[NetworkId, ...], circles: tuple[Circle, ...], version: int = 4
+    ) -> tuple[Chain, ...]:
+        """Return the chains that all sandboxes on *networks* and in *circles* have."""
+        key = networks, circles, version
         if key not in self._common_chains:
-            chains = common_chains(self._virtual, networks, version)
+            chains = common_chains(self._virtual.within(circles), networks, version)
             chains = tuple(self._same(("chain", key, chain.name), chain) for chain in chains)
             self._common_chains[key] = self._same(("chains", key), chains)
         return self._common_chains[key]

@@ -50,7 +50,7 @@ from overlay.topology import (
     Topology,
 )
 from overlay.underlay import detour_rules, vxlan_rules
-from overlay.virtual import Virtual
+from overlay.virtual import Virtual, VirtualChains
 
 #: Where a sandbox's programs expect the resolver (Docker's address), and where it listens. A
 #: container may bind 0.0.0.0:53 itself (a DNS server does), so 53 must stay free there; ours
@@ -283,16 +283,16 @@ def _bridge_chains(topology: Topology) -> Iterator[Chain]:
 def sandbox_ruleset(
     topology: Topology,
     sandbox: Sandbox,
-    virtual: Virtual,
+    virtual: VirtualChains,
     overlay_mtu_bytes: int,
 ) -> tuple[Chain, ...]:
     """Return the table in the namespace of *sandbox*.
 
-    *virtual* are the virtual_chains(), *overlay_mtu_bytes* that of the ingress network.
+    *overlay_mtu_bytes* is that of the ingress network.
     """
     networks = tuple(attachment.network for attachment in sandbox.attachments)
     return (
-        *common_chains(virtual, networks),
+        *common_chains(virtual.within(virtual.circles_of(sandbox)), networks),
         *entry_chains(topology, sandbox, overlay_mtu_bytes),
         *gateway_resolver_chains(topology, sandbox),
     )

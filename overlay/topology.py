@@ -230,6 +230,7 @@ class Sandbox:
     without any the host's own are, from the host. *aliases* are names that it alone has for others.
     In one that *manages_itself* programs may change addresses and routes (leeway.py).
     A *privileged* one may be a node of Kubernetes, which looks for the resolver at its gateway.
+    *service* is that of its task, if it has one (virtual.py).
     """
 
     id: SandboxId
@@ -241,6 +242,7 @@ class Sandbox:
     aliases: tuple[Alias, ...] = ()
     manages_itself: bool = False
     privileged: bool = False
+    service: str = ""
 
     def __post_init__(self) -> None:
         check_id(self.id)
@@ -266,6 +268,8 @@ class VirtualIp:
     backends: tuple[IPAddress, ...]
     #: Ports that are others of the backends: protocol, port, the backends' port.
     translated: tuple[tuple[Protocol, int, int], ...] = ()
+    #: Whose it is, as in Sandbox.
+    service: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,30 +1,91 @@
-"""The chains that turn virtual IPs into backends, in each sandbox's table (rulesets.py). Pure."""
+"""The chains that turn virtual IPs into backends, in each sandbox's table (rulesets.py). Pure.
+
+A sandbox's rules name every backend of every service on its networks. For a service's own tasks
+that would grow with the square of their number: a million entries for a thousand tasks, and each
+task that comes or goes would change the rules of all. So in a large service a task reaches only
+its *circle* by the service's own virtual IP: the tasks in its block of addresses. A circle has as
+many clients as backends, so the load stays even. All other clients reach every task.
+"""
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import TypeAlias
 
-from overlay.balancing import Backend, dispatch, groups, translations
+from overlay.balancing import Backend, blocks, dispatch, groups, translations
 from overlay.publishing import live_backends
 from overlay.tables import Chain
-from overlay.topology import IPAddress, NetworkId, Topology, VirtualIp
+from overlay.topology import IPAddress, NetworkId, Sandbox, Topology, VirtualIp
 
 #: The chains of each virtual IP, by network. Connections go to the last.
 Virtual: TypeAlias = dict[NetworkId, dict[IPAddress, tuple[Chain, ...]]]
 
 
-def virtual_chains(topology: Topology) -> Virtual:
-    """Return the chains of every virtual IP, by network; none where no backend lives.
+#: A service with more backends than this has circles, of at least CIRCLE_LEAST on average.
+WHOLE_MAX = 128
+CIRCLE_LEAST = 32
 
-    The same in all sandboxes, so it is made once for all of them.
-    """
-    # By address: an address can stand for one thing only, whatever the store says.
-    chains: Virtual = {n.id: {} for n in topology.networks}
-    for vip in sorted(topology.virtual_ips, key=lambda vip: int(vip.address)):
-        backends = live_backends(topology, vip.network, vip.backends)
-        chains[vip.network][vip.address] = _balancing(vip, backends) if backends else ()
-    return chains
+
+@dataclass(frozen=True, slots=True)
+class Circle:
+    """The *chains* of the virtual IP *address* for the tasks in one *block* of addresses."""
+
+    network: NetworkId
+    address: IPAddress
+    block: int
+    chains: tuple[Chain, ...] = field(compare=False)
+
+
+class VirtualChains:
+    """The chains of all virtual IPs of a topology, made once for all its sandboxes."""
+
+    def __init__(self, topology: Topology) -> None:
+        self._whole: Virtual = {network.id: {} for network in topology.networks}
+        self._large: dict[tuple[str, NetworkId], list[_Circles]] = {}
+        # An address can stand for one thing only, whatever the store says.
+        vips = {(vip.network, int(vip.address)): vip for vip in topology.virtual_ips}
+        for vip in sorted(vips.values(), key=lambda vip: int(vip.address)):
+            backends = live_backends(topology, vip.network, vip.backends)
+            self._whole[vip.network][vip.address] = _balancing(vip, backends) if backends else ()
+            if vip.service and len(backends) > WHOLE_MAX:
+                key = vip.service, vip.network
+                self._large.setdefault(key, []).append(_Circles(vip, backends))
+
+    def circles_of(self, sandbox: Sandbox) -> tuple[Circle, ...]:
+        """Return what *sandbox* has in place of the whole of its own service."""
+        return tuple(
+            circles.of(address)
+            for attachment in sandbox.attachments
+            for circles in self._large.get((sandbox.service, attachment.network), ())
+            for address in (attachment.address, attachment.address_ipv6)
+            if address and address.version == circles.version
+        )
+
+    def within(self, circles: tuple[Circle, ...] = ()) -> Virtual:
+        """Return the chains for a sandbox in *circles*; none where no backend lives."""
+        chains = dict(self._whole)
+        for circle in circles:
+            chains[circle.network] = {**chains[circle.network], circle.address: circle.chains}
+        return chains
+
+
+class _Circles:
+    """Those of one virtual IP. A block with only a few backends is not a circle."""
+
+    def __init__(self, vip: VirtualIp, backends: list[Backend]) -> None:
+        self.version = vip.address.version
+        self._bits, found = blocks(backends, CIRCLE_LEAST)
+        self._by_block = {
+            block: Circle(vip.network, vip.address, block, _balancing(vip, members))
+            for block, members in found.items()
+            if len(members) >= CIRCLE_LEAST // 2
+        }
+        self._all = list(self._by_block.values())
+
+    def of(self, address: IPAddress) -> Circle:
+        """Return the circle around *address*. Tasks outside of all are spread over them."""
+        number = int(address)
+        return self._by_block.get(number >> self._bits) or self._all[number % len(self._all)]
 
 
 def _balancing(vip: VirtualIp, backends: list[Backend]) -> tuple[Chain, ...]:

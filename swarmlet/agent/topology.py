@@ -386,6 +386,7 @@ def _sandbox(
         bytes_out=limits.network_out // 8,
         name_servers=tuple(map(ip, task.template.container.dns_servers)),
         manages_itself=any(map(manages_network, task.template.containers)),
+        service=task.service,
     )
 
 
@@ -409,6 +410,7 @@ def _virtual_ips(
                         (Protocol(one.protocol.value), one.port, one.target)
                         for one in service.inner
                     ),
+                    service=service.id,
                 )
 
 

@@ -144,6 +144,13 @@ def built(given: Assignment, *, masked: tuple[str, ...] = (), **more: Any) -> To
     )
 
 
+def test_a_task_is_known_as_one_of_its_virtual_ips_service() -> None:
+    topology = built(usual())
+    (vip,) = topology.virtual_ips
+    assert vip.service
+    assert {sandbox.service for sandbox in topology.sandboxes} == {vip.service}
+
+
 def test_only_ready_tasks_are_backends_and_all_have_an_address() -> None:
     topology = built(usual())
     (vip,) = topology.virtual_ips

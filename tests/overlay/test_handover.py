@@ -21,7 +21,7 @@ from overlay.naming import Naming
 from overlay.rulesets import common_chains, host_ruleset
 from overlay.tables import Chain
 from overlay.topology import IPAddress, Protocol, PublishedPort
-from overlay.virtual import virtual_chains
+from overlay.virtual import VirtualChains
 from tests.overlay.clusters import INGRESS, SUBNETS, address_on, cluster, crowd
 from tests.overlay.lab import run_in, socket_in
 
@@ -47,7 +47,7 @@ def host_with(backends: int, *ports: int) -> tuple[Chain, ...]:
 
 
 def sandbox_with(backends: int) -> tuple[Chain, ...]:
-    return common_chains(virtual_chains(crowd(backends)), [INGRESS])
+    return common_chains(VirtualChains(crowd(backends)).within(), [INGRESS])
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from overlay.reconciler import HEAL_SECONDS
 from overlay.rulesets import host_ruleset, sandbox_ruleset
 from overlay.tables import Chain, difference, whole
 from overlay.topology import MTU_BYTES_MIN, VXLAN_PORT, Topology
-from overlay.virtual import virtual_chains
+from overlay.virtual import VirtualChains
 from tests.overlay.clusters import FEW, topologies
 from tests.overlay.lab import (
     INGRESS,
@@ -460,7 +460,7 @@ def test_nft_takes_every_table_and_every_way_from_one_to_another(
 
 
 def tables_of(topology: Topology) -> list[tuple[Chain, ...]]:
-    virtual = virtual_chains(topology)
+    virtual = VirtualChains(topology)
     host = host_ruleset(topology, Naming(), 1450)
     return [host, *(sandbox_ruleset(topology, s, virtual, 1450) for s in topology.sandboxes)]
 
