@@ -200,6 +200,32 @@ def test_without_a_pivot_the_host_is_as_hidden(bench: Bench, users: bool) -> Non
     assert bench.picture() == {"states": [], "groups": [], "mounts": []}
 
 
+@pytest.mark.parametrize(
+    ("users", "cover"),
+    [
+        (True, "mount -t proc proc a/proc"),
+        (False, "mount -t tmpfs tmpfs a/proc"),
+        (False, "mount -t tmpfs tmpfs a; touch a/proc"),
+    ],
+)
+def test_without_a_pivot_a_covered_proc_does_not_stay_whole(
+    bench: Bench, users: bool, cover: str
+) -> None:
+    made = document("busybox", "unshare", "-Urmpf", "busybox", "mount", "-t", "proc", "p", "/tmp")
+    made["process"]["capabilities"] = dict.fromkeys(
+        ("bounding", "effective", "permitted"), ("CAP_SETFCAP",)
+    )
+    if users:
+        made["linux"]["namespaces"].append({"type": "user"})
+        made["linux"] |= {"uidMappings": IDS, "gidMappings": IDS}
+    # In /mnt, since the container's root must be able to come there.
+    host = f"mount -t tmpfs t /mnt; cd /mnt; mkdir -p a/proc; mount -t proc proc a/proc; {cover}"
+    run = (*bench.argv, "run", "--no-pivot", "-b", str(bench.bundle(made)), "c")
+    script = ("unshare", "--mount", "sh", "-ec", f'({host}); exec "$@"', "sh", *run)
+    done = subprocess.run(script, input="", capture_output=True, text=True, timeout=60)
+    assert "mount: permission denied" in done.stderr
+
+
 def test_a_tmpfs_has_the_mode_of_the_folder_that_it_covers(bench: Bench) -> None:
     (bench.rootfs / "home").chmod(0o2750)
     wanted = {"/root": [], "/home": ["ro", "size=1m"], "/tmp": ["mode=711"], "/new": []}

@@ -104,20 +104,29 @@ class BundleChild(Child):
         inside = f"{self.kernel.getcwd()}/"
         # The host's mounts stay below the new root. While a whole proc or sysfs is among them, the
         # kernel lets a user namespace mount another, in which nothing is masked.
-        for mount in reversed(mounts_in(read_mountinfo())):
-            if mount.fstype in VIEWS and mount.root == "/" and not mount.target.startswith(inside):
-                self._take_away(mount.target)
+        views = {
+            mount.target
+            for mount in mounts_in(read_mountinfo())
+            if mount.fstype in VIEWS and mount.root == "/" and not mount.target.startswith(inside)
+        }
+        # First, or it might go with a mount that it is in. Paths still begin at the host's root.
         self.kernel.mount(".", "/", "", syscalls.MS_MOVE, "")
+        for target in views:
+            self._unmount_way_to(target)
+        # A user namespace cannot unmount what it has inherited, but it can cover it.
+        for target in sorted(views, reverse=True):
+            with suppress(FileNotFoundError):
+                self.kernel.mount("tmpfs", target, "tmpfs", syscalls.MS_RDONLY, "size=4k")
         self.change_root(".")
 
-    def _take_away(self, target: str) -> None:
-        try:
-            self.kernel.umount(target, syscalls.MNT_DETACH)
-        except FileNotFoundError:
-            pass  # it went with a mount above it
-        except OSError:
-            # A user namespace cannot unmount what it has inherited, but it can cover it.
-            self.kernel.mount("tmpfs", target, "tmpfs", syscalls.MS_RDONLY, "size=4k")
+    def _unmount_way_to(self, target: str) -> None:
+        """Unmount all that is at *target* or at a folder above it, where it may hide another."""
+        way = ""
+        for name in target.split("/")[1:]:
+            way += f"/{name}"
+            with suppress(OSError):  # nothing more is there, or it is not ours to take
+                while True:
+                    self.kernel.umount(way, syscalls.MNT_DETACH)
 
     def enter_beside(self, flags: int, pid: int) -> None:
         root = self.kernel.open(f"/proc/{pid}/root", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
