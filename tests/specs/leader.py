@@ -72,7 +72,14 @@ class Leader:
         self._router = fake.router(H1)
 
     async def ask(
-        self, method: str, target: str, document: Any = None, *, of_cluster: bool = False
+        self,
+        method: str,
+        target: str,
+        document: Any = None,
+        *,
+        of_cluster: bool = False,
+        version: tuple[int, int] = (1, 45),
+        client: str = "",
     ) -> tuple[int, Any]:
         """Return the status and the document of an answer; *of_cluster*: as another node asks."""
         path, _, query = target.partition("?")
@@ -80,9 +87,9 @@ class Leader:
             method=method,
             target=target,
             path=path,
-            version=(1, 45),
+            version=version,
             query=Query(query),
-            headers={},
+            headers={"user-agent": client},
             body=Body.of(json.dumps(document).encode() if document is not None else b""),
             peer=Peer(NodeId("n2"), Role.MANAGER) if of_cluster else None,
         )

@@ -62,9 +62,10 @@ async def shown(node: Leader, query: str = "insertDefaults=false") -> Any:
     return (await node.ask("GET", f"/services/web?{query}"))[1]
 
 
-async def update(node: Leader, body: Any, query: str = "") -> Any:
+async def update(node: Leader, body: Any, query: str = "", **asking: Any) -> Any:
     version = (await shown(node))["Version"]["Index"]
-    status, answer = await node.ask("POST", f"/services/web/update?version={version}&{query}", body)
+    target = f"/services/web/update?version={version}&{query}"
+    status, answer = await node.ask("POST", target, body, **asking)
     assert status == 200, answer
     return await shown(node)
 
@@ -122,6 +123,31 @@ async def test_a_zero_that_was_given_is_shown_to_every_client(node: Leader) -> N
     await update(node, BARE)
     task = (await shown(node, ""))["Spec"]["TaskTemplate"]
     assert not {"Window", "MemorySwappiness"} & {*task["RestartPolicy"], *task["Resources"]}
+
+
+@pytest.mark.parametrize(
+    ("version", "client", "swap"),
+    [
+        ((1, 45), "", 0),
+        ((1, 50), "Docker-Client/28.2.2 (linux)", 0),
+        ((1, 50), "Docker-Client/29.0.0 (linux)", None),
+        ((1, 50), "", None),
+    ],
+)
+async def test_a_client_that_knows_no_swap_keeps_its_limit_and_the_tasks(
+    node: Leader, version: tuple[int, int], client: str, swap: int | None
+) -> None:
+    def having(**resources: Any) -> dict[str, Any]:
+        return BARE | {"TaskTemplate": BARE["TaskTemplate"] | {"Resources": resources}}
+
+    limits = {"MemoryBytes": 1 << 26}
+    await create(node, "service", having(Limits=limits, MemorySwappiness=0))
+    after = await update(node, having(Limits=limits), version=version, client=client)
+    assert after["Spec"]["TaskTemplate"]["Resources"].get("SwapBytes") == swap
+    (service,) = node.leadership.store.state.services.values()
+    assert service.spec_version == 1
+    after = await update(node, having(), version=version, client=client)
+    assert "SwapBytes" not in after["Spec"]["TaskTemplate"]["Resources"]
 
 
 async def test_a_task_says_which_target_is_the_hosts_network(node: Leader) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
@@ -23,7 +24,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.masking import mask_service
 from swarmlet.api.convert.machines import discarded_in_machines
-from swarmlet.api.convert.resources import discarded_of_service
+from swarmlet.api.convert.resources import discarded_of_service, with_swap_of
 from swarmlet.api.convert.service import read_service_spec, write_service
 from swarmlet.api.convert.task import state_of
 from swarmlet.api.convert.wording import with_wording, write_as_written
@@ -119,7 +120,10 @@ async def update_service(call: Call) -> Sequence[str]:
             raise NoPreviousSpec(service.spec.name)
         spec = service.previous_spec
     else:
-        spec = with_wording(read_service_spec(body, service.spec), body, service.spec)
+        spec = read_service_spec(body, service.spec)
+        if _drops_swap(call):
+            spec = with_swap_of(service.spec, spec)
+        spec = with_wording(spec, body, service.spec)
         if spec.name != service.spec.name:
             raise SpecError("Name", "a service cannot be renamed; create one with the new name")
         check_asked(spec)
@@ -139,6 +143,15 @@ async def update_service(call: Call) -> Sequence[str]:
 async def remove_service(call: Call) -> None:
     service = find_service(call.view.state, call.params["id"])
     await call.control.remove_service(service.id)
+
+
+def _drops_swap(call: Call) -> bool:
+    """Whether the client is older than `SwapBytes` (API 1.52), and so cannot send it back.
+
+    Version 1.50 tells nothing: our own client asks in it, and so does a node that passes a call on.
+    """
+    name = call.request.headers.get("user-agent", "")
+    return call.request.is_before(1, 50) or bool(re.match(r"Docker-Client/2[0-8]\.", name))
 
 
 def _asks_registry(call: Call, spec: ServiceSpec) -> bool:

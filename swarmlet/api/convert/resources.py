@@ -8,7 +8,7 @@ from typing import Any
 from swarmlet.api.convert.devices import read_generic, write_generic
 from swarmlet.api.convert.limits import read_swappiness, read_task_limit, write_task_limit
 from swarmlet.fields.reader import Fields
-from swarmlet.model import Resources, TaskTemplate
+from swarmlet.model import Resources, ServiceSpec, TaskTemplate
 
 
 def read_resources(fields: Fields | None) -> tuple[Resources, Resources, tuple[str, ...]]:
@@ -28,6 +28,15 @@ def read_resources(fields: Fields | None) -> tuple[Resources, Resources, tuple[s
         read_task_limit(reservations),
         read_generic(reservations),
     )
+
+
+def with_swap_of(current: ServiceSpec, spec: ServiceSpec) -> ServiceSpec:
+    """Return *spec* with the limit of swap of *current*, if it has none and can have one."""
+    limits = spec.task.limits
+    if limits.swap_bytes is not None or not limits.memory_bytes:
+        return spec
+    limits = dataclasses.replace(limits, swap_bytes=current.task.limits.swap_bytes)
+    return dataclasses.replace(spec, task=dataclasses.replace(spec.task, limits=limits))
 
 
 def discarded_of_service(body: Any) -> list[str]:
