@@ -463,8 +463,9 @@ class _Builder:
                 source = outer if outer != address else own
                 of_host = (ip_network(a) for a in host if a.version == address.version)
                 by_lan = self._way_by_lan(sandbox, address.version)
-                for destination in of_host if by_lan else (everything, *of_host):
-                    yield Route(namespace, MAIN_TABLE, destination, by, gateway.interface, source)
+                most = wiring.outer_mtu_bytes(networks, source, self._underlay_mtu_bytes)
+                for to in of_host if by_lan else (everything, *of_host):
+                    yield Route(namespace, MAIN_TABLE, to, by, gateway.interface, source, most)
                 if by_lan or (source != own and gateway.meets):
                     # The host is there, and the default bridge, which takes no other source.
                     yield Route(namespace, MAIN_TABLE, subnet, by, gateway.interface, own)

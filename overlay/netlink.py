@@ -64,7 +64,8 @@ RTM_NEWRULE, RTM_DELRULE, RTM_GETRULE = 32, 33, 34
 RTN_UNICAST, RTN_LOCAL, RTN_BROADCAST, RTN_ANYCAST, RTN_MULTICAST = 1, 2, 3, 4, 5
 RT_SCOPE_UNIVERSE, RT_SCOPE_LINK = 0, 253
 RTNH_F_ONLINK = 4
-RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PREFSRC, RTA_TABLE = 1, 4, 5, 7, 15
+RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PREFSRC, RTA_METRICS, RTA_TABLE = 1, 4, 5, 7, 8, 15
+RTAX_MTU = 2
 RT_TABLE_UNSPEC = 0
 RTEXT_FILTER_SKIP_STATS = 1 << 3
 # linux/if_link.h, linux/if.h, linux/veth.h
@@ -351,6 +352,7 @@ def _read_routes(sock: NetlinkSocket, namespace: str, names: Mapping[int, str]) 
                 gateway,
                 names.get(number(values.get(RTA_OIF)), ""),
                 _address(values[RTA_PREFSRC]) if RTA_PREFSRC in values else None,
+                number(attributes(values.get(RTA_METRICS, b"")).get(RTAX_MTU)),
             )
         )
     return found

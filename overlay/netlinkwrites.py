@@ -60,9 +60,11 @@ from overlay.netlink import (
     RT_TABLE_UNSPEC,
     RTA_DST,
     RTA_GATEWAY,
+    RTA_METRICS,
     RTA_OIF,
     RTA_PREFSRC,
     RTA_TABLE,
+    RTAX_MTU,
     RTM_DELADDR,
     RTM_DELLINK,
     RTM_DELNEIGH,
@@ -265,6 +267,8 @@ def route_request(resource: Route, index: int, *, create: bool) -> Message:
     }
     body += b"".join(attribute(kind, a.packed) for kind, a in addresses.items() if a)
     body += (u32(RTA_OIF, index) if index else b"") + u32(RTA_TABLE, resource.table)
+    if resource.mtu_bytes:
+        body += nested(RTA_METRICS, u32(RTAX_MTU, resource.mtu_bytes))
     if create:
         return Message(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, body)
     return Message(RTM_DELROUTE, 0, body)

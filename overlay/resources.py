@@ -11,7 +11,7 @@ container. `key` says what a resource occupies: two values with one key cannot b
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from overlay.tables import Chain
@@ -184,7 +184,7 @@ class InterfaceAddress:
 class Route:
     """*destination* is reached by *gateway*, which is taken to be on *link*. With 0.0.0.0 in its
     place *destination* itself is there. Packets come from the address *source*, if there is one,
-    unless their program has chosen another."""
+    unless their program has chosen another. They have at most *mtu_bytes*; 0: as *link* allows."""
 
     namespace: str
     table: int
@@ -192,6 +192,8 @@ class Route:
     gateway: IPAddress
     link: str
     source: IPAddress | None = None
+    # Not in its text, by which leeway.py knows the routes that earlier releases have set.
+    mtu_bytes: int = field(default=0, repr=False)
 
     @property
     def key(self) -> Key:

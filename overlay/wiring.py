@@ -15,7 +15,15 @@ from overlay.resources import (
     Sysctl,
     Veth,
 )
-from overlay.topology import IPV6_MTU_BYTES_MIN, Attachment, GatewayPort, NetworkId, Sandbox
+from overlay.topology import (
+    IPV6_MTU_BYTES_MIN,
+    Attachment,
+    GatewayPort,
+    IPAddress,
+    Network,
+    NetworkId,
+    Sandbox,
+)
 
 #: By version of IP: of 169.254.0.0/16 (RFC 3927), and of fe80::/64 (RFC 4291).
 LINK_LOCAL_LENGTHS = {4: 16, 6: 64}
@@ -100,6 +108,18 @@ def own_settings(
         yield InterfaceAddress(namespace, port.interface, address, length)
     for folder, name, value in port.settings:
         yield Sysctl(namespace, f"{folder}/{port.interface}/{name}", value, port.interface)
+
+
+def outer_mtu_bytes(networks: Iterable[Network], source: IPAddress | None, usual: int) -> int:
+    """Return the MTU of the network that a sandbox goes out by, as *source*; 0 unless that is less
+    than *usual*. People set it for a narrow way out, such as a VPN that drops what is too large.
+
+    It is for routes: an interface with it would drop larger packets that come in, and tell nobody.
+    """
+    for network in networks:
+        if source and network.host_address and any(source in one for one in network.subnets):
+            return network.mtu_bytes if network.mtu_bytes and network.mtu_bytes < usual else 0
+    return 0
 
 
 def shapers(sandbox: Sandbox, bridge: str, port: str, interface: str) -> Iterator[Resource]:

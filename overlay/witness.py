@@ -106,6 +106,7 @@ def _routes(namespace: str, kernel: Any, names: Mapping[int, str]) -> Iterator[R
                     ip_address(route.get("gateway") or anywhere),
                     names.get(route.get("oif"), ""),
                     ip_address(source) if source else None,
+                    route.get_nested("RTA_METRICS", "RTAX_MTU") or 0,
                 )
     for rule in kernel.get_rules(family=socket.AF_INET):
         if mark := rule.get_attr("FRA_FWMARK"):

@@ -14,7 +14,7 @@ import trio
 
 from overlay import netns, witness
 from overlay.naming import Naming, link_local_of
-from overlay.resources import InterfaceAddress
+from overlay.resources import InterfaceAddress, Route
 from overlay.topology import IPAddress, Network, NetworkId, Topology, VirtualIp
 from tests.overlay.lab import (
     PATIENCE,
@@ -154,6 +154,30 @@ async def test_link_local_addresses_are_told_from_the_kernels_own(tmp_path: Path
             assert await addresses(given, own) == {given, own}
             assert await addresses(own) == {own}
             assert not await addresses(given, mtu_bytes=1000)
+
+
+async def test_the_way_out_has_the_mtu_of_the_bridge(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=1) as lab:
+        host = lab.hosts[0]
+        own = replace(DUAL, vni=0, host_address=DUAL.subnet[1], host_address_ipv6=SIX[1])
+        plain = topology_of(lab, host, [Task("one", 0, (own,), 11)], gateway_ipv6=GATEWAY)
+        (sandbox,) = plain.sandboxes
+        assert sandbox.gateway is not None
+        sandbox = replace(
+            sandbox,
+            attachments=(replace(sandbox.attachments[0], address_ipv6=SIX[11]),),
+            gateway=replace(sandbox.gateway, address_ipv6=GATEWAY[11]),
+        )
+        async with reconciling(host):
+            for asked, most in (1300, 1300), (9000, 0), (1400, 1400), (None, 0):
+                narrow = replace(own, mtu_bytes=asked)
+                networks = tuple(narrow if n == own else n for n in plain.networks)
+                topology = replace(plain, networks=networks, sandboxes=(sandbox,))
+                await host.reconciler.converge(topology)
+                assert await host.reconciler.heal() == 0
+                there = witness.read(host.sandbox("one"), "one")
+                out = (r for r in there if isinstance(r, Route) and not r.destination.prefixlen)
+                assert [route.mtu_bytes for route in out] == [most, most]
 
 
 async def test_tasks_go_out_by_ipv6_under_the_address_of_their_host(tmp_path: Path) -> None:

@@ -264,7 +264,7 @@ async def _a_network_chooses_its_addresses_outside(b: Box) -> None:
 async def test_who_reaches_whom_on_a_host() -> None:
     """As with Docker: the host everybody, the default bridge itself, a network only its own."""
     async with box() as b:
-        await b.docker("network", "create", "yard")
+        await b.docker("network", "create", "-o", "com.docker.network.driver.mtu=1300", "yard")
         apart = ("-o", "com.docker.network.bridge.enable_icc=false")
         named = ("-o", "com.docker.network.bridge.name=br-cells")
         made = await b.swarmlet("network", "create", *apart, *named, "cells")
@@ -293,6 +293,9 @@ async def test_who_reaches_whom_on_a_host() -> None:
         key = (await b.inspect("three"))["NetworkSettings"]["SandboxKey"]
         entered = await b.host.run("nsenter", f"--net={key}", "ip", "-o", "address")
         assert f"{addresses['three']}/" in entered.stdout
+        way = ("nsenter", f"--net={key}", "ip", "route", "get", b.lab.client_address)
+        assert "mtu 1300" in (await b.host.run(*way)).stdout
+        await b.docker("exec", "three", "ping", "-c", "1", "-s", "4000", b.lab.client_address)
         assert await reached_by("one") == {"one", "two"}
         assert await reached_by("three") == {"three", "four"}
         assert await reached_by("five") == {"five"}
