@@ -17,6 +17,7 @@ from swarmlet.agent.standalone import nettable, networks
 from swarmlet.agent.standalone.records import Attachment
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.standalone_network import read_local_network, warning_for
+from swarmlet.fields.errors import SpecError
 from swarmlet.manager.rowviews import network_view
 from swarmlet.model import NetworkId
 from swarmlet.session import LanView, NetworkView
@@ -176,6 +177,15 @@ async def test_a_vlan_that_was_made_for_one_network_stays_for_the_next(tmp_path,
         options = {"parent": "eth0.50"}
         lan = await table.create(name, subnet=subnet, labels={}, options=options, driver="macvlan")
         assert lan.vlan == 50
+
+
+@pytest.mark.parametrize("name", ["enable_icc", "enable_ip_masquerade"])
+def test_a_switch_of_a_bridge_is_true_or_false(name: str) -> None:
+    option = f"com.docker.network.bridge.{name}"
+    for value in ("1", "True", "f", "false"):
+        assert read_local_network({"Name": "yard", "Options": {option: value}})
+    with pytest.raises(SpecError, match="'no' is not true or false"):
+        read_local_network({"Name": "yard", "Options": {option: "no"}})
 
 
 def test_a_subnet_of_ipv6_turns_ipv6_on_for_a_lan_and_not_for_a_bridge() -> None:

@@ -69,6 +69,7 @@ PREFIX_OPTION = "com.docker.network.container_iface_prefix"
 TOGETHER_OPTION = "com.docker.network.bridge.enable_icc"
 MASQUERADE_OPTION = "com.docker.network.bridge.enable_ip_masquerade"
 #: As Go's strconv.ParseBool has it.
+YES = ("1", "t", "T", "TRUE", "true", "True")
 NO = ("0", "f", "F", "FALSE", "false", "False")
 
 

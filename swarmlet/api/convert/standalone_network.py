@@ -11,9 +11,11 @@ from typing import Any
 
 from swarmlet.agent.standalone.networks import (
     MASQUERADE_OPTION,
+    NO,
     PREFIX_OPTION,
     SHORT_ID,
     TOGETHER_OPTION,
+    YES,
 )
 from swarmlet.agent.standalone.ports import ANY_IPV4, BINDING_OPTION
 from swarmlet.agent.standalone.records import (
@@ -175,6 +177,8 @@ def _read_options(options: Mapping[str, str]) -> int:
             _check_binding(value)
         elif key == TRUSTED_OPTION:
             _check_trusted(value)
+        elif key in (TOGETHER_OPTION, MASQUERADE_OPTION) and value not in (*YES, *NO):
+            raise SpecError(f"Options.{key}", f"{value[:40]!r} is not true or false")
         elif key == PREFIX_OPTION and not INTERFACE_PREFIX.fullmatch(value):
             reason = f"{value[:40]!r} is not the beginning of an interface's name, such as lan"
             raise SpecError(f"Options.{key}", reason)
