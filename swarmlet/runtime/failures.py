@@ -13,6 +13,7 @@ from swarmlet.runtime.steps import (
     AttachTree,
     BecomeUser,
     CloneTree,
+    EnsureDirectory,
     Execute,
     HoldTree,
     JoinCgroup,
@@ -42,6 +43,8 @@ OF_SUBPATH = {
         "those in a subpath must be relative and stay in the volume",
     ),
 }
+#: A mount point or the working folder is missing, and cannot be made.
+IN_READ_ONLY = "if it is within a read-only mount, make it in that mount's source first"
 #: step (None is any), errno: what to do. The first that fits is said.
 ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
     (CloneTree, errno.ENOENT, "make the source of the mount on this host, or use a volume"),
@@ -52,6 +55,8 @@ ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
         "is a layer",
     ),
     (AttachTree, errno.ENOTDIR, "mount a folder on a folder, and a file on a file"),
+    (AttachTree, errno.EROFS, IN_READ_ONLY),
+    (EnsureDirectory, errno.EROFS, IN_READ_ONLY),
     (MountOverlay, errno.ENOENT, "a layer of the image is missing on this host: pull it again"),
     (
         MountOverlay,

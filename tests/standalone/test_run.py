@@ -478,6 +478,8 @@ async def test_what_cannot_be_is_refused_by_name() -> None:
             (["--mount", "type=bind,source=/nosuch,target=/x"], "does not exist"),
             (["-v", "/etc:/etc/passwd"], "cannot mount a folder on /etc/passwd, which is a file"),
             (["-v", "/etc/passwd:/etc"], "cannot mount a file on /etc, which is a folder"),
+            (["-v", "/etc:/x:ro", "-v", "/x/nosuch"], "make it in that mount's source first"),
+            (["-v", "/etc:/x:ro", "--tmpfs", "/x/nosuch"], "make it in that mount's source first"),
             (["--health-interval", "999us"], "Healthcheck.Interval: cannot be less than 1ms"),
             (["--health-timeout", "1us"], "Healthcheck.Timeout: cannot be less than 1ms"),
             (["--health-start-period", "1us"], "Healthcheck.StartPeriod: cannot be less than 1ms"),
