@@ -191,7 +191,8 @@ def with_ids(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:
         if id_ is None:
             raise SpecError(
                 path,
-                f"network {target} not found; create it with `network create -d overlay {target}`",
+                f"network {target} not found in the swarm, and services are not on those of one "
+                f"host; create it with `network create -d overlay {target}`",
             )
         if state.networks[NetworkId(id_)].spec.ingress:
             raise SpecError(path, "the ingress network is for published ports, not for services")

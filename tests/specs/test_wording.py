@@ -150,6 +150,12 @@ async def test_a_client_that_knows_no_swap_keeps_its_limit_and_the_tasks(
     assert "SwapBytes" not in after["Spec"]["TaskTemplate"]["Resources"]
 
 
+async def test_an_unknown_network_may_be_one_of_a_host(node: Leader) -> None:
+    task = BARE["TaskTemplate"] | {"Networks": [{"Target": "yard"}]}
+    _, answer = await node.ask("POST", "/services/create", BARE | {"TaskTemplate": task})
+    assert "network yard not found in the swarm, and services are not on" in answer["message"]
+
+
 async def test_a_task_says_which_target_is_the_hosts_network(node: Leader) -> None:
     task = BARE["TaskTemplate"] | {"Networks": [{"Target": "host"}]}
     await create(node, "service", BARE | {"TaskTemplate": task})
