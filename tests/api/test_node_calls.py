@@ -568,6 +568,7 @@ async def test_events_of_the_past_end_by_themselves(api: Api) -> None:
         ({"container": ["web"]}, ["c1"]),
         ({"container": ["c1", "c2"]}, ["c1", "c2"]),
         ({"volume": ["web"]}, ["web"]),
+        ({"service": ["web"]}, ["c2"]),
         ({"network": ["n1"]}, ["n1"]),
         ({"network": ["nosuch"]}, []),
         ({"image": ["busybox"]}, ["c1", "i1"]),
@@ -580,9 +581,10 @@ async def test_events_of_the_past_end_by_themselves(api: Api) -> None:
 async def test_who_asks_for_events_of_one_thing_hears_of_nothing_else(
     api: Api, filters: dict[str, list[str]], wanted: list[str]
 ) -> None:
+    of_web = {"com.docker.swarm.service.name": "web"}
     for kind, id_, attributes in (
         ("container", "c1", {"name": "web", "image": "busybox"}),
-        ("container", "c2", {"name": "db", "image": "host:5000/a:2"}),
+        ("container", "c2", {"name": "db", "image": "host:5000/a:2", **of_web}),
         ("volume", "web", {"driver": "local"}),
         ("network", "n1", {"name": "yard"}),
         ("image", "i1", {"name": "busybox:1"}),

@@ -83,6 +83,7 @@ async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
         await eventually(lambda: out("network", "rm", "shed"), until=bool)
         events = ("events", "--since=0", "--until=0s", "--format={{.Action}}", "-f=container=first")
         await eventually(lambda: out(*events), until=lambda said: "destroy" in said)
+        assert "destroy" in await out(*events[:-1], "-f=service=web")
         await host.run("docker", "create", "--name", "first", "busybox", "true")
 
         deaf = "--stop-signal", "SIGCONT", "--stop-grace-period", "5m", "--network", "shop"

@@ -12,6 +12,7 @@ from typing import Any
 
 import trio
 
+from swarmlet.agent.container import LABEL_PREFIX
 from swarmlet.agent.disk import advice_for, disk_fault
 from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.standalone.networks import POOLS
@@ -364,6 +365,10 @@ def _event_matches(event: Event, filters: Filters) -> bool:
 def _is_about(event: Event, kind: str, filters: Filters) -> bool:
     if kind == "image":
         return not _images_of(event).isdisjoint(filters[kind])
+    if kind == "service" and event.type == "container":
+        # Docker shows these, too: their names begin with the service's.
+        of_task = (event.attributes.get(f"{LABEL_PREFIX}service.{k}", "") for k in ("id", "name"))
+        return matches_prefix(filters, kind, *of_task)
     names = (event.id, event.attributes.get("name", ""))
     return event.type == kind and matches_prefix(filters, kind, *names)
 
