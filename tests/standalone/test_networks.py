@@ -116,6 +116,9 @@ async def test_only_running_containers_keep_a_network() -> None:
         await b.docker("network", "connect", "bridge", "web")
         await b.docker("network", "disconnect", "yard", "web")
         await b.docker("start", "web")
+        await b.docker("network", "create", "--config-only", "plan")
+        assert "--config-from" in await b.refused("create", "--network", "plan", "busybox", "true")
+        assert "--config-from" in await b.refused("network", "connect", "plan", "web")
 
 
 SERVE = ("httpd", "-f", "-h", "/etc")

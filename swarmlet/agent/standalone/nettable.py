@@ -423,6 +423,8 @@ class NetworkTable:
             if known.swarm is not None and ":" in known.swarm.subnet:  # it has IPv6 alone
                 asked = replace(asked, asked_address=asked.asked_address or asked.asked_ipv6)
             return replace(asked, network=known.network, name=known.name, swarm=known.swarm)
+        if asked.network in self.configs:
+            raise Invalid(f"{asked.network} is only settings: make a network with --config-from")
         network = self.find(asked.network)
         if asked.asked_mac and network.driver == IPVLAN:
             raise Invalid(
