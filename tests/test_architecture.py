@@ -228,6 +228,8 @@ PURE = {
     "swarmlet/manager/orchestrator.py",
     "swarmlet/manager/updater.py",
     "swarmlet/manager/scheduler.py",
+    "swarmlet/manager/fitting.py",
+    "swarmlet/manager/candidates.py",
     "swarmlet/manager/allocator.py",
     "swarmlet/manager/assignments.py",
     "swarmlet/manager/liveness.py",
