@@ -36,7 +36,7 @@ class Candidates:
         self._refused: Counter[str] = Counter()
         able = []
         for load in loads:
-            reason = why_unfit(view, load.node, version)
+            reason = why_unfit(view, load.node, version.needs)
             if reason is None:
                 able.append(load)
             else:

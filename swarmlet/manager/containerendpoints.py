@@ -13,7 +13,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.encrypting import WHAT_TO_DO, can_join
 from swarmlet.manager.errors import Denied
-from swarmlet.manager.levels import CHOSEN_IPV6, require_of_nodes, unknown_of
+from swarmlet.manager.levels import CHOSEN_IPV6, asked_by_network, require_of_nodes, unknown_of
 from swarmlet.manager.rows import find_row, is_away
 from swarmlet.model import ContainerEndpoint, Network, NetworkId, Node, NodeId, Table
 from swarmlet.state import ClusterState, Draft
@@ -37,7 +37,7 @@ def put(
     node: Node = find_row(state, Table.NODE, asked.node)  # it may have been removed a moment ago
     if not can_join(node, network):
         raise Denied(f"network {network.spec.name} is encrypted, and this node: {WHAT_TO_DO}")
-    if unknown := unknown_of(network, node):
+    if unknown := unknown_of(asked_by_network(network), node):
         raise Denied(f"network {network.spec.name}: this node has an {unknown}; upgrade it first")
     known: ContainerEndpoint | None = state.find(Table.CONTAINER_ENDPOINT, asked.id)
     if known is not None and known.node != asked.node and not is_away(state, known.node):

@@ -12,17 +12,17 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from swarmlet.manager import levels
-from swarmlet.manager.encrypting import can_join
+from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.hosts import devices_of, lacks_protocol, ports_in_use
 from swarmlet.manager.placement import unmet_constraint
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Availability,
     Connection,
-    Network,
     NetworkId,
     Node,
     NodeState,
+    Placement,
     PortConfig,
     PublishMode,
     ServiceId,
@@ -40,19 +40,31 @@ VersionId: TypeAlias = tuple[ServiceId, int]
 
 
 @dataclass(frozen=True, slots=True)
+class Needs:
+    """What a task asks of a node, however little that has to do.
+
+    It names no service and no network, so that it is equal for many services: for those the nodes
+    are filtered once.
+    """
+
+    placement: Placement  # without the most tasks on a node, which depends on what that has
+    release: levels.Asked
+    devices: tuple[str, ...]  # all that its containers name
+    protocols: tuple[str, ...]  # of its ports
+    networks: tuple[tuple[bool, levels.Asked], ...]  # whether encrypted, and what else they ask
+    free_ports: frozenset[HostPort]  # that no other program may have
+
+
+@dataclass(frozen=True, slots=True)
 class Version:
     """What every task of one version of a service needs."""
 
     id: VersionId
     template: TaskTemplate
-    ports: tuple[PortConfig, ...]
+    needs: Needs
     host_ports: frozenset[HostPort]  # that its spec names
     any_ports: tuple[str, ...]  # protocols of the ports that may be any free one
     devices: Mapping[str, int]  # how many it has for itself, by kind
-    requests: tuple[str, ...]  # all devices that its containers name
-    networks: tuple[Network, ...]
-    has_checks: bool  # that older releases do not know
-    has_climbing_targets: bool  # which they refuse
 
 
 #: Not a Counter, which runs Python code for each key that it lacks: that is nearly each one here.
@@ -130,17 +142,23 @@ def read_version(state: ClusterState, task: Task) -> Version | None:
     networks = [state.networks.get(NetworkId(one.target)) for one in template.overlays]
     if any(port.mode is PublishMode.INGRESS for port in ports):
         networks.append(state.ingress)
+    kinds = ((one.spec.encrypted, levels.asked_by_network(one)) for one in networks if one)
+    needs = Needs(
+        placement=replace(template.placement, max_replicas_per_node=0),
+        release=levels.asked_by_template(template),
+        devices=requests,
+        protocols=tuple(dict.fromkeys(port.protocol.value for port in ports)),
+        networks=tuple(dict.fromkeys(kinds)),
+        # On the host's own network a task of the service may be that program.
+        free_ports=frozenset() if template.network_mode else host_ports(ports),
+    )
     return Version(
         id=(task.service, task.spec_version),
         template=template,
-        ports=ports,
+        needs=needs,
         host_ports=host_ports(ports),
         any_ports=any_ports(ports),
         devices=own_counts(requests),
-        requests=requests,
-        networks=tuple(filter(None, networks)),
-        has_checks=levels.has_checks(template),
-        has_climbing_targets=levels.has_climbing_targets(template),
     )
 
 
@@ -155,32 +173,27 @@ def why_away(view: View, node: Node) -> str | None:
     return None
 
 
-def why_unfit(view: View, node: Node, version: Version) -> str | None:
-    """Why *node* cannot run such a task, however little it has to do."""
+def why_unfit(view: View, node: Node, needs: Needs) -> str | None:
+    """Why *node* cannot run a task with such *needs*, however little it has to do."""
     if away := why_away(view, node):
         return away
-    unmet = unmet_constraint(version.template, node)
+    unmet = unmet_constraint(needs.placement, node)
     if unmet is not None:
         return f"constraint {unmet}"
-    if version.template.companions and node.facts.schema < levels.COMPANIONS:
-        return "older release, which runs one container a task"
-    if node.facts.schema < levels.CHECKS and version.has_checks:
-        return "older release, which does not know these checks"
-    if node.facts.schema < levels.CLIMBING_TARGETS and version.has_climbing_targets:
-        return "older release, which refuses a target with '..'"
-    for request in version.requests:
+    if unknown := levels.unknown_of(needs.release, node):
+        return unknown
+    for request in needs.devices:
         if not has(devices_of(view, node.id), request):
             return f"no device {request}"
-    if version.ports and (protocol := lacks_protocol(view, node.id, version.ports)):
+    if needs.protocols and (protocol := lacks_protocol(view, node.id, needs.protocols)):
         return f"no {protocol.upper()} in the kernel"
-    for network in version.networks:
-        if not can_join(node, network):
+    for is_encrypted, asked in needs.networks:
+        if is_encrypted and not can_encrypt(node):
             return "no WireGuard for an encrypted network"
-        if unknown := levels.unknown_of(network, node):
+        if unknown := levels.unknown_of(asked, node):
             return unknown
-    # On the host's own network a task of the service may be that program.
-    if version.host_ports and not version.template.network_mode:
-        for port, protocol in sorted(version.host_ports & ports_in_use(view, node.id)):
+    if needs.free_ports:
+        for port, protocol in sorted(needs.free_ports & ports_in_use(view, node.id)):
             return f"port {port}/{protocol} in use by another program"
     return None
 

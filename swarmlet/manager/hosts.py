@@ -172,10 +172,10 @@ def devices_of(view: View, node: NodeId) -> tuple[str, ...]:
     return view.hosts.get(node, _UNTOLD).devices
 
 
-def lacks_protocol(view: View, node: NodeId, ports: Iterable[PortConfig]) -> str:
-    """Return the protocol of one of *ports* that the kernel of *node* does not speak, or ""."""
+def lacks_protocol(view: View, node: NodeId, protocols: Iterable[str]) -> str:
+    """Return the first of *protocols* that the kernel of *node* does not speak, or ""."""
     lacks = view.hosts.get(node, _UNTOLD).lacks
-    return next((port.protocol.value for port in ports if port.protocol.value in lacks), "")
+    return next((protocol for protocol in protocols if protocol in lacks), "")
 
 
 def ports_in_use(view: View, node: NodeId) -> set[tuple[int, str]]:

@@ -10,6 +10,7 @@ becomes no manager.
 from __future__ import annotations
 
 import dataclasses
+from typing import TypeAlias
 
 from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.recordsteps import Step
@@ -17,6 +18,9 @@ from swarmlet.manager.view import View
 from swarmlet.model import ClusterSpec, Network, Node, Role, ServiceSpec, TaskTemplate
 from swarmlet.model.attachments import SYSCTLS_OPTION
 from swarmlet.state import SCHEMA, SINCE, ClusterState, Draft
+
+#: Levels that a node must have, each with what is said of one that has not.
+Asked: TypeAlias = tuple[tuple[int, str], ...]
 
 #: The level that brought jobs: an older manager cannot read such a service.
 JOBS = 3
@@ -140,14 +144,35 @@ def has_climbing_targets(template: TaskTemplate) -> bool:
     return any(file.climbs for one in template.containers for file in (*one.secrets, *one.configs))
 
 
-def unknown_of(network: Network, node: Node) -> str:
-    """Return what the release of *node* does not know of *network*; "" if it can be on it."""
-    if network.spec.more and node.facts.schema < SUBNETS:
-        return "older release, which knows one subnet a network"
-    if network.spec.is_lan and node.facts.schema < LANS:
-        return "older release, which has no networks of the swarm on a LAN"
-    if network.ipvlan_flag and node.facts.schema < IPVLAN_FLAGS:
-        return "older release, which ignores ipvlan_flag"
+def asked_by_template(template: TaskTemplate) -> Asked:
+    """Return what a node's release has to know to run a task of *template*."""
+    asked = []
+    if template.companions:
+        asked.append((COMPANIONS, "older release, which runs one container a task"))
+    if has_checks(template):
+        asked.append((CHECKS, "older release, which does not know these checks"))
+    if has_climbing_targets(template):
+        asked.append((CLIMBING_TARGETS, "older release, which refuses a target with '..'"))
+    return tuple(asked)
+
+
+def asked_by_network(network: Network) -> Asked:
+    """Return what a node's release has to know to be on *network*."""
+    asked = []
+    if network.spec.more:
+        asked.append((SUBNETS, "older release, which knows one subnet a network"))
+    if network.spec.is_lan:
+        asked.append((LANS, "older release, which has no networks of the swarm on a LAN"))
+    if network.ipvlan_flag:
+        asked.append((IPVLAN_FLAGS, "older release, which ignores ipvlan_flag"))
+    return tuple(asked)
+
+
+def unknown_of(asked: Asked, node: Node) -> str:
+    """Return the first of *asked* that the release of *node* does not know, or ""."""
+    for level, reason in asked:
+        if node.facts.schema < level:
+            return reason
     return ""
 
 

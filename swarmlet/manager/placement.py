@@ -9,7 +9,7 @@ import fnmatch
 import functools
 import ipaddress
 
-from swarmlet.model import MACHINES, Availability, Node, NodeState, TaskTemplate
+from swarmlet.model import MACHINES, Availability, Node, NodeState, Placement, TaskTemplate
 from swarmlet.model.validation import CONSTRAINT, EITHER
 from swarmlet.quickclass import dataclass
 
@@ -74,13 +74,13 @@ def _address_matches(pattern: str, address: str) -> bool:
         return False
 
 
-def unmet_constraint(template: TaskTemplate, node: Node) -> str | None:
-    """The first constraint of *template* that *node* does not meet; its platforms are one, too."""
-    for text in template.placement.constraints:
+def unmet_constraint(placement: Placement, node: Node) -> str | None:
+    """The first constraint of *placement* that *node* does not meet; platforms are one, too."""
+    for text in placement.constraints:
         choice = parse(text)
         if not any(is_met(constraint, node) for constraint in choice):
             return f" {EITHER} ".join(map(str, choice))
-    platforms = template.placement.platforms
+    platforms = placement.platforms
     if platforms and not any(_is_platform(text, node) for text in platforms):
         return f"platform {' or '.join(platforms)}"
     return None
@@ -97,7 +97,8 @@ def _is_platform(text: str, node: Node) -> bool:
 
 def may_keep(template: TaskTemplate, node: Node) -> bool:
     """Whether a task that is on *node* may stay there."""
-    return node.spec.availability is not Availability.DRAIN and not unmet_constraint(template, node)
+    is_drained = node.spec.availability is Availability.DRAIN
+    return not is_drained and not unmet_constraint(template.placement, node)
 
 
 def may_start(template: TaskTemplate, node: Node) -> bool:
@@ -105,5 +106,5 @@ def may_start(template: TaskTemplate, node: Node) -> bool:
     return (
         node.state is NodeState.READY
         and node.spec.availability is Availability.ACTIVE
-        and not unmet_constraint(template, node)
+        and not unmet_constraint(template.placement, node)
     )

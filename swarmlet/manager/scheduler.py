@@ -165,7 +165,7 @@ class _Places:
             return None
         reason = why_away(self._view, load.node)
         if reason is None:
-            if why_unfit(self._view, load.node, version):
+            if why_unfit(self._view, load.node, version.needs):
                 return None
             reason = why_full(load, version)
             if reason is None:
@@ -249,4 +249,4 @@ class Room(_Places):
         version = self._version_of(like)
         if version is None:
             return False
-        return not (why_full(load, version) or why_unfit(self._view, load.node, version))
+        return not (why_full(load, version) or why_unfit(self._view, load.node, version.needs))

@@ -11,13 +11,11 @@ from hypothesis import strategies as st
 
 from swarmlet.manager.placement import unmet_constraint
 from swarmlet.model import (
-    ContainerTemplate,
     Node,
     NodeId,
     NodeSpec,
     Placement,
     Role,
-    TaskTemplate,
 )
 from swarmlet.stack.nodeaffinity import read_constraints, write_constraints
 from swarmlet.stack.tree import Findings, Spot
@@ -62,11 +60,8 @@ def holds(rule: dict[str, Any], labels: dict[str, str]) -> bool:
 
 
 def takes(constraints: list[str], labels: dict[str, str]) -> bool:
-    template = TaskTemplate(
-        container=ContainerTemplate(image="a"), placement=Placement(constraints=tuple(constraints))
-    )
     node = Node(id=NodeId("n"), spec=NodeSpec(role=Role.WORKER, labels=labels))
-    return unmet_constraint(template, node) is None
+    return unmet_constraint(Placement(constraints=tuple(constraints)), node) is None
 
 
 @given(TERMS)
