@@ -1,48 +1,101 @@
 """Which of the nodes that can run a task is the best. Pure.
 
-The nodes are looked at once for each version of a service, and then kept in heaps: placing a task
-only adds to what nodes have, so a rank in a heap is never too high, and is corrected when it comes
-to the top.
+The best has the fewest tasks of the task's service, and then the least to do. Most nodes have none
+of a given service, and the order of those is the same for every service. So services with equal
+needs share a Pool: the nodes filtered, grouped and sorted once. Each service goes along that order
+only as far as it has to, and keeps a heap of the nodes that have tasks of it.
+
+Placing a task only adds to what nodes have. So a rank that was noted is never too high, in the
+shared order as in a heap, and is corrected when its turn comes.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right, insort
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from heapq import heapify, heappop, heapreplace
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from heapq import heappop, heappush, heapreplace
+from typing import TypeAlias
 
-from swarmlet.manager.fitting import (
-    Load,
-    Version,
-    VersionId,
-    why_full,
-    why_unfit,
-)
+from swarmlet.manager.fitting import Load, Needs, Version, why_full, why_unfit
 from swarmlet.manager.placement import attribute
 from swarmlet.manager.view import View
+from swarmlet.model import NodeId
 
 #: Failures of one version of a service that make a node the last choice for it (swarmkit's
 #: numbers).
 FAILURES_MAX = 5
 FAILURES_WINDOW = 300.0
 
+#: How much a node has to do, whoever asks: the part that is reserved, its tasks, and its id.
+_Burden: TypeAlias = tuple[float, int, NodeId]
+#: What a node has of one service: too many failures, tasks of the version, and of all versions.
+_Share: TypeAlias = tuple[bool, int, int]
+_NO_SHARE: _Share = False, 0, 0
+#: Gives a node one more task, unless it is full.
+_Give: TypeAlias = Callable[[Load], bool]
+
+
+class Pool:
+    """The nodes that meet some needs, and how many do not for which reason."""
+
+    def __init__(self, view: View, loads: Iterable[Load], needs: Needs) -> None:
+        self.refused: Counter[str] = Counter()
+        self.able: dict[NodeId, Load] = {}
+        for load in loads:
+            reason = why_unfit(view, load.node, needs)
+            if reason is None:
+                self.able[load.node.id] = load
+            else:
+                self.refused[reason] += 1
+        self.nodes = _arrange(self.able.values(), needs.placement.spread)
+
+
+class _Groups:
+    """Nodes by their value of the first of some preferences, in the order of the values."""
+
+    def __init__(self, loads: Iterable[Load], preferences: Sequence[str]) -> None:
+        self.preference = preferences[0]
+        parts = _by_value(loads, self.preference)
+        self.parts = {value: _arrange(parts[value], preferences[1:]) for value in sorted(parts)}
+
+
+class _Order:
+    """Nodes that are alike in all preferences, by how much they have to do."""
+
+    def __init__(self, loads: Iterable[Load]) -> None:
+        self._loads = {load.node.id: load for load in loads}
+        self._burdens = sorted(map(_burden, self._loads.values()))
+
+    def walk(self) -> Iterator[Load]:
+        """Give each node once: always the one of the rest that has the least to do by then.
+
+        Several walks may be under way. Nodes only move backwards, so none slips past a walk.
+        """
+        given: set[NodeId] = set()
+        burdens, at = self._burdens, 0
+        while at < len(burdens):
+            noted = burdens[at]
+            load = self._loads[noted[-1]]
+            if (now := _burden(load)) != noted:
+                del burdens[at]
+                insort(burdens, now)
+                continue
+            if load.node.id not in given:
+                given.add(load.node.id)
+                yield load
+            at = bisect_right(burdens, noted)
+
 
 class Candidates:
     """The nodes for the tasks of one version, and how many were refused for which reason."""
 
-    def __init__(self, view: View, loads: Iterable[Load], version: Version) -> None:
+    def __init__(self, pool: Pool, version: Version, used: Iterable[NodeId]) -> None:
+        """*used*: the nodes that have tasks of the service."""
         self.version = version
-        self._refused: Counter[str] = Counter()
-        able = []
-        for load in loads:
-            reason = why_unfit(view, load.node, version.needs)
-            if reason is None:
-                able.append(load)
-            else:
-                self._refused[reason] += 1
-        preferences = version.template.placement.spread
-        self._all = _Branch(able, preferences, version, self._has_room)
+        self._refused = pool.refused.copy()
+        loads = [pool.able[node] for node in used if node in pool.able]
+        self._all = _choice_of(pool.nodes, version, loads, self._give)
 
     def take(self) -> Load | None:
         """Give the best node one more task, and return it; None: none can take it."""
@@ -58,84 +111,110 @@ class Candidates:
         )
         return f"no suitable node ({reasons})"
 
-    def _has_room(self, load: Load) -> bool:
-        """Whether *load* can take another one. One that is full stays so, and is asked once."""
+    def _give(self, load: Load) -> bool:
+        """One that is full stays so, and is not asked again."""
         reason = why_full(load, self.version)
-        if reason is not None:
+        if reason is None:
+            load.take(self.version)
+        else:
             self._refused[reason] += 1
         return reason is None
 
 
-class _Branch:
-    """Nodes that are alike in the first placement preferences, by how much they have.
+class _GroupChoice:
+    """Chooses for one version the group that has the fewest of its tasks, and a node in that."""
 
-    It has heaps of branches by the values of the next preference, or of nodes after the last one.
-    """
-
-    def __init__(
-        self,
-        loads: Sequence[Load],
-        preferences: Sequence[str],
-        version: Version,
-        has_room: Callable[[Load], bool],
-    ) -> None:
-        self._version = version
-        self._has_room = has_room
-        self.own = sum(load.versions[version.id] for load in loads)
-        self.all = sum(load.services[version.id[0]] for load in loads)
-        #: A rank ends with a value or an id of its own, so that what follows it is not compared.
-        self._heap: list[tuple[Any, _Branch | Load]] = []
-        if preferences:
-            parts: dict[str, list[Load]] = {}
-            for load in loads:
-                parts.setdefault(attribute(load.node, preferences[0]) or "", []).append(load)
-            for value, part in parts.items():
-                branch = _Branch(part, preferences[1:], version, has_room)
-                self._heap.append(((branch.own, branch.all, value), branch))
-        else:
-            self._heap = [(_rank(load, version.id), load) for load in loads]
-        heapify(self._heap)
+    def __init__(self, groups: _Groups, version: Version, used: list[Load], give: _Give) -> None:
+        by_value = _by_value(used, groups.preference)
+        self._unused = (
+            (value, _choice_of(part, version, [], give))
+            for value, part in groups.parts.items()
+            if value not in by_value
+        )
+        #: Tasks of the version, and of the service. No two values are equal: no choice is compared.
+        self._heap: list[tuple[int, int, str, _GroupChoice | _NodeChoice]] = []
+        for value, loads in by_value.items():
+            own = sum(load.versions[version.id] for load in loads)
+            all_ = sum(load.services[version.id[0]] for load in loads)
+            choice = _choice_of(groups.parts[value], version, loads, give)
+            heappush(self._heap, (own, all_, value, choice))
 
     def take(self) -> Load | None:
+        for value, choice in self._unused:
+            if (load := choice.take()) is not None:
+                heappush(self._heap, (1, 1, value, choice))
+                return load
         while self._heap:
-            rank, best = self._heap[0]
-            now = (
-                (best.own, best.all, rank[-1])
-                if isinstance(best, _Branch)
-                else _rank(best, self._version.id)
-            )
-            if now != rank:
-                heapreplace(self._heap, (now, best))
-                continue
-            taken = best.take() if isinstance(best, _Branch) else self._give(best)
-            if taken is not None:
-                self.own += 1
-                self.all += 1
-                return taken
+            own, all_, value, choice = self._heap[0]
+            if (load := choice.take()) is not None:
+                heapreplace(self._heap, (own + 1, all_ + 1, value, choice))
+                return load
             heappop(self._heap)
         return None
 
-    def _give(self, load: Load) -> Load | None:
-        if not self._has_room(load):
-            return None
-        load.take(self._version)
-        return load
+
+class _NodeChoice:
+    """Chooses for one version the node that has the least of it, and then the least to do."""
+
+    def __init__(self, order: _Order, version: Version, give: _Give) -> None:
+        self._version = version
+        self._give = give
+        self._unseen = order.walk()
+        #: Those that were seen, and have a share. No two burdens are equal: no load is compared.
+        self._heap: list[tuple[_Share, _Burden, Load]] = []
+
+    def take(self) -> Load | None:
+        for load in self._unseen:
+            if self._share(load) != _NO_SHARE:
+                heappush(self._heap, self._rank(load))
+            elif self._give(load):
+                heappush(self._heap, self._rank(load))
+                return load
+        while self._heap:
+            load = self._heap[0][-1]
+            if (now := self._rank(load)) != self._heap[0]:
+                heapreplace(self._heap, now)
+            elif self._give(load):
+                return load
+            else:
+                heappop(self._heap)
+        return None
+
+    def _rank(self, load: Load) -> tuple[_Share, _Burden, Load]:
+        return self._share(load), _burden(load), load
+
+    def _share(self, load: Load) -> _Share:
+        """The least is the best.
+
+        The tasks of the same version come first: those of an older one are about to go, and what an
+        update leaves is to be spread as evenly as what it found.
+        """
+        id_ = self._version.id
+        has_failed = load.failures.get(id_, 0) >= FAILURES_MAX
+        return has_failed, load.versions.get(id_, 0), load.services.get(id_[0], 0)
 
 
-def _rank(load: Load, version: VersionId) -> tuple[bool, int, int, float, int, str]:
-    """The least is the best.
+def _arrange(loads: Iterable[Load], preferences: Sequence[str]) -> _Groups | _Order:
+    return _Groups(loads, preferences) if preferences else _Order(loads)
 
-    The tasks of the same version come first: those of an older one are about to go, and what an
-    update leaves is to be spread as evenly as what it found.
-    """
+
+def _choice_of(
+    nodes: _Groups | _Order, version: Version, used: list[Load], give: _Give
+) -> _GroupChoice | _NodeChoice:
+    if isinstance(nodes, _Groups):
+        return _GroupChoice(nodes, version, used, give)
+    return _NodeChoice(nodes, version, give)
+
+
+def _by_value(loads: Iterable[Load], preference: str) -> dict[str, list[Load]]:
+    parts: dict[str, list[Load]] = {}
+    for load in loads:
+        parts.setdefault(attribute(load.node, preference) or "", []).append(load)
+    return parts
+
+
+def _burden(load: Load) -> _Burden:
     facts = load.node.facts
     memory = load.memory_bytes / facts.memory_bytes if facts.memory_bytes else 0.0
     cpus = load.nano_cpus / facts.nano_cpus if facts.nano_cpus else 0.0
-    return (
-        load.failures[version] >= FAILURES_MAX,
-        load.versions[version],
-        load.services[version[0]],
-        max(memory, cpus),
-        load.tasks,
-        load.node.id,
-    )
+    return max(memory, cpus), load.tasks, load.node.id

@@ -7,10 +7,12 @@ user reads in `service ps`.
 
 from __future__ import annotations
 
+from collections import defaultdict
+from dataclasses import replace
 from functools import cached_property, partial
 from typing import TypeAlias
 
-from swarmlet.manager.candidates import FAILURES_WINDOW, Candidates
+from swarmlet.manager.candidates import FAILURES_WINDOW, Candidates, Pool
 from swarmlet.manager.decisions import (
     Attempt,
     Connect,
@@ -24,6 +26,7 @@ from swarmlet.manager.decisions import (
 from swarmlet.manager.fitting import (
     HostPort,
     Load,
+    Needs,
     Version,
     VersionId,
     host_ports,
@@ -47,7 +50,7 @@ from swarmlet.model import (
 
 #: Where a task finds ports that its service does not name; published ones are below (allocator.py).
 HOST_PORT_CHOICE = range(32_768, 61_000)
-#: Tasks that are placed in one step. The first of a service costs a look at every node.
+#: Tasks that are placed in one step. The first with some needs costs a look at every node.
 PLACED_A_STEP = 10
 
 #: Decisions, and why the other tasks have no place.
@@ -101,7 +104,7 @@ def _place(places: _Places, task: Task, last: Task | None) -> Place | str | None
     chosen = candidates.take()
     if chosen is None:
         return candidates.explanation
-    return Place(task, chosen.node.id, places.choose_ports(chosen, candidates.version))
+    return places.settle(task, chosen, candidates.version)
 
 
 def connect_nodes(view: View, _: Attempt = straight) -> Decisions:
@@ -119,6 +122,9 @@ class _Places:
         self._view = view
         self._versions: dict[VersionId, Version | None] = {}
         self._candidates: dict[ServiceId, Candidates] = {}
+        self._pools: dict[Needs, Pool] = {}
+        #: The nodes that have tasks of a service, which are to stay.
+        self._used: defaultdict[ServiceId, set[NodeId]] = defaultdict(set)
 
     @cached_property
     def _loads(self) -> dict[NodeId, Load]:
@@ -135,7 +141,10 @@ class _Places:
         if task.outcome is None:
             version = self._version_of(task)
             if version is not None:
-                load.take(version, stays=is_wanted(task))
+                stays = is_wanted(task)
+                load.take(version, stays=stays)
+                if stays:
+                    self._used[task.service].add(task.node)
             if task.host_ports:
                 load.host_ports |= host_ports(self._view.state.ports_of(task))
         elif (
@@ -151,12 +160,23 @@ class _Places:
             return None
         if task.only_node:
             only = [load for load in [self._loads.get(task.only_node)] if load is not None]
-            return Candidates(self._view, only, version)
+            return Candidates(Pool(self._view, only, version.needs), version, ())
         known = self._candidates.get(task.service)
         if known is None or known.version is not version:
-            known = Candidates(self._view, self._loads.values(), version)
+            known = Candidates(self._pool_for(version.needs), version, self._used[task.service])
             self._candidates[task.service] = known
         return known
+
+    def _pool_for(self, needs: Needs) -> Pool:
+        if needs.free_ports:  # each service has others, but most are free on all nodes
+            needs = replace(needs, free_ports=needs.free_ports & self._in_use_somewhere)
+        if needs not in self._pools:
+            self._pools[needs] = Pool(self._view, self._loads.values(), needs)
+        return self._pools[needs]
+
+    @cached_property
+    def _in_use_somewhere(self) -> set[HostPort]:
+        return {port for node in self._loads for port in ports_in_use(self._view, node)}
 
     def at_home(self, task: Task, last: Task) -> Place | str | None:
         """Put *task* on the node of *last*, or say why it waits; None: it has to go elsewhere."""
@@ -170,19 +190,26 @@ class _Places:
             reason = why_full(load, version)
             if reason is None:
                 load.take(version)
-                return Place(task, load.node.id, self.choose_ports(load, version))
+                return self.settle(task, load, version)
             if last.outcome is not None or is_wanted(last):  # else its room is about to be free
                 return None
         return f"waits for its node {load.node.facts.hostname} ({reason})"
 
-    def choose_ports(self, load: Load, version: Version) -> tuple[int, ...]:
+    def settle(self, task: Task, load: Load, version: Version) -> Place:
+        """The placement of *task* on the node that has taken it."""
+        self._used[task.service].add(load.node.id)
+        return Place(task, load.node.id, self._choose_ports(load, version))
+
+    def _choose_ports(self, load: Load, version: Version) -> tuple[int, ...]:
         """Free ports of the node for those that the spec leaves open."""
         if not version.any_ports:
             return ()
-        taken = load.host_ports | ports_in_use(self._view, load.node.id) | self._everywhere
+        taken = load.host_ports | ports_in_use(self._view, load.node.id)
+        everywhere = self._everywhere  # apart: it grows with the services, and is not to be copied
         chosen = []
         for protocol in version.any_ports:
-            port = next((n for n in HOST_PORT_CHOICE if (n, protocol) not in taken), 0)
+            ports = ((number, protocol) for number in HOST_PORT_CHOICE)
+            port = next((one[0] for one in ports if one not in taken and one not in everywhere), 0)
             taken.add((port, protocol))
             load.host_ports.add((port, protocol))
             chosen.append(port)

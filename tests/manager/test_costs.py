@@ -17,7 +17,16 @@ import trio
 from swarmlet.manager import leadership, orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, straight
-from swarmlet.model import Placement, ReplicatedJob, TaskState, UpdateConfig
+from swarmlet.model import (
+    EndpointSpec,
+    Placement,
+    PortConfig,
+    PublishMode,
+    ReplicatedJob,
+    Resources,
+    TaskState,
+    UpdateConfig,
+)
 from tests.manager.world import World, on_network, service_spec, with_task
 
 MANY = 3 * TASKS_A_STEP
@@ -143,6 +152,25 @@ def test_ten_times_the_tasks_are_ten_times_the_work_in_several_steps(loop) -> No
     few, many = calls_in(loop(MANY // 10)), calls_in(loop(MANY))
     assert 5 * sum(few) < sum(many) < 12 * sum(few)
     assert max(many) < 0.7 * sum(many)
+
+
+@pytest.mark.parametrize("spread", [(), ("node.hostname",)])
+def test_ten_times_the_services_on_ten_times_the_nodes_are_ten_times_the_work(spread) -> None:
+    def calls(count: int) -> int:
+        """Each has a network, a port and a size of its own, and yet they ask the same of a node."""
+        world = World(5 * count)
+        for number in range(1, count + 1):
+            port = PortConfig(target=80, published=number, mode=PublishMode.HOST)
+            spec = with_task(
+                on_network(service_spec(f"s{number}", 10), world.add_network(f"net{number}")),
+                reservations=Resources(memory_bytes=number),
+                placement=Placement(spread=spread, max_replicas_per_node=number),
+            )
+            world.add_service(dataclasses.replace(spec, endpoint=EndpointSpec(ports=(port,))))
+        world._enact(orchestrator.reconcile(world.view))
+        return sum(calls_in(scheduler.schedule_in_steps(world.view, straight)))
+
+    assert calls(40) < 12 * calls(4)
 
 
 def test_one_change_on_a_large_network_is_not_worked_out_for_all_tasks(monkeypatch) -> None:
