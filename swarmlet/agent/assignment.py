@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import field
 from functools import cached_property
-from operator import itemgetter
+from operator import attrgetter
 from typing import Any, TypeVar
 
 from swarmlet.codec import BadMessage, unpack_untrusted
@@ -41,17 +41,17 @@ class Assignment:
 
     def all(self, kind: Kind, cls: type[R]) -> Iterator[R]:
         """Every record of *kind*, in the order of their ids."""
-        for _, record in self._by_kind.get(kind, ()):
+        for record in self._by_kind.get(kind, ()):
             assert isinstance(record, cls)
             yield record
 
     @cached_property
-    def _by_kind(self) -> Mapping[Kind, list[tuple[str, Any]]]:
+    def _by_kind(self) -> Mapping[Kind, list[Any]]:
         """Sorted once: each change of the network asks for every kind, some more than once."""
-        found: dict[Kind, list[tuple[str, Any]]] = {}
-        for key, record in self.records.items():
-            found.setdefault(key.kind, []).append((key.id, record))
-        return {kind: sorted(some, key=itemgetter(0)) for kind, some in found.items()}
+        found: dict[Kind, list[Any]] = {}
+        for key in sorted(self.records, key=attrgetter("id")):
+            found.setdefault(key.kind, []).append(self.records[key])
+        return found
 
     def find(self, kind: Kind, id_: str, cls: type[R]) -> R | None:
         record = self.records.get(ItemKey(kind, id_))

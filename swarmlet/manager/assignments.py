@@ -239,7 +239,7 @@ class Assignments:
     def _own(self, tasks: list[Task], node: NodeId, made: Memo) -> tuple[Items, bool]:
         """The tasks of *node* with what is theirs, and whether none of them failed."""
         items: dict[ItemKey, bytes] = {}
-        needs = Memo()  # of this view alone: where an image is found depends on much
+        needs: dict[int, Items] = {}  # by id() of a template, for this view and node alone
         is_whole = True
         for task in tasks:
             mine = self._attempt(task, partial(self._task_items, task, node, made, needs))
@@ -248,7 +248,9 @@ class Assignments:
             is_whole &= mine is not None
         return items, is_whole
 
-    def _task_items(self, task: Task, node: NodeId, made: Memo, needs: Memo) -> list[Items]:
+    def _task_items(
+        self, task: Task, node: NodeId, made: Memo, needs: dict[int, Items]
+    ) -> list[Items]:
         """The task, and what *node* needs for it alone; nothing if its template is gone."""
         state = self._state
         template = state.template_of(task)
@@ -263,14 +265,16 @@ class Assignments:
         own = made.find(task.id, source, pack_own)
         if task.outcome is not None:
             return [own]  # it is there for its log alone
-        return [own, needs.find(id(template), (), partial(self._needs, template, node))]
+        if id(template) not in needs:
+            needs[id(template)] = self._needs(template, node)
+        return [own, needs[id(template)]]
 
-    def _needs(self, template: TaskTemplate, node: NodeId) -> tuple[Items, bool]:
+    def _needs(self, template: TaskTemplate, node: NodeId) -> Items:
         items: dict[ItemKey, bytes] = {}
         for container in template.containers:
             items.update(self._image_items(container.image, node))
             items.update(self._payload_items(container))
-        return items, True
+        return items
 
     def news(self, told: Plan, plan: Plan) -> News:
         """What to put and what to remove to come from *told* to *plan*, which is one of these."""
