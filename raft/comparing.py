@@ -17,10 +17,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
 from typing import Final
 
 from raft.messages import ServerId
+from raft.values import dataclass
 
 #: Heartbeats that a comparison waits for answers. Servers that are away or of an older
 #: release give none.

@@ -11,10 +11,10 @@ asked the last time.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
 
 from raft import quorum
 from raft.messages import Configuration, ServerId
+from raft.values import dataclass
 
 
 @dataclass(frozen=True, slots=True)

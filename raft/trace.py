@@ -8,13 +8,13 @@ renders them as etcd-raft words them.
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
 from typing import TypeAlias
 
 from raft.comparing import StateDiffers, StateDisputed, StateReplaced
 from raft.membership import Change, Refusal
 from raft.messages import Configuration, Message, RequestVote, Role, ServerId
 from raft.progress import ProgressStatus
+from raft.values import dataclass
 
 
 class ChangeBlocked(enum.Enum):
