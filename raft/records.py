@@ -58,10 +58,9 @@ class PackedWrite:
 
     def unpack(self) -> Write:
         numbered = enumerate(self.entries, self.first)
-        return Write(
-            tuple([Entry(index, term, kind, data) for index, (term, kind, data, *_) in numbered]),
-            self.snapshot,
-        )
+        # By position: to pass over newer fields with a star would make a list for each entry.
+        entries = [Entry(index, one[0], one[1], one[2]) for index, one in numbered]
+        return Write(tuple(entries), self.snapshot)
 
 
 def unpack_body(body: bytes) -> tuple[HardState, list[PackedWrite]]:

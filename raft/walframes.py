@@ -313,9 +313,10 @@ def judge(data: bytes, offset: int, number: int, *, sealed_to: int = 0) -> Verdi
 
     *sealed_to* is where a SEAL at *offset* ends: then frame *number* was never acknowledged.
     """
-    used = len(data.rstrip(b"\0"))
-    if used <= max(offset, sealed_to):
+    # Asked at every start, of megabytes: rstrip() would look at them one by one.
+    if data.endswith(bytes(max(0, len(data) - max(offset, sealed_to)))):
         return Verdict.END
+    used = len(data.rstrip(b"\0"))
     if _later_frame(data, offset + 8, used, number):
         return Verdict.ROT
     if sealed_to:
