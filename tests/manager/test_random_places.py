@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 import random
 from collections import Counter
+from typing import Any
 
 import pytest
 
@@ -186,7 +187,7 @@ class Maker:
             ),
         )
 
-    def ports(self) -> tuple[PortConfig, ...]:
+    def ports(self):
         on_host = [(PortConfig(target=1, published=n, mode=PublishMode.HOST),) for n in (0, 80, 81)]
         return self.mostly(
             (), (PortConfig(target=1, published=9, protocol=Protocol.SCTP),), *on_host
@@ -225,10 +226,10 @@ class Maker:
 
     def view(self) -> View:
         nodes = [NodeId(f"n{number}") for number in range(self.rng.randint(1, 14))]
-        rows = [*NETWORKS, *map(self.node, nodes)]
+        rows: list[Any] = [*NETWORKS, *map(self.node, nodes)]
         for number in range(self.rng.randint(1, 8)):
             rows += self.service(ServiceId(f"s{number}"), nodes)
-        tables: dict = {}
+        tables: dict[Any, Any] = {}
         for row in rows:
             tables.setdefault(row.table, {})[row.id] = row
         return View(
