@@ -51,13 +51,15 @@ _HEADS = {stream: _Heads(stream) for stream in (STDOUT, STDERR)}
 
 def encode_frames(stream: int, lines: list[bytes], before: bytes = b"") -> bytes:
     """Return a frame of STDOUT or STDERR for each of *lines*, with *before* in front of it."""
-    heads, more = _HEADS[stream], len(before)
+    heads: dict[int, bytes] = _HEADS[stream]
     if len(lines) == 1:
-        return heads[more + len(lines[0])] + before + lines[0]
-    step = 3 if before else 2
-    pieces = [before] * (step * len(lines))
-    pieces[::step] = [heads[more + len(line)] for line in lines]
-    pieces[step - 1 :: step] = lines
+        return heads[len(before) + len(lines[0])] + before + lines[0]
+    sizes = list(map(len, lines))
+    if before:
+        heads = {size: heads[len(before) + size] + before for size in set(sizes)}
+    pieces = lines * 2
+    pieces[::2] = map(heads.__getitem__, sizes)
+    pieces[1::2] = lines
     return b"".join(pieces)
 
 
@@ -72,7 +74,7 @@ class FrameReader:
         self._buffer = bytearray()
         self._needed = HEADER.size  # for the next frame, as far as is known
 
-    def feed(self, data: bytes) -> list[tuple[int, bytes]]:
+    def feed(self, data: bytes | memoryview) -> list[tuple[int, bytes]]:
         """Return the frames that are complete now. Raises BadFrame."""
         self._buffer += data
         if len(self._buffer) < self._needed:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import re
 from io import BytesIO
-from itertools import compress, count, pairwise
+from itertools import compress, count, pairwise, repeat
 from operator import itemgetter, ne
 from typing import TypeAlias
 
@@ -64,7 +64,8 @@ def _parse_regular(text: bytes, timed: bool) -> list[Entries]:
     behind = first.rfind(_BEHIND)
     if behind < 0 or not _TAIL.fullmatch(first, behind + 1) or parse_entry(first) is None:
         return []
-    fronts, tails = _cut(text, first, len(first) - behind)
+    tail_bytes = len(first) - behind
+    fronts, tails = _cut(text, first, tail_bytes)
     letter = tails[0].find(b'"std') + len(b'"std')
     # Where a tail differs from the one before, entries begin; no other needs a look.
     starts = [0, *compress(count(1), map(ne, tails, tails[1:]))]
@@ -72,7 +73,7 @@ def _parse_regular(text: bytes, timed: bool) -> list[Entries]:
     joined = b"".join(distinct)
     if not _are_alike(distinct, joined):
         return []
-    lines = _lines_of(fronts, len(tails))
+    lines = _lines_of(fronts, len(text) - len(tails) * (len(_BEFORE) + tail_bytes - 1))
     if not lines:
         return []
     if not timed:
@@ -84,17 +85,20 @@ def _parse_regular(text: bytes, timed: bool) -> list[Entries]:
     ]
 
 
-def _cut(text: bytes, first: bytes, tail_bytes: int) -> tuple[bytes, list[bytes]]:
-    """Return what the entries in *text* have before their tails, as lines of a text, and those."""
+def _cut(text: bytes, first: bytes, tail_bytes: int) -> tuple[list[bytes], list[bytes]]:
+    """Return what the entries in *text* have before their tails, and those.
+
+    Either each of the first has the end of its line, or none has.
+    """
     if first.count(b"\\") == 1:
         # Likely only the ends of lines are escaped. To cut there takes half as long as slices do.
         halves = BytesIO(text.replace(b"\\", b"\n")).readlines()
         # replace() finds a byte by memchr(3), and count() does not.
         if len(halves) == 2 * (len(text) - len(text.replace(b"\n", b""))):
-            return b"".join(halves[::2]), halves[1::2]
+            return halves[::2], halves[1::2]
     rows = BytesIO(text).readlines()
-    fronts = [*map(itemgetter(slice(-tail_bytes)), rows), b""]
-    return b"\n".join(fronts), list(map(itemgetter(slice(-tail_bytes, None)), rows))
+    fronts = list(map(itemgetter(slice(-tail_bytes)), rows))
+    return fronts, list(map(itemgetter(slice(-tail_bytes, None)), rows))
 
 
 def _are_alike(tails: list[bytes], joined: bytes) -> bool:
@@ -106,16 +110,20 @@ def _are_alike(tails: list[bytes], joined: bytes) -> bool:
     return found.replace(errors, output) == first.replace(errors, output) * len(tails)
 
 
-def _lines_of(fronts: bytes, number: int) -> list[bytes]:
-    """Return the lines that the *fronts* of *number* entries hold; none if one is not ours."""
-    escaped = fronts[len(_BEFORE) :].replace(b"\n" + _BEFORE, b"\n")
-    if not fronts.startswith(_BEFORE) or len(fronts) - len(escaped) != number * len(_BEFORE):
+def _lines_of(fronts: list[bytes], size: int) -> list[bytes]:
+    """Return the lines in *fronts*, which are *size* bytes escaped; none if one is not ours."""
+    lines = list(map(bytes.removeprefix, fronts, repeat(_BEFORE)))
+    are_ended = lines[0].endswith(b"\n")
+    escaped = b"".join(lines) if are_ended else b"\n".join([*lines, b""])
+    if len(escaped) != size:
         return []
     try:
-        lines = BytesIO(_unescape(escaped)).readlines()
+        plain = _unescape(escaped)
     except ValueError:
         return []
-    return lines if len(lines) == number else []
+    if plain is not escaped or not are_ended:
+        lines = BytesIO(plain).readlines()
+    return lines if len(lines) == len(fronts) else []
 
 
 def _unescape(escaped: bytes) -> bytes:
