@@ -83,7 +83,7 @@ async def read_logs(
             over = not follow or ended() or _has_exited(path)
             texts = [reader.read_cached()]
             if not texts[0]:
-                texts = await trio.to_thread.run_sync(reader.read_some)
+                texts = [] if reader.has_all() else await trio.to_thread.run_sync(reader.read_some)
             has_read = bool(texts)
             while texts:
                 await wait_for_turn(len(texts[0]))
@@ -287,6 +287,13 @@ class _File:
                     return index
         return -1
 
+    def is_all_of(self, path: str) -> bool:
+        """Whether it is the file at *path*, and was read to its end."""
+        with contextlib.suppress(OSError):
+            there, own = os.stat(path), os.fstat(self.stream.fileno())
+            return (there.st_ino, there.st_size) == (own.st_ino, self.stream.tell())
+        return False
+
     @property
     def has_more(self) -> bool:
         return not self._compressed and self.size > self.stream.tell()
@@ -387,6 +394,12 @@ class _Reader:
     def read_cached(self) -> bytes:
         """As read(), but it never waits for a disk, and so needs no thread; it may find none."""
         return self._whole_lines(self._file.read_cached(self._readable())) if self._file else b""
+
+    def has_all(self) -> bool:
+        """Whether read() would surely find nothing. A follower asks after each line: no thread."""
+        if self._file is None:
+            return False
+        return self._file.is_all_of(self._path) if self._follow else self._is_at_end()
 
     def _whole_lines(self, chunk: bytes | bytearray) -> bytes:
         self._has_read |= bool(chunk)

@@ -115,3 +115,31 @@ def test_half_a_line_is_not_joined_to_a_file_that_starts_over(tmp_path: Path) ->
         assert read_on(reader) == []
         log.append("stdout", [b"whole\n"], 0)
         assert read_on(reader) == [b"whole\n"]
+
+
+def test_a_follower_knows_without_a_read_that_it_has_all(tmp_path: Path) -> None:
+    writer = Writer(tmp_path / "folder")
+    reader = _Reader(writer.log.path, follow=True)
+    with contextlib.closing(reader), contextlib.closing(writer.log):
+        # After four lines the next file is as long as the one at hand.
+        for count in (1, 4, 1, 2, 4):
+            writer.write(count)
+            assert not reader.has_all()
+            assert read_on(reader) == writer.written[-count:]
+            assert reader.has_all()
+
+
+async def test_a_follower_needs_no_thread_to_learn_that_no_more_was_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writer, found, read_some = Writer(tmp_path / "folder"), list[list[bytes]](), _Reader.read_some
+
+    def read_noted(reader: _Reader) -> list[bytes]:
+        found.append(read_some(reader))
+        return found[-1]
+
+    monkeypatch.setattr(_Reader, "read_some", read_noted)
+    with contextlib.closing(writer.log):
+        writer.write(2)
+    assert len([piece async for piece in logs.read_logs(writer.log.path, follow=True)]) == 1
+    assert [] not in found
