@@ -36,7 +36,7 @@ READ_BYTES = 120 * 1024
 READS_AT_ONCE = 8
 #: What all readers of a process read ahead together, and what each may all the same: the logs of
 #: a service with hundreds of tasks are read side by side.
-AHEAD_BYTES, AHEAD_BYTES_MIN = 3 << 20, 16 * 1024
+AHEAD_BYTES, AHEAD_BYTES_MIN = 6 << 20, 16 * 1024
 #: Less than this, as followers get it, does not queue behind those who read much.
 TURN_BYTES_MIN = 4096
 #: A line of a log file: 16 KiB of text, each byte at most six in JSON, and the rest.
@@ -58,6 +58,7 @@ async def read_logs(
     stdout: bool = True,
     stderr: bool = True,
     timed: bool = True,
+    piece_bytes: int = READ_BYTES,
     ended: Callable[[], bool] = lambda: True,
 ) -> AsyncGenerator[list[Entries], None]:
     """Yield the entries of the log at *path*, oldest first, in pieces of those that are there.
@@ -65,13 +66,14 @@ async def read_logs(
     With *follow*, go on until *ended* says that the container writes no more; without, to where the
     log ends now, however fast it grows. *tail* counts entries of both streams, as Docker does.
     Without *timed*, lines of one stream come together, with one time, which is quicker.
+    A piece is of *piece_bytes* of the file at most, or of one entry; its reader may empty it.
     """
     wanted = {name for name, on in (("stdout", stdout), ("stderr", stderr)) if on}
     # Python knows microseconds: entries of the whole last one are included.
     last_moment = until.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f999Z") if until else ""
     first_moment = sortable_time(since) if since else ""
     timed = timed or bool(last_moment)
-    reader = _Reader(path, follow=follow)
+    reader = _Reader(path, follow=follow, piece_bytes=piece_bytes)
     # Before the first read: what is written after it wakes us.
     changes = watching(os.path.dirname(path)) if follow else contextlib.nullcontext()
     with contextlib.closing(reader), changes as watch:
@@ -320,10 +322,11 @@ class _Reader:
 
     _all: ClassVar[set[_Reader]] = set()  # that are not closed
 
-    def __init__(self, path: str, *, follow: bool) -> None:
+    def __init__(self, path: str, *, follow: bool, piece_bytes: int = READ_BYTES) -> None:
         self._all.add(self)
         self._path = path
         self._follow = follow
+        self._piece_bytes = min(piece_bytes, READ_BYTES)
         self._file: _File | None = None
         #: The newest file at the start, with its size then; open, so that no other gets its inode.
         self._last: _File | None = None
@@ -430,7 +433,7 @@ class _Reader:
     def _readable(self) -> int:
         """Return how many bytes of the file at hand may be read now."""
         assert self._file is not None
-        size = min(READ_BYTES, self._share)
+        size = min(self._piece_bytes, self._share)
         if not self._is_last:
             return size
         return max(0, min(size, self._end - self._file.stream.tell()))

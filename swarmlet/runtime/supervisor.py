@@ -26,9 +26,9 @@ import signal as signals
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from datetime import datetime
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -415,22 +415,11 @@ class Supervisor:
 
     # A look inside.
 
-    def logs(
-        self,
-        container_id: str,
-        *,
-        follow: bool = False,
-        tail: int | None = None,
-        since: datetime | None = None,
-        until: datetime | None = None,
-        stdout: bool = True,
-        stderr: bool = True,
-        timed: bool = True,
-    ) -> AsyncGenerator[list[Entries], None]:
+    def logs(self, container_id: str, **chosen: Any) -> AsyncGenerator[list[Entries], None]:
         """Yield the container's output in pieces, oldest first; with *follow* until it has exited.
 
-        The log is there until the container is removed. Close the iterator (`aclosing`) when it is
-        left early.
+        *chosen* is read_logs'. The log is there until the container is removed. Close the iterator
+        (`aclosing`) when it is left early.
         """
         record = self.table.find(container_id)
         log = record.state.spec.log
@@ -440,15 +429,7 @@ class Supervisor:
                 advice = f"read the journal: journalctl CONTAINER_ID_FULL={container_id}"
             raise NoLog(container_id, "the container has no log", advice=advice)
         return read_logs(
-            self.table.place_of(container_id).log,
-            follow=follow,
-            tail=tail,
-            since=since,
-            until=until,
-            stdout=stdout,
-            stderr=stderr,
-            timed=timed,
-            ended=record.exited.is_set,
+            self.table.place_of(container_id).log, **chosen, ended=record.exited.is_set
         )
 
     async def stats(self, ids: Iterable[str] | None = None) -> list[ContainerStats]:

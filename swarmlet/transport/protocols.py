@@ -93,7 +93,7 @@ STRANGERS_MAX = 256
 STRANGERS_PER_ADDRESS_MAX = 64
 #: Streams that one admitted node may have open to us.
 STREAMS_PER_NODE_MAX = 128
-#: And those of the API. A manager has one for each task here whose log it follows.
+#: And those of the API. An older manager has one for each task here whose log it follows.
 CALLS_PER_NODE_MAX = {Role.WORKER: STREAMS_PER_NODE_MAX, Role.MANAGER: 1536}
 
 

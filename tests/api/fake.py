@@ -319,16 +319,14 @@ class Fake:
         self.silent: set[NodeId] = set()
         self.unserved: list[trio.abc.Stream] = []
         self.dialled: list[trio.abc.Stream] = []
-        self._routers: dict[NodeId, Router] = {}
+        self.routers: dict[NodeId, Router] = {}
         self.nodes = {id_: FakeNode(self, id_) for id_ in NAMES}
 
     def router(self, node: NodeId) -> Router:
         """The node's one router: it remembers execs from call to call."""
-        if node not in self._routers:
-            self._routers[node] = Router(
-                self.nodes[node], (*ROUTES, *self.more_routes), LATE_ROUTES
-            )
-        return self._routers[node]
+        if node not in self.routers:
+            self.routers[node] = Router(self.nodes[node], (*ROUTES, *self.more_routes), LATE_ROUTES)
+        return self.routers[node]
 
     async def open(self) -> None:
         for node in self.nodes.values():

@@ -14,7 +14,7 @@ from swarmlet.agent.entry import companion_id
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.cluster.logs import ORDER_SECONDS
-from swarmlet.api.cluster.merging import Merge, Source
+from swarmlet.api.cluster.merging import Merge, Part, Source
 from swarmlet.api.containers.logoptions import (
     LogOptions,
     read_runs,
@@ -291,10 +291,9 @@ async def test_the_warning_of_a_follower_is_older_than_the_lines_that_it_waits_f
     upstream = await follow(web, "timestamps=1")
     await lines_until(upstream, "one")
     web.fake.unreachable.add(H2)
-    supervisor = web.fake.nodes[H2].supervisor
-    (id_,) = supervisor.containers
-    supervisor.end(id_, 0)
-    supervisor.write(id_, "two", at=NOW + 1)  # wakes the reader, which ends
+    for stream in list(web.fake.dialled):
+        await stream.aclose()
+    write(web, H2, "two", at=NOW + 1)
     *_, warning = await lines_until(upstream, "warning")
     assert warning < timestamp(NOW + 1)
     await upstream.aclose()
@@ -420,8 +419,8 @@ def _source() -> Source:
     return Source(Task(id=TaskId("t"), service=ServiceId("s"), spec_version=1), "t")
 
 
-def _line(at: str) -> tuple[str, bytes]:
-    return at, at.encode()
+def _part(*times: str) -> Part:
+    return lambda: [("stdout", at, [at.encode()]) for at in times]
 
 
 async def test_merge_waits_for_certainty_when_nothing_is_followed() -> None:
@@ -432,7 +431,7 @@ async def test_merge_waits_for_certainty_when_nothing_is_followed() -> None:
     merge.close()
 
     async def send_one() -> None:
-        await one.send([_line("2")])
+        await one.send(_part("2"))
         one.close()
 
     async with trio.open_nursery() as nursery:
@@ -446,7 +445,7 @@ async def test_merge_waits_for_certainty_when_nothing_is_followed() -> None:
         nursery.start_soon(collect)
         await trio.testing.wait_all_tasks_blocked()
         assert found == []  # two may have an older one
-        await two.send([_line("1"), _line("3")])
+        await two.send(_part("1"), _part("3"))
         two.close()
     assert found == [b"1", b"2", b"3"]
 
@@ -459,7 +458,7 @@ async def test_merge_that_follows_waits_once_for_a_silent_source(
     merge.add(busy)
     merge.add(silent)
     began = trio.current_time()
-    nursery.start_soon(busy.send, [_line(f"{number:02}") for number in range(50)])
+    nursery.start_soon(busy.send, _part(*(f"{number:02}" for number in range(50))))
     for number in range(50):
         while not (merged := merge.take(1)):
             assert await merge.wait()
@@ -473,7 +472,7 @@ async def test_merge_that_follows_waits_once_for_all_that_fell_silent(
     merge, began = Merge(patience=ORDER_SECONDS), trio.current_time()
     for number in reversed(range(100)):
         merge.add(source := _source())
-        nursery.start_soon(source.send, [_line(f"{number:02}")])
+        nursery.start_soon(source.send, _part(f"{number:02}"))
     for number in range(100):
         while not (merged := merge.take(1)):
             assert await merge.wait()
@@ -490,11 +489,11 @@ async def test_merge_that_follows_waits_for_a_source_that_it_has_held_up(
 
     async def read_on() -> None:
         for number in range(9):
-            await long.send([_line(str(number))])
+            await long.send(_part(str(number)))
             await trio.sleep(ORDER_SECONDS / 2)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(short.send, [_line("9")])
+        nursery.start_soon(short.send, _part("9"))
         nursery.start_soon(read_on)
         for number in range(10):
             if number % 3 == 0:
@@ -537,29 +536,6 @@ async def test_lines_that_are_there_are_sent_together(web: Api, path: str) -> No
     assert lines(text) == [f"line {number}" for number in range(300)]
     assert received < 30
     await upstream.aclose()
-
-
-async def test_short_lines_with_details_do_not_fill_the_leaders_memory(
-    web: Api, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A node sends thousands of them in a few bytes, and the client gets details with each."""
-    written = [b"%d\n" % number for number in range(9000)]
-    held, send = [], Source.send
-
-    async def logs(*_: object, **__: object):
-        yield [
-            ("stdout", timestamp(NOW + at), written[at : at + 1500]) for at in range(0, 9000, 1500)
-        ]
-
-    async def measure(source: Source, piece) -> None:
-        held.append(sum(len(text) for _, text in piece))
-        await send(source, piece)
-
-    monkeypatch.setattr(web.fake.nodes[H2].supervisor, "logs", logs)
-    monkeypatch.setattr(Source, "send", measure)
-    reply = await web.call("GET", f"/services/web/logs?{ALL}&details=1&timestamps=1")
-    assert [line.split()[2] for line in lines(reply.text)] == list(map(str, range(9000)))
-    assert max(held) < 160 * 1024
 
 
 async def test_lines_of_side_cars_have_their_name_and_can_be_chosen(api: Api) -> None:

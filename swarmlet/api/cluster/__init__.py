@@ -6,6 +6,7 @@ One file a resource
     nodes.py services.py tasks.py       as their names say; payloads.py secrets and configs
     history.py    what is shown of tasks: each end, the next start, a node that is away
     logs.py       what a service's tasks wrote: asked of every node that had one, merged by time
+                  (nodelogs.py asks, merging.py merges)
     recovery.py   a manager's copy of the state, and the way out when most managers are lost
 
 What always holds

@@ -1,7 +1,7 @@
 """Logs of a service: the leader asks every node that had a task of it and merges by time.
 
-One source a task: the supervisor here, or `/swarmlet/tasks/{id}/logs` of its node. Each has a
-bounded channel and a timeout, so a node that is away never holds up the rest: it is named on
+One source a task: the supervisor here, or that of its node (nodelogs.py). Each holds a bounded
+piece, and a node has a time limit, so one that is away never holds up the rest: it is named on
 standard error. Where a task's container is gone or out of reach, what its outcome kept is shown:
 the last lines that it wrote, and how it ended.
 """
@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import math
 import time
-from bisect import bisect
 from collections import Counter
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from contextlib import aclosing, closing
 from dataclasses import replace
-from itertools import accumulate
+from functools import partial
 from operator import itemgetter
 
 import trio
@@ -23,22 +22,23 @@ import trio
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.upstream import Broken, Upstream
+from swarmlet.api.calls.upstream import Broken
 from swarmlet.api.cluster.lookup import find_row, find_service
 from swarmlet.api.cluster.merging import Merge, Source
+from swarmlet.api.cluster.nodelogs import NodeLogs
 from swarmlet.api.containers.logoptions import (
+    PIECE_BYTES_MIN,
     LogOptions,
+    make_writer,
     parse_log_options,
     read_runs,
-    write_each,
-    write_query,
 )
-from swarmlet.api.containers.queries import containers_of_task, open_logs
+from swarmlet.api.containers.queries import read_task
 from swarmlet.api.convert.node import node_name
 from swarmlet.docker.loglines import read_details
 from swarmlet.docker.multiplexing import BadFrame, FrameReader, LogPlace, content_type
 from swarmlet.docker.times import parse_timestamp, timestamp
-from swarmlet.manager.errors import ControlError
+from swarmlet.manager.errors import ControlError, NotFound
 from swarmlet.manager.view import View
 from swarmlet.model import (
     CONTAINER_NAME,
@@ -52,21 +52,21 @@ from swarmlet.model import (
 )
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logentries import Entries
-from swarmlet.runtime.logs import wait_for_turn
 from swarmlet.state import ClusterState
 
-#: A node's time to answer, and to send the next line when its log is not followed.
+#: A node's time to answer, and to say anything more when its logs are not followed.
 NODE_SECONDS = 5.0
-#: And more for each further task of it: it is asked for all their logs at once.
+#: And more for each further task of it: it reads all their logs at once.
 TASK_SECONDS = 0.1
 #: In all: the lines of the other nodes wait meanwhile.
 NODE_SECONDS_MAX = 30.0
 #: Sent at once: a send for each line would take a hundred times as long as reading it.
 SEND_BYTES = 64 * 1024
-#: What may stand before the lines that a source hands to the merge at once. A node sends short
-#: lines by the thousand in a few bytes, and the client gets a hundred and more with each.
-HEADS_BYTES = 128 * 1024
-#: Sources at once: the history of a large service is long, and each holds a stream.
+#: Of their files, what a piece of each source is together. One waits here, one is on its way.
+PIECES_BYTES = 6 << 20
+#: A piece is made into lines by so many parts, or by more of that size: lines take much more room.
+PARTS, PART_BYTES_MAX = 8, 8192
+#: Sources at once: the history of a large service is long, and each holds a piece and open files.
 SOURCES_MAX = 1500
 #: While following: so long a line waits for an older one of another source.
 ORDER_SECONDS = 0.2
@@ -101,25 +101,31 @@ def _new_in(piece: list[Entries], place: LogPlace) -> list[Entries]:
     ]
 
 
-def _take_lines(piece: list[Entries], count: int) -> list[Entries]:
-    """Take the first *count* lines out of *piece*."""
-    ends = list(accumulate(map(len, map(_LINES, piece))))
-    whole = bisect(ends, count)
-    taken = piece[:whole]
-    del piece[:whole]
-    if piece and (left := count - (ends[whole - 1] if whole else 0)):
-        stream, at, lines = piece[0]
-        taken.append((stream, at, lines[:left]))
-        piece[0] = stream, at, lines[left:]
-    return taken
+class _Runs:
+    """Makes the lines of what one answer for a source brings, but for those that were shown."""
 
+    def __init__(self, options: LogOptions, place: LogPlace) -> None:
+        self._options, self._place = options, place
+        self._frames = FrameReader()
+        self.details = b""
+        self.problem = ""
 
-class NoContainer(Exception):
-    """The node of a task has no container of it: not yet, or not any more."""
+    def read(self, data: memoryview) -> list[Entries]:
+        if self.problem:
+            return []
+        try:
+            details, piece = read_runs(self._options, self._frames.feed(data))
+        except BadFrame as exc:
+            self.problem = str(exc)
+            return []
+        self.details = details or self.details
+        return _new_in(piece, self._place) if piece else piece
 
 
 class ServiceLogs:
     """One call for logs, on the leader."""
+
+    _nodes: NodeLogs  # while it produces
 
     def __init__(self, call: Call, options: LogOptions, service: Service | None) -> None:
         self._call = call
@@ -143,6 +149,8 @@ class ServiceLogs:
     async def produce(self, send: Send, tasks: list[Task], *, of: str = "") -> None:
         """*of*: the one container of a single task that is meant."""
         async with trio.open_nursery() as nursery:
+            follow = self._options.follow
+            self._nodes = NodeLogs(self._call.node, nursery, self._patience, follow=follow)
             self._asked.update(task.id for task in tasks)
             self._crowds.update(task.node for task in tasks[:SOURCES_MAX])
             shown = 0
@@ -151,7 +159,7 @@ class ServiceLogs:
                     break
                 self._start(nursery, task, self._options, "" if of == task.id else of)
                 shown += 1
-                await trio.lowlevel.checkpoint()  # each begins with a thread or a handshake
+                await trio.lowlevel.checkpoint()  # each begins with a thread
             if self._options.follow and self._service is not None:
                 nursery.start_soon(self._watch_for_tasks, nursery)
             else:
@@ -164,12 +172,13 @@ class ServiceLogs:
             nursery.cancel_scope.cancel()
         if shown < len(tasks):
             text = f"warning: only the newest {shown} of {len(tasks)} tasks are shown"
-            await send(b"".join(self._write(Source(tasks[0], ""), [_note(text)])))
+            await send(self._writer(Source(tasks[0], ""), {})(_note(text)))
 
     def _start(self, nursery: trio.Nursery, task: Task, options: LogOptions, of: str = "") -> None:
         self._asked.add(task.id)
         for name in [""] if of else self._chosen(task):
             source = Source(task, of or task.id, name)
+            source.write = self._writer(source, {})
             self._merge.add(source)
             nursery.start_soon(self._fill, source, options)
 
@@ -188,31 +197,29 @@ class ServiceLogs:
             for task in tasks:
                 if task.id not in self._asked and len(self._merge) < SOURCES_MAX:
                     self._start(nursery, task, replace(self._options, tail=None))
+                    await trio.lowlevel.checkpoint()
 
     async def _fill(self, source: Source, options: LogOptions) -> None:
-        """Send the lines of one task into its channel, and what went wrong behind them.
+        """Send the lines of one task to the merge, and what went wrong behind them.
 
         A follower goes on where it was as soon as the task's node answers again: its daemon may
         have been restarted, or the task on it.
         """
         with closing(source):
-            try:
-                problem = await self._fill_once(source, options)
-                warned_at = None  # the last line before the last warning
-                while self._may_come(source.task):
-                    if problem == NO_CONTAINER:
-                        options = replace(options, tail=None)  # all that it will write is new
-                    await trio.sleep(NEW_TASKS_SECONDS)
-                    before, problem = problem, await self._fill_again(source, options)
-                    lasts = {before, problem}.isdisjoint({"", NO_CONTAINER})
-                    if lasts and warned_at != source.place.time:
-                        warned_at = source.place.time
-                        at = self._before_gap(source)
-                        await self._warn(source, "waiting for the log on {}", problem, at)
-                if problem:
-                    await self._explain(source, options, problem)
-            except trio.BrokenResourceError:
-                return  # the merge has ended
+            problem = await self._fill_once(source, options)
+            warned_at = None  # the last line before the last warning
+            while self._may_come(source.task):
+                if problem == NO_CONTAINER:
+                    options = replace(options, tail=None)  # all that it will write is new
+                await trio.sleep(NEW_TASKS_SECONDS)
+                before, problem = problem, await self._fill_again(source, options)
+                lasts = {before, problem}.isdisjoint({"", NO_CONTAINER})
+                if lasts and warned_at != source.place.time:
+                    warned_at = source.place.time
+                    at = self._before_gap(source)
+                    await self._warn(source, "waiting for the log on {}", problem, at)
+            if problem:
+                await self._explain(source, options, problem)
 
     async def _fill_again(self, source: Source, options: LogOptions) -> str:
         """As _fill_once(), later: the tail cuts nothing that was written since the call began."""
@@ -226,24 +233,42 @@ class ServiceLogs:
     async def _fill_once(self, source: Source, options: LogOptions) -> str:
         """Send what is new of the task; return why it ended too soon, "" at its proper end."""
         source.place.resume()
+        sources = max(self._crowds.total(), len(self._merge))
+        piece_bytes = max(PIECE_BYTES_MIN, PIECES_BYTES // sources)
+        part_bytes = min(piece_bytes // PARTS, PART_BYTES_MAX)
+        runs = _Runs(options, source.place)
         try:
-            async with aclosing(self._read(source, options)) as lines:
-                async for piece in lines:
-                    await self._send(source, _new_in(piece, source.place))
-        except NoContainer:
+            log = self._read(source, replace(options, piece_bytes=piece_bytes))
+            async with aclosing(log):
+                async for data in log:
+                    await source.send(
+                        *(
+                            partial(
+                                self._make, source, runs, memoryview(data)[at : at + part_bytes]
+                            )
+                            for at in range(0, len(data), part_bytes)
+                        )
+                    )
+                    if runs.problem:
+                        return runs.problem
+        except NotFound:
             return NO_CONTAINER
-        except (ControlError, RuntimeFailure, Broken, BadFrame, ApiError) as exc:
+        except (ControlError, RuntimeFailure, Broken, OSError) as exc:
             return str(exc)
-        except trio.TooSlowError:
-            return f"it did not answer within {self._patience(source):g} seconds"
         # Only an answer that nothing was left out of shows that the container said nothing.
         is_whole = options.stdout and options.stderr and not (options.since or options.until)
         if is_whole and not source.place.time and not options.follow:
             return NO_CONTAINER
         return ""
 
-    def _patience(self, source: Source) -> float:
-        more = max(0, self._crowds[source.task.node] - 1)
+    def _make(self, source: Source, runs: _Runs, data: memoryview) -> list[Entries]:
+        before, piece = runs.details, runs.read(data)
+        if runs.details != before:
+            source.write = self._writer(source, read_details(runs.details))
+        return piece
+
+    def _patience(self, node: NodeId) -> float:
+        more = max(0, self._crowds[node] - 1)
         return min(NODE_SECONDS + TASK_SECONDS * more, NODE_SECONDS_MAX)
 
     async def _explain(self, source: Source, options: LogOptions, problem: str) -> None:
@@ -259,7 +284,7 @@ class ServiceLogs:
         if node is None:
             problem = "the node was removed from the swarm"
         where = _described(node, source.task)
-        await self._send(source, [_note(f"warning: {text.format(where)}: {problem}", at)])
+        await source.send(lambda: [_note(f"warning: {text.format(where)}: {problem}", at)])
 
     def _before_gap(self, source: Source) -> str:
         """A time before the lines still to come: a client goes on from the latest that it saw."""
@@ -293,80 +318,30 @@ class ServiceLogs:
         if options.tail is not None:
             kept = kept[max(0, len(kept) - options.tail) :]
         if options.stdout and kept:
-            await self._send(source, [("stdout", at, [f"{text}\n".encode() for text in kept])])
+            await source.send(lambda: [("stdout", at, [f"{line}\n".encode() for line in kept])])
         if options.stderr and kept:
             code = f" with exit code {kept_of.exit_code}" if kept_of.exit_code is not None else ""
             text = (
                 f"note: the container is gone; these were its last lines. It ended{code}: "
                 f"{kept_of.error or kept_of.message}"
             )
-            await self._send(source, [_note(text, at)])
+            await source.send(lambda: [_note(text, at)])
 
-    def _read(self, source: Source, options: LogOptions) -> AsyncGenerator[list[Entries], None]:
-        """What the task's log has, in pieces; the last of what is known goes out at once."""
+    def _read(self, source: Source, options: LogOptions) -> AsyncGenerator[bytes, None]:
+        """What the task's log has, in runs; the last of what is known goes out at once."""
         if source.place.time:
             since = parse_timestamp(source.place.time, "since")
             options = replace(options, since=since, tail=None)
         options = replace(options, container=source.name)
-        own = self._call.node.status.node_id
-        read = self._read_here if source.task.node == own else self._read_there
-        return read(source, options)
+        if source.task.node == self._call.node.status.node_id:
+            return read_task(self._call.node, source.id, options)
+        return self._nodes.read(source.task.node, source.id, options)
 
-    async def _read_here(
-        self, source: Source, options: LogOptions
-    ) -> AsyncGenerator[list[Entries], None]:
-        states = containers_of_task(self._call.node, source.id, source.name)
-        if not states:
-            raise NoContainer
-        source.attributes = states[-1].spec.log.attributes
-        for log in await open_logs(self._call.node, states, options):
-            async with aclosing(log) as pieces:
-                async for piece in pieces:
-                    yield piece
-
-    async def _read_there(
-        self, source: Source, options: LogOptions
-    ) -> AsyncGenerator[list[Entries], None]:
-        upstream = Upstream(await self._call.node.dial_api(source.task.node))
-        try:
-            with trio.fail_after(self._patience(source)):
-                target = f"/swarmlet/tasks/{source.id}/logs?{write_query(options)}"
-                head = await upstream.request("GET", target)
-            if head.status == 404:
-                raise NoContainer
-            if head.status != 200:
-                raise ApiError(502, f"it answered with status {head.status}")
-            reader = FrameReader()
-            patience = float("inf") if options.follow else self._patience(source)
-            while True:
-                with trio.fail_after(patience):
-                    chunk = await upstream.receive()
-                if not chunk:
-                    return
-                await wait_for_turn(len(chunk))
-                details, piece = read_runs(options, reader.feed(chunk))
-                if details and not source.attributes:
-                    source.attributes = read_details(details)
-                del chunk  # hundreds of sources wait below
-                if piece:
-                    yield piece
-        finally:
-            with trio.CancelScope(shield=True):
-                await upstream.aclose()
-
-    async def _send(self, source: Source, piece: list[Entries]) -> None:
-        """Hand *piece* to the merge, and empty it: hundreds of sources wait here at once."""
-        while piece:
-            (head,) = self._write(source, [("stdout", piece[0][1], [b"\n"])])
-            part = _take_lines(piece, HEADS_BYTES // len(head) + 1)
-            written = list(zip(map(_TIME, part), self._write(source, part), strict=True))
-            del part
-            await source.send(written)
-
-    def _write(self, source: Source, piece: list[Entries]) -> list[bytes]:
+    def _writer(self, source: Source, attributes: Mapping[str, str]) -> Callable[[Entries], bytes]:
+        """*attributes*: what the options of its log add to the details."""
         task, name = source.task, source.name
         details = {
-            **source.attributes,
+            **attributes,
             f"{PREFIX}node.id": task.node,
             f"{PREFIX}service.id": task.service,
             f"{PREFIX}task.id": task.id,
@@ -374,9 +349,7 @@ class ServiceLogs:
         }
         # Docker's client knows of one container in a task, and says nothing of others.
         mark = f"{name} | " if name and self._options.container is None else ""
-        return write_each(
-            self._options, piece, details, terminal=self._terminal, mark=mark.encode()
-        )
+        return make_writer(self._options, details, terminal=self._terminal, mark=mark.encode())
 
 
 def tasks_of(view: View, service: Service) -> list[Task]:

@@ -1,6 +1,7 @@
 """The lines of many logs in the order of their times. Trio.
 
-A line costs the same however many sources are silent: those that have news say so.
+A line costs the same however many sources are silent: those that have news say so. Hundreds
+of sources wait with a piece each, so a piece stays the bytes that it came as until its turn.
 """
 
 from __future__ import annotations
@@ -8,16 +9,20 @@ from __future__ import annotations
 import heapq
 import math
 from collections import OrderedDict, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
 import trio
 
 from swarmlet.docker.multiplexing import LogPlace
 from swarmlet.model import Task
+from swarmlet.runtime.logentries import Entries
 
-#: Lines of one time, as the client reads them: a source writes a whole piece at once.
-Written: TypeAlias = tuple[str, bytes]
+#: Makes the lines of a part of a piece, when the merge has none left of their source.
+Part: TypeAlias = Callable[[], Iterable[Entries]]
+
+#: Parts that are made in one round of the loop, at most.
+PARTS_AT_ONCE = 32
 
 
 class Source:
@@ -34,30 +39,32 @@ class Source:
         self.is_over = False
         self.sent_at = math.inf  # when its last piece came; infinite while one does
         self.on_news: Callable[[Source], None] = lambda _: None
-        self._in, self._out = trio.open_memory_channel[Sequence[Written]](0)
-        self.lines: deque[Written] = deque()  # that were not merged yet
-        self.attributes: Mapping[str, str] = {}  # what its log's options add to the details
+        self.write: Callable[[Entries], bytes] = lambda entries: b"".join(entries[2])
+        self.lines: deque[Entries] = deque()  # that were not merged yet
         self.place = LogPlace()  # what its node has sent
+        self._parts: deque[Part] = deque()
+        self._sender = trio.lowlevel.ParkingLot()
+        self._is_closed = False
 
-    async def send(self, piece: Sequence[Written]) -> None:
-        """Return when the merge has taken *piece*: only then is it worth reading the next."""
+    async def send(self, *parts: Part) -> None:
+        """Return when the merge has made the last of *parts*: then it is worth reading on."""
         self.sent_at = math.inf
+        self._parts.extend(parts)
         self.on_news(self)  # which is looked into no sooner than this task waits
-        await self._in.send(piece)
+        await self._sender.park()
         self.sent_at = trio.current_time()
 
     def close(self) -> None:
-        self._in.close()
+        self._is_closed = True
         self.on_news(self)
 
     def take_ready(self) -> None:
-        """Take the next piece if it is here already, or learn that there is none."""
-        try:
-            self.lines.extend(self._out.receive_nowait())
-        except trio.WouldBlock:
-            pass
-        except trio.EndOfChannel:
-            self.is_over = True
+        """Take the next lines if they are here already, or learn that there are none."""
+        while self._parts and not self.lines:
+            self.lines.extend(self._parts.popleft()())
+        if not self._parts:
+            self._sender.unpark()
+        self.is_over = self._is_closed and not self.lines
 
 
 class Merge:
@@ -104,23 +111,23 @@ class Merge:
 
     def take(self, bytes_max: int) -> list[bytes]:
         """Return the oldest lines as far as it is certain that they are, about *bytes_max*."""
-        heads, taken = self._heads, []
+        heads, taken, parts = self._heads, [], PARTS_AT_ONCE
         while bytes_max > 0:
             if self._news or self._awaited:
-                self._look()
-            if self._awaited or not heads:
+                parts = self._look(parts)
+            if self._news or self._awaited or not heads:
                 break
             while bytes_max > 0:  # all that is done for each line
                 _, place, source = heads[0]
                 lines = source.lines
-                text = lines.popleft()[1]
+                text = source.write(lines.popleft())
                 taken.append(text)
                 bytes_max -= len(text)
                 if not lines:
                     heapq.heappop(heads)
                     self._await(source, place)
                     break
-                heapq.heapreplace(heads, (lines[0][0], place, source))
+                heapq.heapreplace(heads, (lines[0][1], place, source))
         return taken
 
     def _await(self, source: Source, place: int) -> None:
@@ -128,24 +135,29 @@ class Merge:
         self._awaited[source] = min(source.sent_at, trio.current_time()) + self._patience
         self._news.add(source)
 
-    def _look(self) -> None:
-        while self._news:
+    def _look(self, parts: int) -> int:
+        """Take the news of so many sources at most; return how many more it could have been."""
+        while self._news and parts:
+            parts -= 1
             source = self._news.pop()
             source.take_ready()
             if source.lines or source.is_over:
                 place = self._empty.pop(source)
                 self._awaited.pop(source, None)
                 if source.lines:
-                    heapq.heappush(self._heads, (source.lines[0][0], place, source))
+                    heapq.heappush(self._heads, (source.lines[0][1], place, source))
         now = trio.current_time()
         while self._awaited and next(iter(self._awaited.values())) <= now:
             self._awaited.popitem(last=False)
+        return parts
 
     async def wait(self) -> bool:
         """Wait until take() may have more; False when all sources are over and none can come."""
         if not self and self._closed:
             return False
-        if not self._news:
+        if self._news:
+            await trio.lowlevel.checkpoint()
+        else:
             self._more = trio.Event()
             until = next(iter(self._awaited.values()), -math.inf) if self._heads else math.inf
             with trio.move_on_at(until):

@@ -6,6 +6,7 @@ Whose container is it
 
 What can be asked
     queries.py    list, inspect, logs (their query: logoptions.py); usage.py top, stats
+    logbundle.py  the logs of many tasks on one stream, for the leader
     lifecycle.py      create, start, stop, change, remove
     files.py      cp, diff, export, commit
     attach.py     the streams of a container's own process; execs.py of a further one: both are

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 from io import BytesIO
@@ -12,9 +12,12 @@ from swarmlet.api.calls.exchange import ApiError, Query
 from swarmlet.docker.multiplexing import STDERR, STDOUT, STREAMS, encode_frames
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.logentries import Entries
+from swarmlet.runtime.logs import READ_BYTES
 
 #: Just before the year 10000, where datetime ends. Milliseconds taken for seconds are later.
 LAST_MOMENT = 253_402_000_000
+#: Smaller pieces of a log would cost more time than their lines do.
+PIECE_BYTES_MIN = 4096
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,6 +31,7 @@ class LogOptions:
     timestamps: bool = False
     details: bool = False
     container: str | None = None  # of a task's, by name; "" all, None: the client knows of one
+    piece_bytes: int = READ_BYTES  # of the file at once: the leader holds a piece of each task
 
     @property
     def since_time(self) -> datetime | None:
@@ -51,14 +55,15 @@ def parse_log_options(query: Query) -> LogOptions:
         stderr=stderr,
         since=since,
         until=until,
-        tail=_parse_tail(tail),
+        tail=_parse_count(tail),
         timestamps=query.flag("timestamps"),
         details=query.flag("details"),
         container=query.text("container") if query.has("container") else None,
+        piece_bytes=max(_parse_count(query.text("piece")) or READ_BYTES, PIECE_BYTES_MIN),
     )
 
 
-def _parse_tail(text: str) -> int | None:
+def _parse_count(text: str) -> int | None:
     if not (text.isascii() and text.isdigit() and len(text) <= 9):
         return None  # as Docker takes what is not a number
     return int(text)
@@ -77,6 +82,7 @@ def write_query(options: LogOptions) -> str:
         "details": int(options.details),
         "runs": 1,  # older nodes do not know it, and send a frame for each line
         "container": options.container or "",
+        "piece": options.piece_bytes,
     }
     return urlencode({name: value for name, value in values.items() if value != ""})
 
@@ -85,7 +91,7 @@ def write_details(details: Mapping[str, str]) -> bytes:
     return _write_pairs(tuple(details.items()))
 
 
-@lru_cache(maxsize=1024)
+@lru_cache(maxsize=2048)
 def _write_pairs(pairs: tuple[tuple[str, str], ...]) -> bytes:
     return (",".join(urlencode([pair]) for pair in sorted(pairs)) + " ").encode()
 
@@ -94,28 +100,24 @@ def write_entries(
     options: LogOptions, entries: Iterable[Entries], details: Mapping[str, str], *, terminal: bool
 ) -> bytes:
     """What one container wrote as the client reads it."""
-    return b"".join(write_each(options, entries, details, terminal=terminal))
+    return b"".join(map(make_writer(options, details, terminal=terminal), entries))
 
 
-def write_each(
-    options: LogOptions,
-    entries: Iterable[Entries],
-    details: Mapping[str, str],
-    *,
-    terminal: bool,
-    mark: bytes = b"",
-) -> list[bytes]:
-    """As write_entries(), for each of *entries*. *mark* stands before the text of each line."""
+def make_writer(
+    options: LogOptions, details: Mapping[str, str], *, terminal: bool, mark: bytes = b""
+) -> Callable[[Entries], bytes]:
+    """As write_entries(), for one after the other. *mark* stands before the text of each line."""
     said = (write_details(details) if options.details else b"") + mark
     after_time, is_timed = b" " + said, options.timestamps
-    written = []
-    for stream, time_text, lines in entries:
+
+    def write(entries: Entries) -> bytes:
+        stream, time_text, lines = entries
         before = time_text.encode() + after_time if is_timed else said
         if terminal:
-            written.append(before + before.join(lines))
-        else:
-            written.append(encode_frames(STREAMS.get(stream, STDOUT), lines, before))
-    return written
+            return before + before.join(lines)
+        return encode_frames(STREAMS.get(stream, STDOUT), lines, before)
+
+    return write
 
 
 def write_runs(

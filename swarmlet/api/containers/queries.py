@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import cache, partial
@@ -23,6 +23,7 @@ from swarmlet.api.calls.exchange import (
     ApiError,
     Send,
     Streamed,
+    Upgraded,
     json_list_response,
     json_response,
 )
@@ -229,7 +230,7 @@ async def container_logs(call: Call) -> Answer:
 
 
 async def task_logs(call: Call) -> Answer:
-    """What the leader asks of the task's node: the logs of all its lives here, in frames."""
+    """What an older leader asks of the task's node: the logs of all its lives here, in frames."""
     options = parse_log_options(call.request.query)
     states = containers_of_task(call.node, call.params["id"], options.container or "")
     if not states:
@@ -238,6 +239,37 @@ async def task_logs(call: Call) -> Answer:
     logs = await open_logs(call.node, states, options)
     in_runs = call.request.query.flag("runs")
     return _stream_logs(call, logs, options, states[-1], terminal=False, in_runs=in_runs)
+
+
+async def bundled_logs(call: Call) -> Answer:
+    """What the leader asks of a node: the logs of many tasks on one stream."""
+    from swarmlet.api.containers.logbundle import BundledLogs  # a host alone has no use for it
+
+    return Upgraded(BundledLogs(call.request, partial(read_task, call.node)).serve)
+
+
+async def read_task(node: LocalNode, id_: str, options: LogOptions) -> AsyncGenerator[bytes, None]:
+    """Yield the logs of all lives of a task here in runs. Raises NotFound, RuntimeFailure."""
+    states = containers_of_task(node, id_, options.container or "")
+    if not states:
+        raise NotFound("container of task", id_)
+    details = states[-1].spec.log.attributes
+    for log in await open_logs(node, states, options):
+        async with aclosing(log) as pieces:
+            async for piece in pieces:
+                yield _emptied(write_runs, options, piece, details)
+
+
+def _emptied(
+    write: Callable[..., bytes],
+    options: LogOptions,
+    piece: list[Entries],
+    details: Mapping[str, str],
+) -> bytes:
+    """Write *piece*, and empty it: hundreds of logs wait with one, and its lines take more room."""
+    text = write(options, piece, details)
+    piece.clear()
+    return text
 
 
 def containers_of_task(node: LocalNode, id_: str, name: str = "") -> list[ContainerState]:
@@ -271,7 +303,7 @@ def _stream_logs(
         for log in logs:
             async with aclosing(log) as pieces:
                 async for piece in pieces:
-                    await send(write(options, piece, details))
+                    await send(_emptied(write, options, piece, details))
 
     type_ = content_type(call.request.version, terminal=terminal)
     return Streamed(200, produce, (("Content-Type", type_),))
@@ -292,7 +324,7 @@ async def open_logs(
     for state in reversed(states):
         follow = options.follow and state is states[-1]
         asked = {**_asked(options), "follow": follow, "tail": left, "timed": timed}
-        logs.insert(0, node.supervisor.logs(state.id, **asked))
+        logs.insert(0, node.supervisor.logs(state.id, **asked, piece_bytes=options.piece_bytes))
         if left is not None and state is not states[0]:
             async with aclosing(node.supervisor.logs(state.id, tail=left)) as pieces:
                 async for piece in pieces:
@@ -430,4 +462,5 @@ ROUTES = (
     Route("GET", "/containers/{id...}/json", inspect_as_docker, Right.NODE),
     Route("GET", "/containers/{id}/logs", on_any_node(container_logs), Right.NODE),
     Route("GET", "/swarmlet/tasks/{id}/logs", task_logs, Right.NODE),
+    Route("GET", "/swarmlet/logs", bundled_logs, Right.NODE),
 )

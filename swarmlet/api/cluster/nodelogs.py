@@ -1,0 +1,197 @@
+"""The leader's way to the logs of tasks on other nodes: one stream a node for all of them.
+
+api/containers/logbundle.py has the words. A node of a release without them is asked for each task
+on a stream of its own.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from itertools import count
+
+import trio
+
+from swarmlet.api.backend import LocalNode
+from swarmlet.api.calls.call import ENDED
+from swarmlet.api.calls.upstream import Broken, Upstream
+from swarmlet.api.containers.logbundle import RECEIVE_BYTES, WINDOW_BYTES, Bundle, Kind
+from swarmlet.api.containers.logoptions import LogOptions, write_query
+from swarmlet.manager.errors import ControlError, NotFound
+from swarmlet.model import NodeId
+
+
+class _Coming:
+    """What has come of one log."""
+
+    def __init__(self) -> None:
+        self.data = b""
+        self.untaken = 0  # as the node counts
+        self.end: tuple[int, str] | None = None
+        self.asleep = trio.lowlevel.ParkingLot()
+
+
+class _Link:
+    """The stream to one node, from before it is made until it has broken."""
+
+    def __init__(self) -> None:
+        self.problem = ""  # why it is over
+        self.is_older = False  # the node knows no bundles
+        self._bundle = Bundle()
+        self._open: dict[int, _Coming] = {}
+        self._numbers = count(1)
+
+    async def read(self, id_: str, options: LogOptions) -> AsyncGenerator[bytes, None]:
+        """Raises NotFound, Broken."""
+        number, coming = next(self._numbers), _Coming()
+        self._open[number] = coming
+        self._bundle.send(Kind.OPEN, number, f"{id_}?{write_query(options)}".encode())
+        try:
+            while coming.data or not (coming.end or self.problem):
+                if coming.data:
+                    yield self._take(number, coming)
+                else:
+                    await coming.asleep.park()
+        finally:
+            del self._open[number]
+            if not (coming.end or self.problem):
+                self._bundle.send(Kind.CLOSE, number)
+        kind, why = coming.end or (Kind.END, self.problem)
+        if kind == Kind.ABSENT:
+            raise NotFound("container of task", id_)
+        if why:
+            raise Broken(why)
+
+    def _take(self, number: int, coming: _Coming) -> bytes:
+        data, coming.data = coming.data, b""
+        if coming.untaken >= WINDOW_BYTES:  # single lines of a follower are not worth a message
+            self._bundle.send(Kind.TAKEN, number, coming.untaken.to_bytes(4, "big"))
+            coming.untaken = 0
+        return data
+
+    async def carry(self, stream: trio.abc.Stream, patience: float) -> None:
+        """Until *stream* ends, or the node has said nothing at all for *patience* seconds."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._bundle.write_to, stream)
+            try:
+                while True:
+                    with trio.fail_after(patience):
+                        data = await stream.receive_some(RECEIVE_BYTES)
+                    if not data:
+                        raise ValueError("it closed the connection")
+                    for message in self._bundle.feed(data):
+                        self._note(*message)
+            except (*ENDED, OSError, ValueError) as exc:
+                self.end(f"the stream broke: {exc}")
+            except trio.TooSlowError:
+                self.end(_too_slow(patience))
+            nursery.cancel_scope.cancel()
+
+    def _note(self, kind: int, number: int, data: bytes) -> None:
+        coming = self._open.get(number)
+        if coming is None:
+            return
+        if kind == Kind.DATA:
+            if coming.untaken >= WINDOW_BYTES:
+                raise ValueError("it sent more than it was asked for")
+            coming.data += data
+            coming.untaken += len(data)
+        elif kind in (Kind.END, Kind.ABSENT):
+            coming.end = kind, data.decode(errors="replace")
+        coming.asleep.unpark()
+
+    def end(self, problem: str) -> None:
+        self.problem = problem
+        for coming in self._open.values():
+            coming.asleep.unpark()
+
+
+def _too_slow(patience: float) -> str:
+    return f"it did not answer within {patience:g} seconds"
+
+
+class NodeLogs:
+    """For one call; the streams end with its *nursery*.
+
+    *patience* gives a node's time to answer and, unless the call is to *follow*, to say more.
+    """
+
+    def __init__(
+        self,
+        own: LocalNode,
+        nursery: trio.Nursery,
+        patience: Callable[[NodeId], float],
+        *,
+        follow: bool,
+    ) -> None:
+        self._own = own
+        self._nursery = nursery
+        self._patience = patience
+        self._follow = follow
+        self._links: dict[NodeId, _Link] = {}
+
+    async def read(
+        self, node: NodeId, id_: str, options: LogOptions
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield a task's log in the frames of write_runs(), cut anywhere.
+
+        Raises:
+            NotFound: *node* has no container of it.
+            Broken, ControlError: why the log is not whole.
+        """
+        link = self._links.get(node)
+        if link is None or (link.problem and not link.is_older):
+            link = self._links[node] = _Link()
+            self._nursery.start_soon(self._connect, node, link)
+        try:
+            async with aclosing(link.read(id_, options)) as log:
+                async for data in log:
+                    yield data
+        except Broken:
+            if not link.is_older:
+                raise
+        else:
+            return
+        async with aclosing(self._read_alone(node, id_, options)) as log:
+            async for data in log:
+                yield data
+
+    async def _connect(self, node: NodeId, link: _Link) -> None:
+        patience = self._patience(node)
+        try:
+            async with aclosing(Upstream(await self._own.dial_api(node))) as upstream:
+                with trio.fail_after(patience):
+                    target = f"/swarmlet/logs?beats={int(not self._follow)}"
+                    head = await upstream.request("GET", target, upgrade=True)
+                if head.is_upgraded:
+                    await link.carry(upstream.raw(), math.inf if self._follow else patience)
+                else:
+                    link.is_older = head.status == 404
+                    link.end(f"it answered with status {head.status}")
+        except (ControlError, Broken) as exc:
+            link.end(str(exc))
+        except trio.TooSlowError:
+            link.end(_too_slow(patience))
+
+    async def _read_alone(
+        self, node: NodeId, id_: str, options: LogOptions
+    ) -> AsyncGenerator[bytes, None]:
+        patience = self._patience(node)
+        try:
+            async with aclosing(Upstream(await self._own.dial_api(node))) as upstream:
+                with trio.fail_after(patience):
+                    target = f"/swarmlet/tasks/{id_}/logs?{write_query(options)}"
+                    head = await upstream.request("GET", target)
+                if head.status == 404:
+                    raise NotFound("container of task", id_)
+                if head.status != 200:
+                    raise Broken(f"it answered with status {head.status}")
+                while True:
+                    with trio.fail_after(math.inf if options.follow else patience):
+                        data = await upstream.receive()
+                    if not data:
+                        return
+                    yield data
+        except trio.TooSlowError:
+            raise Broken(_too_slow(patience)) from None

@@ -1,0 +1,173 @@
+"""The logs of many tasks on one stream, from their node to the leader: the words, and the node.
+
+A stream for each would cost a handshake, and buffers that nobody can make smaller. Here the leader
+numbers the logs that it asks for, and says of each how much it has taken. The node sends no more of
+a log while WINDOW_BYTES of it are not taken, so the leader can always read on, and a log that waits
+in its merge holds up no other. The leader's side is api/cluster/nodelogs.py.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing, suppress
+from enum import IntEnum
+from typing import TypeAlias
+
+import trio
+
+from swarmlet.api.calls.call import ENDED
+from swarmlet.api.calls.exchange import ApiError, Query, Request
+from swarmlet.api.calls.router import as_api_error
+from swarmlet.api.containers.logoptions import LogOptions, parse_log_options
+from swarmlet.waiting import Bell
+
+#: Kind, number of the log, and the length of what follows.
+HEAD = struct.Struct(">BII")
+MESSAGE_BYTES_MAX = 128 * 1024
+RECEIVE_BYTES = 64 * 1024
+#: Of one log. The message that passes it is sent whole.
+WINDOW_BYTES = 4096
+#: Open at once on one stream: more than the sources of a call.
+LOGS_MAX = 2048
+BEAT_SECONDS = 1.0
+
+#: Yields the log of a task in the frames of write_runs().
+ReadTask: TypeAlias = Callable[[str, LogOptions], AsyncGenerator[bytes, None]]
+
+
+class Kind(IntEnum):
+    """Of a message. One that is not known is passed over."""
+
+    # From the leader.
+    OPEN = 1  # the id of a task, "?", and the query
+    TAKEN = 2  # how many bytes, big endian
+    CLOSE = 3
+    # From the node.
+    DATA = 4
+    END = 5  # nothing at the log's proper end, else why not
+    ABSENT = 6  # an end, too: there is no container of the task
+    BEAT = 7  # to a leader that has a time limit: the node is at work
+
+
+class Bundle:
+    """One end of the stream. To send never waits: the windows bound what is not sent yet."""
+
+    def __init__(self) -> None:
+        self._unsent: list[bytes] = []
+        self._more = Bell()
+        self._rest = bytearray()
+
+    def send(self, kind: Kind, number: int = 0, data: bytes = b"") -> None:
+        if not self._unsent:
+            self._more.ring()
+        self._unsent += HEAD.pack(kind, number, len(data)), data
+
+    async def write_to(self, stream: trio.abc.SendStream) -> None:
+        """Write what is sent until the stream breaks, which its reader notices as well."""
+        with suppress(*ENDED):
+            while True:
+                if not self._unsent:
+                    await self._more.wait()
+                data, self._unsent = b"".join(self._unsent), []
+                await stream.send_all(data)
+                del data
+
+    def feed(self, data: bytes) -> list[tuple[int, int, bytes]]:
+        """Return the messages that *data* completes. Raises ValueError."""
+        rest, start, messages = self._rest, 0, []
+        rest += data
+        while len(rest) - start >= HEAD.size:
+            kind, number, length = HEAD.unpack_from(rest, start)
+            if length > MESSAGE_BYTES_MAX:
+                raise ValueError(f"a message of {length} bytes")
+            end = start + HEAD.size + length
+            if end > len(rest):
+                break
+            messages.append((kind, number, bytes(rest[start + HEAD.size : end])))
+            start = end
+        del rest[:start]
+        return messages
+
+
+class _Sending:
+    """One log on its way."""
+
+    def __init__(self) -> None:
+        self.scope = trio.CancelScope()
+        self.untaken = 0
+        self.asleep = trio.lowlevel.ParkingLot()
+
+
+class BundledLogs:
+    """The node's side of one stream."""
+
+    def __init__(self, request: Request, read: ReadTask) -> None:
+        self._request = request
+        self._has_beats = request.query.flag("beats")
+        self._read = read
+        self._bundle = Bundle()
+        self._open: dict[int, _Sending] = {}
+
+    async def serve(self, stream: trio.abc.Stream) -> None:
+        """Return when the leader has closed *stream*. Raises ApiError."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._bundle.write_to, stream)
+            if self._has_beats:
+                nursery.start_soon(self._beat)
+            while data := await stream.receive_some(RECEIVE_BYTES):
+                try:
+                    messages = self._bundle.feed(data)
+                except ValueError as exc:
+                    raise ApiError(400, str(exc)) from None
+                for kind, number, said in messages:
+                    sending = self._open.get(number)
+                    if sending is None:
+                        if kind == Kind.OPEN:
+                            self._start(nursery, number, said)
+                            await trio.lowlevel.checkpoint()  # each begins with a thread
+                    elif kind == Kind.TAKEN:
+                        sending.untaken -= int.from_bytes(said, "big")
+                        sending.asleep.unpark()
+                    elif kind == Kind.CLOSE:
+                        sending.scope.cancel()
+            nursery.cancel_scope.cancel()
+
+    async def _beat(self) -> None:
+        while True:
+            await trio.sleep(BEAT_SECONDS)
+            self._bundle.send(Kind.BEAT)
+
+    def _start(self, nursery: trio.Nursery, number: int, asked: bytes) -> None:
+        if len(self._open) >= LOGS_MAX:
+            self._bundle.send(Kind.END, number, b"it reads %d logs already" % LOGS_MAX)
+            return
+        self._open[number] = _Sending()
+        nursery.start_soon(self._answer, number, asked.decode(errors="replace"))
+
+    async def _answer(self, number: int, asked: str) -> None:
+        """Send one log and its end. What goes wrong with it is said, and harms no other."""
+        id_, _, query = asked.partition("?")
+        try:
+            with self._open[number].scope:
+                await self._send(number, self._read(id_, parse_log_options(Query(query))))
+                self._bundle.send(Kind.END, number)
+        except Exception as exc:
+            error = as_api_error(exc, self._request)
+            kind = Kind.ABSENT if error.status == 404 else Kind.END
+            why = str(error) or type(exc).__name__
+            self._bundle.send(kind, number, why.encode(errors="replace")[:MESSAGE_BYTES_MAX])
+        finally:
+            del self._open[number]
+
+    async def _send(self, number: int, log: AsyncGenerator[bytes, None]) -> None:
+        sending = self._open[number]
+        async with aclosing(log):
+            async for text in log:
+                while text:
+                    data, text = text[:MESSAGE_BYTES_MAX], text[MESSAGE_BYTES_MAX:]
+                    self._bundle.send(Kind.DATA, number, data)
+                    sending.untaken += len(data)
+                    del data  # hundreds wait here
+                    while sending.untaken >= WINDOW_BYTES:
+                        await sending.asleep.park()
