@@ -33,6 +33,19 @@ def test_no_line_is_lost_or_told_twice_where_some_share_a_time() -> None:
     assert read(place, "3", "3", "4") == "12"
 
 
+def test_what_a_tail_left_out_of_one_time_is_not_told_later() -> None:
+    place = LogPlace(tail=2)
+    assert read(place, "1", "1") == "01"
+    place.resume()
+    assert read(place, "1", "1", "1", "1", "2", "2") == "45"
+    place.resume()
+    assert read(place, "2", "2", "2") == "2"
+    place = LogPlace(tail=2)
+    assert place.are_new(["1", "2"], [1, 2])
+    place.resume()
+    assert read(place, "2", "2", "2") == "2"
+
+
 def test_lines_of_several_tasks_may_come_a_little_late() -> None:
     place = LogPlace()
     assert read(place, "2", "1", "3") == "012"

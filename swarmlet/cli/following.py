@@ -42,7 +42,8 @@ def print_log(
     # Only a follower must know where it is, and times make a log dearer for both sides.
     timed = timestamps or bool(query.get("follow"))
     query = {**query, "timestamps": timed}
-    place, began = LogPlace(), time.time()
+    tail = str(query.get("tail"))
+    place, began = LogPlace(int(tail) if tail.isdecimal() else None), time.time()
     while True:
         try:
             for piece in read(client.stream("GET", path, query=query)):
@@ -68,6 +69,7 @@ def print_log(
             from swarmlet.docker.times import parse_timestamp
 
             # The tail must not cut what was written meanwhile.
+            place = LogPlace()
             since = query.get("since")
             if not since or parse_timestamp(since, "since") < began:
                 since = f"{began:.6f}"

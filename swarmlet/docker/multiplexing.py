@@ -6,6 +6,7 @@ Pure. Used where a container has no terminal: logs, attach, exec (API: stream fo
 from __future__ import annotations
 
 import struct
+import sys
 from itertools import compress
 
 TYPE_CHECKING = False
@@ -108,15 +109,19 @@ class LogPlace:
     Times alone do not tell: lines that were written together share one.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, tail: int | None = None) -> None:
+        """*tail*: the first request is for the last so many lines."""
         self.time = ""  # of the newest line
+        self._tail = tail  # until lines of a second time come
         self._seen = 0  # lines of that time
         self._to_skip = 0
         self._is_resuming = False
 
     def resume(self) -> None:
         """What comes now begins with the lines of `time`, or before."""
-        self._is_resuming, self._to_skip = True, self._seen
+        self._is_resuming = True
+        # A tail that is all of one time has left out an unknown number of that time before it.
+        self._to_skip = sys.maxsize if self._seen == self._tail else self._seen
 
     def is_new(self, time_text: str) -> bool:
         """Take the next line; return whether it was not read before."""
@@ -128,6 +133,8 @@ class LogPlace:
             return False
         newest = max(times, default="")
         if newest > self.time:
+            if self._tail is not None and (self.time or min(times) < newest):
+                self._tail = None
             self.time, self._seen = newest, 0
         if newest == self.time:
             self._seen += sum(compress(counts, map(newest.__eq__, times)))
@@ -144,6 +151,8 @@ class LogPlace:
                 self._to_skip -= known
             self._is_resuming = known == count
         if time_text > self.time:
+            if self.time:
+                self._tail = None
             self.time, self._seen = time_text, 0
         if time_text == self.time:
             self._seen += count - known

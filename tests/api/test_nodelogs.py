@@ -212,12 +212,13 @@ async def test_a_follower_goes_on_where_its_stream_broke(
     monkeypatch.setattr(logs, "NEW_TASKS_SECONDS", 0.01)
     supervisor = web.fake.nodes[H3].supervisor
     id_, *_ = supervisor.containers
+    supervisor.write(id_, "before the tail", at=NOW)
     supervisor.write(id_, "one", at=NOW)
-    upstream = await follow(web, "")
+    upstream = await follow(web, "tail=1")
     assert await lines_until(upstream, "one") == ["one"]
     for stream in list(web.fake.dialled):
         await stream.aclose()
-    supervisor.write(id_, "two", at=NOW)
+    supervisor.write(id_, "two", at=NOW + 1)
     assert await lines_until(upstream, "two") == ["two"]
     await upstream.aclose()
 

@@ -59,6 +59,22 @@ def test_a_follower_prints_each_line_once(
     assert capsysbinary.readouterr().out == b"".join(x if timestamps else x[2:] for x in lines)
 
 
+def test_a_follower_does_not_print_later_what_its_tail_left_out(
+    monkeypatch: pytest.MonkeyPatch, capsysbinary: pytest.CaptureFixture[bytes]
+) -> None:
+    monkeypatch.setattr(following, "LOOK_EVERY", 0)
+    lines = [b"1 a\n", b"1 b\n", b"1 c\n", b"2 d\n"]
+
+    def stream(*_: str, query: dict[str, Any]) -> Iterator[bytes]:
+        yield encode_frames(STDOUT, lines if "since" in query else lines[2:3])
+        if "since" not in query:
+            raise Unreachable("gone")
+
+    client: Any = SimpleNamespace(stream=stream, get=lambda _: None)
+    following.print_log(client, "/containers/web/logs", {"follow": True, "tail": "1"})
+    assert capsysbinary.readouterr().out == b"c\nd\n"
+
+
 def test_one_container_of_a_task_with_a_terminal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

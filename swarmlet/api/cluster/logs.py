@@ -232,6 +232,8 @@ class ServiceLogs:
 
     async def _fill_once(self, source: Source, options: LogOptions) -> str:
         """Send what is new of the task; return why it ended too soon, "" at its proper end."""
+        if not source.place.time:
+            source.place = LogPlace(options.tail)
         source.place.resume()
         sources = max(self._crowds.total(), len(self._merge))
         piece_bytes = max(PIECE_BYTES_MIN, PIECES_BYTES // sources)
