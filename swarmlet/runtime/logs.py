@@ -111,13 +111,36 @@ async def read_logs(
             await watch.wait()
 
 
-_TURNS: trio.lowlevel.RunVar[trio.Lock] = trio.lowlevel.RunVar("turns at logs")
+class _Turns:
+    """The line of those who have a piece of a log to work on; small pieces share a place in it."""
+
+    def __init__(self) -> None:
+        self._line = trio.Lock()
+        self._last = trio.Event()  # set when the last place has its turn
+        self._room = 0  # in that place
+
+    async def wait(self, size: int) -> None:
+        if size <= self._room and not self._last.is_set():
+            self._room -= size
+            await self._last.wait()
+            return
+        self._last = mine = trio.Event()
+        self._room = READ_BYTES - size
+        try:
+            async with self._line:  # a checkpoint; the next in line wakes in the round after this
+                pass
+        finally:
+            mine.set()
+
+
+_TURNS: trio.lowlevel.RunVar[_Turns] = trio.lowlevel.RunVar("turns at logs")
 
 
 async def wait_for_turn(size: int) -> None:
-    """Wait before the work on *size* bytes of a log: one such piece is done in a round of the loop.
+    """Wait before the work on *size* bytes of a log: a round of the loop does about READ_BYTES.
 
-    Else each step of another request would wait for a piece of each of hundreds of logs.
+    With more, each step of another request would wait for a piece of each of hundreds of logs. With
+    less, those would hardly get on where rounds are long.
     """
     if size < TURN_BYTES_MIN:
         await trio.lowlevel.checkpoint()
@@ -125,9 +148,8 @@ async def wait_for_turn(size: int) -> None:
     try:
         turns = _TURNS.get()
     except LookupError:
-        _TURNS.set(turns := trio.Lock())
-    async with turns:  # a checkpoint; the next in line wakes in the round after this one
-        pass
+        _TURNS.set(turns := _Turns())
+    await turns.wait(size)
 
 
 def _has_exited(path: str) -> bool:

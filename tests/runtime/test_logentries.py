@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import random
-from itertools import product
+from itertools import pairwise, product
 from pathlib import Path
 
 import pytest
@@ -15,7 +15,7 @@ from swarmlet.docker.multiplexing import STREAMS, FrameReader, encode_frame
 from swarmlet.runtime import logentries
 from swarmlet.runtime.logentries import parse_entries, parse_entry
 from swarmlet.runtime.logfile import JsonFileLog, LineSplitter
-from swarmlet.runtime.logs import wait_for_turn
+from swarmlet.runtime.logs import READ_BYTES, wait_for_turn
 from tests.runtime.lab import lines_in
 
 PLAIN = [b"word ", b"17", b"stderr", b"{", b"n", b"%s", "ü€😀".encode(), b"\xff", b"\xed\xb3\xbf"]
@@ -132,3 +132,21 @@ async def test_others_wait_for_one_large_piece_and_not_for_one_of_each_reader() 
         while (before := len(done)) < 30:
             await wait_for_turn(100)
             assert len(done) - before <= 2  # a task's place in a round is by chance
+
+
+async def test_small_pieces_share_a_round() -> None:
+    done = list[None]()
+
+    async def work() -> None:
+        await wait_for_turn(READ_BYTES // 10)
+        done.append(None)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(100):
+            nursery.start_soon(work)
+        seen = [0]
+        while seen[-1] < 100:
+            await trio.lowlevel.checkpoint()
+            seen.append(len(done))
+    assert len(seen) < 20
+    assert max(after - before for before, after in pairwise(seen)) <= 20

@@ -12,6 +12,7 @@ import struct
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from enum import IntEnum
+from itertools import count
 from typing import TypeAlias
 
 import trio
@@ -31,6 +32,8 @@ WINDOW_BYTES = 4096
 #: Open at once on one stream: more than the sources of a call.
 LOGS_MAX = 2048
 BEAT_SECONDS = 1.0
+#: Logs that begin in one round of the loop, each with a thread.
+OPENED_AT_ONCE = 8
 
 #: Yields the log of a task in the frames of write_runs().
 ReadTask: TypeAlias = Callable[[str, LogOptions], AsyncGenerator[bytes, None]]
@@ -73,7 +76,7 @@ class Bundle:
                 await stream.send_all(data)
                 del data
 
-    def feed(self, data: bytes) -> list[tuple[int, int, bytes]]:
+    def feed(self, data: bytes | bytearray) -> list[tuple[int, int, bytes]]:
         """Return the messages that *data* completes. Raises ValueError."""
         rest, start, messages = self._rest, 0, []
         rest += data
@@ -111,6 +114,7 @@ class BundledLogs:
 
     async def serve(self, stream: trio.abc.Stream) -> None:
         """Return when the leader has closed *stream*. Raises ApiError."""
+        opened = count(1)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._bundle.write_to, stream)
             if self._has_beats:
@@ -125,7 +129,8 @@ class BundledLogs:
                     if sending is None:
                         if kind == Kind.OPEN:
                             self._start(nursery, number, said)
-                            await trio.lowlevel.checkpoint()  # each begins with a thread
+                            if next(opened) % OPENED_AT_ONCE == 0:
+                                await trio.lowlevel.checkpoint()
                     elif kind == Kind.TAKEN:
                         sending.untaken -= int.from_bytes(said, "big")
                         sending.asleep.unpark()
