@@ -19,7 +19,7 @@ from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from itertools import dropwhile
-from typing import BinaryIO, ClassVar, cast
+from typing import BinaryIO, ClassVar, TypedDict, cast
 
 import trio
 
@@ -46,6 +46,19 @@ LOOKS_MAX = 100
 #: Of preadv2(2). A Python built for an old C library lacks the name, and may refuse the flag.
 RWF_NOWAIT = 8
 _ROTATED = re.compile(r"(?:\.(\d+)(\.gz)?)?")
+
+
+class Choice(TypedDict, total=False):
+    """What a caller may ask of read_logs(), for those who pass it on."""
+
+    follow: bool
+    tail: int | None
+    since: datetime | None
+    until: datetime | None
+    stdout: bool
+    stderr: bool
+    timed: bool
+    piece_bytes: int
 
 
 async def read_logs(

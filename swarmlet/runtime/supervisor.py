@@ -28,7 +28,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, M
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Unpack
 
 import trio
 
@@ -39,7 +39,7 @@ from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logrequest import found_address
-from swarmlet.runtime.logs import read_logs
+from swarmlet.runtime.logs import Choice, read_logs
 from swarmlet.runtime.makers import Maker, Own
 from swarmlet.runtime.others.programs import Programs
 from swarmlet.runtime.plan import Plan, controllers, map_text, reduction
@@ -415,11 +415,13 @@ class Supervisor:
 
     # A look inside.
 
-    def logs(self, container_id: str, **chosen: Any) -> AsyncGenerator[list[Entries], None]:
+    def logs(
+        self, container_id: str, **chosen: Unpack[Choice]
+    ) -> AsyncGenerator[list[Entries], None]:
         """Yield the container's output in pieces, oldest first; with *follow* until it has exited.
 
-        *chosen* is read_logs'. The log is there until the container is removed. Close the iterator
-        (`aclosing`) when it is left early.
+        The log is there until the container is removed. Close the iterator (`aclosing`) when it is
+        left early.
         """
         record = self.table.find(container_id)
         log = record.state.spec.log
