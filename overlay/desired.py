@@ -35,7 +35,6 @@ from overlay.naming import Naming
 from overlay.resources import (
     EVERYBODY,
     HOST,
-    Bridge,
     FdbEntry,
     InterfaceAddress,
     LinkSettings,
@@ -269,7 +268,7 @@ class _Builder:
             yield Sysctl(HOST, FORWARDING_6, "1")
         if topology.redirects or gateway_ipv6 or topology.underlay.address.version == 6:
             yield Ruleset(HOST, names.table_6, host_ruleset_6(topology, names, tracks_vxlan=tracks))
-        yield from self._bridge(naming.GATEWAY_NAMESPACE, self._underlay_mtu_bytes)
+        yield from wiring.bridge_in(naming.GATEWAY_NAMESPACE, self._underlay_mtu_bytes)
         mac = naming.derived_mac(HOST, names.gateway_link)
         link = names.gateway_link
         yield from self._own_link(
@@ -344,7 +343,7 @@ class _Builder:
         namespace = naming.overlay_namespace(network.id)
         mtu_bytes = overlay_mtu_bytes(self._underlay_mtu_bytes, network)
         underlay = self._topology.underlay
-        yield from self._bridge(namespace, mtu_bytes)
+        yield from wiring.bridge_in(namespace, mtu_bytes)
         if not network.vni:
             return  # a network of this host alone: a bridge, and nothing that leaves it
         device, local = naming.VXLAN, underlay.card or underlay.address
@@ -545,15 +544,6 @@ class _Builder:
             chains = tuple(self._same(("chain", key, chain.name), chain) for chain in chains)
             self._common_chains[key] = self._same(("chains", key), chains)
         return self._common_chains[key]
-
-    def _bridge(self, namespace: str, mtu_bytes: int) -> Iterator[Resource]:
-        yield Namespace(namespace)
-        # IP rules must not apply to bridged frames, and a bridge needs no address.
-        yield Sysctl(namespace, "bridge/bridge-nf-call-iptables", "0")
-        yield Sysctl(namespace, "ipv6/conf/all/disable_ipv6", "1")
-        yield Sysctl(namespace, "ipv6/conf/default/disable_ipv6", "1")
-        yield Bridge(namespace, naming.BRIDGE)
-        yield wiring.settings(namespace, naming.BRIDGE, mtu_bytes)
 
     def _own_link(
         self, bridge: str, link: str, mac: str, mtu_bytes: int, *, has_ipv6: bool = False

@@ -1,4 +1,4 @@
-"""The resources of one interface, or of one pair of them: what desired.py builds with. Pure."""
+"""The resources of one bridge, interface or pair of them: what desired.py builds with. Pure."""
 
 from __future__ import annotations
 
@@ -6,8 +6,10 @@ from collections.abc import Iterable, Iterator
 
 from overlay import naming
 from overlay.resources import (
+    Bridge,
     InterfaceAddress,
     LinkSettings,
+    Namespace,
     PortEntry,
     PortSettings,
     Resource,
@@ -30,6 +32,16 @@ LINK_LOCAL_LENGTHS = {4: 16, 6: 64}
 #: rp_filter that accepts an answer by another interface than the question came from: the client
 #: of a published port is reached through the gateway, and asks through the ingress network.
 LOOSE = "2"
+
+
+def bridge_in(namespace: str, mtu_bytes: int) -> Iterator[Resource]:
+    yield Namespace(namespace)
+    # IP rules must not apply to bridged frames, and a bridge needs no address.
+    yield Sysctl(namespace, "bridge/bridge-nf-call-iptables", "0")
+    yield Sysctl(namespace, "ipv6/conf/all/disable_ipv6", "1")
+    yield Sysctl(namespace, "ipv6/conf/default/disable_ipv6", "1")
+    yield Bridge(namespace, naming.BRIDGE)
+    yield settings(namespace, naming.BRIDGE, mtu_bytes)
 
 
 def pair(
