@@ -282,6 +282,7 @@ class _Builder:
             yield InterfaceAddress(HOST, link, subnet[1], subnet.prefixlen)
         yield from self._ways_to_local_networks()
         yield from self._uplinks(mac)
+        yield from wiring.shared_link(topology.sandboxes, mac, self._underlay_mtu_bytes)
         vlans = {network.parent: network.vlan for network in topology.networks if network.vlan}
         for parent, vlan in vlans.items():
             yield Sublink(HOST, parent, parent.rpartition(".")[0], "vlan", str(vlan))
@@ -431,18 +432,7 @@ class _Builder:
                     # packet costs a look at the routes.
                     yield Sysctl(namespace, "ipv4/tcp_early_demux", "0")
         if gateway := sandbox.gateway:
-            yield from wiring.shapers(sandbox, naming.GATEWAY_NAMESPACE, port, gateway.interface)
-            yield from wiring.pair(
-                naming.GATEWAY_NAMESPACE,
-                port,
-                namespace,
-                gateway.interface,
-                gateway.mac,
-                self._underlay_mtu_bytes,
-                isolated=True,
-                has_ipv6=gateway.address_ipv6 is not None,
-            )
-            yield from wiring.own_settings(namespace, gateway, self._underlay_mtu_bytes)
+            yield from wiring.way_out(sandbox, gateway, self._underlay_mtu_bytes)
             # A host route only: other tasks on the bridge are not on the link for it, since the
             # bridge isolates its ports; whatever it may reach there goes through the host.
             networks = [self._networks[a.network] for a in sandbox.attachments]

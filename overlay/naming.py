@@ -27,6 +27,10 @@ PREFIX_LENGTH_MAX = 4
 _BRIDGE_MARK = "@"
 #: The namespace of the bridge between the sandboxes and the host.
 GATEWAY_NAMESPACE = f"gateway{_BRIDGE_MARK}"
+#: That of a second one behind it, for those of the default network with link-local addresses.
+LINK_LOCAL_NAMESPACE = f"link-local{_BRIDGE_MARK}"
+#: The gateway's end of that one's UPLINK.
+LINK_LOCAL_PORT = "link-local"
 #: The namespace of the WireGuard device, and of the sockets whose packets it is to encrypt.
 TUNNEL_NAMESPACE = f"wireguard{_BRIDGE_MARK}"
 #: Addresses on the detour by which hosts are reached that can only dial out (agent/detours.py).

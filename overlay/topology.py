@@ -202,8 +202,8 @@ class GatewayPort:
     """A sandbox's interface on the host-local gateway subnet: its way to the outside.
 
     Those that are to *meet* reach each other by it; the others reach the host and the world only.
-    Nobody else reaches its *link_local* addresses: sandboxes meet through the host, and a route
-    there would take such an address from whoever has it on the host's own links.
+    They meet through the host, which has no route to *link_local* addresses: it would take such an
+    address from whoever has it on the host's own links. So those that have any share a link.
     """
 
     address: IPAddress
@@ -219,6 +219,10 @@ class GatewayPort:
         check_mac(self.mac)
         check_interface(self.interface)
         check_settings(self.settings)
+
+    @property
+    def shares_link(self) -> bool:
+        return self.meets and bool(self.link_local)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

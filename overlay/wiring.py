@@ -77,11 +77,56 @@ def uplink(
     *mtus_bytes* are those of that bridge and of the gateway's.
     """
     here = naming.overlay_namespace(network), naming.UPLINK
-    there = naming.GATEWAY_NAMESPACE, naming.network_port(network)
+    # The host's ARP is for the gateway's link: a sandbox would answer it by both.
+    port = naming.network_port(network)
+    yield from _to_gateway(here, port, macs, host_mac, mtus_bytes, hears_host=False)
+
+
+def way_out(sandbox: Sandbox, gateway: GatewayPort, mtu_bytes: int) -> Iterator[Resource]:
+    """The interface by which *sandbox* reaches the host."""
+    is_apart = not gateway.shares_link
+    bridge = naming.GATEWAY_NAMESPACE if is_apart else naming.LINK_LOCAL_NAMESPACE
+    namespace, port = str(sandbox.id), naming.sandbox_port(sandbox.id)
+    yield from shapers(sandbox, bridge, port, gateway.interface)
+    yield from pair(
+        bridge,
+        port,
+        namespace,
+        gateway.interface,
+        gateway.mac,
+        mtu_bytes,
+        isolated=is_apart,
+        has_ipv6=gateway.address_ipv6 is not None,
+    )
+    yield from own_settings(namespace, gateway, mtu_bytes)
+
+
+def shared_link(sandboxes: Iterable[Sandbox], host_mac: str, mtu_bytes: int) -> Iterator[Resource]:
+    """The bridge of those *sandboxes* that share a link, if there are any.
+
+    On the gateway's own, a port that is not isolated would reach every sandbox of the host. There
+    they are one isolated port together.
+    """
+    if macs := [s.gateway.mac for s in sandboxes if s.gateway and s.gateway.shares_link]:
+        here, port = (naming.LINK_LOCAL_NAMESPACE, naming.UPLINK), naming.LINK_LOCAL_PORT
+        yield from bridge_in(naming.LINK_LOCAL_NAMESPACE, mtu_bytes)
+        yield from _to_gateway(here, port, macs, host_mac, (mtu_bytes, mtu_bytes), hears_host=True)
+
+
+def _to_gateway(
+    here: tuple[str, str],
+    port: str,
+    macs: Iterable[str],
+    host_mac: str,
+    mtus_bytes: tuple[int, int],
+    *,
+    hears_host: bool,
+) -> Iterator[Resource]:
+    """A veth from the bridge *here* to *port* of the gateway's. *hears_host*: its broadcasts."""
+    there = naming.GATEWAY_NAMESPACE, port
     yield Veth(*here, *there)
     for (namespace, name), mtu_bytes in zip((here, there), mtus_bytes, strict=True):
         yield settings(namespace, name, mtu_bytes, naming.BRIDGE)
-        # The host's ARP is for the gateway's link: a sandbox would answer it by both.
         is_gateway = (namespace, name) == there
         yield PortSettings(
             namespace=namespace,
@@ -90,7 +135,7 @@ def uplink(
             flood=False,
             isolated=is_gateway,
             locked=True,
-            broadcast=not is_gateway,
+            broadcast=hears_host or not is_gateway,
         )
     yield PortEntry(*here, host_mac)
     yield from (PortEntry(*there, mac) for mac in macs)

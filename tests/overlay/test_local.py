@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from overlay.desired import desired, overlay_mtu_bytes
-from overlay.naming import Naming, overlay_namespace
+from overlay.naming import LINK_LOCAL_NAMESPACE, Naming, overlay_namespace
 from overlay.netns import run_in_netns
 from overlay.resources import Ruleset, Vxlan
 from overlay.topology import (
@@ -152,6 +152,32 @@ async def test_a_box_is_known_outside_by_its_address_on_its_network(tmp_path: Pa
                 with socket_in(lab.client, socket.SOCK_STREAM) as client_socket:
                     assert client_socket.connect_ex((str(OUTSIDE[1]), 8080)) == 0
             assert await host.reconciler.heal() == 0
+
+
+@pytest.mark.level4
+async def test_link_local_addresses_are_for_those_that_meet(tmp_path: Path) -> None:
+    own = IPv4Network("169.254.10.0/24")
+
+    def on_bridge(name: str, number: int, *, meets: bool = True) -> Sandbox:
+        out = IPv4Address(f"172.31.192.{number}")
+        port = GatewayPort(address=out, mac=mac_of(out), meets=meets, link_local=(own[number],))
+        return Sandbox(id=SandboxId(name), gateway=port)
+
+    a, b, apart = on_bridge("a", 11), on_bridge("b", 12), on_bridge("apart", 13, meets=False)
+    with laboratory(tmp_path, hosts=2) as lab:
+        for number, host in enumerate(lab.hosts):  # with shortcuts and without
+            async with reconciling(host):
+                for boxes in ((apart,), (apart, a), (apart, a, b)):
+                    await host.reconciler.converge(topology(lab, number, *boxes))
+                async with answering(host.sandbox("a"), "a", 80):
+                    assert await ask_tcp(host.sandbox("b"), own[11], 80) == f"a {own[12]}"
+                    for client in (host.sandbox("b"), host.namespace):
+                        assert (await ask_tcp(client, "172.31.192.11", 80)).startswith("a ")
+                    with pytest.raises((trio.TooSlowError, OSError)):
+                        await ask_tcp(host.sandbox("apart"), own[11], 80, seconds=0.3)
+                assert await host.reconciler.heal() == 0
+                await host.reconciler.converge(topology(lab, number, apart))
+                assert not host.sandbox(LINK_LOCAL_NAMESPACE).exists()
 
 
 @pytest.mark.level4

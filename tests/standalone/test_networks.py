@@ -244,6 +244,10 @@ async def _link_local_addresses_stay_on_their_link(b: Box) -> None:
     two = (await b.inspect("two"))["NetworkSettings"]["Networks"]["bridge"]["IPAddress"]
     for address in (two, b.lab.client_address):
         await b.docker("exec", "near", "ping", "-c", "1", address)
+    near_by = ("--link-local-ip", "169.254.10.2", "--link-local-ip", "fe80::11")
+    at = (await b.inspect("near"))["NetworkSettings"]["Networks"]["bridge"]["IPAddress"]
+    await b.docker("run", "--rm", *near_by, "busybox", "sh", "-c", f"{pings} && ping -c 1 {at}")
+    await b.docker("exec", "two", "ping", "-c", "1", at)
     assert "169.254.10." not in (await b.host.run("ip", "route", "show", "table", "all")).stdout
     await b.docker("rm", "-f", "near")
 
