@@ -156,6 +156,7 @@ async def story(s: Swarm) -> None:
         assert await docker.fetch(f"{host.address}:{HOST_MODE}") == host.name
         assert await docker.fetch(f"{host.address}:{MESH}") in tasks
 
+    await the_rest_is_closed_to(early, tasks[h1.name])
     await subnets_are_apart(early)
     # A port stays with Docker's container.
     taken = await h1.run("docker", "run", f"--publish={DOCKERS}:80", IMAGE, "true", check=False)
@@ -168,6 +169,16 @@ async def story(s: Swarm) -> None:
     await a_few_at_once(uninstall, s.hosts)
     await theirs_work(early, h2)
     await theirs_work(late, h1)
+
+
+async def the_rest_is_closed_to(docker: Docker, task: str) -> None:
+    """Our rules in Docker's chain do not let its containers through to a task's own address."""
+    host = docker.host
+    way_out = await host.run("docker", "exec", task, "ip", "route", "get", host.address)
+    address = way_out.stdout.partition(" src ")[2].split()[0]
+    await host.run("curl", "--silent", "--fail", f"http://{address}/")
+    asking = f"timeout 1 wget -qO- http://{address}/ || echo closed"
+    assert (await docker("exec", "theirs", "sh", "-c", asking)).stdout == "closed\n"
 
 
 async def subnets_are_apart(docker: Docker) -> None:
