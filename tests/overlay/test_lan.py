@@ -12,6 +12,7 @@ from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_network
 from pathlib import Path
 
 import pytest
+import trio
 
 from overlay import announcing, netlink
 from overlay.desired import desired
@@ -183,6 +184,46 @@ async def test_a_box_on_the_lan_is_there_beside_its_host(tmp_path: Path, lan: Ne
                 assert await ask_tcp(lab.client, one, 80) == f"a {OUTSIDE[100]}"
             await host.reconciler.converge(none)
             assert not host.sandbox("a").exists()
+
+
+@pytest.mark.level4
+@needs("ipvlan")
+async def test_the_flag_of_an_ipvlan_says_how_its_boxes_meet(tmp_path: Path) -> None:
+    """One after the other on one parent, which keeps a flag for all that are on it."""
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+
+        async def put_on(way: Network, flag: str) -> Network:
+            lan = replace(way, id=NetworkId(f"{way.mode}{flag}"), flag=flag)
+            none = replace(topology(lab, 0), networks=(lan,))
+            await host.reconciler.converge(none)
+            both = box("a", lan, 11), box("b", lan, 12)
+            await host.reconciler.converge(replace(none, sandboxes=both))
+            made = run_in(host.sandbox("a"), "ip", "-d", "link", "show", "eth0")
+            assert f"mode {lan.mode} {flag or 'bridge'}" in made
+            assert await host.reconciler.heal() == 0
+            return lan
+
+        async def check(lan: Network, *, meet: bool) -> None:
+            one, two = lan.subnet[11], lan.subnet[12]
+            async with answering(host.sandbox("b"), "b", 80):
+                assert await ask_tcp(lab.client, two, 80) == f"b {OUTSIDE[100]}"
+                if meet:
+                    assert await ask_tcp(host.sandbox("a"), two, 80) == f"b {one}"
+                else:
+                    with pytest.raises((trio.TooSlowError, OSError)):
+                        await ask_tcp(host.sandbox("a"), two, 80, seconds=2)
+
+        run_in(lab.client, "ip", "route", "add", str(BEHIND.subnet), "via", str(OUTSIDE[1]))
+        async with reconciling(host):
+            await check(await put_on(WAYS[2], "private"), meet=False)
+            await check(await put_on(WAYS[1], "private"), meet=False)
+            await check(await put_on(WAYS[1], ""), meet=True)
+            vepa = await put_on(WAYS[1], "vepa")
+            await check(vepa, meet=False)
+            sends_back = ("type", "bridge_slave", "hairpin", "on")
+            run_in(lab.fabric, "ip", "link", "set", "dev", "-host1-outside", *sends_back)
+            await check(vepa, meet=True)
 
 
 @pytest.mark.level4
