@@ -7,10 +7,11 @@ translated are ended, and datagrams at a port that has just been published: no o
 from __future__ import annotations
 
 import errno
+import re
 import socket
 import struct
-from collections.abc import Callable, Iterable, Mapping, Set
-from functools import partial
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from functools import cache
 from ipaddress import ip_address
 
 from overlay.retirement import Datagrams, Flow, Survivors
@@ -49,7 +50,7 @@ def forget(
             head = _NFGENMSG.pack(FAMILIES[version], 0, 0)
             # A busy host has far more of TCP, which are not worth taking apart.
             entries = (body for body in sock.dump(CT_GET, head) if _OF_UDP in body)
-            _end(sock, head, entries, partial(_is_astray, survivors, own))
+            _end(sock, head, (e for e in entries if _is_astray(survivors, own, _parts(e))))
 
 
 def end_flows(
@@ -68,27 +69,68 @@ def end_flows(
     head = _NFGENMSG.pack(family, 0, 0)
     wanted = head + attribute(CTA_STATUS, status) + attribute(CTA_STATUS_MASK, status)
     entries = sock.dump(CT_GET, wanted)
-    return _end(sock, head, entries, lambda found: bool((flow := _flow(found)) and is_over(flow)))
+    return _end(sock, head, _over(entries, is_over, family))
 
 
-def _end(
-    sock: NetlinkSocket,
-    head: bytes,
-    entries: Iterable[bytes],
-    is_meant: Callable[[dict[int, bytes]], bool],
-) -> int:
-    """Delete what *is_meant* among *entries*; return how many."""
-    requests = []
+def _over(
+    entries: Iterable[bytes], is_over: Callable[[Flow], bool], family: int
+) -> Iterator[bytes]:
+    """Return the *entries* whose flows are over. Of those that differ by their clients alone, one
+    is taken apart: a busy host has 100,000, and its load balancers wait meanwhile."""
+    usual = _usual_entry(4 if family == socket.AF_INET else 16)
+    verdicts: dict[object, bool] = {}
     for body in entries:
-        found = attributes(body[_NFGENMSG.size :])
-        if is_meant(found):
-            # By the reply's addresses, which name the backend. The client may have used its port
-            # again since the dump, and the new flow often has the old one's id: the kernel makes
-            # that from the entry's place in memory and the client's side.
-            parts = [nested(CTA_TUPLE_REPLY, found[CTA_TUPLE_REPLY])]
-            if CTA_ID in found:
-                parts.append(attribute(CTA_ID, found[CTA_ID]))
-            requests.append(Message(CT_DELETE, 0, head + b"".join(parts)))
+        match = usual.match(body, _NFGENMSG.size)
+        kind = match.groups() if match else body
+        if kind not in verdicts:
+            flow = _flow(_parts(body))
+            verdicts[kind] = bool(flow and is_over(flow))
+        if verdicts[kind]:
+            yield body
+
+
+@cache
+def _usual_entry(address_bytes: int) -> re.Pattern[bytes]:
+    """How an entry with ports and without a zone begins; its groups are all that _flow() reads."""
+
+    def value(kind: int, size: int, is_read: bool) -> tuple[bytes, bytes]:
+        whole = attribute(kind, bytes(size))
+        pattern = b"(.{%d})" if is_read else b".{%d}"
+        return whole, re.escape(whole[:4]) + pattern % (len(whole) - 4)
+
+    def around(kind: int, *inner: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
+        whole = nested(kind, *(one for one, _ in inner))
+        return whole, re.escape(whole[:4]) + b"".join(pattern for _, pattern in inner)
+
+    def direction(kind: int) -> tuple[bytes, bytes]:
+        is_reply, is_ipv4 = kind == CTA_TUPLE_REPLY, address_bytes == 4
+        addresses = (
+            value(CTA_IP_V4_SRC if is_ipv4 else CTA_IP_V6_SRC, address_bytes, is_reply),
+            value(CTA_IP_V4_DST if is_ipv4 else CTA_IP_V6_DST, address_bytes, not is_reply),
+        )
+        ports = value(CTA_PROTO_SRC_PORT, 2, is_reply), value(CTA_PROTO_DST_PORT, 2, False)
+        protocol = around(CTA_TUPLE_PROTO, value(CTA_PROTO_NUM, 1, True), *ports)
+        return around(kind, around(CTA_TUPLE_IP, *addresses), protocol)
+
+    parts = direction(CTA_TUPLE_ORIG), direction(CTA_TUPLE_REPLY), value(CTA_STATUS, 4, True)
+    return re.compile(b"".join(pattern for _, pattern in parts), re.DOTALL)
+
+
+def _parts(entry: bytes) -> dict[int, bytes]:
+    return attributes(entry[_NFGENMSG.size :])
+
+
+def _end(sock: NetlinkSocket, head: bytes, entries: Iterable[bytes]) -> int:
+    """Delete *entries*; return how many."""
+    requests = []
+    for found in map(_parts, entries):
+        # By the reply's addresses, which name the backend. The client may have used its port
+        # again since the dump, and the new flow often has the old one's id: the kernel makes
+        # that from the entry's place in memory and the client's side.
+        parts = [nested(CTA_TUPLE_REPLY, found[CTA_TUPLE_REPLY])]
+        if CTA_ID in found:
+            parts.append(attribute(CTA_ID, found[CTA_ID]))
+        requests.append(Message(CT_DELETE, 0, head + b"".join(parts)))
     errors = [error for error in sock.execute(requests) if error]
     for error in errors:
         if error.errno != errno.ENOENT:  # it ended by itself meanwhile
