@@ -149,9 +149,14 @@ class Lab:
             return completed
         raise LabError(f"client: {argv}: no end within {within:g} s")
 
+    @property
+    def lan(self) -> Path:
+        """The network namespace of the LAN's client."""
+        return Path(f"/proc/{self.network.pid}/ns/net")
+
     def door(self) -> Door:
         """Connections from the LAN for this process, without a program for each."""
-        return Door(f"/proc/{self.network.pid}/ns/net")
+        return Door(str(self.lan))
 
     # Faults of the network between hosts; those of one cable are the host's.
 

@@ -8,17 +8,20 @@ from __future__ import annotations
 import json
 import os
 from functools import partial
+from pathlib import Path
 
 import pytest
 import trio
 
-from tests.lab import Door, eventually
-from tests.swarm.client import Client, Place
+from tests.lab import eventually
+from tests.swarm.client import Crowd, Place
 from tests.swarm.cluster import Swarm, swarm
 
 pytestmark = pytest.mark.level5
 
-ANSWERED_LEAST = 10_000 if os.environ.get("SWARMLET_LONG") else 300
+#: A busy machine has time for half of them in one update and drain; a second one takes as long.
+REQUESTS = 10_000
+ANSWERED_LEAST = REQUESTS if os.environ.get("SWARMLET_LONG") else 300
 #: Slow to listen, and away as soon as it is told to end.
 SERVE = """
 trap 'exit 0' TERM
@@ -64,8 +67,8 @@ async def test_no_request_is_lost_while_tasks_come_and_go() -> None:
         here = ("--network", "shop", "--constraint", "node.hostname==h1")
         await s.create("ask", *here, command=("sh", "-c", ASK))
         clients = [
-            Client(s.lab.door(), s.hosts, 8080, every=0.005),
-            Client(await _door_of(s, "ask"), [await _virtual_ip(s, "web")], 80, every=0.005),
+            Crowd(s.lab.lan, s.hosts, 8080, REQUESTS),
+            Crowd(await _sandbox_of(s, "ask"), [await _virtual_ip(s, "web")], 80, REQUESTS),
         ]
         async with trio.open_nursery() as nursery:
             for client in clients:
@@ -87,7 +90,6 @@ async def test_no_request_is_lost_while_tasks_come_and_go() -> None:
             await trio.sleep(1.0)  # whoever is refused late would be so now
             nursery.cancel_scope.cancel()
         for client in clients:
-            client.door.close()
             print(f"{client.answered} requests answered at port {client.port}, {colour} updates")
             assert not client.failures, (
                 f"{len(client.failures)} of {client.answered}: {client.failures}"
@@ -132,10 +134,10 @@ async def _said(s: Swarm) -> str:
     return (await s.first.run("swarmlet", "service", "logs", "--raw", "ask")).stdout
 
 
-async def _door_of(s: Swarm, service: str) -> Door:
-    """Connections from within the first task of *service*, which is on h1."""
+async def _sandbox_of(s: Swarm, service: str) -> Path:
+    """The network namespace of the first task of *service*, which is on h1."""
     (task,) = await s.running(service)
-    return Door(str(s.first.outside(f"{s.first.run_dir}/netns/{task['ID']}")))
+    return s.first.outside(f"{s.first.run_dir}/netns/{task['ID']}")
 
 
 async def _virtual_ip(s: Swarm, service: str) -> Place:
