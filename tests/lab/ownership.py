@@ -7,6 +7,7 @@ import fcntl
 import os
 import shutil
 import signal
+import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
@@ -132,7 +133,8 @@ def remove(number: int) -> None:
     gone = Path(tempfile.mkdtemp(prefix="gone-", dir=BASE))
     with contextlib.suppress(FileNotFoundError):
         folder.rename(gone)
-    shutil.rmtree(gone, ignore_errors=True)
+    # Some tests leave trees that are too deep for shutil.
+    subprocess.run(["rm", "-rf", "--one-file-system", gone], check=False, capture_output=True)
 
 
 def members(number: int) -> set[int]:
