@@ -21,7 +21,7 @@ from swarmlet.codec import BadMessage, pack
 from swarmlet.identity import NodeCertificate
 from swarmlet.manager.assignments import Assignments, managers_of
 from swarmlet.manager.attempts import Attempts
-from swarmlet.manager.draining import HELD_SECONDS_MAX, Draining
+from swarmlet.manager.draining import Draining
 from swarmlet.manager.hosts import usable_host
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.liveness import (
@@ -423,7 +423,7 @@ class Dispatcher:
             if draining.is_waiting:
                 news.append(partial(self._followed.wait_beyond, followed))
             pause = min(PUSH_INTERVAL, PUSH_PAUSE * (trio.current_time() - began))
-            with trio.move_on_after(HELD_SECONDS_MAX if draining.is_waiting else math.inf):
+            with trio.move_on_at(draining.deadline):
                 await wait_any(news)
             await trio.sleep(pause)
 

@@ -2,12 +2,13 @@
 
 Pure. The leader takes a task that is to stop out of all load balancers first. Each agent
 says how far its own have followed what it was told, so the task's node hears of the stop as soon as
-all have, and no connection meets a program that has ended. A busy node is waited for, a hanging one
-is not.
+all have, and no connection meets a program that has ended. A busy node is waited for. One that
+hangs is waited for once, and then not again until it has caught up.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
@@ -15,7 +16,9 @@ from swarmlet.manager.view import View
 from swarmlet.model import Desired, Task, TaskId
 
 #: Seconds that a task runs on at most, for load balancers that do not say that they have followed.
-HELD_SECONDS_MAX = 3.0
+HELD_SECONDS_MAX = 10.0
+#: The deadline of a task that was told to stop without being drained: that is not taken back.
+_LET_GO = -math.inf
 
 
 @dataclass(slots=True)
@@ -25,6 +28,7 @@ class Position:
     told: int = 0  # it was told all that concerns it up to here
     changed: int = 0  # the last index that brought it news
     applied: int = 0  # what its load balancers follow; 0: not reported, or an older release
+    overdue: int = 0  # the last index that it did not follow in time
 
     def has_passed(self, index: int) -> bool:
         """Whether its load balancers are as the state was at *index*, or later."""
@@ -39,24 +43,37 @@ class Draining:
 
     def __init__(self) -> None:
         self.leaving: Mapping[TaskId, bool] = {}
-        self._since: dict[TaskId, float] = {}
+        self._deadlines: dict[TaskId, float] = {}
 
     @property
     def is_waiting(self) -> bool:
         return not all(self.leaving.values())
 
+    @property
+    def deadline(self) -> float:
+        """When to look again at the latest."""
+        held = (self._deadlines[id_] for id_, is_free in self.leaving.items() if not is_free)
+        return min(held, default=math.inf)
+
     def step(self, view: View, agents: Collection[Position], now: float) -> None:
         """Look at the tasks that are to stop, and at how far the *agents* are."""
         tasks = [task for task in view.state.tasks.values() if _is_drained(view, task)]
-        self._since = {task.id: self._since.get(task.id, now) for task in tasks}
-        if not tasks or not all(agent.applied for agent in agents):
-            self.leaving = {}
-            return
-        self.leaving = {
-            task.id: all(agent.has_passed(task.version) for agent in agents)
-            for task in tasks
-            if now - self._since[task.id] < HELD_SECONDS_MAX
-        }
+        known, self._deadlines = self._deadlines, {}
+        all_report = all(agent.applied for agent in agents)
+        leaving = {}
+        for task in tasks:
+            deadline = known.get(task.id, now + HELD_SECONDS_MAX)
+            if self.leaving.get(task.id):
+                leaving[task.id] = True
+            elif all_report and deadline != _LET_GO:
+                late = [agent for agent in agents if not agent.has_passed(task.version)]
+                if now >= deadline:
+                    for agent in late:
+                        agent.overdue = max(agent.overdue, task.version)
+                if not late or any(agent.has_passed(agent.overdue) for agent in late):
+                    leaving[task.id] = not late
+            self._deadlines[task.id] = deadline if task.id in leaving else _LET_GO
+        self.leaving = leaving
 
 
 def _is_drained(view: View, task: Task) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from swarmlet.codec import unpack_untrusted
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.draining import HELD_SECONDS_MAX, Draining, Position
@@ -44,6 +46,9 @@ def test_it_waits_for_the_slowest_load_balancer() -> None:
     assert not draining.is_waiting
     assert told(world, task, draining).desired is Desired.REMOVE
     assert told(world, task, draining).drained
+    unconcerned.changed = version + 5
+    draining.step(world.view, [quick, slow, unconcerned], 1.1)
+    assert told(world, task, draining).desired is Desired.REMOVE, "later news do not take it back"
 
 
 def test_it_does_not_wait_for_one_that_hangs_or_never_says() -> None:
@@ -58,3 +63,28 @@ def test_it_does_not_wait_for_one_that_hangs_or_never_says() -> None:
     older = Position(told=version, changed=version)
     draining.step(world.view, [older], 0.0)
     assert told(world, task, draining).desired is Desired.REMOVE
+
+
+def test_one_that_hangs_is_waited_for_once_until_it_has_caught_up() -> None:
+    world, task = leaving()
+    first, version = Draining(), task.version
+    hangs = Position(told=version, changed=version, applied=1)
+    first.step(world.view, [hangs], 5.0)
+    assert first.deadline == 5.0 + HELD_SECONDS_MAX
+    first.step(world.view, [hangs], first.deadline)
+    assert first.deadline == math.inf
+
+    second, slow = Draining(), Position(told=version, changed=version, applied=1)
+    second.step(world.view, [hangs, slow], 20.0)
+    assert second.is_waiting, "others are still waited for"
+    slow.applied = version
+    second.step(world.view, [hangs, slow], 20.1)
+    assert told(world, task, second).desired is Desired.REMOVE
+    assert not told(world, task, second).drained
+
+    hangs.overdue, hangs.applied = version - 1, version - 1  # it has caught up, and lags again
+    second.step(world.view, [hangs, slow], 20.2)
+    assert told(world, task, second).desired is Desired.REMOVE, "a stop is not taken back"
+    third = Draining()
+    third.step(world.view, [hangs, slow], 30.0)
+    assert third.is_waiting
