@@ -15,6 +15,7 @@ import contextlib
 import gzip
 import os
 import re
+import zlib
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
@@ -89,7 +90,7 @@ async def read_logs(
     reader = _Reader(path, follow=follow, piece_bytes=piece_bytes)
     # Before the first read: what is written after it wakes us.
     changes = watching(os.path.dirname(path)) if follow else contextlib.nullcontext()
-    with contextlib.closing(reader), changes as watch:
+    with contextlib.closing(reader), changes as watch, _naming_damage():
         await run_stoppable(partial(reader.start, tail, first_moment))
         # That time may be still to come. From its first entry on all count: clocks are set back.
         is_early = follow and since is not None
@@ -122,6 +123,15 @@ async def read_logs(
             if over or watch is None:
                 return
             await watch.wait()
+
+
+@contextlib.contextmanager
+def _naming_damage() -> Iterator[None]:
+    """Raise OSError, as for any file that cannot be read, in the place of gzip's own errors."""
+    try:
+        yield
+    except (EOFError, zlib.error) as exc:
+        raise OSError(f"a compressed file of the log is damaged: {exc}") from exc
 
 
 class _Turns:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
@@ -263,4 +264,52 @@ async def test_a_node_reads_as_far_as_it_was_taken_and_until_it_is_closed(
     await tell(Kind.TAKEN, 2, len(data).to_bytes(4, "big"))
     await tell(Kind.CLOSE, 2)
     assert read == ["piece", "piece", "closed"]
+    await upstream.aclose()
+
+
+@pytest.fixture
+def eager(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logs, "NEW_TASKS_SECONDS", 0.01)
+    monkeypatch.setattr(logs, "ORDER_SECONDS", 0.01)
+
+
+async def test_an_entry_of_the_wrong_types_harms_no_other_log(web: Api) -> None:
+    for node in (H1, H2):
+        supervisor = web.fake.nodes[node].supervisor
+        damaged, sound, _ = supervisor.containers
+        (supervisor.state_dir / damaged / "log.json").write_text('{"log":"","stream":1,"time":1}\n')
+        supervisor.write(sound, "fine", at=NOW)
+    said = lines((await web.call("GET", TARGET)).text)
+    assert said.count("fine") == 2
+
+
+@pytest.mark.parametrize("cut", [True, False], ids=["cut short", "garbled"])
+async def test_a_damaged_compressed_file_harms_no_other_log(web: Api, cut: bool) -> None:
+    packed = gzip.compress(bytes(1000))
+    for node in (H1, H2):
+        supervisor = web.fake.nodes[node].supervisor
+        damaged, sound, _ = supervisor.containers
+        text = packed[:15] if cut else packed[:10] + b"\xff" * 20
+        (supervisor.state_dir / damaged / "log.json.1.gz").write_bytes(text)
+        supervisor.write(sound, "fine", at=NOW)
+    said = sorted(lines((await web.call("GET", TARGET)).text))
+    assert said[:2] == ["fine"] * 2
+    assert ["a compressed file of the log is damaged" in line for line in said[2:]] == [True] * 2
+
+
+@pytest.mark.usefixtures("eager")
+@pytest.mark.parametrize("node", [H1, H2])
+@pytest.mark.parametrize("at", ["never", "9e99"])
+async def test_a_line_without_a_time_does_not_end_a_follower(
+    web: Api, node: NodeId, at: str
+) -> None:
+    supervisor = web.fake.nodes[node].supervisor
+    damaged, sound, _ = supervisor.containers
+    entry = f'{{"log":"odd\\n","stream":"stdout","time":"{at}"}}\n'
+    (supervisor.state_dir / damaged / "log.json").write_text(entry)
+    supervisor.end(damaged, 0)
+    upstream = await follow(web, "")
+    assert "has no proper time" in (await lines_until(upstream, "warning"))[-1]
+    supervisor.write(sound, "fine", at=NOW)
+    assert await lines_until(upstream, "fine") == ["fine"]
     await upstream.aclose()

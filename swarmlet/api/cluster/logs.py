@@ -12,7 +12,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, suppress
 from dataclasses import replace
 from functools import partial
 from operator import itemgetter
@@ -22,11 +22,13 @@ import trio
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed
 from swarmlet.api.calls.rights import Right
+from swarmlet.api.calls.router import as_api_error
 from swarmlet.api.calls.upstream import Broken
 from swarmlet.api.cluster.lookup import find_row, find_service
 from swarmlet.api.cluster.merging import Merge, Source
 from swarmlet.api.cluster.nodelogs import NodeLogs
 from swarmlet.api.containers.logoptions import (
+    LAST_MOMENT,
     PIECE_BYTES_MIN,
     LogOptions,
     make_writer,
@@ -38,7 +40,7 @@ from swarmlet.api.convert.node import node_name
 from swarmlet.docker.loglines import read_details
 from swarmlet.docker.multiplexing import BadFrame, FrameReader, LogPlace, content_type
 from swarmlet.docker.times import parse_timestamp, timestamp
-from swarmlet.manager.errors import ControlError, NotFound
+from swarmlet.manager.errors import SpecError
 from swarmlet.manager.view import View
 from swarmlet.model import (
     CONTAINER_NAME,
@@ -50,7 +52,6 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
-from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logentries import Entries
 from swarmlet.state import ClusterState
 
@@ -99,6 +100,14 @@ def _new_in(piece: list[Entries], place: LogPlace) -> list[Entries]:
         for stream, at, some in piece
         if (known := place.known(at, len(some))) < len(some)
     ]
+
+
+def _moment_of(place: LogPlace) -> float | None:
+    """None if it has no time, or what a damaged log had in the place of one."""
+    with suppress(SpecError):
+        if 0 <= (moment := parse_timestamp(place.time, "since")) <= LAST_MOMENT:
+            return moment
+    return None
 
 
 class _Runs:
@@ -253,10 +262,11 @@ class ServiceLogs:
                     )
                     if runs.problem:
                         return runs.problem
-        except NotFound:
-            return NO_CONTAINER
-        except (ControlError, RuntimeFailure, Broken, OSError) as exc:
+        except Broken as exc:
             return str(exc)
+        except Exception as exc:  # as other nodes say it of their logs: one harms no other
+            error = as_api_error(exc, self._call.request)
+            return NO_CONTAINER if error.status == 404 else str(error) or type(exc).__name__
         # Only an answer that nothing was left out of shows that the container said nothing.
         is_whole = options.stdout and options.stderr and not (options.since or options.until)
         if is_whole and not source.place.time and not options.follow:
@@ -290,7 +300,7 @@ class ServiceLogs:
 
     def _before_gap(self, source: Source) -> str:
         """A time before the lines still to come: a client goes on from the latest that it saw."""
-        last = parse_timestamp(source.place.time, "since") if source.place.time else 0.0
+        last = _moment_of(source.place)
         return timestamp((last or self._options.since or self._began) - BEFORE_SECONDS)
 
     def _may_come(self, task: Task) -> bool:
@@ -332,7 +342,8 @@ class ServiceLogs:
     def _read(self, source: Source, options: LogOptions) -> AsyncGenerator[bytes, None]:
         """What the task's log has, in runs; the last of what is known goes out at once."""
         if source.place.time:
-            since = parse_timestamp(source.place.time, "since")
+            if (since := _moment_of(source.place)) is None:
+                raise Broken("one of its lines has no proper time to go on from")
             options = replace(options, since=since, tail=None)
         options = replace(options, container=source.name)
         if source.task.node == self._call.node.status.node_id:
