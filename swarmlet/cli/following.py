@@ -42,8 +42,8 @@ def print_log(
     # Only a follower must know where it is, and times make a log dearer for both sides.
     timed = timestamps or bool(query.get("follow"))
     query = {**query, "timestamps": timed}
-    tail = str(query.get("tail"))
-    place, began = LogPlace(int(tail) if tail.isdecimal() else None), time.time()
+    tail = int(text) if (text := str(query.get("tail"))).isdecimal() else None
+    place, began = LogPlace(tail), time.time()
     while True:
         try:
             for piece in read(client.stream("GET", path, query=query)):
@@ -62,12 +62,13 @@ def print_log(
                 raise
             print("swarmlet: the daemon went away; the log goes on with it", file=sys.stderr)
             _wait_for(client, path, exc)
+        from swarmlet.docker.times import parse_timestamp, timestamp
+
         if place.time:
-            place.resume()
+            is_merged = "/containers/" not in path
+            place.resume(tail if is_merged and place.time < timestamp(began) else None)
             query = {**query, "since": place.time, "tail": "all"}
         elif query.get("tail", "all") != "all":
-            from swarmlet.docker.times import parse_timestamp
-
             # The tail must not cut what was written meanwhile.
             place = LogPlace()
             since = query.get("since")

@@ -117,11 +117,19 @@ class LogPlace:
         self._to_skip = 0
         self._is_resuming = False
 
-    def resume(self) -> None:
-        """What comes now begins with the lines of `time`, or before."""
+    def end(self) -> None:
+        """The answer was whole: what it did not have of `time`, its tail has left out."""
+        if self._tail is not None:
+            self._tail = self._seen
+
+    def resume(self, tail: int | None = None) -> None:
+        """What comes now begins with the lines of `time`, or before.
+
+        *tail*: that of each of several merged logs, if the lines of `time` may be of one.
+        """
         self._is_resuming = True
         # A tail that is all of one time has left out an unknown number of that time before it.
-        self._to_skip = sys.maxsize if self._seen == self._tail else self._seen
+        self._to_skip = sys.maxsize if self._seen in (self._tail, tail) else self._seen
 
     def is_new(self, time_text: str) -> bool:
         """Take the next line; return whether it was not read before."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import time
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
@@ -312,4 +313,20 @@ async def test_a_line_without_a_time_does_not_end_a_follower(
     assert "has no proper time" in (await lines_until(upstream, "warning"))[-1]
     supervisor.write(sound, "fine", at=NOW)
     assert await lines_until(upstream, "fine") == ["fine"]
+    await upstream.aclose()
+
+
+@pytest.mark.usefixtures("eager")
+async def test_a_node_that_is_back_does_not_show_what_the_tail_left_out(web: Api) -> None:
+    supervisor = web.fake.nodes[H2].supervisor
+    id_, *_ = supervisor.containers
+    for line in "abc":
+        supervisor.write(id_, line, at=NOW)
+    web.fake.unreachable.add(H2)
+    upstream = await follow(web, "tail=2")
+    await lines_until(upstream, "warning")
+    supervisor.write(id_, "new", at=time.time())
+    web.fake.unreachable.clear()
+    said = await lines_until(upstream, "new")
+    assert [line for line in said if "warning" not in line] == ["c", "new"]
     await upstream.aclose()

@@ -12,6 +12,7 @@ import pytest
 from swarmlet.api.client import Unreachable
 from swarmlet.cli import following
 from swarmlet.docker.multiplexing import STDOUT, encode_frames
+from swarmlet.docker.times import timestamp
 from tests.api.fake import NOW
 from tests.cli.world import open_shell
 
@@ -73,6 +74,23 @@ def test_a_follower_does_not_print_later_what_its_tail_left_out(
     client: Any = SimpleNamespace(stream=stream, get=lambda _: None)
     following.print_log(client, "/containers/web/logs", {"follow": True, "tail": "1"})
     assert capsysbinary.readouterr().out == b"c\nd\n"
+
+
+def test_a_follower_of_a_service_knows_that_each_task_has_its_tail(
+    monkeypatch: pytest.MonkeyPatch, capsysbinary: pytest.CaptureFixture[bytes]
+) -> None:
+    monkeypatch.setattr(following, "LOOK_EVERY", 0)
+    texts = [(0, "of another task"), (1, "a"), (1, "b"), (1, "c"), (2, "d")]
+    lines = [f"{timestamp(NOW + at)} {text}\n".encode() for at, text in texts]
+
+    def stream(*_: str, query: dict[str, Any]) -> Iterator[bytes]:
+        yield encode_frames(STDOUT, lines[1:] if "since" in query else [lines[0], lines[3]])
+        if "since" not in query:
+            raise Unreachable("gone")
+
+    client: Any = SimpleNamespace(stream=stream, get=lambda _: None)
+    following.print_log(client, "/services/web/logs", {"follow": True, "tail": "1"})
+    assert capsysbinary.readouterr().out == b"of another task\nc\nd\n"
 
 
 def test_one_container_of_a_task_with_a_terminal(

@@ -267,6 +267,7 @@ class ServiceLogs:
         except Exception as exc:  # as other nodes say it of their logs: one harms no other
             error = as_api_error(exc, self._call.request)
             return NO_CONTAINER if error.status == 404 else str(error) or type(exc).__name__
+        source.place.end()
         # Only an answer that nothing was left out of shows that the container said nothing.
         is_whole = options.stdout and options.stderr and not (options.since or options.until)
         if is_whole and not source.place.time and not options.follow:
