@@ -330,3 +330,23 @@ async def test_a_node_that_is_back_does_not_show_what_the_tail_left_out(web: Api
     said = await lines_until(upstream, "new")
     assert [line for line in said if "warning" not in line] == ["c", "new"]
     await upstream.aclose()
+
+
+@pytest.mark.usefixtures("eager")
+async def test_nothing_piles_up_for_an_older_node_that_is_asked_again_and_again(
+    web: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer_with(web, H2)
+    web.fake.nodes[H2].supervisor.containers.clear()
+    opened, send = list[Kind](), Bundle.send
+
+    def note(bundle: Bundle, kind: Kind, *more: Any) -> None:
+        opened.append(kind)
+        send(bundle, kind, *more)
+
+    monkeypatch.setattr(Bundle, "send", note)
+    upstream = await follow(web, "")
+    while len(web.fake.dialled) < 20:  # noqa: ASYNC110 (nothing tells of it)
+        await trio.sleep(0.01)
+    assert opened.count(Kind.OPEN) <= 6
+    await upstream.aclose()

@@ -144,15 +144,15 @@ class NodeLogs:
         if link is None or (link.problem and not link.is_older):
             link = self._links[node] = _Link()
             self._nursery.start_soon(self._connect, node, link)
-        try:
-            async with aclosing(link.read(id_, options)) as log:
-                async for data in log:
-                    yield data
-        except Broken:
-            if not link.is_older:
-                raise
-        else:
-            return
+        if not link.is_older:
+            try:
+                async with aclosing(link.read(id_, options)) as log:
+                    async for data in log:
+                        yield data
+                return
+            except Broken:
+                if not link.is_older:  # it may have turned out meanwhile
+                    raise
         async with aclosing(self._read_alone(node, id_, options)) as log:
             async for data in log:
                 yield data
