@@ -56,7 +56,7 @@ async def _upgrade(host: Host, excuses: Excuses) -> None:
     asked = ("swarmlet", "exec", f"asker.{host.name}", "nslookup", "only")
     await eventually(lambda: host.run(*asked))
     excuses.names[host.name] = time.time()
-    # Whichever release leads, it has the logs of the nodes of both.
+    # The first release leads until the last step, and has the logs of the nodes of both.
     logs = ("swarmlet", "service", "logs", "--tail", "1", "asker")
     await eventually(
         lambda: host.run(*logs), until=lambda said: said.stdout.count("@h") == 3 and not said.stderr
