@@ -46,6 +46,16 @@ def test_what_a_tail_left_out_of_one_time_is_not_told_later() -> None:
     assert read(place, "2", "2", "2") == "2"
 
 
+def test_the_last_line_is_not_told_again_when_its_task_is_the_slower_to_go_on() -> None:
+    place = LogPlace()
+    assert read(place, "1", "2") == "01"
+    place.resume()
+    assert read(place, "4") == "0"
+    assert not place.are_new(["2", "2", "3"], [1, 1, 1])
+    assert read(place, "2", "2", "3") == "12"
+    assert place.are_new(["2", "5"], [1, 1])
+
+
 def test_lines_of_several_tasks_may_come_a_little_late() -> None:
     place = LogPlace()
     assert read(place, "2", "1", "3") == "012"

@@ -114,7 +114,8 @@ class LogPlace:
         self.time = ""  # of the newest line
         self._tail = tail  # until lines of a second time come
         self._seen = 0  # lines of that time
-        self._to_skip = 0
+        self._resumed_at = ""
+        self._to_skip = 0  # lines of that time; in merged logs they may come behind newer ones
         self._is_resuming = False
 
     def end(self) -> None:
@@ -127,7 +128,7 @@ class LogPlace:
 
         *tail*: that of each of several merged logs, if the lines of `time` may be of one.
         """
-        self._is_resuming = True
+        self._is_resuming, self._resumed_at = True, self.time
         # A tail that is all of one time has left out an unknown number of that time before it.
         self._to_skip = sys.maxsize if self._seen in (self._tail, tail) else self._seen
 
@@ -137,7 +138,7 @@ class LogPlace:
 
     def are_new(self, times: list[str], counts: Iterable[int]) -> bool:
         """Take so many lines of each of *times*, if none can have been read before; else none."""
-        if self._is_resuming:
+        if self._is_resuming or (self._to_skip and self._resumed_at in times):
             return False
         newest = max(times, default="")
         if newest > self.time:
@@ -150,14 +151,11 @@ class LogPlace:
 
     def known(self, time_text: str, count: int) -> int:
         """Take the next *count* lines, which have one time; return how many were read before."""
-        known = 0
-        if self._is_resuming:
-            if time_text < self.time:
-                return count
-            if time_text == self.time:
-                known = min(self._to_skip, count)
-                self._to_skip -= known
-            self._is_resuming = known == count
+        if self._is_resuming and time_text < self.time:
+            return count
+        known = min(self._to_skip, count) if time_text == self._resumed_at else 0
+        self._to_skip -= known
+        self._is_resuming &= known == count
         if time_text > self.time:
             if self.time:
                 self._tail = None
