@@ -134,11 +134,27 @@ async def test_a_node_that_is_at_work_is_not_given_up(
 
     async def slow(_: str) -> AsyncIterator[list[Entries]]:
         for at in range(2):
-            await trio.sleep(2 * logs.NODE_SECONDS_MAX)
+            await trio.sleep(1.5 * logs.NODE_SECONDS_MAX)
             yield [("stdout", timestamp(NOW + at), [b"found\n"])]
 
     read_by(web, monkeypatch, slow)
     assert lines((await web.call("GET", TARGET)).text) == ["found"] * 18
+
+
+async def test_a_log_that_hangs_on_a_node_that_answers_is_given_up(
+    web: Api, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    hanging = next(iter(web.fake.nodes[H2].supervisor.containers))
+
+    async def log(id_: str) -> AsyncIterator[list[Entries]]:
+        if id_ == hanging:
+            await trio.sleep(3600)
+        yield [("stdout", timestamp(NOW), [b"fine\n"])]
+
+    read_by(web, monkeypatch, log)
+    *good, warning = sorted(lines((await web.call("GET", TARGET)).text))
+    assert good == ["fine"] * 8
+    assert "read nothing of it for 60 seconds" in warning
 
 
 async def test_a_log_that_cannot_be_read_harms_no_other(

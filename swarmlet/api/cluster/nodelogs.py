@@ -21,6 +21,10 @@ from swarmlet.api.containers.logoptions import LogOptions, write_query
 from swarmlet.manager.errors import ControlError, NotFound
 from swarmlet.model import NodeId
 
+#: For the next piece of a log that is not followed. Its node may answer while its disk hangs, and
+#: the lines of all others wait meanwhile.
+STALLED_SECONDS = 60.0
+
 
 class _Coming:
     """What has come of one log."""
@@ -52,7 +56,10 @@ class _Link:
                 if coming.data:
                     yield self._take(number, coming)
                 else:
-                    await coming.asleep.park()
+                    with trio.fail_after(math.inf if options.follow else STALLED_SECONDS):
+                        await coming.asleep.park()
+        except trio.TooSlowError:
+            raise Broken(f"it read nothing of it for {STALLED_SECONDS:g} seconds") from None
         finally:
             del self._open[number]
             if not (coming.end or self.problem):
