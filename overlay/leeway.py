@@ -90,7 +90,14 @@ class Leeway:
         notes = self.notes
         asked, there = ([r for r in some if r.namespace in notes] for some in (wanted, found))
         was_set = {r for r in (*asked, *there) if _line_of(r) in notes[r.namespace]}
-        excused = was_set.intersection(asked)
+        # A route that is still ours follows a narrower interface, which would drop what it sends.
+        widths = {(r.namespace, r.name): r.mtu_bytes for r in asked if isinstance(r, LinkSettings)}
+        too_wide = {
+            r.key
+            for r in was_set
+            if isinstance(r, Route) and r.mtu_bytes > widths.get((r.namespace, r.link), r.mtu_bytes)
+        }
+        excused = {r for r in was_set.intersection(asked) if r.key not in too_wide}
         keys = {resource.key for resource in excused}
         down = {
             (r.namespace, r.name)

@@ -77,6 +77,27 @@ async def test_it_gets_another_network_and_keeps_its_changes(lab: Lab, restarted
     assert inside(host, "ip route show default").split()[:3] == ["default", "dev", "tun0"]
 
 
+@pytest.mark.parametrize("own", [False, True])
+async def test_our_way_out_is_never_wider_than_its_interface(lab: Lab, own: bool) -> None:
+    host = lab.hosts[0]
+    yard = replace(OFFICE, vni=0, host_address=OFFICE.subnet[1], mtu_bytes=1400)
+    wide = managing(lab, yard)
+    wide = replace(wide, networks=tuple(yard if n.id == yard.id else n for n in wide.networks))
+    async with reconciling(host):
+        await host.reconciler.converge(wide)
+        assert "mtu 1400" in inside(host, "ip route show default")
+        if own:
+            inside(host, VPN)
+        # A node with a narrow path has joined.
+        await host.reconciler.converge(
+            replace(wide, underlay=replace(wide.underlay, mtu_bytes=1350))
+        )
+        assert await host.reconciler.heal() == 0
+        assert f"dev {'tun0' if own else 'gw0'}" in inside(host, "ip route show default")
+        inside(host, f"busybox ping -c 1 -W 5 -s 1360 {yard.host_address}")
+        assert "mtu 1400" not in inside(host, "ip route")
+
+
 async def test_what_is_ours_is_healed_there_too(lab: Lab) -> None:
     host = lab.hosts[0]
     async with reconciling(host):
