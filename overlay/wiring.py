@@ -29,6 +29,8 @@ from overlay.topology import (
 
 #: By version of IP: of 169.254.0.0/16 (RFC 3927), and of fe80::/64 (RFC 4291).
 LINK_LOCAL_LENGTHS = {4: 16, 6: 64}
+#: The kernel cuts a route's down to this, and the route would never be found as it was set.
+ROUTE_MTU_BYTES_MAX = 65_520
 #: rp_filter that accepts an answer by another interface than the question came from: the client
 #: of a published port is reached through the gateway, and asks through the ingress network.
 LOOSE = "2"
@@ -175,7 +177,8 @@ def outer_mtu_bytes(networks: Iterable[Network], source: IPAddress | None, usual
     """
     for network in networks:
         if source and network.host_address and any(source in one for one in network.subnets):
-            return network.mtu_bytes if network.mtu_bytes and network.mtu_bytes < usual else 0
+            asked = network.mtu_bytes or usual
+            return min(asked, ROUTE_MTU_BYTES_MAX) if asked < usual else 0
     return 0
 
 

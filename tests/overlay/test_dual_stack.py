@@ -180,6 +180,15 @@ async def test_the_way_out_has_the_mtu_of_the_bridge(tmp_path: Path) -> None:
                 assert [route.mtu_bytes for route in out] == [most, most]
 
 
+async def test_a_route_gets_no_more_mtu_than_the_kernel_keeps(tmp_path: Path) -> None:
+    with laboratory(tmp_path, mtus_bytes=[65_535]) as lab:
+        host = lab.hosts[0]
+        own = replace(DUAL, vni=0, host_address=DUAL.subnet[1], mtu_bytes=65_530)
+        async with reconciling(host):
+            await host.reconciler.converge(topology_of(lab, host, [Task("one", 0, (own,), 11)]))
+            assert "mtu 65520" in run_in(host.sandbox("one"), "ip", "route", "show", "default")
+
+
 async def test_tasks_go_out_by_ipv6_under_the_address_of_their_host(tmp_path: Path) -> None:
     with laboratory(tmp_path, hosts=2) as lab:
         host = lab.hosts[0]
