@@ -280,19 +280,24 @@ def _bridge_chains(topology: Topology) -> Iterator[Chain]:
         yield Chain(name, (f"ip {field} vmap @{name}",), verdicts=verdicts)
 
 
+def virtual_chains(topology: Topology) -> Virtual:
+    """Return the chains of every virtual IP, by network, as those outside of all circles have."""
+    return VirtualChains(topology).within()
+
+
 def sandbox_ruleset(
     topology: Topology,
     sandbox: Sandbox,
-    virtual: VirtualChains,
+    virtual: Virtual,
     overlay_mtu_bytes: int,
 ) -> tuple[Chain, ...]:
     """Return the table in the namespace of *sandbox*.
 
-    *overlay_mtu_bytes* is that of the ingress network.
+    *virtual* are the virtual_chains(), *overlay_mtu_bytes* that of the ingress network.
     """
     networks = tuple(attachment.network for attachment in sandbox.attachments)
     return (
-        *common_chains(virtual.within(virtual.circles_of(sandbox)), networks),
+        *common_chains(virtual, networks),
         *entry_chains(topology, sandbox, overlay_mtu_bytes),
         *gateway_resolver_chains(topology, sandbox),
     )

@@ -168,6 +168,7 @@ PURE = {
     "overlay/publishing.py",
     "overlay/dns.py",
     "overlay/rulesets.py",
+    "overlay/virtual.py",
     "overlay/resources.py",
     "overlay/desired.py",
     "overlay/drafts.py",
