@@ -179,6 +179,7 @@ PURE = {
     "swarmlet/docker/detachkeys.py",
     "swarmlet/docker/multiplexing.py",
     "swarmlet/docker/sizes.py",
+    "swarmlet/docker/switches.py",
     "swarmlet/docker/times.py",
     "swarmlet/fields",
     "swarmlet/session.py",

@@ -15,6 +15,7 @@ from typing import Literal
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.templates import TAG_FUNCTIONS, expand
 from swarmlet.docker.sizes import parse_size
+from swarmlet.docker.switches import NO, YES
 from swarmlet.numerals import is_number
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.validation import LOG_BYTES_MIN, ROTATED_MAX
@@ -99,11 +100,6 @@ SCHEMES = {
 }
 #: Those that are TCP with TLS.
 SECURE = ("tcp+tls", "tls")
-#: As Go's strconv.ParseBool.
-BOOLEANS = {
-    **dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True),
-    **dict.fromkeys(("0", "f", "F", "FALSE", "false", "False"), False),
-}
 MODES = ("blocking", "non-blocking")
 
 _HOST_PORT = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\])(?::(\d{1,5}))?", re.ASCII)
@@ -275,9 +271,9 @@ def _facility(text: str) -> int:
 
 def _is_true(given: Mapping[str, str], option: str, usual: bool) -> bool:
     text = given.get(option, str(usual))
-    if text not in BOOLEANS:
+    if text not in (*YES, *NO):
         raise UnusableTemplate(f"log option {option}: {text[:40]!r} is not true or false")
-    return BOOLEANS[text]
+    return text in YES
 
 
 def _named_env(env: Iterable[str]) -> dict[str, str]:

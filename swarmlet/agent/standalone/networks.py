@@ -47,6 +47,7 @@ from swarmlet.agent.standalone.records import (
     LocalNetwork,
     Pool,
 )
+from swarmlet.docker.switches import NO
 from swarmlet.model.attachments import NAME_OPTION, endpoint_settings, takes_ipv6
 from swarmlet.model.lans import flag_of
 from swarmlet.model.subnets import free_subnet
@@ -68,9 +69,6 @@ FULL_ID = re.compile("[0-9a-f]{64}")
 PREFIX_OPTION = "com.docker.network.container_iface_prefix"
 TOGETHER_OPTION = "com.docker.network.bridge.enable_icc"
 MASQUERADE_OPTION = "com.docker.network.bridge.enable_ip_masquerade"
-#: As Go's strconv.ParseBool has it.
-YES = ("1", "t", "T", "TRUE", "true", "True")
-NO = ("0", "f", "F", "FALSE", "false", "False")
 
 
 def has_sandbox(record: ContainerRecord) -> bool:

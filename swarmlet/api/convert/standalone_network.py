@@ -11,11 +11,9 @@ from typing import Any
 
 from swarmlet.agent.standalone.networks import (
     MASQUERADE_OPTION,
-    NO,
     PREFIX_OPTION,
     SHORT_ID,
     TOGETHER_OPTION,
-    YES,
 )
 from swarmlet.agent.standalone.ports import ANY_IPV4, BINDING_OPTION
 from swarmlet.agent.standalone.records import (
@@ -37,6 +35,7 @@ from swarmlet.agent.standalone.routing import (
 )
 from swarmlet.agent.surroundings import NAMING
 from swarmlet.api.convert.network import Ipam, read_families, read_ipam, read_network_options
+from swarmlet.docker.switches import NO, YES
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
