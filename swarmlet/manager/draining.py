@@ -16,7 +16,7 @@ from swarmlet.manager.view import View
 from swarmlet.model import Desired, Task, TaskId
 
 #: Seconds that a task runs on at most, for load balancers that do not say that they have followed.
-HELD_SECONDS_MAX = 10.0
+HELD_SECONDS_MAX = 15.0
 #: The deadline of a task that was told to stop without being drained: that is not taken back.
 _LET_GO = -math.inf
 
