@@ -40,6 +40,8 @@ from swarmlet.swim.suspicion import Suspicion
 
 #: Ticks between two complaints about, or answers to, a copy of a member's identity.
 CONFLICT_EVERY = ticks(10)
+#: For so long a member's word that it has a new address keeps it from being buried at the old one.
+CLAIM_TICKS = ticks(10)
 REASONS = {
     Evidence.SILENT: Reason.UNANSWERED,
     Evidence.REFUSED: Reason.REFUSED,
@@ -84,6 +86,8 @@ class Membership:
         self.me = Alive(member, first_incarnation(boot), address, facts)
         self.table = Table(self._member_of(self.me))
         self.suspicions: dict[MemberId, Suspicion] = {}
+        #: The newest word of members at another address than is held, and the tick it came at.
+        self._claims: dict[MemberId, tuple[Alive, int]] = {}
         self._first_end = 0  # no suspicion runs out before this tick
         self._conflict_at = -CONFLICT_EVERY
         queue.put(self.me)
@@ -160,7 +164,7 @@ class Membership:
             case Alive():
                 return self._hear_alive(rumour, teller)
             case Suspect():
-                return self._hear_suspect(rumour)
+                return self._hear_suspect(rumour, teller)
             case Dead(_, _, by):
                 return self._hear_gone(rumour, State.DEAD, Reason.TOLD, by)
             case Left():
@@ -179,8 +183,12 @@ class Membership:
             return self._take(alive, None, teller) if refusal is None else refusal
         if alive.address != held.address and held.state in LIVE:
             # At the incarnation that we hold it is not news, but a sign of two with one identity.
-            fresh = alive.incarnation >= held.incarnation
-            return [*self._moves.begin(alive, held)] if fresh else []
+            if alive.incarnation < held.incarnation:
+                return []
+            known = self._claims.get(alive.member)
+            if known is None or known[0].incarnation <= alive.incarnation:
+                self._claims[alive.member] = alive, self.now
+            return [*self._moves.begin(alive, held)]
         return self._take(alive, held, teller)
 
     def copied(self, member: ShortId, source: Address) -> list[Outcome]:
@@ -224,12 +232,19 @@ class Membership:
         reason = _reason_to_live(alive, held)
         return [] if reason is None else [self._changed(record, held, reason, teller)]
 
-    def _hear_suspect(self, rumour: Suspect) -> list[Outcome]:
+    def _hear_suspect(self, rumour: Suspect, teller: ShortId) -> list[Outcome]:
         if rumour.member == self.short:
             return self.believed(State.SUSPECT, rumour.incarnation)
         held = self.table.find(rumour.member)
         if held is None:
             return []
+        if rumour.evidence is Evidence.REFUSED:
+            if rumour.incarnation >= held.incarnation:
+                if moved := self._moved_since(held, rumour.incarnation):
+                    return moved
+            elif held.state is State.ALIVE and (behind := self.table.find(teller)) is not None:
+                # Its timer is too short to wait until gossip happens to reach it.
+                return [Send(behind.address, (self.obituary(held),))]
         if supersedes(rumour.incarnation, State.SUSPECT, held):
             return self._suspect(
                 held, rumour.incarnation, rumour.accusers, rumour.evidence, Reason.ACCUSED
@@ -246,6 +261,8 @@ class Membership:
         held = self.table.find(rumour.member)
         if held is None or not supersedes(rumour.incarnation, state, held):
             return []
+        if state is State.DEAD and (moved := self._moved_since(held, rumour.incarnation)):
+            return moved
         self._queue.put(rumour)
         return self._bury(held, rumour.incarnation, state, reason, by)
 
@@ -257,8 +274,7 @@ class Membership:
             return []  # gone, or it has refuted since
         if failed.claimed is State.DEAD and failed.evidence is not Evidence.STALLED:
             # Others waited out a suspicion, and our own probe agrees.
-            self._tell(held.member, Dead(held.short, held.incarnation, self.short))
-            return self._bury(held, held.incarnation, State.DEAD, Reason.CONFIRMED, self.short)
+            return self._declare_dead(held, Reason.CONFIRMED)
         if held.state is State.SUSPECT:
             self._confirm(held, (self.short,), failed.evidence)
             return []
@@ -277,10 +293,25 @@ class Membership:
             assert held is not None
             assert held.state is State.SUSPECT
             refused = self.suspicions[member].evidence is Evidence.REFUSED
-            reason = Reason.REFUSED if refused else Reason.TIMEOUT
-            self._tell(member, Dead(held.short, held.incarnation, self.short))
-            outcomes += self._bury(held, held.incarnation, State.DEAD, reason, self.short)
+            outcomes += self._declare_dead(held, Reason.REFUSED if refused else Reason.TIMEOUT)
         return outcomes
+
+    def _declare_dead(self, held: Member, reason: Reason) -> list[Outcome]:
+        if moved := self._moved_since(held, held.incarnation):
+            return moved
+        self._tell(held.member, Dead(held.short, held.incarnation, self.short))
+        return self._bury(held, held.incarnation, State.DEAD, reason, self.short)
+
+    def _moved_since(self, held: Member, incarnation: int) -> list[Outcome]:
+        """Take the new address of a member that is gone from its old one, if it has named one.
+
+        Its old host refuses at once, so a suspicion may end before a busy member has answered at
+        the new address. Once buried, it would be believed there without a question.
+        """
+        alive, heard_at = self._claims.pop(held.member, (None, 0))
+        if alive is None or alive.incarnation <= incarnation or self.now - heard_at > CLAIM_TICKS:
+            return []
+        return self._take(alive, held, held.short)
 
     def waits(self) -> list[int]:
         """Return in how many ticks the first suspicion may run out, if there is one."""
@@ -388,6 +419,7 @@ class Membership:
     def forget(self, held: Member) -> list[Outcome]:
         """Drop a member that has been gone for long."""
         self.table.remove(held.member)
+        self._claims.pop(held.member, None)
         self._queue.discard(held.short)
         return [
             Changed(held.member, held.state, None, Reason.REAPED, held.incarnation, held.address)
