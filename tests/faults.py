@@ -14,6 +14,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from opcode import opmap
 from types import FrameType
 from typing import Any
 
@@ -55,6 +56,16 @@ def is_step(name: str) -> bool:
     return ours and not name.endswith((">", "__enter__", "__exit__")) and name != CLOSER
 
 
+def begins(frame: FrameType) -> bool:
+    """Whether *frame* is at its start: the profiler is also told when a coroutine goes on.
+
+    A fault there would drop what it awaits in mid-step, such as the end of a nursery. No real one
+    does that.
+    """
+    operation, where = frame.f_code.co_code[frame.f_lasti : frame.f_lasti + 2]
+    return operation == opmap["RESUME"] and where & 3 == 0
+
+
 def concerns(frame: FrameType | None, of: str) -> bool:
     """Whether *frame*, or who called it, names the object whose id or name has *of* in it.
 
@@ -92,7 +103,7 @@ class Faults:
             return
         if self.step and name != self.step:
             return
-        if self.of and not concerns(frame, self.of):
+        if not begins(frame) or (self.of and not concerns(frame, self.of)):
             return
         self.called[name] = None
         if self.step:
