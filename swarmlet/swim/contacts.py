@@ -6,7 +6,8 @@ tells both sides all they need, and two islands become one by themselves.
 
 All may have got other addresses at once, while they were off (a router was exchanged). A member
 that misses half of the group therefore also broadcasts a ping on its own link; one answer is
-enough.
+enough. One that starts and finds nobody does so soon: those who have found each other are silent,
+and take it for gone after a few seconds.
 """
 
 from __future__ import annotations
@@ -38,6 +39,8 @@ TRIES_MAX = 5
 RETRY_LEAST = ticks(1.0)
 #: Every so many pings of absent members, one is a stream: datagrams alone may be blocked.
 STREAM_EVERY = 6
+#: Ticks for each known member, over which the first broadcasts of those that start are spread.
+CALL_OUT_SPREAD = ticks(0.25)
 
 
 @dataclass(slots=True)
@@ -125,6 +128,9 @@ class Contacts:
         if attempt.asked:
             # No datagram came back. The stream may get through.
             attempt.asked = False
+            if attempt.tries == 1 and self._table.live == 1 and self._known:
+                soon = self._rng.randint(1, CALL_OUT_SPREAD * len(self._known))
+                self._ticks_to_heal = min(self._ticks_to_heal, soon)
             attempt.ticks_left = min(
                 RETRY_LEAST << min(attempt.tries, 8), max(RETRY_LEAST, self._config.heal_period)
             )

@@ -251,6 +251,27 @@ def test_all_find_each_other_after_they_got_other_addresses_while_off(count: int
     check(world)
 
 
+@pytest.mark.parametrize("seed", range(8))
+def test_the_last_to_boot_at_another_address_is_found_before_it_is_given_up(seed: int) -> None:
+    """The others have a leader by then, which replaces its tasks after four seconds."""
+    world = started(3, seed=seed)
+    *early, last = nodes = world.up()
+    known = SetKnown(tuple((node.name, node.address) for node in nodes))
+    join = Join(tuple(node.address for node in early))
+    for node in nodes:
+        world.crash(node)
+        world.renumber(node)
+    for node in early:
+        world.restart(node)
+        world.step(node, known)
+    world.run(ticks(30))
+    world.restart(last)
+    world.step(last, known)
+    world.step(last, join)
+    world.run_until(world.agreed, ticks(3))
+    check(world)
+
+
 def test_half_leaves_at_once() -> None:
     world = started(40, seed=5)
     leavers = world.rng.sample(world.up(), 20)
