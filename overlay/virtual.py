@@ -20,7 +20,6 @@ from overlay.topology import IPAddress, NetworkId, Sandbox, Topology, VirtualIp
 #: The chains of each virtual IP, by network. Connections go to the last.
 Virtual: TypeAlias = dict[NetworkId, dict[IPAddress, tuple[Chain, ...]]]
 
-
 #: A service with more backends than this has circles, of at least CIRCLE_LEAST on average.
 WHOLE_MAX = 128
 CIRCLE_LEAST = 32

@@ -66,14 +66,20 @@ class Draining:
             if self.leaving.get(task.id):
                 leaving[task.id] = True
             elif all_report and deadline != _LET_GO:
-                late = [agent for agent in agents if not agent.has_passed(task.version)]
-                if now >= deadline:
-                    for agent in late:
-                        agent.overdue = max(agent.overdue, task.version)
+                late = _late(agents, task.version, is_overdue=now >= deadline)
                 if not late or any(agent.has_passed(agent.overdue) for agent in late):
                     leaving[task.id] = not late
             self._deadlines[task.id] = deadline if task.id in leaving else _LET_GO
         self.leaving = leaving
+
+
+def _late(agents: Collection[Position], index: int, *, is_overdue: bool) -> list[Position]:
+    """Return the *agents* that have not followed *index*, and note on them if it *is_overdue*."""
+    late = [agent for agent in agents if not agent.has_passed(index)]
+    if is_overdue:
+        for agent in late:
+            agent.overdue = max(agent.overdue, index)
+    return late
 
 
 def _is_drained(view: View, task: Task) -> bool:
