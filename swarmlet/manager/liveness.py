@@ -5,7 +5,8 @@ DISCONNECTED, not DOWN: that follows only when a confirmation (the leader and ot
 to reach it) failed and the node has been silent for long enough.
 
     session open, heartbeats come                     READY
-    closed, or silent for *silent_after* ticks        DISCONNECTED, and Confirm is asked
+    open, silent for *silent_after* ticks             Confirm is asked; READY unless that fails
+    closed                                            DISCONNECTED, and Confirm is asked
     host silent, last heard *down_after* ticks ago    DOWN
     host refuses, last heard *daemon_grace* ago       DOWN
     said that it leaves the cluster                   DOWN at once
@@ -202,7 +203,9 @@ class Liveness:
         return watch
 
     def _connection(self, watch: _Watch) -> Connection:
-        if watch.open and watch.left is None:
+        # A busy node's heartbeat is late at times. Tasks placed without it would stay ill spread.
+        may_be_busy = watch.found is not Reach.SILENT and watch.state is not NodeState.DOWN
+        if watch.open and (watch.left is None or may_be_busy):
             return Connection.READY
         return Connection.DISCONNECTED if watch.known else Connection.UNKNOWN
 

@@ -60,6 +60,17 @@ def test_a_closed_session_is_disconnected_and_confirmed_at_once(core: Liveness) 
 def test_a_silent_session_is_confirmed_after_the_silence(core: Liveness) -> None:
     assert tick(core, 9) == []
     assert tick(core, 1) == [Confirm(A)]
+    core.step(Confirmed(A, Reach.SILENT))
+    assert core.connections[A] is Connection.DISCONNECTED
+
+
+def test_a_node_whose_heartbeat_is_late_takes_tasks_while_its_host_answers(core: Liveness) -> None:
+    assert tick(core, 10) == [Confirm(A)]
+    assert core.connections[A] is Connection.READY
+    core.step(Confirmed(A, Reach.REFUSED))  # its kernel takes the connection, and nobody serves it
+    tick(core, 8)
+    assert core.connections[A] is Connection.READY
+    core.step(Closed(A))  # after three heartbeats
     assert core.connections[A] is Connection.DISCONNECTED
 
 
