@@ -191,6 +191,8 @@ class Convergence:
             return Look((*lines, Line("verify", text, is_news=news)))
         if state == "rollback_started":
             return Look(tuple(lines))  # its last tasks are being watched, and then it has an end
+        if state == "updating" and _is_global(service):
+            return Look(tuple(lines))  # nodes whose turn has not come have no new task to count
         verified = (*lines, Line("verify", f"Service {self._name} converged"))
         if state == "rollback_completed" and not self._wants_rollback:
             reason = (service.get("UpdateStatus") or {}).get("Message", "")

@@ -44,8 +44,12 @@ async def test_a_task_is_root_inside_and_nobody_outside() -> None:
         done = await h1.run("docker", "exec", container, "stat", "-c", "%u", "/data/mine")
         assert done.stdout == "0\n"
         # And without one.
-        await h1.run("swarmlet", "service", "update", "--userns", "host", "web")
-        assert await uids_of(h1, "web") == ["0"]
+        before = {task["ID"] for task in await s.running("web")}
+        slowly = "--update-delay", "2s"  # the command waits for the second node as well
+        await h1.run("swarmlet", "service", "update", "--userns", "host", *slowly, "web")
+        assert {task["ID"] for task in await s.running("web")}.isdisjoint(before)
+        for host in s.hosts:
+            assert await uids_of(host, "web") == ["0"]
 
 
 async def test_a_capability_over_the_host_takes_the_hosts_users() -> None:
