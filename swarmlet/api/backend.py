@@ -93,6 +93,7 @@ class LocalStatus:
     role: Role = Role.WORKER
     is_leader: bool = False
     leader: NodeId | None = None
+    has_majority: bool = False  # a manager that misses no majority: one leads, or soon will
     managers: tuple[ManagerAddress, ...] = ()
     address: str = ""  # where other nodes reach this one
     error: str = ""

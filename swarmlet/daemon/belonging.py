@@ -226,6 +226,12 @@ class Belonging:
         is_excused = trio.current_time() < self._excused_until
         in_touch = node.agent.link.connected or takes_part or is_excused
         state = LocalState.ACTIVE if in_touch else LocalState.PENDING
+        error = (
+            fault
+            or removed_text(node.agent, node.id)
+            or missing_quorum(node.manager, node.gossip.alive)
+            or ("" if in_touch else node.agent.link.last_error)
+        )
         return replace(
             of_host,
             state=LocalState.LOCKED if node.lock else state,
@@ -234,6 +240,7 @@ class Belonging:
             role=node.role,
             is_leader=self.control is not None,
             leader=node.leader,
+            has_majority=takes_part and not error,
             managers=tuple(
                 ManagerAddress(
                     node=m.node, address=m.address, port=m.port, name=node.name_of(m.node)
@@ -241,10 +248,7 @@ class Belonging:
                 for m in node.managers()
             ),
             address=node.address,
-            error=fault
-            or removed_text(node.agent, node.id)
-            or missing_quorum(node.manager, node.gossip.alive)
-            or ("" if in_touch else node.agent.link.last_error),
+            error=error,
         )
 
     @property

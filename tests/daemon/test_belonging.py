@@ -69,3 +69,22 @@ async def test_a_node_is_active_while_it_changes_its_role(
             host.node.session.set()
         await trio.sleep(1 if finds_managers else SESSION_PATIENCE)
         assert state_of(host) == ("pending", "away")
+
+
+@pytest.mark.parametrize(
+    ("manager", "missing", "has_majority"),
+    [
+        (Mock(fault=""), "", True),
+        (Mock(fault=""), "h2 and h3 cannot be reached", False),
+        (Mock(fault="its log is gone"), "", False),
+        (None, "", False),
+    ],
+)
+async def test_only_a_manager_that_misses_no_majority_counts_on_a_leader(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, manager: Any, missing: str, has_majority: bool
+) -> None:
+    monkeypatch.setattr(belonging, "missing_quorum", lambda *_: missing)
+    async with changing_role(tmp_path, monkeypatch) as host:
+        host.node.manager = manager
+        status = host.status(LocalStatus(state=LocalState.INACTIVE, name="h1", version=""))
+        assert status.has_majority is has_majority

@@ -30,6 +30,8 @@ from swarmlet.streams.splicing import splice
 
 #: How long the election of a leader is waited for, and the pause between two tries.
 RETRY_SECONDS, RETRY_PAUSE = 5.0, 0.25
+#: So much longer while enough managers are there to elect one: busy ones need several rounds.
+ELECTION_SECONDS = 10.0
 #: Leaders that may be lost while one request waits.
 BREAKS_MAX = 3
 #: The leader's time to answer: it waits for the managers to agree.
@@ -63,6 +65,7 @@ async def forward(
     whom = "the leader" if to is None else f"node {to}"
     patience = ANSWER_SECONDS if to is None else NODE_ANSWER_SECONDS
     deadline = trio.current_time() + (RETRY_SECONDS if to is None else 0.0)
+    elected_by = trio.current_time() + ELECTION_SECONDS
     repeatable, breaks, unreached = tries is not None or _only_looks(request), 0, False
     while True:
         if tries is not None:
@@ -75,6 +78,8 @@ async def forward(
                 # A leader that lost its power costs the whole patience of one try. Not always of
                 # the first: connections that were being made break at once.
                 unreached, deadline = True, trio.current_time() + RETRY_SECONDS
+            if to is None and node.status.has_majority:
+                deadline = max(deadline, min(trio.current_time(), elected_by) + RETRY_SECONDS)
             if trio.current_time() >= deadline:
                 if tries is not None and tries.unclear:
                     raise Unclear(tries.unclear) from exc
