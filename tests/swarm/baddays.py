@@ -20,19 +20,15 @@ from typing import Final
 import trio
 
 from tests.lab import Completed, Host, eventually, residue
-from tests.swarm.client import Client, Failure
+from tests.swarm.client import Client, Failure, failures_of_a_round
 from tests.swarm.cluster import STOPS_SOON, Swarm, swarm
 
 GOOD: Final = "good"
 GOOD_PORT: Final = 8080
-#: Seconds for which balancers may still send to the tasks of a host that lost its power.
-DEAD_BACKEND: Final = 5.0
 #: Seconds within which a wrong object must be gone once somebody removes it. Programs alone have
 #: taken twenty to start.
 REMOVED_WITHIN: Final = 60.0
 PATIENCE: Final = 90.0
-#: A machine boots for longer than this. One that is back at once would seem never to have been off.
-BOOT_SECONDS: Final = 4.0
 #: A task that starts again gets requests when its server listens.
 HEALTH: Final = (
     *("--health-cmd", "wget -q -O /dev/null http://127.0.0.1/"),
@@ -46,12 +42,13 @@ class Outage:
 
     host: Host
     began: float
+    noticed: float = float("inf")  # from then on no other host sends to its tasks
     ended: float = float("inf")
 
     def excuses(self, failure: Failure) -> bool:
         if failure.host is self.host and failure.began < self.ended:
             return failure.at > self.began
-        return failure.began < self.began + DEAD_BACKEND and failure.at > self.began
+        return failure.began < self.noticed and failure.at > self.began
 
 
 class BadDays:
@@ -109,7 +106,7 @@ class BadDays:
             for failure in self.client.failures
             if not any(outage.excuses(failure) for outage in self.outages)
         ]
-        outages = [(o.host.name, o.began, o.ended) for o in self.outages]
+        outages = [(o.host.name, o.began, o.noticed, o.ended) for o in self.outages]
         assert not lost, f"{len(lost)} requests lost: {lost[:3]}, without power were {outages}"
 
     async def play(self, row: str) -> None:
@@ -206,7 +203,15 @@ async def power_cut(days: BadDays) -> None:
     outage = Outage(host, time.monotonic())
     days.outages.append(outage)
     await host.kill()
-    await trio.sleep(BOOT_SECONDS)
+    # A machine boots for longer than this takes. Back at once it would seem never to have been off.
+    others = [other for other in days.swarm.hosts if other is not host]
+    await eventually(
+        days.swarm.nodes, until=lambda nodes: nodes[host.name]["Status"]["State"] == "down"
+    )
+    await eventually(
+        partial(failures_of_a_round, days.client.door, others, GOOD_PORT), until=_nothing
+    )
+    outage.noticed = time.monotonic()
     await host.boot()
     await host.start_daemon()
     await host.wait_ready()
@@ -295,7 +300,7 @@ LOOKS: Final = [
 ]
 
 
-def _nothing(found: Collection[str]) -> bool:
+def _nothing(found: Collection[object]) -> bool:
     return not found
 
 

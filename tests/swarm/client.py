@@ -54,10 +54,10 @@ class Client:
         async with trio.open_nursery() as nursery:
             while True:
                 for host in self.hosts:
-                    nursery.start_soon(self._ask, host)
+                    nursery.start_soon(self.ask, host)
                     await trio.sleep(self.every)
 
-    async def _ask(self, host: Host | Place) -> None:
+    async def ask(self, host: Host | Place) -> None:
         began = time.monotonic()
         reason = f"no answer within {ANSWER_WITHIN:g} s"
         with trio.move_on_after(ANSWER_WITHIN):
@@ -72,6 +72,15 @@ class Client:
             except (OSError, trio.BrokenResourceError) as exc:
                 reason = f"{exc!r} {exc.__cause__ or ''}".strip()
         self.failures.append(Failure(host, host.name, began, time.monotonic(), reason))
+
+
+async def failures_of_a_round(door: Door, hosts: Sequence[Host], port: int) -> list[Failure]:
+    """Ask each of *hosts* often enough to meet every task that it sends to, and wait for all."""
+    client = Client(door, hosts, port)
+    async with trio.open_nursery() as nursery:
+        for host in [*hosts] * 12:
+            nursery.start_soon(client.ask, host)
+    return client.failures
 
 
 @dataclass

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from functools import partial
+
 import pytest
 import trio
 
 from tests.lab import eventually
-from tests.swarm.client import Client
+from tests.swarm.client import failures_of_a_round
 from tests.swarm.cluster import swarm
 
 pytestmark = pytest.mark.level5
@@ -20,23 +23,19 @@ async def test_two_of_four_hosts_lose_their_power_and_the_others_serve_on() -> N
             nursery.start_soon(h2.kill)
             nursery.start_soon(h3.kill)
 
-        async def failures_of_a_round() -> int:
-            """Each host sends to every task that it believes in: none may be a dead one."""
-            client = Client(s.lab.door(), [h1, h4], 8080)
-            with trio.move_on_after(1.0):
-                await client.run()
-            client.door.close()
-            assert client.answered
-            return len(client.failures)
-
-        await eventually(failures_of_a_round, until=lambda failures: not failures)
+        # Each host sends to every task that it believes in: none may be a dead one.
+        with closing(s.lab.door()) as door:
+            ask = partial(failures_of_a_round, door, [h1, h4], 8080)
+            await eventually(ask, until=lambda failures: not failures)
         said = await eventually(
             lambda: h1.run("swarmlet", "service", "ls", "--format", "{{.Name}} {{.Replicas}}"),
             until=lambda done: done.stdout == "web 2/4\n",
         )
         assert "may be old: no manager leads" in said.stderr
-        states = await h1.run("swarmlet", "node", "ls", "--format", "{{.Hostname}} {{.Status}}")
-        assert states.stdout == "h1 Ready\nh2 Down\nh3 Down\nh4 Ready\n"
+        await eventually(  # by gossip, which suspects a busy node for a moment
+            lambda: h1.run("swarmlet", "node", "ls", "--format", "{{.Hostname}} {{.Status}}"),
+            until=lambda done: done.stdout == "h1 Ready\nh2 Down\nh3 Down\nh4 Ready\n",
+        )
         backup = "echo a long passphrase | swarmlet backup --passphrase-file - -o /dev/null"
         saved = await h1.run("sh", "-c", backup)
         assert "may be old: no manager leads" in saved.stderr
