@@ -23,6 +23,10 @@ AT_ONCE = 4
 #: As the first of its namespace, none of the programs used here heeds SIGTERM.
 STOPS_SOON = ("--stop-grace-period", "1s")
 
+#: For tasks that are to stay through a boot or a move. Whether their node counts as down
+#: meanwhile depends on the speed of the machine.
+WAITS_FOR_NODE = ("--replace-after", "10m")
+
 
 class Swarm:
     """The hosts of a lab as one cluster; h1 is its first manager."""
@@ -86,6 +90,13 @@ class Swarm:
         assert answer.status == 200, answer.body
         return {node["Description"]["Hostname"]: node for node in json.loads(answer.body)}
 
+    async def wait_nodes_ready(self) -> None:
+        """Until every node has a session with the leader."""
+        await eventually(
+            self.nodes,
+            until=lambda nodes: all(node["Status"]["State"] == "ready" for node in nodes.values()),
+        )
+
     async def wait_running(
         self, service: str, count: int, *, on: Host | None = None, within: float = 90.0
     ) -> list[dict[str, Any]]:
@@ -107,10 +118,10 @@ class Swarm:
             look = partial(self.first.run, *words)
             await eventually(look, until=lambda said: int(said.stdout) in allowed, within=90)
 
-    async def ask(self, host: Host, port: int = 8080) -> str:
+    async def ask(self, host: Host, port: int = 8080, *, within: float = 10.0) -> str:
         """What the published *port* of *host* answers to a client on the LAN."""
         url = f"http://{host.address}:{port}/"
-        words = ["curl", "--silent", "--show-error", "--max-time", "3", url]
+        words = ["curl", "--silent", "--show-error", "--max-time", str(within), url]
         return (await self.lab.client(*words)).stdout.strip()
 
     async def ask_until(
@@ -120,7 +131,7 @@ class Swarm:
         seen: set[str] = set()
 
         async def look() -> set[str]:
-            seen.add(await self.ask(host, port))
+            seen.add(await self.ask(host, port, within=3))
             return seen
 
         await eventually(look, until=lambda found: wanted <= found, within=within)

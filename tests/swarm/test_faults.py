@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from tests.lab import Host, eventually
-from tests.swarm.cluster import Swarm, swarm
+from tests.swarm.cluster import WAITS_FOR_NODE, Swarm, swarm
 
 pytestmark = pytest.mark.level5
 
@@ -35,12 +35,14 @@ async def test_a_host_that_is_cut_off_and_back_has_restarted_nothing() -> None:
     """Containers go on, and nobody replaces them: for a blink, and as long as was asked for."""
     async with swarm(1, 2) as s:
         h3 = s.hosts[2]
+        # The leader then tries for 7.5 s to reach a node, not for 2: a blink may take its time.
+        await s.first.run("swarmlet", "update", "--gossip-preset", "wan")
         await s.create("web", "--replicas", "3", command=("sleep", "1000"))
-        wait = ("--replace-after", "10m", "--constraint", "node.hostname==h3")
+        wait = (*WAITS_FOR_NODE, "--constraint", "node.hostname==h3")
         await s.create("line", *wait, command=("sleep", "1000"))
         before = await _lives(s, "web", "line")
         await h3.cut()
-        await trio.sleep(1)  # its session lives on: it would be DOWN after four
+        await trio.sleep(1)  # its session lives on
         await h3.heal()
         await eventually(s.nodes, until=lambda nodes: _is_ready(nodes["h3"]))
         assert await _lives(s, "web", "line") == before
@@ -62,7 +64,8 @@ async def test_hosts_that_get_other_addresses_are_the_same_nodes(
     """One after the other, the managers too: no task is replaced, and ports answer."""
     options = ("--listen", "0.0.0.0:7947", "--advertise", "eth0")
     async with swarm(managers, workers, options=options) as s:
-        await s.create("web", "--replicas", str(len(s.hosts)), "--publish", "8080:80")
+        replicas = "--replicas", str(len(s.hosts))
+        await s.create("web", *replicas, *WAITS_FOR_NODE, "--publish", "8080:80")
         before = await _lives(s, "web")
         names = {task["ID"][:12] for task in await s.running("web")}
         for host in s.hosts:
@@ -76,6 +79,7 @@ async def test_hosts_that_get_other_addresses_are_the_same_nodes(
             await eventually(is_known, within=60)
         for host in s.hosts:
             await s.ask_until(host, names)
+        await s.wait_running("web", len(s.hosts))
         assert await _lives(s, "web") == before
 
 
@@ -273,7 +277,8 @@ async def test_a_whole_cluster_that_loses_its_power_comes_back() -> None:
             for host in s.hosts:
                 nursery.start_soon(host.kill)
         for host in s.hosts:
-            await host.boot()
+            await host.boot()  # all of them first: two managers would give up a third that is off
+        for host in s.hosts:
             await host.start_daemon()
         for host in s.hosts:
             await host.wait_ready()
@@ -373,8 +378,9 @@ async def test_a_node_that_lost_its_journal_finds_managers_that_came_after_its_j
         await h3.boot()
         await h3.run("sh", "-c", f"rm {h3.state_dir}/agent.db*")
         await h3.start_daemon()
-        await s.wait_running("web", 1, on=h2)
-        assert await s.hosts_of("web", on=h2) == ["h3"]
+        # First the task itself: until the node has reported, the leader lists what it knew last.
+        await eventually(h3.main_pids)
+        await eventually(lambda: s.hosts_of("web", on=h2), until=lambda on: on == ["h3"])
 
 
 async def test_a_promotion_that_was_cut_off_goes_on_after_the_reboot() -> None:
@@ -405,7 +411,17 @@ def _pid(task: dict[str, Any]) -> int:
 
 async def _lives(s: Swarm, *services: str) -> dict[str, dict[str, int]]:
     """The tasks that run, each with the process that would be another after a restart."""
-    return {name: {t["ID"]: _pid(t) for t in await s.running(name)} for name in services}
+
+    def are_reported(tasks: list[dict[str, Any]]) -> bool:
+        """A new leader knows of no process until the nodes have told it."""
+        return all("ContainerStatus" in task["Status"] for task in tasks)
+
+    return {
+        name: {
+            t["ID"]: _pid(t) for t in await eventually(partial(s.running, name), until=are_reported)
+        }
+        for name in services
+    }
 
 
 def _identity(task: dict[str, Any]) -> tuple[str, str]:
