@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from functools import partial
 
@@ -57,8 +58,14 @@ async def test_kill_ends_a_row_of_crashes_also_between_two_of_them(client: str) 
     async with box(client) as b:
         await b.docker("run", "-d", "--name", "one", "--restart", "always", "busybox", "false")
         look = partial(b.out, "inspect", "-f", "{{.RestartCount}} {{.State.Status}}", "one")
+
+        async def peek() -> str:
+            """The same without a client, whose start would use up a part of the pause."""
+            shown = json.loads((await b.host.api("GET", "/containers/one/json")).body)
+            return f"{shown['RestartCount']} {shown['State']['Status']}"
+
         # From the seventh on there are six seconds between them, and more each time.
-        found = await eventually(look, until=re.compile(r"([7-9]|\d\d) restarting").fullmatch)
+        found = await eventually(peek, until=re.compile(r"([7-9]|\d\d) restarting").fullmatch)
         assert await b.out("kill", "one") == "one"
         assert await b.out("wait", "one") == "1"
         assert await look() == found.replace("restarting", "exited")

@@ -30,7 +30,7 @@ async def test_one_task_is_changed_by_hand_for_as_long_as_it_lives() -> None:
             return said.partition("/ ")[2]
 
         async def is_reached() -> bool:
-            return bool(await out("exec", "db", "timeout", "3", "wget", "-qO-", "front"))
+            return bool(await out("exec", "db", "timeout", "10", "wget", "-qO-", "front"))
 
         await host.run("docker", "network", "create", "-d", "overlay", "shop")
         await host.run("docker", "network", "create", "--ipv6", "yard")

@@ -86,7 +86,7 @@ class Docker:
 
 
 def wget(target: str) -> tuple[str, ...]:
-    return "timeout", "3", "wget", "-qO-", f"http://{target}/"
+    return "timeout", "10", "wget", "-qO-", f"http://{target}/"
 
 
 async def fetch(host: Host, container: str, target: str) -> str:

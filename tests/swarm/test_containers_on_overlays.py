@@ -128,7 +128,8 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services(
         # A service without IPv6 is not looked for there: wget would try nothing else.
         off = f"name=shop,driver-opt={SYSCTLS_OPTION}=net.ipv6.conf.IFNAME.disable_ipv6=1"
         await s.create("old", "--network", off, "--update-monitor", "1s", "--hostname", "old")
-        assert await fetch(h2, "db", "old") == await fetch(h1, "one", "tasks.old") == "old"
+        for asked in ((h2, "db", "old"), (h1, "one", "tasks.old")):
+            assert await eventually(partial(fetch, *asked)) == "old"  # once its host knows of it
         await h1.run("docker", "service", "rm", "old")
         if PROGRAMS:  # scripts/test unpacks them
             await compose_joins(h2, tmp_path)
@@ -193,6 +194,7 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services(
             until=lambda said: said.code == 0,
         )
 
+        await s.wait_nodes_ready()  # the containers of a node that is down hold no network
         # What ends gives its name and address back, and lets the network go.
         await h1.run("docker", "network", "disconnect", "shop", "one")
         await h1.run("docker", "service", "rm", "web")

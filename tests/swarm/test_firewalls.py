@@ -58,6 +58,7 @@ async def test_a_swarm_behind_ufw_and_firewalld() -> None:
             await typed(host, found["fix"])
             assert (await finding(host))["detail"] == f"{name} lets the swarm pass"
 
+        await s.wait_nodes_ready()  # one that was shut out for long is down, and gets no task
         await s.first.run("swarmlet", "network", "create", "shop")
         await s.create("web", "--mode", "global", "--network", "shop", "--publish", "8080:80")
         tasks = [(await host.run("docker", "ps", "-q")).stdout.strip() for host in s.hosts]

@@ -174,6 +174,7 @@ async def test_functions_run_when_they_are_called_whatever_happens_to_the_leader
 
         # A call that waits for its function outlives the leader, and the gateway that took it.
         again = {"com.openfaas.retry.min_wait": "1s", "com.openfaas.retry.max_wait": "1s"}
+        again["com.openfaas.retry.attempts"] = "1000"  # ten may be over before a node fits
         await deploy(h1, "nowhere", "cat", constraints=["node.labels.floor==2"], annotations=again)
         told = Path(s.lab.folder) / "told"
         await h2.popen("python3", "-c", RECEIVER, str(told))

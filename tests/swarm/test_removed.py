@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 
+from tests.lab import eventually
 from tests.swarm.cluster import swarm
 
 pytestmark = pytest.mark.level5
@@ -22,6 +23,7 @@ async def test_a_removed_managers_old_disk_reads_nothing_of_a_worker() -> None:
         await h2.stop_daemon(9)
         shutil.copytree(h2.state_dir, h2.folder / "stolen", symlinks=True)
         await h1.run("swarmlet", "node", "demote", "h2")
+        await eventually(s.nodes, until=lambda nodes: "ManagerStatus" not in nodes["h2"])
         await h1.run("swarmlet", "node", "rm", "--force", "h2")
 
         # Whoever has the disk keeps it from the managers, who would tell it.

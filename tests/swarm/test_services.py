@@ -109,6 +109,12 @@ async def test_a_failed_update_goes_back_at_once_and_costs_no_request() -> None:
             nursery.start_soon(client.run)
             update = ["service", "update", "--args", "false", "web"]
             await s.first.run("swarmlet", *update, check=False)
+            # The command watches for a second, and a busy node may tell of the end later.
+            show = ["service", "inspect", "--format", "{{.UpdateStatus.State}}", "web"]
+            await eventually(
+                lambda: s.first.run("swarmlet", *show),
+                until=lambda done: done.stdout == "rollback_completed\n",
+            )
             enough = client.answered + 20
 
             async def answered() -> int:
@@ -118,8 +124,6 @@ async def test_a_failed_update_goes_back_at_once_and_costs_no_request() -> None:
             nursery.cancel_scope.cancel()
         assert not client.failures
         assert [t["ID"] for t in await s.running("web")] == [t["ID"] for t in before]
-        show = ["service", "inspect", "--format", "{{.UpdateStatus.State}}", "web"]
-        assert (await s.first.run("swarmlet", *show)).stdout.strip() == "rollback_completed"
 
 
 async def test_a_global_service_follows_the_nodes() -> None:

@@ -120,7 +120,8 @@ async def test_a_file_of_a_laptop_runs_on_the_swarm(tmp_path: Path) -> None:
         said = (await h1.run(*deploy, "shop")).stdout
         assert said.index("Created service shop_db") < said.index("Created service shop_web")
         assert await s.hosts_of("shop_web") == ["h1", "h1", "h2", "h2"], "all have the image"
-        assert await s.ask(h1) == "one"
+        # Its tasks were watched for a second only: the port may open after that.
+        assert await eventually(partial(s.ask, h1)) == "one"
         (job,) = await s.tasks("shop_migrate")
         assert job["Status"]["State"] == "complete"
 
@@ -135,7 +136,7 @@ async def test_a_file_of_a_laptop_runs_on_the_swarm(tmp_path: Path) -> None:
 
         (tmp_path / "compose.yaml").write_text(LAPTOP.replace("one", "two"))
         await h1.run(*deploy, "shop")
-        assert await s.ask(h1) == "two"
+        assert await eventually(partial(s.ask, h1)) == "two"
         look = ["swarmlet", "service", "inspect", "shop_web", "shop_idle"]
         web, idle = (row["Spec"] for row in json.loads((await h1.run(*look)).stdout))
         assert all_containers(idle)[1]["Image"] == all_containers(web)[0]["Image"]
@@ -207,7 +208,9 @@ spec:
         command: [sh, -c, "trap 'echo stopped; exit' TERM; while :; do sleep 0.1; done"]
       containers:
       - {name: ask, image: busybox, command: [wget, -qO-, "http://front.default.svc.cluster.local"]}
-      - {name: slower, image: busybox, command: [sh, -c, "sleep 2; wget -qO- other; echo done"]}
+      - name: slower
+        image: busybox
+        command: [sh, -c, "sleep 2; until wget -qO- other; do sleep 0.2; done; echo done"]
 ---
 apiVersion: v1
 kind: Service
