@@ -33,6 +33,8 @@ logger = logging.getLogger(__name__)
 #: For another manager to say what it has.
 ASK_SECONDS = 5.0
 ANSWER_BYTES_MAX = 64 * 1024
+#: For a majority that answers to elect a leader, and between two looks at that.
+ELECTION_SECONDS, ELECTION_PAUSE = 15.0, 0.25
 
 Restart = Callable[[Callable[[], None]], Awaitable[None]]
 
@@ -157,9 +159,27 @@ class NodeRecovery:
             return read_state(document)
         raise Unavailable(f"it did not answer within {ASK_SECONDS:g} s")
 
+    async def _has_majority(self, manager: Manager) -> bool:
+        """Whether one leads, or will after an election that is under way."""
+        if await manager.has_leader():
+            return True
+        if manager.status is None:
+            return False
+        found = await self.survey()
+        able = [other for other in found.others if not other.error and not other.state.fault]
+        if 1 + len(able) <= found.here.voters // 2:
+            return False
+        # They may answer and still have no votes to give, as after the loss of their logs.
+        deadline = trio.current_time() + ELECTION_SECONDS
+        while trio.current_time() < deadline:
+            if await manager.has_leader():
+                return True
+            await trio.sleep(ELECTION_PAUSE)
+        return False
+
     async def recover(self, *, force: bool) -> None:
         node, manager = self._manager()
-        if not force and await manager.has_leader():
+        if not force and await self._has_majority(manager):
             raise Conflicting(
                 "a majority of the managers is there and has a leader, so nothing is lost: take "
                 "dead managers out with `swarmlet node demote` and `swarmlet node rm --force`"

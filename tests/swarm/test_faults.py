@@ -87,8 +87,7 @@ async def test_hosts_that_all_got_other_addresses_while_off_find_each_other() ->
     """A site's power cut, and another router: another subnet, and nobody where the disks say."""
     options = ("--listen", "0.0.0.0:7947", "--advertise", "")
     async with swarm(3, 0, options=options) as s:
-        # Two have a majority, and on a slow machine the third boots more than four seconds later.
-        await s.create("web", "--replicas", "3", "--publish", "8080:80", "--replace-after", "10m")
+        await s.create("web", "--replicas", "3", *WAITS_FOR_NODE, "--publish", "8080:80")
         names = {task["ID"][:12] for task in await s.running("web")}
         for host in s.hosts:
             await host.kill()
