@@ -22,11 +22,11 @@ import trio
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import as_api_error
 from swarmlet.api.calls.upstream import Broken
 from swarmlet.api.cluster.lookup import find_row, find_service
 from swarmlet.api.cluster.merging import Merge, Source
 from swarmlet.api.cluster.nodelogs import NodeLogs
+from swarmlet.api.containers.logbundle import Kind, end_by
 from swarmlet.api.containers.logoptions import (
     LAST_MOMENT,
     PIECE_BYTES_MIN,
@@ -265,8 +265,8 @@ class ServiceLogs:
         except Broken as exc:
             return str(exc)
         except Exception as exc:  # as other nodes say it of their logs: one harms no other
-            error = as_api_error(exc, self._call.request)
-            return NO_CONTAINER if error.status == 404 else str(error) or type(exc).__name__
+            kind, why = end_by(exc, self._call.request)
+            return NO_CONTAINER if kind is Kind.ABSENT else why
         source.place.end()
         # Only an answer that nothing was left out of shows that the container said nothing.
         is_whole = options.stdout and options.stderr and not (options.since or options.until)

@@ -53,6 +53,12 @@ class Kind(IntEnum):
     BEAT = 7  # to a leader that has a time limit: the node is at work
 
 
+def end_by(exc: Exception, request: Request) -> tuple[Kind, str]:
+    """How a log ends whose reading raised *exc*, and why: never "", which is its proper end."""
+    error = as_api_error(exc, request)
+    return Kind.ABSENT if error.status == 404 else Kind.END, str(error) or type(exc).__name__
+
+
 class Bundle:
     """One end of the stream. To send never waits: the windows bound what is not sent yet."""
 
@@ -158,9 +164,7 @@ class BundledLogs:
                 await self._send(number, self._read(id_, parse_log_options(Query(query))))
                 self._bundle.send(Kind.END, number)
         except Exception as exc:
-            error = as_api_error(exc, self._request)
-            kind = Kind.ABSENT if error.status == 404 else Kind.END
-            why = str(error) or type(exc).__name__
+            kind, why = end_by(exc, self._request)
             self._bundle.send(kind, number, why.encode(errors="replace")[:MESSAGE_BYTES_MAX])
         finally:
             del self._open[number]
