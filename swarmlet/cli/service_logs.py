@@ -10,18 +10,12 @@ from swarmlet.cli.container import moment
 from swarmlet.cli.declare import Option, add_options, argument, command, pass_app
 from swarmlet.cli.following import print_log
 from swarmlet.cli.tasks import place_of
-from swarmlet.docker.loglines import read_details
+from swarmlet.docker.loglines import CONTAINER, ID_CHARACTERS, PREFIX, read_details
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
-
-
-PREFIX = "com.docker.swarm."
-#: As in swarmlet/api/cluster/logs.py: which of a task's containers wrote a line.
-CONTAINER = "swarmlet.container"
-ID_CHARACTERS = 12
 
 
 #: What show_logs() takes.

@@ -6,7 +6,18 @@ from swarmlet.docker.multiplexing import STDOUT, FrameReader
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Mapping
+
+#: Of the details that name service, task and node of a line.
+PREFIX = "com.docker.swarm."
+#: In the details of a line: the companion that wrote it.
+CONTAINER = "swarmlet.container"
+#: The leader's warnings among the lines of a task, each with a place for its node.
+WAITING, NOT_WHOLE = "warning: waiting for the log on {}", "warning: the log on {} is not whole"
+#: Tells tasks apart.
+ID_CHARACTERS = 12
+#: Of the query's `places`: more than a thousand, and well within the head of a request.
+PLACES_CHARACTERS_MAX = 40_000
 
 
 def read_frames(pieces: Iterable[bytes]) -> Iterator[list[tuple[int, bytes]]]:
@@ -37,3 +48,28 @@ def read_unframed(pieces: Iterable[bytes]) -> Iterator[list[tuple[int, bytes]]]:
         yield [(STDOUT, line + b"\n") for line in lines]
     if rest:
         yield [(STDOUT, rest)]
+
+
+def source_name(task: str, companion: str) -> str:
+    """What `places` calls the log of one container of a task."""
+    return task[:ID_CHARACTERS] + companion
+
+
+def write_places(seconds: Mapping[str, int]) -> str:
+    """Name the second from which each log goes on, the latest first, as many as there is room for.
+
+    A follower that asks again says so; for all other logs the query's `since` holds.
+    """
+    places, room = [], PLACES_CHARACTERS_MAX
+    for name in sorted(seconds, key=seconds.__getitem__, reverse=True):
+        place = f"{name}.{seconds[name]}"
+        if (room := room - len(place) - 1) < 0:
+            break
+        places.append(place)
+    return "~".join(places)
+
+
+def read_places(text: str) -> dict[str, int]:
+    """The reverse of write_places(). Raises ValueError."""
+    places = (place.rpartition(".") for place in text.split("~") if place)
+    return {name: int(second) for name, _, second in places}

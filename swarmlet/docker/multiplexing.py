@@ -123,14 +123,11 @@ class LogPlace:
         if self._tail is not None:
             self._tail = self._seen
 
-    def resume(self, tail: int | None = None) -> None:
-        """What comes now begins with the lines of `time`, or before.
-
-        *tail*: that of each of several merged logs, if the lines of `time` may be of one.
-        """
+    def resume(self) -> None:
+        """What comes now begins with the lines of `time`, or before."""
         self._is_resuming, self._resumed_at = True, self.time
         # A tail that is all of one time has left out an unknown number of that time before it.
-        self._to_skip = sys.maxsize if self._seen in (self._tail, tail) else self._seen
+        self._to_skip = sys.maxsize if self._seen == self._tail else self._seen
 
     def is_new(self, time_text: str) -> bool:
         """Take the next line; return whether it was not read before."""

@@ -22,7 +22,7 @@ from swarmlet.api.containers.logoptions import (
     write_entries,
     write_runs,
 )
-from swarmlet.docker.loglines import read_details
+from swarmlet.docker.loglines import read_details, source_name, write_places
 from swarmlet.docker.multiplexing import STDERR, STDOUT, FrameReader
 from swarmlet.docker.times import timestamp
 from swarmlet.model import (
@@ -309,6 +309,28 @@ async def test_last_words_are_not_shown_for_lines_that_were_not_asked_for(web: A
         assert lines((await web.call("GET", f"/services/web/logs?{query}")).text) == [], query
     web.fake.nodes[H3].supervisor.containers.clear()
     assert lines((await web.call("GET", f"/services/web/logs?{early}")).text) == []
+
+
+async def test_each_log_goes_on_from_the_place_that_a_follower_names(web: Api) -> None:
+    tasks = {task.node: task.id for task in web.fake.cluster.state.tasks.values()}
+    for node, name in ((H1, "here"), (H2, "there")):
+        for second in range(3):
+            write(web, node, f"{name} {second}", at=NOW + 10 * second)
+    web.fake.nodes[H3].supervisor.containers.clear()
+    outcome = Outcome(state=TaskState.FAILED, at=NOW + 15, log_tail=("oops",))
+    web.fake.cluster.end_task(tasks[H3], outcome)
+
+    async def read(seconds: dict[NodeId, int]) -> list[str]:
+        places = write_places({source_name(tasks[n], ""): int(NOW) + s for n, s in seconds.items()})
+        query = f"stdout=1&since={NOW + 10}&places={places}"
+        return lines((await web.call("GET", f"/services/web/logs?{query}")).text)
+
+    assert sorted(await read({H1: 20})) == ["here 2", "oops", "there 1", "there 2"]
+    assert "oops" not in await read({H1: 20, H3: 0}), "it was followed to its end"
+    assert "oops" in await read({H1: 10, H3: 0}), "it ended while the follower was away"
+    assert "there 0" in await read({H2: 0, H1: 10**30})
+    for odd in ("x", "x.", "x.1e9", "x." + "9" * 5000):
+        assert (await web.call("GET", f"/services/web/logs?{ALL}&places={odd}")).status == 400
 
 
 async def test_frames_go_by_the_spec_that_clients_see(api: Api) -> None:

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from swarmlet.api.client import Unreachable
+from swarmlet.api.calls.http import HEAD_BYTES_MAX
+from swarmlet.api.client import Client, Unreachable, target_of
 from swarmlet.cli import following
+from swarmlet.docker.loglines import PREFIX, read_places, write_places
 from swarmlet.docker.multiplexing import STDOUT, encode_frames
 from swarmlet.docker.times import timestamp
-from tests.api.fake import NOW
+from swarmlet.model import NodeId
+from tests.api.fake import H1, H2, H3, NAMES, NOW
 from tests.cli.world import open_shell
 
 
@@ -56,7 +61,7 @@ def test_a_follower_prints_each_line_once(
         raise Unreachable("gone")
 
     client: Any = SimpleNamespace(stream=stream, get=lambda _: None)
-    following.print_log(client, "/services/web/logs", {"follow": True}, timestamps=timestamps)
+    following.print_log(client, "/containers/web/logs", {"follow": True}, timestamps=timestamps)
     assert capsysbinary.readouterr().out == b"".join(x if timestamps else x[2:] for x in lines)
 
 
@@ -80,8 +85,8 @@ def test_a_follower_of_a_service_knows_that_each_task_has_its_tail(
     monkeypatch: pytest.MonkeyPatch, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     monkeypatch.setattr(following, "LOOK_EVERY", 0)
-    texts = [(0, "of another task"), (1, "a"), (1, "b"), (1, "c"), (2, "d")]
-    lines = [f"{timestamp(NOW + at)} {text}\n".encode() for at, text in texts]
+    texts = [(0, "one x"), (1, "two a"), (1, "two b"), (1, "two c"), (2, "two d")]
+    lines = [f"{timestamp(NOW + at)} {PREFIX}task.id={text}\n".encode() for at, text in texts]
 
     def stream(*_: str, query: dict[str, Any]) -> Iterator[bytes]:
         yield encode_frames(STDOUT, lines[1:] if "since" in query else [lines[0], lines[3]])
@@ -90,7 +95,72 @@ def test_a_follower_of_a_service_knows_that_each_task_has_its_tail(
 
     client: Any = SimpleNamespace(stream=stream, get=lambda _: None)
     following.print_log(client, "/services/web/logs", {"follow": True, "tail": "1"})
-    assert capsysbinary.readouterr().out == b"of another task\nc\nd\n"
+    assert capsysbinary.readouterr().out.split()[1::2] == [b"x", b"c", b"d"]
+
+
+@pytest.mark.parametrize("tail", ["all", "1"])
+@pytest.mark.parametrize("knows_places", [True, False], ids=["leader", "older leader"])
+def test_a_follower_that_asks_again_misses_nothing_of_nodes_that_were_away(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tail: str, knows_places: bool
+) -> None:
+    """h3 is away from the start, h2 from the first break until after the second."""
+    monkeypatch.setattr(following, "LOOK_EVERY", 0)
+    monkeypatch.setattr("swarmlet.api.cluster.logs.NEW_TASKS_SECONDS", 0.01)
+    monkeypatch.setattr("swarmlet.api.cluster.logs.ORDER_SECONDS", 0.01)
+    soon, answers, ask = time.time() + 3600, list[bytes](), Client.stream
+
+    def write(node: NodeId, line: str, at: float) -> None:
+        supervisor = shell.fake.nodes[node].supervisor
+        supervisor.write(next(iter(supervisor.containers)), line, at=at)
+
+    def until(pieces: Iterator[bytes], *words: bytes) -> Iterator[bytes]:
+        while not all(word in answers[-1] for word in words):
+            answers[-1] += (piece := next(pieces))
+            yield piece
+
+    def stream(client: Client, *call: str, query: dict[str, Any]) -> Iterator[bytes]:
+        pieces: Any = ask(client, *call, query=query if knows_places else query | {"places": None})
+        answers.append(b"")
+        with closing(pieces):
+            if len(answers) == 1:
+                yield from until(pieces, b"h1-old", b"h2-old", b"log on h3")
+                shell.fake.unreachable.add(H2)
+                for at, node in enumerate((H2, H3, H1)):
+                    write(node, f"{NAMES[node]}-new", soon + 10 * at)
+            elif len(answers) == 2:
+                yield from until(pieces, b"h1-new", b"log on h2", b"log on h3")
+            else:
+                yield from until(pieces, b"h1-new", b"log on h2", b"log on h3")
+                shell.fake.unreachable.clear()
+                for node in (H2, H3):
+                    write(node, f"{NAMES[node]}-last", soon + 30)
+                yield from until(pieces, b"h2-last", b"h3-last")
+                return
+        raise Unreachable("gone")
+
+    with open_shell(tmp_path, monkeypatch) as shell:
+        shell.type("swarmlet service create --detach --mode global --name web busybox")
+        shell.fake.run_containers()
+        for at, node in enumerate((H3, H2, H1)):
+            write(node, f"{NAMES[node]}-old", NOW + 10 * at)
+        shell.fake.unreachable.add(H3)
+        monkeypatch.setattr(Client, "stream", stream)
+        code, shown, warned = shell.type(f"swarmlet service logs -f --raw --tail {tail} web")
+    expected = ["h1-old", "h1-new", "h2-old", "h2-new", "h2-last", "h3-old", "h3-new", "h3-last"]
+    if tail != "all":
+        expected.remove("h3-old")  # only the first answer has tails
+    assert (code, sorted(shown.split(), key=lambda line: line[:2])) == (0, expected)
+    assert warned.count("waiting for the log on h2") == 2
+    assert (b"h1-old" in answers[-1]) is not knows_places, "what was shown is not read again"
+
+
+def test_a_follower_names_the_latest_places_that_fit_into_a_request() -> None:
+    seconds = {f"{number:012}side.car": int(NOW) + number for number in range(5000)}
+    text = write_places(seconds)
+    assert len(target_of("/services/web/logs", {"places": text})) < HEAD_BYTES_MAX
+    named = read_places(text)
+    assert len(named) > 1000
+    assert named == dict(list(seconds.items())[-len(named) :])
 
 
 def test_one_container_of_a_task_with_a_terminal(

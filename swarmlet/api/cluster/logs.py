@@ -20,7 +20,7 @@ from operator import itemgetter
 import trio
 
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed
+from swarmlet.api.calls.exchange import Answer, ApiError, Query, Send, Streamed
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.upstream import Broken
 from swarmlet.api.cluster.lookup import find_row, find_service
@@ -37,7 +37,15 @@ from swarmlet.api.containers.logoptions import (
 )
 from swarmlet.api.containers.queries import read_task
 from swarmlet.api.convert.node import node_name
-from swarmlet.docker.loglines import read_details
+from swarmlet.docker.loglines import (
+    CONTAINER,
+    NOT_WHOLE,
+    PREFIX,
+    WAITING,
+    read_details,
+    read_places,
+    source_name,
+)
 from swarmlet.docker.multiplexing import BadFrame, FrameReader, LogPlace, content_type
 from swarmlet.docker.times import parse_timestamp, timestamp
 from swarmlet.manager.errors import SpecError
@@ -76,9 +84,6 @@ NEW_TASKS_SECONDS = 1.0
 #: More than a time of the log loses as a float.
 BEFORE_SECONDS = 1e-5
 
-PREFIX = "com.docker.swarm."
-#: In the details of a line: the companion that wrote it.
-CONTAINER = "swarmlet.container"
 #: Why a source has nothing to read; the cluster may have kept its last lines.
 NO_CONTAINER = "its node has no container of the task"
 
@@ -108,6 +113,15 @@ def _moment_of(place: LogPlace) -> float | None:
         if 0 <= (moment := parse_timestamp(place.time, "since")) <= LAST_MOMENT:
             return moment
     return None
+
+
+def _parse_places(query: Query) -> dict[str, int]:
+    """Raises ApiError."""
+    try:
+        places = read_places(query.text("places"))
+    except ValueError:
+        raise ApiError(400, "places: each is a task, a dot and seconds since 1970") from None
+    return {name: min(max(second, 0), LAST_MOMENT) for name, second in places.items()}
 
 
 class _Runs:
@@ -145,6 +159,8 @@ class ServiceLogs:
         self._crowds: Counter[NodeId] = Counter()  # of the tasks that are asked for at once
         self._terminal = False
         self._began = time.time()
+        self._places = _parse_places(call.request.query)
+        self._left_at = max(self._places.values(), default=0)  # the client has read up to there
 
     def is_terminal(self, tasks: Iterable[Task]) -> bool:
         """Whether there are no frames. Clients go by the spec of what they asked for, as it is."""
@@ -189,7 +205,8 @@ class ServiceLogs:
             source = Source(task, of or task.id, name)
             source.write = self._writer(source, {})
             self._merge.add(source)
-            nursery.start_soon(self._fill, source, options)
+            since = self._places.get(source_name(task.id, name), options.since)
+            nursery.start_soon(self._fill, source, replace(options, since=since))
 
     def _chosen(self, task: Task) -> list[str]:
         """The containers of *task* that are asked for; "" is its own."""
@@ -225,8 +242,8 @@ class ServiceLogs:
                 lasts = {before, problem}.isdisjoint({"", NO_CONTAINER})
                 if lasts and warned_at != source.place.time:
                     warned_at = source.place.time
-                    at = self._before_gap(source)
-                    await self._warn(source, "waiting for the log on {}", problem, at)
+                    at = self._before_gap(source, options)
+                    await self._warn(source, WAITING, problem, at)
             if problem:
                 await self._explain(source, options, problem)
 
@@ -289,7 +306,7 @@ class ServiceLogs:
         if not source.place.time:
             await self._recall(source, options)
         if problem != NO_CONTAINER:
-            await self._warn(source, "the log on {} is not whole", problem)
+            await self._warn(source, NOT_WHOLE, problem)
 
     async def _warn(self, source: Source, text: str, problem: str, at: str = "") -> None:
         """*text* has a place for the name of the task's node."""
@@ -297,12 +314,12 @@ class ServiceLogs:
         if node is None:
             problem = "the node was removed from the swarm"
         where = _described(node, source.task)
-        await source.send(lambda: [_note(f"warning: {text.format(where)}: {problem}", at)])
+        await source.send(lambda: [_note(f"{text.format(where)}: {problem}", at)])
 
-    def _before_gap(self, source: Source) -> str:
+    def _before_gap(self, source: Source, options: LogOptions) -> str:
         """A time before the lines still to come: a client goes on from the latest that it saw."""
         last = _moment_of(source.place)
-        return timestamp((last or self._options.since or self._began) - BEFORE_SECONDS)
+        return timestamp((last or options.since or self._began) - BEFORE_SECONDS)
 
     def _may_come(self, task: Task) -> bool:
         """Whether a follower waits for the container that is not there."""
@@ -327,6 +344,8 @@ class ServiceLogs:
         at = timestamp(kept_of.at)
         if not options.since <= kept_of.at <= (options.until or math.inf):
             return
+        if kept_of.at < self._left_at and source_name(task.id, source.name) in self._places:
+            return  # the client has followed it to its end
         kept = list(kept_of.log_tail)
         if options.tail is not None:
             kept = kept[max(0, len(kept) - options.tail) :]
