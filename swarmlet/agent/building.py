@@ -211,19 +211,7 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
         shm_of=around.shm_of,
         stop_signal=config.stop_signal or "SIGTERM",
         stop_grace=STOP_GRACE if config.stop_grace is None else config.stop_grace,
-        log=log_config(
-            config.log_driver,
-            config.log_options,
-            tag_words(
-                id_=record.id,
-                name=record.name,
-                image=config.image,
-                image_id=record.image_id,
-                host=around.host_name,
-            ),
-            labels=config.labels,
-            env=merge_env(config.env),
-        ),
+        log=log_of(record, around.host_name),
         annotations={**around.annotations, **config.annotations},
         runtime=around.runtime,
         cgroup_parent=config.cgroup_parent,
@@ -231,6 +219,20 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
     )
     runtime.validate(spec)
     return spec
+
+
+def log_of(record: ContainerRecord, host_name: str) -> runtime.LogConfig:
+    """Raises UnusableTemplate."""
+    config = record.config
+    words = tag_words(
+        id_=record.id,
+        name=record.name,
+        image=config.image,
+        image_id=record.image_id,
+        host=host_name,
+    )
+    env = merge_env(config.env)
+    return log_config(config.log_driver, config.log_options, words, labels=config.labels, env=env)
 
 
 def _udp_ports(config: ContainerConfig, around: Surroundings) -> tuple[int, ...]:

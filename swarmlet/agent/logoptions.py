@@ -157,22 +157,17 @@ def log_config(
         case _:
             attributes |= {"tag": tag} if tag else {}
             made = runtime.LogConfig(attributes=attributes)
-    if made.server is not None:
-        given = _of_copy(given)
-    return replace(
+    prefix = "" if made.server is None else "cache-"
+    given = {option: text for option, text in given.items() if text or option not in CACHE}
+    made = replace(
         made,
-        file_bytes_max=_file_bytes(given.get("max-size", "")) or made.file_bytes_max,
-        files_max=_file_count(given.get("max-file", "")) or made.files_max,
-        compress=_is_true(given, "compress", True),
+        file_bytes_max=_file_bytes(given, f"{prefix}max-size") or made.file_bytes_max,
+        files_max=_file_count(given, f"{prefix}max-file") or made.files_max,
+        compress=_is_true(given, f"{prefix}compress", True),
     )
-
-
-def _of_copy(given: Mapping[str, str]) -> dict[str, str]:
-    """The rotation of the copy here. One that is not wanted is as small as can be."""
-    asked = {option: given.get(f"cache-{option}", "") for option in ROTATION}
-    if _is_true(given, "cache-disabled", False):
-        asked |= {"max-size": str(LOG_BYTES_MIN), "max-file": "1"}
-    return {option: text for option, text in asked.items() if text}
+    if made.server is not None and _is_true(given, "cache-disabled", False):
+        return replace(made, driver="none")
+    return made
 
 
 def _server(
@@ -309,19 +304,20 @@ def _bytes(text: str, option: str) -> int:
         raise UnusableTemplate(f"log option {option}: {refused}") from None
 
 
-def _file_bytes(text: str) -> int:
+def _file_bytes(given: Mapping[str, str], option: str) -> int:
     """0 if nothing was said."""
-    if not text:
+    if not (text := given.get(option)):
         return 0
-    size = _bytes(text, "max-size")
+    size = _bytes(text, option)
     if size <= 0:
-        raise UnusableTemplate(f"log option max-size: {text!r} is too little; the least is 4k")
+        raise UnusableTemplate(f"log option {option}: {text!r} is too little; the least is 4k")
     return max(size, LOG_BYTES_MIN)  # Docker takes any size
 
 
-def _file_count(text: str) -> int:
+def _file_count(given: Mapping[str, str], option: str) -> int:
     """0 if nothing was said."""
+    text = given.get(option, "")
     if text and not (is_number(text) and 1 <= int(text) <= ROTATED_MAX):
         reason = f"is not a number from 1 to {ROTATED_MAX}"
-        raise UnusableTemplate(f"log option max-file: {text[:40]!r} {reason}")
+        raise UnusableTemplate(f"log option {option}: {text[:40]!r} {reason}")
     return int(text or 0)

@@ -1,14 +1,16 @@
-"""What the zygote is told of a container's log."""
+"""What the zygote is told of a container's log, and a reader of one that is not here."""
 
 from __future__ import annotations
 
+import os
 import re
+import sys
 from dataclasses import asdict
 from typing import Any
 
 import trio
 
-from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.failures import NoLog, RuntimeFailure
 from swarmlet.runtime.spec import LogConfig
 
 
@@ -64,7 +66,7 @@ def log_request(
     if log.driver == "journald":
         fields = journal_fields(container_id, log)
         return {"driver": "journald", "path": journal, "fields": fields}
-    if not log.has_file:
+    if not log.has_file and log.server is None:
         return None
     request: dict[str, Any] = {
         "driver": "file",
@@ -74,6 +76,9 @@ def log_request(
         "compress": log.compress,
         "attributes": dict(log.attributes),
     }
+    if not log.has_file:
+        # Zygotes outlive upgrades, and all write a file beside a server. This one is never full.
+        request |= {"path": os.devnull, "file_bytes_max": sys.maxsize}
     if (server := log.server) is not None:
         request["server"] = {
             **asdict(server),
@@ -81,3 +86,15 @@ def log_request(
             "connects": server.address.startswith("tcp://") or server.form.startswith("fluentd"),
         }
     return request
+
+
+def require_file(container_id: str, log: LogConfig) -> None:
+    """Raise NoLog unless *log* can be read here."""
+    if log.has_file:
+        return
+    advice = "its output was not kept: choose the driver json-file"
+    if log.driver == "journald":
+        advice = f"read the journal: journalctl CONTAINER_ID_FULL={container_id}"
+    elif log.server is not None:
+        advice = "with cache-disabled only its log's server has its output"
+    raise NoLog(container_id, "the container has no log", advice=advice)

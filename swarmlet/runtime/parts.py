@@ -290,7 +290,7 @@ class LogConfig:
     tag: str = ""
     name: str = ""
     attributes: Mapping[str, str] = field(default_factory=dict)
-    server: LogServer | None = None  # of a log that has a file
+    server: LogServer | None = None  # beside the file, or with the driver none in its place
 
     @property
     def has_file(self) -> bool:

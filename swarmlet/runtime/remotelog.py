@@ -2,7 +2,7 @@
 
 Stdlib only and sync: the zygote writes with it. A datagram of UDP for each line, or a message on a
 connection (logstream.py): a server that is away or slow for long loses lines, and never holds up a
-container. What is sent stands in the log file as well.
+container. What is sent goes to a file as well, which may be /dev/null.
 """
 
 from __future__ import annotations

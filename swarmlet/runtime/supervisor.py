@@ -34,11 +34,11 @@ import trio
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import apparmor, cgroups, controls, idranges, latejoins
-from swarmlet.runtime.failures import NoLog, NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
+from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
 from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
 from swarmlet.runtime.logentries import Entries
-from swarmlet.runtime.logrequest import found_address
+from swarmlet.runtime.logrequest import found_address, require_file
 from swarmlet.runtime.logs import Choice, read_logs
 from swarmlet.runtime.makers import Maker, Own
 from swarmlet.runtime.others.programs import Programs
@@ -424,12 +424,7 @@ class Supervisor:
         left early.
         """
         record = self.table.find(container_id)
-        log = record.state.spec.log
-        if not log.has_file:
-            advice = "its output was not kept: choose the driver json-file"
-            if log.driver == "journald":
-                advice = f"read the journal: journalctl CONTAINER_ID_FULL={container_id}"
-            raise NoLog(container_id, "the container has no log", advice=advice)
+        require_file(container_id, record.state.spec.log)
         return read_logs(
             self.table.place_of(container_id).log, **chosen, ended=record.exited.is_set
         )

@@ -7,9 +7,8 @@ from collections.abc import Mapping
 import pytest
 
 from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.agent.logoptions import log_config, tag_words
+from swarmlet.agent.logoptions import CACHE, log_config, tag_words
 from swarmlet.runtime.spec import LogConfig
-from swarmlet.runtime.validation import LOG_BYTES_MIN
 
 WORDS = tag_words(id_="1" * 64, name="web", image="box", image_id="sha256:2", host="h1")
 
@@ -24,7 +23,11 @@ def test_a_server_and_the_copy_here_have_sizes_of_their_own() -> None:
     log = made("gelf", server | cache)
     assert (log.file_bytes_max, log.files_max, log.compress) == (1 << 20, 2, False)
     log = made("gelf", server | {"cache-disabled": "true"})
-    assert (log.file_bytes_max, log.files_max) == (LOG_BYTES_MIN, 1)
+    assert (log.has_file, log.server) == (False, made("gelf", server).server)
+    assert made("gelf", server | dict.fromkeys(CACHE, "")) == made("gelf", server)
+    for option in CACHE:
+        with pytest.raises(UnusableTemplate, match=f"log option {option}: "):
+            made("gelf", server | {option: "x"})
     # There is no copy of what is here anyway.
     assert made("json-file", cache | {"cache-disabled": "true"}) == LogConfig()
 

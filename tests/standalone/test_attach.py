@@ -71,6 +71,12 @@ async def test_clients_that_wait_for_a_start() -> None:
             out, _ = await read_all(client)
         assert out.count(b"\n100000\n") == 2
 
+        # Nor where no log was kept.
+        await b.docker("run", "--name", "bare", "--log-driver", "none", "busybox", "echo", "hi")
+        async with await attach(b, "bare", "logs=1") as client:
+            await b.docker("start", "bare")
+            assert (await read_all(client))[0] == b"hi\n"
+
         # Input counts although its client has left.
         await b.docker("create", "-i", "--name", "two", "busybox", "head", "-n", "1")
         async with await attach(b, "two", "stdin=1") as client:

@@ -11,7 +11,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from tests.lab import eventually, hearing
+from tests.lab import Host, eventually, hearing
 from tests.swarm.cluster import STOPS_SOON, Swarm, swarm
 
 pytestmark = pytest.mark.level5
@@ -66,6 +66,17 @@ async def listing(folder: str) -> list[str]:
     return os.listdir(folder)
 
 
+async def check_without_copy(host: Host, name: str, options: tuple[str, ...]) -> None:
+    """Only the server and who is attached get the output."""
+    options = (*options, "--name", name, "--log-opt", "cache-disabled=true")
+    id_ = (await host.run("docker", "create", *options, "busybox", "echo", "up")).stdout.strip()
+    before = await host.run("docker", "logs", name, check=False)
+    assert (await host.run("docker", "start", "--attach", name)).stdout == "up\n"
+    for refused in (before, await host.run("swarmlet", "logs", name, check=False)):
+        assert "configured logging driver does not support reading" in refused.stderr
+    assert (await host.run("find", str(host.state_dir), "-name", f"{id_}-json.log*")).stdout == ""
+
+
 async def check_log_servers(s: Swarm, folder: Path) -> None:
     """Two containers and a task, each with a server of its own."""
     host, options = s.first, {}
@@ -80,8 +91,9 @@ async def check_log_servers(s: Swarm, folder: Path) -> None:
         await eventually((folder / driver).exists)
         address = f"{driver}-address={protocol}://127.0.0.1:{port}"
         options[driver] = ("--log-driver", driver, "--log-opt", address, "--log-opt", "tag=shop")
-    for driver in ("gelf", "syslog"):
-        await host.run("docker", "run", "--name", driver, *options[driver], "busybox", "echo", "up")
+    await host.run("docker", "run", "--name", "gelf", *options["gelf"], "busybox", "echo", "up")
+    assert (await host.run("docker", "logs", "gelf")).stdout == "up\n"
+    await check_without_copy(host, "syslog", options["syslog"])
     await s.create(
         "far", "-d", "--constraint", "node.hostname==h1", *options["fluentd"], command=UP
     )

@@ -18,7 +18,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.building import merge, resources_of
+from swarmlet.agent.building import log_of, merge, resources_of
 from swarmlet.agent.network import NetworkFailed
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import recordfiles
@@ -50,6 +50,7 @@ from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.logentries import Entries
+from swarmlet.runtime.logrequest import require_file
 from swarmlet.runtime.logs import read_logs
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import signal_number, validate_resources
@@ -318,6 +319,7 @@ class Engine(Holdings):
             raise NoSuch("container", container.name)
         if self.supervisor.state_of(container.id) is not None:
             return self.supervisor.logs(container.id, follow=follow, **chosen)
+        require_file(container.id, log_of(container.record, ""))
         return read_logs(str(self.starter.saved_log(container.record)), **chosen)
 
     async def attach(self, container: Container) -> Session:

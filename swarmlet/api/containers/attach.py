@@ -106,7 +106,7 @@ def _input_of(found: Found) -> tuple[bool, bool]:
 
 
 async def _replay(call: Call, found: Found, wanted: Wanted, raw: RawStream) -> None:
-    if found.state is None:
+    if found.state is None or not found.state.spec.log.has_file:
         return
     log = call.node.supervisor.logs(found.id, stdout=wanted.stdout, stderr=wanted.stderr)
     async with aclosing(log) as pieces:
