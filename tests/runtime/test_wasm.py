@@ -72,6 +72,7 @@ async def test_a_module_accepts_connections(lab: Lab) -> None:
         await supervisor.create("c", server, start=True)
         async with await supervisor.exec("c", lab.spec("sh", "-c", ask).process) as session:
             assert await read_all(session.stdout) == "hello\n" * 3
+        await wait_for_output(supervisor, "c", "hello")
         assert await output(supervisor, "c") == "hello\n"
         await supervisor.remove("c", force=True)
 

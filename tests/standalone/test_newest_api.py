@@ -38,7 +38,8 @@ async def check_umask(b: Box) -> None:
             partial(b.inspect, runtime), until=lambda c: c["State"]["Health"]["Log"]
         )
         assert found["State"]["Health"]["Log"][0]["Output"].strip() == "0027"
-        assert (found["HostConfig"]["Umask"], await b.out("logs", runtime)) == (0o27, "0027")
+        said = await eventually(partial(b.out, "logs", runtime))
+        assert (found["HostConfig"]["Umask"], said) == (0o27, "0027")
     run = ("run", "--rm", "--umask")
     assert (await b.swarmlet(*run, "0", "busybox", "sh", "-c", "umask")).stdout == "0000\n"
     assert "not a umask" in (await b.swarmlet(*run, "1777", "busybox", "true", check=False)).stderr

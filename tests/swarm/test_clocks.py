@@ -109,6 +109,10 @@ async def test_a_wrong_clock_is_named_and_disturbs_nobody() -> None:
                 await s.join(host, "worker")
             await s.load_busybox()
             await s.create("web", "--mode", "global", command=("sh", "-c", "echo hi; sleep 1000"))
+            await eventually(
+                lambda: h1.run("swarmlet", "service", "logs", "web"),
+                until=lambda done: done.stdout.count("| hi") == len(lab.hosts),
+            )
 
             async def wrong() -> dict[str, str]:
                 nodes = (await h1.run("swarmlet", "node", "ls", "--format", "json")).stdout

@@ -19,7 +19,7 @@ async def test_a_removed_managers_old_disk_reads_nothing_of_a_worker() -> None:
         h1, h2, h3 = s.hosts
         only = ("--constraint", "node.hostname==h3")
         await s.create("web", *only, command=("sh", "-c", "echo hello; exec sleep 1000"))
-        assert (await h2.run(*LOGS)).stdout == "hello\n"
+        await eventually(lambda: h2.run(*LOGS), until=lambda done: done.stdout == "hello\n")
         await h2.stop_daemon(9)
         shutil.copytree(h2.state_dir, h2.folder / "stolen", symlinks=True)
         await h1.run("swarmlet", "node", "demote", "h2")

@@ -160,7 +160,10 @@ async def test_a_manager_reaches_the_container_of_any_task_by_its_short_name() -
         assert done.stdout.strip() == task["ID"][:12]
         await s.create("every", "--mode", "global", command=("sh", "-c", "echo I am; sleep 1000"))
         assert "PID" in (await h1.run("swarmlet", "top", "every.h2")).stdout
-        assert (await h1.run("swarmlet", "logs", "every")).stdout.count("| I am") == 2
+        await eventually(
+            lambda: h1.run("swarmlet", "logs", "every"),
+            until=lambda done: done.stdout.count("| I am") == 2,
+        )
 
 
 async def test_a_task_that_fits_nowhere_says_why_and_free_ports_let_two_fit() -> None:

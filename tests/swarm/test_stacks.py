@@ -247,7 +247,8 @@ async def test_manifests_of_kubernetes_run_on_the_swarm() -> None:
         secure = ["--location", "--insecure", "--resolve", "shop.example.com:8443:127.0.0.1"]
         assert (await s.first.run(*ask, *secure)).stdout == "one", "sent on to HTTPS"
         for task in ("1", "2"):  # one of them is on the other node
-            logged = await s.first.run("swarmlet", "logs", f"default_web.{task}.look")
+            logs = partial(s.first.run, "swarmlet", "logs", f"default_web.{task}.look")
+            logged = await eventually(logs, until=lambda done: done.stdout.endswith("\n"))
             # Before the server's own number there may be that of its child, which has answered.
             shared = re.match(r"one(\d+ )*1\b", logged.stdout)
             assert shared, f"it shares the network and the processes: {logged.stdout}"

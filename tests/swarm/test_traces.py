@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -119,6 +120,8 @@ async def test_logs_have_the_details_and_reach_the_servers_that_their_options_na
     async with swarm(1, 1) as s:
         options = ("--log-driver", "json-file", "--log-opt", "env=SITE", "--env", "SITE=hall 2")
         await s.create("web", "--mode", "global", *options, command=UP)
+        logs = partial(s.first.run, "swarmlet", "service", "logs", "--raw", "web")
+        await eventually(logs, until=lambda done: done.stdout == "up\nup\n")
         for client in ("docker", "swarmlet"):
             shown = (await s.first.run(client, "service", "logs", "--details", "web")).stdout
             assert ["SITE=hall 2" in line for line in shown.splitlines()] == [True, True], shown
