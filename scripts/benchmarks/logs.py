@@ -1,6 +1,6 @@
 """What do logs cost: to read, to write, and for those who want something else meanwhile?
 
-Daemons of their own on a host of the lab. The peer is the same at a tenth of the size: a tenth of
+Daemons of their own on hosts of the lab. The peer is the same at a tenth of the size: a tenth of
 the log, of the lines that are asked for and of the containers that write, so that "ratio" tells how
 the cost grows. 10 is in proportion; what does not depend on the size has 1.
 """
@@ -19,7 +19,7 @@ from scripts.benchmarks.accounts import MIB, account, fields_of
 from scripts.benchmarks.report import OURS, Report
 from scripts.benchmarks.sides import IMAGE, Side, Stopwatch
 from swarmlet.runtime.logs import parse_time
-from tests.lab import Lab
+from tests.lab import Lab, eventually
 
 #: Lines of 100 bytes, which are 180 in the file.
 LINES, LINES_QUICK = 600_000, 100_000
@@ -28,6 +28,8 @@ HUGE_LINES = 5_600_000
 WRITERS = 10
 #: Of a service, which write that many lines together.
 TASKS = 100
+#: Of a service on three hosts, and the lines of each.
+SPREAD_TASKS, SPREAD_TASKS_QUICK, TASK_LINES = 300, 60, 2000
 #: While the others write: starts and execs, one after the other.
 RUNS, RUNS_QUICK = 20, 5
 TEXT = "0123456789" * 10
@@ -58,6 +60,11 @@ async def measure(report: Report, side: str, *, quick: bool) -> None:
             await bench.huge(HUGE_LINES // share)
         await bench.read_service(TASKS // share, lines)
         await bench.beside(WRITERS // share, RUNS_QUICK if quick else RUNS)
+    async with Lab(3) as lab:
+        cluster = Side(lab, OURS)
+        await cluster.form()
+        tasks = (SPREAD_TASKS_QUICK if quick else SPREAD_TASKS) // share
+        await Bench(report, side, cluster).read_spread(tasks)
 
 
 def _read_from_disk(path: str) -> tuple[int, float]:
@@ -153,13 +160,26 @@ class Bench:
 
     async def read_service(self, tasks: int, lines: int) -> None:
         await self._host.run("swarmlet", "init")
-        script = f"yes {TEXT} | head -n {lines // tasks}; exec sleep 1000"
-        create = ("service", "create", "--no-resolve-image", "--stop-grace-period", "0s")
-        options = ("--name", "many", "--replicas", str(tasks), IMAGE, "sh", "-c", script)
-        await self._host.run("swarmlet", *create, *options, within=300)
+        await self._create(tasks, lines // tasks)
         await self.read("of a service's tasks", "details=1", "services/many")
         await self.command("service", "logs", "many")
         await self._host.run("swarmlet", "leave", "--force", within=300)
+
+    async def read_spread(self, tasks: int) -> None:
+        await self._create(tasks, TASK_LINES)
+        await self.read("on three hosts, the last lines", "details=1&tail=1", "services/many")
+        await self.read("on three hosts, everything", "details=1", "services/many")
+
+    async def _create(self, tasks: int, lines: int) -> None:
+        """Return when the tasks of a service have written so many lines each."""
+        script = f"yes {TEXT} | head -n {lines - 1}; echo over; exec sleep 1000"
+        create = ("service", "create", "--no-resolve-image", "--stop-grace-period", "0s")
+        options = ("--name", "many", "--replicas", str(tasks), IMAGE, "sh", "-c", script)
+        await self._host.run("swarmlet", *create, *options, within=300)
+        await eventually(
+            lambda: self._host.run("swarmlet", "service", "logs", "--raw", "--tail", "1", "many"),
+            until=lambda done: done.stdout == "over\n" * tasks,
+        )
 
     async def read(self, row: str, query: str, what: str = "containers/writer") -> None:
         async with self._costs(f"logs: {row}", what.partition("/")[0]):
@@ -175,18 +195,18 @@ class Bench:
 
     @contextlib.asynccontextmanager
     async def _costs(self, row: str, listed: str = "containers") -> AsyncIterator[None]:
-        """Note time and memory above rest of daemon and zygote, and another user's wait."""
+        """Note the time of all hosts, the first one's memory above rest, another user's wait."""
         ours = [Path(f"/proc/{one.pid}") for one in self._host.processes() if not one.nested]
         for process in ours:
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a passing helper
                 (process / "clear_refs").write_text("5")  # proc(5): the peak begins anew
-        rest = _memory(ours, "VmRSS")
-        used, waits = account(self._host).cpu_seconds, [0.0]
+        rest, hosts = _memory(ours, "VmRSS"), self._cluster.lab.hosts
+        used, waits = account(*hosts).cpu_seconds, [0.0]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._look, LISTS[listed], waits)
             yield
             nursery.cancel_scope.cancel()
-        self._add(f"{row}: CPU", "s", account(self._host).cpu_seconds - used)
+        self._add(f"{row}: CPU", "s", account(*hosts).cpu_seconds - used)
         above = sum(peak - rest[process] for process, peak in _memory(ours, "VmHWM").items())
         self._add(f"{row}: memory above rest", "MiB", above / MIB)
         self._add(f"{row}: longest wait for a list", "ms", max(waits) * 1000)
