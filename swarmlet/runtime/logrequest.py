@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 from dataclasses import asdict
 from typing import Any
 
@@ -77,8 +76,9 @@ def log_request(
         "attributes": dict(log.attributes),
     }
     if not log.has_file:
-        # Zygotes outlive upgrades, and all write a file beside a server. This one is never full.
-        request |= {"path": os.devnull, "file_bytes_max": sys.maxsize}
+        # Zygotes outlive upgrades, and all write a file beside a server. This one is never full,
+        # also on 32 bits, and has no older ones: a rotation would rename the host's /dev/null.
+        request |= {"path": os.devnull, "file_bytes_max": 2**62, "files_max": 1}
     if (server := log.server) is not None:
         request["server"] = {
             **asdict(server),
