@@ -11,6 +11,8 @@ import logging
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
+import trio
+
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import (
@@ -35,6 +37,8 @@ IMAGE_PATH = "task_template.container_spec.image"
 NO_IMAGE = "scratch:latest"
 #: Characters of a digest that are shown: `sha256:` and twelve digits.
 SHORT_DIGEST = 19
+#: Seconds for the nodes to tell a new leader what they have.
+REPORTS_PATIENCE = 10.0
 
 
 class NoSuchImage(ControlError):
@@ -76,7 +80,7 @@ class ImagePinner:
             reason, advice = str(exc), advice_for_services(exc, registry_auth)
         else:
             return Pinned(f"{image}@{found.digest}")
-        known = self._newest_here(self._own(image), name)  # it may have come in the meantime
+        known = await self._once_all_have_told(image, name)  # it may have come in the meantime
         if not known and reference.registry == NO_REGISTRY:
             raise NoSuchImage(f"image {reason}")  # it says all of the below
         if not known:
@@ -95,6 +99,16 @@ class ImagePinner:
             f"image {name}: the registry did not say which version this is now ({reason}); "
             f"the swarm's own is used, {here[:SHORT_DIGEST]}",
         )
+
+    async def _once_all_have_told(self, image: str, name: str) -> set[str]:
+        """What the swarm has of *name*. A new leader has yet to hear from the nodes."""
+        with trio.move_on_after(REPORTS_PATIENCE):
+            while not (known := self._newest_here(self._own(image), name)):
+                leadership = self._leadership()
+                if leadership is None or not leadership.view.awaits_nodes():
+                    break
+                await leadership.observations.wait_beyond(leadership.observations.changes)
+        return known
 
     def known(self, name: str) -> set[str]:
         """What *name* means in the swarm; several digests if it is not known which."""

@@ -164,6 +164,11 @@ class View:
         """Whether the task's node knows the task as it is now, and has told all that it runs."""
         return task.node in self.reported and self.acknowledged.get(task.node, 0) >= task.version
 
+    def awaits_nodes(self) -> bool:
+        """Whether this leader is so new that it knows nothing yet of some node that is up."""
+        unknown = (id_ for id_, seen in self.connections.items() if seen is Connection.UNKNOWN)
+        return any(map(self.is_up, unknown))
+
     def is_up(self, node: NodeId) -> bool:
         row = self.state.nodes.get(node)
         return row is not None and row.state is NodeState.READY

@@ -6,16 +6,17 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
+import trio
 from trio.testing import MockClock
 
-from swarmlet.daemon.pinning import ImagePinner, NoSuchImage
+from swarmlet.daemon.pinning import REPORTS_PATIENCE, ImagePinner, NoSuchImage
 from swarmlet.images.errors import ImageNotFound, RegistryDenied, RegistryError, RegistryUnavailable
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import Leadership
-from swarmlet.model import NodeId, Role
+from swarmlet.model import Connection, NodeId, Role
 from swarmlet.session import HeldImage
 from tests.images.making import make_image, oci_archive, stream, tar_of
 from tests.manager.leading import lead
@@ -161,3 +162,25 @@ async def test_a_worker_does_not_say_what_a_name_means_if_a_manager_does(
     assert (await pinner.pin(NAME, "")).image == f"{NAME}@{NEW}"  # nobody else knows it
     hold(leadership, "n1", OLD, 5.0)
     assert (await pinner.pin(NAME, "")).image == f"{NAME}@{OLD}"
+
+
+async def test_a_new_leader_hears_the_nodes_before_it_says_that_none_has_the_image(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    pinner, leadership = pinner_of(tmp_path, RegistryUnavailable("offline"))
+    with pytest.raises(NoSuchImage):
+        await pinner.pin(NAME, "")
+    assert trio.current_time() == 0, "nobody is waited for"
+    leadership.observations.set_connections({NodeId("n1"): Connection.UNKNOWN})
+    with pytest.raises(NoSuchImage):
+        await pinner.pin(NAME, "")
+    assert trio.current_time() == REPORTS_PATIENCE
+
+    async def report() -> None:
+        await trio.sleep(2)
+        hold(leadership, "n1", OLD, 5.0)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(report)
+        assert (await pinner.pin(NAME, "")).image == f"{NAME}@{OLD}"
+    assert trio.current_time() == REPORTS_PATIENCE + 2
