@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import lru_cache
-from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import TypeAlias
 
 from swarmlet.numerals import is_number
@@ -27,6 +27,16 @@ def free_subnet(pool: IPNetwork, length: int, taken: Iterable[IPNetwork]) -> IPN
         if int(other.broadcast_address) >= start:
             start = (int(other.broadcast_address) // size + 1) * size
     return type(pool)((start, length)) if start <= end else None
+
+
+def ends_of(subnet: IPNetwork) -> set[IPv4Address | IPv6Address]:
+    """Return the addresses that nobody can have: the subnet's own, and broadcast.
+
+    IPv6 has no broadcast, and a /31 or /32 of IPv4 has neither (RFC 3021).
+    """
+    if subnet.version == 6:
+        return {subnet.network_address}
+    return {subnet.network_address, subnet.broadcast_address} if subnet.prefixlen < 31 else set()
 
 
 def hides(wanted: IPNetwork, used: IPNetwork, *, is_link: bool) -> bool:

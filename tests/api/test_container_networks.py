@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
 
-from swarmlet.agent.standalone.errors import Conflict
+from swarmlet.agent.standalone.errors import Conflict, Taken
 from swarmlet.agent.standalone.lifecycle import Stage
+from swarmlet.agent.standalone.networks import free_address
 from swarmlet.agent.standalone.records import Attachment, ContainerConfig, SwarmNetwork
 from tests.api.fake import H1
-from tests.api.serving import open_api
+from tests.api.serving import Api, open_api
 from tests.standalone.test_networks import record
 from tests.standalone.test_ways_out import NETWORKS
 
@@ -92,3 +94,33 @@ async def test_a_built_in_network_shows_a_container_as_the_container_shows_itsel
         shown = (await api.call("GET", f"/networks/{network}")).json["Containers"][container.id]
         mac = settings["Networks"][network]["MacAddress"]
         assert (shown["IPv4Address"], shown["MacAddress"]) == (address, mac)
+
+
+@pytest.mark.parametrize(
+    ("config", "gateway", "free"),
+    [
+        ({"Subnet": "10.9.0.0/30"}, "10.9.0.1", ["10.9.0.2"]),
+        ({"Subnet": "10.9.0.0/31"}, "10.9.0.0", ["10.9.0.1"]),
+        ({"Subnet": "10.9.0.0/31", "Gateway": "10.9.0.1"}, "10.9.0.1", ["10.9.0.0"]),
+        ({"Subnet": "10.9.0.0/32"}, "10.9.0.0", []),
+        ({"Subnet": "fd00:9::/126"}, "fd00:9::1", ["fd00:9::2", "fd00:9::3"]),
+        ({"Subnet": "fd00:9::/127"}, "fd00:9::1", []),
+        ({"Subnet": "fd00:9::/128"}, "", []),
+    ],
+)
+async def test_the_smallest_subnets_have_the_addresses_that_they_have_with_docker(
+    api: Api, config: dict[str, str], gateway: str, free: list[str]
+) -> None:
+    body = {"Name": "tiny", "EnableIPv6": ":" in config["Subnet"], "IPAM": {"Config": [config]}}
+    reply = await api.call("POST", "/networks/create", body)
+    if not gateway:
+        assert (reply.status, "failed to allocate gateway" in reply.message) == (400, True)
+        return
+    network = api.fake.nodes[H1].standalone.networks.find("tiny")
+    pool, given = network.ipv6 or network.pool, list[str]()
+    with suppress(Taken):
+        while True:
+            given.append(free_address(network, pool, given))
+    assert (pool.gateway, given) == (gateway, free)
+    counts = (await api.call("GET", "/networks/tiny")).json["Status"]["IPAM"]["Subnets"]
+    assert counts[pool.subnet]["DynamicIPsAvailable"] == len(free)

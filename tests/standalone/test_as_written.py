@@ -174,9 +174,10 @@ async def test_a_network_of_one_host_may_have_any_name_and_one_address() -> None
             await b.docker("network", "rm", name)
         refused = await b.docker("network", "create", "a/b", check=False)
         assert "is not a valid name" in refused.stderr
-        await b.docker("network", "create", "--subnet", "192.168.77.0/30", "tiny")
+        await b.docker("network", "create", "--subnet", "192.168.77.0/31", "tiny")
         await b.docker("run", "-d", "--name", "one", "--network", "tiny", "busybox", "sleep", "99")
-        assert "192.168.77.2/30" in await b.out("exec", "one", "ip", "address")
+        assert "192.168.77.1/31 scope" in await b.out("exec", "one", "ip", "address")  # no `brd`
+        await b.docker("exec", "one", "ping", "-c1", "192.168.77.0")
         second = await b.docker("run", "--rm", "--network", "tiny", "busybox", "true", check=False)
         assert "no free address" in second.stderr
 

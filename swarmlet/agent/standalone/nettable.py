@@ -41,13 +41,11 @@ from swarmlet.agent.standalone.records import (
 from swarmlet.agent.standalone.store import read_record, write_record
 from swarmlet.fields.reader import shown
 from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION, card_of
-from swarmlet.model.subnets import hides, size_in
+from swarmlet.model.subnets import ends_of, hides, size_in
 from swarmlet.session import HostView, Kind, NetworkView
 
 #: Networks of one host; each is a namespace with a bridge.
 NETWORKS_MAX = 500
-#: A subnet with fewer addresses has none for containers.
-PREFIX_MAX = 30
 
 
 class Publish(Protocol):
@@ -199,7 +197,7 @@ class NetworkTable:
                 name=name,
                 created_at=time.time(),
                 subnet=str(chosen),
-                gateway=_address_in(chosen, gateway, "gateway") or str(chosen[1]),
+                gateway=_gateway_in(chosen, gateway),
                 ip_range=_range_in(chosen, ip_range),
                 reserved={
                     name: _address_in_one(every, address, f"auxiliary address {name}")
@@ -250,7 +248,7 @@ class NetworkTable:
         surroundings = self._host.surroundings
         await surroundings.look_at_networks()
         size = size_in(asked) if ":" not in asked else 0
-        if not asked or 0 < size <= PREFIX_MAX:
+        if not asked or size:
             sized = [(pool, size or n) for pool, n in self.pools if pool.prefixlen <= (size or n)]
             try:
                 return nets.choose_subnet(
@@ -267,8 +265,6 @@ class NetworkTable:
             raise Invalid(f"subnet {asked!r}: {exc}; write for example 172.20.0.0/16") from exc
         if subnet.version != 4:
             raise Invalid(f"subnet {asked} is of IPv6, which needs --ipv6")
-        if subnet.prefixlen > PREFIX_MAX:
-            raise Invalid(f"subnet {asked} is too small: a /{PREFIX_MAX} is the least")
         for other in taken:
             if other.version == subnet.version and subnet.overlaps(other):
                 raise Forbidden(
@@ -578,10 +574,17 @@ def _address_in_one(subnets: Sequence[IPNetwork], asked: str, what: str) -> str:
     return _address_in(alike[0], asked, what)
 
 
+def _gateway_in(subnet: IPNetwork, asked: str) -> str:
+    """*asked*, or the first address that can be had. Raises Invalid."""
+    first = next((one for one in subnet if one not in ends_of(subnet)), None)
+    if first is None:
+        raise Invalid(f"failed to allocate gateway: {subnet} has no address for it; take a /64")
+    return _address_in(subnet, asked, "gateway") or str(first)
+
+
 def _pool_in(subnet: IPNetwork, asked: Pool) -> Pool:
     """Raises Invalid."""
-    gateway = _address_in(subnet, asked.gateway, "gateway") or str(subnet[1])
-    return Pool(str(subnet), gateway, _range_in(subnet, asked.ip_range))
+    return Pool(str(subnet), _gateway_in(subnet, asked.gateway), _range_in(subnet, asked.ip_range))
 
 
 def _range_in(subnet: IPNetwork, asked: str) -> str:

@@ -50,7 +50,7 @@ from swarmlet.agent.standalone.records import (
 from swarmlet.docker.switches import NO
 from swarmlet.model.attachments import NAME_OPTION, endpoint_settings, takes_ipv6
 from swarmlet.model.lans import flag_of
-from swarmlet.model.subnets import free_subnet
+from swarmlet.model.subnets import ends_of, free_subnet
 
 #: A range of addresses, and the length of the subnets that new networks get of it.
 SubnetPool: TypeAlias = tuple[IPNetwork, int]
@@ -408,9 +408,7 @@ def _first_address(network: LocalNetwork, used: Collection[str], asked: str) -> 
 def free_address(network: LocalNetwork, pool: Pool, used: Collection[str], asked: str = "") -> str:
     """Return the address *asked* for, or the next one of *pool*. Raises Taken."""
     subnet = ipaddress.ip_network(pool.subnet)
-    others = {pool.gateway, *network.reserved.values(), str(subnet.network_address)}
-    if not asked or subnet.version == 4:
-        others.add(str(subnet.broadcast_address))
+    others = {pool.gateway, *network.reserved.values(), *map(str, ends_of(subnet))}
     if asked:
         if asked in used or asked in others:
             raise Taken(f"Address already in use: {asked} is taken on network {network.name}")

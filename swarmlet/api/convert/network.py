@@ -21,7 +21,7 @@ from swarmlet.model import Network, NetworkSpec, PublishMode, Service, Task
 from swarmlet.model.attachments import SYSCTLS_OPTION, endpoint_settings
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.specs import Subnet
-from swarmlet.model.subnets import ipv6_beside, length_of, size_in
+from swarmlet.model.subnets import ends_of, ipv6_beside, length_of, size_in
 from swarmlet.model.validation import MTU_OPTION, SWARM_DRIVERS, VXLAN_OPTION, read_mtu
 from swarmlet.quickclass import dataclass
 
@@ -240,8 +240,7 @@ def write_status(document: Mapping[str, Any], held: Iterable[str]) -> dict[str, 
         subnet = ip_network(config["Subnet"])
         pool = ip_network(config.get("IPRange") or subnet)
         named = (config.get("Gateway"), *config.get("AuxiliaryAddresses", {}).values())
-        ends = {subnet.network_address, *([subnet.broadcast_address] * (subnet.version == 4))}
-        taken = given | ends | {ip_address(text) for text in named if text}
+        taken = given | ends_of(subnet) | {ip_address(text) for text in named if text}
         free = pool.num_addresses - sum(address in pool for address in taken)
         subnets[str(subnet)] = {
             "IPsInUse": sum(address in subnet for address in taken),
