@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import os
 import tarfile
 import time
@@ -202,7 +203,11 @@ async def test_diff_export_and_commit_say_what_a_container_changed(tmp_path: Pat
         # One of a container that runs, which goes on afterwards; and one of that.
         await b.docker("run", "-d", "--name", "live", "made:1", "sleep", "1000")
         await b.docker("exec", "live", "sh", "-c", "echo two > /new; rm -r /d")
-        await b.docker("commit", "live", "made:2")
+        id_ = await b.out("commit", "live", "made:2")
+        span = (*span[:3], str(int(time.time()) + 1))
+        which = (*span, "-f", "event=commit", "-f", "container=live")
+        event = json.loads(await b.out("events", *which, "--format", "{{json .Actor.Attributes}}"))
+        assert (event["comment"], event["imageID"], event["imageRef"]) == ("", id_, "made:2")
         assert await b.state("live") == "running"
         assert await b.out("run", "--rm", "--entrypoint", "cat", "made:2", "/new") == "two"
         assert (await b.docker("run", "--rm", "made:2", "ls", "/d", check=False)).code == 1

@@ -157,12 +157,8 @@ async def commit_container(call: Call) -> Answer:
         )
     if reference:
         tell_of_image(call, "tag", id_, reference.familiar)
-    more = {
-        "comment": query.text("comment"),
-        "imageID": id_,
-        "imageRef": reference.familiar if reference else "",
-    }
-    tell(call.node, container, "commit", **{key: text for key, text in more.items() if text})
+    named, comment = reference.familiar if reference else "", query.text("comment")
+    tell(call.node, container, "commit", comment=comment, imageID=id_, imageRef=named)
     return json_response({"Id": id_}, 201)
 
 
