@@ -42,8 +42,11 @@ def create(
     """Raises Conflicting, SpecError."""
     refuse_taken_name(state, Table.NETWORK, spec.name)
     if spec.ingress and state.ingress is not None:
+        # One that is only listed gives way: scripts for our first release remove none before.
+        name = state.ingress.spec.name
         raise Conflicting(
-            f"network {state.ingress.spec.name} is the ingress network already; a cluster has one"
+            f"ingress network ({name}) is already present; a swarm has one, so first "
+            f"`network rm {name}`"
         )
     if spec.ipv6 or spec.ip_range or spec.reserved:
         levels.require(state, levels.POOLS, "IPv6, IP ranges and reserved addresses of overlays")

@@ -70,6 +70,14 @@ async def test_the_ingress_network_takes_no_name_from_another_and_its_removal_is
     assert cluster_of(leadership.store.state).ingress_removed
 
 
+async def test_an_ingress_network_takes_the_place_only_of_one_that_is_not_made_yet() -> None:
+    """Docker wants `network rm ingress` first. Our first release had none to remove."""
+    control = control_of(lead(World(1)))
+    await control.create_network(NetworkSpec(name="own", ingress=True))
+    with pytest.raises(Conflicting, match=r"ingress network \(own\) is already present.* rm own`"):
+        await control.create_network(NetworkSpec(name="second", ingress=True))
+
+
 async def test_the_ingress_network_can_be_removed_before_it_is_made() -> None:
     leadership = lead(World(1))
     await control_of(leadership).asked_by("request").unlist_ingress()
