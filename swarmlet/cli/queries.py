@@ -268,6 +268,7 @@ def events(app: App, filters: Any, format_: str, since: str, until: str) -> None
     template = compile_template(format_) if format_ not in ("", "json") else None
     query = {
         "filters": filters_query(filters),
+        "strict": "1",
         "since": moment(since),
         "until": moment(until),
     }

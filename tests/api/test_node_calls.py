@@ -575,6 +575,7 @@ async def test_events_of_the_past_end_by_themselves(api: Api) -> None:
         ({"image": ["busybox:1"]}, ["i1"]),
         ({"image": ["host:5000/a"]}, ["c2"]),
         ({"image": ["host"]}, []),
+        ({"container": ["web"], "status": ["die"]}, ["c1"]),
         ({"image": ["busybox"], "type": ["container"]}, ["c1"]),
     ],
 )

@@ -18,8 +18,8 @@ VALUES_MAX = 1000
 YES_NO = frozenset({"1", "true", "0", "false"})
 
 
-def parse_filters(query: Query, known: Iterable[str]) -> Filters:
-    """Return the filters of *query*. Raises ApiError for one that is not in *known*."""
+def parse_filters(query: Query, known: Iterable[str], *, strict: bool = True) -> Filters:
+    """Return those of *query* that are *known*. Raises ApiError for another one, if *strict*."""
     text = query.text("filters")
     if text in ("", "null"):  # Go's word for a map that was never filled
         return {}
@@ -33,6 +33,8 @@ def parse_filters(query: Query, known: Iterable[str]) -> Filters:
     filters = {}
     for name, values in document.items():
         if name not in allowed:
+            if not strict:
+                continue
             shown = ", ".join(word for word in allowed if not word.startswith("_"))
             raise ApiError(400, f"invalid filter '{name[:60]}'; known here are {shown}")
         # As with Docker, a filter without values is none.

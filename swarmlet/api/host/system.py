@@ -305,7 +305,8 @@ async def _ask_leader(node: LocalNode) -> dict[str, Any] | None:
 
 async def events(call: Call) -> Answer:
     query = call.request.query
-    filters = parse_filters(query, EVENT_FILTERS)
+    # Here alone Docker passes over a filter that it does not know. Our client wants to be told.
+    filters = parse_filters(query, EVENT_FILTERS, strict=query.flag("strict"))
     since, until = query.moment("since"), query.moment("until")
     if since and until and until < since:
         raise ApiError(400, "until: is before since")
