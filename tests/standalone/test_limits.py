@@ -64,9 +64,15 @@ async def test_a_containers_limits_change_while_it_runs() -> None:
 
 async def test_a_limit_is_lifted_and_none_is_more_than_there_is() -> None:
     async with box() as b:
-        options = ("--name", "web", "--pids-limit", "30", "--restart", "on-failure:3")
-        await b.docker("run", "-d", *options, "busybox", "sleep", "99")
+        options = ("--name", "web", "--pids-limit", "20", "--restart", "on-failure:3")
+        fixed = ("--ulimit", "nofile=512", "--device", "/dev/null:/dev/sink", "--init")
+        await b.docker("run", "-d", *options, *fixed, "busybox", "sleep", "99")
         limit = ("inspect", "-f", "{{.HostConfig.PidsLimit}}", "web")
+        # What cannot be changed may be sent back as it is.
+        whole = {**(await b.inspect("web"))["HostConfig"], "PidsLimit": 30}
+        for more, status in (({}, 200), ({"Ulimits": [{"Name": "core"}]}, 400)):
+            body = json.dumps(whole | more).encode()
+            assert (await b.host.api("POST", "/containers/web/update", body)).status == status
         assert await b.out(*limit) == "30"
         for version, shown in (("1.39", "30"), ("1.40", "<nil>")):
             await b.host.api("POST", f"/v{version}/containers/web/update", b'{"PidsLimit": 0}')

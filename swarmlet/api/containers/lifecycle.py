@@ -32,6 +32,7 @@ from swarmlet.api.containers.besidetasks import with_tasks_found
 from swarmlet.api.containers.execs import terminal_size
 from swarmlet.api.containers.found import Found, all_containers, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
+from swarmlet.api.convert.containers import write_host_config
 from swarmlet.api.convert.create import read_create, read_restart
 from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
 from swarmlet.api.convert.machines import discarded_in_machine
@@ -281,6 +282,7 @@ async def update_container(call: Call) -> Answer:
     # Clients of an older API send a PidsLimit of 0 with every update.
     asked = read_limits(fields, zero_lifts_pids=not call.request.is_before(1, 40))
     changed = merge_limits(found.config.limits, asked)
+    shown = write_host_config(found.record)
     for name in (
         "CgroupParent",
         "CpuCount",
@@ -296,7 +298,9 @@ async def update_container(call: Call) -> Answer:
         "OomKillDisable",
         "Ulimits",
     ):
-        fields.refuse(name, "cannot be changed while the container lives; make another one")
+        # Programs change one limit in what `inspect` shows, and send all of it back.
+        if Fields(body).take(name) != shown.get(name):
+            fields.refuse(name, "cannot be changed while the container lives; make another one")
     if found.standalone is None:
         await _update_task(call, found, changed, restarts=says and restart != found.config.restart)
     else:
