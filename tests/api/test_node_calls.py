@@ -75,6 +75,12 @@ async def test_info_tells_what_containers_can_have(api: Api) -> None:
     assert info["Plugins"]["Log"] == ["json-file", "local", "journald", "syslog", "gelf", "fluentd"]
 
 
+async def test_info_names_the_system(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"VERSION_ID": "13"})
+    info = (await api.call("GET", "/info")).json
+    assert (info["OperatingSystem"], info["OSVersion"]) == ("Linux", "13")
+
+
 async def test_what_scripts_ask_of_the_engine(api: Api) -> None:
     engine, own = (await api.call("GET", "/version")).json["Components"]
     assert (engine["Name"], own["Name"]) == ("Engine", "swarmlet")

@@ -160,8 +160,8 @@ async def info(call: Call) -> Answer:
         "CgroupDriver": "cgroupfs",
         "CgroupVersion": str(here.cgroup_version),
         "KernelVersion": uname.release,
-        "OperatingSystem": _operating_system(),
-        "OSVersion": "",
+        "OperatingSystem": _of_system("PRETTY_NAME") or "Linux",
+        "OSVersion": _of_system("VERSION_ID"),
         "OSType": "linux",
         "Architecture": uname.machine,
         "NCPU": len(os.sched_getaffinity(0)),
@@ -383,11 +383,11 @@ def _images_of(event: Event) -> set[str]:
     return (names | {re.sub(r":[^:/]*$", "", name) for name in names}) - {""}
 
 
-def _operating_system() -> str:
+def _of_system(key: str) -> str:
     try:
-        return platform.freedesktop_os_release().get("PRETTY_NAME", "Linux")
+        return platform.freedesktop_os_release().get(key, "")
     except OSError:
-        return "Linux"
+        return ""
 
 
 ROUTES = (
