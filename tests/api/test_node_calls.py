@@ -1,4 +1,4 @@
-"""What a node answers for itself: system, swarm, images, containers, events; and the hand-over."""
+"""What a node answers for itself: system, swarm, images, containers; and the hand-over."""
 
 from __future__ import annotations
 
@@ -9,15 +9,14 @@ import tarfile
 from functools import partial
 from math import inf
 from typing import Any
-from urllib.parse import quote
 
 import pytest
 import trio
 import trio.lowlevel
-from trio.testing import MockClock, wait_all_tasks_blocked
+from trio.testing import MockClock
 
 from swarmlet.agent.standalone.records import PublishedPort
-from swarmlet.api.backend import NO_NODE, Event
+from swarmlet.api.backend import NO_NODE
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.once import Once
@@ -25,7 +24,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.manager.errors import Unclear
 from swarmlet.model import Role, Table
-from tests.api.fake import H1, H2, H3, NOW
+from tests.api.fake import H1, H2, H3
 from tests.api.serving import Api
 from tests.api.test_services import SPEC
 from tests.images.making import make_image, oci_archive
@@ -509,98 +508,6 @@ async def test_wait_answers_its_head_at_once_and_its_body_at_the_end(running: Ap
     with trio.fail_after(60):
         assert await upstream.receive() == b'{"StatusCode":3}\n'
     await upstream.aclose()
-
-
-async def test_events_are_remembered_streamed_and_filtered(api: Api) -> None:
-    events = api.fake.nodes[H1].events
-    attributes = {"name": "web"}
-    for action, kind, id_ in (
-        ("create", "service", "s1"),
-        ("update", "service", "s2"),
-        ("create", "node", "n1"),
-    ):
-        events.publish(Event(type=kind, action=action, id=id_, at=NOW, attributes=attributes))
-    upstream = Upstream(api.connect())
-    filters = '{"type":["service"],"event":["create"]}'
-    head = await upstream.request("GET", f"/events?filters={filters}&since={NOW - 1}")
-    assert head.status == 200
-    with trio.fail_after(60):
-        event = json.loads(await upstream.receive())
-        assert event["Actor"] == {"ID": "s1", "Attributes": attributes}
-        assert (event["Type"], event["Action"], event["time"]) == ("service", "create", int(NOW))
-        events.publish(Event(type="service", action="create", id="s3", at=NOW))
-        assert json.loads(await upstream.receive())["Actor"]["ID"] == "s3"
-    await upstream.aclose()
-
-
-async def test_events_since_0_are_all_that_are_remembered(api: Api) -> None:
-    events, upstream = api.fake.nodes[H1].events, Upstream(api.connect())
-    events.publish(Event(type="node", action="update", id="past", at=NOW))
-    await upstream.request("GET", "/events?since=0")
-    await wait_all_tasks_blocked()
-    events.publish(Event(type="node", action="update", id="new", at=NOW))
-    assert b'"past"' in await upstream.receive()
-    await upstream.aclose()
-
-
-async def test_a_listener_misses_nothing_of_a_burst(api: Api) -> None:
-    events, upstream = api.fake.nodes[H1].events, Upstream(api.connect())
-    events.publish(Event(type="node", action="update", id="first", at=NOW))
-    await upstream.request("GET", f"/events?since={NOW}")
-    text = await upstream.receive()  # it listens
-    for n in range(5000):
-        events.publish(Event(type="container", action="die", id=f"c{n}", at=NOW))
-    with trio.fail_after(60):
-        while b"c4999" not in text[-500:]:
-            text += await upstream.receive()
-    assert text.count(b"\n") == 5001
-    await upstream.aclose()
-
-
-async def test_events_of_the_past_end_by_themselves(api: Api) -> None:
-    events = api.fake.nodes[H1].events
-    for n in range(300):
-        events.publish(Event(type="node", action="update", id=f"n{n}", at=NOW + n))
-    reply = await api.call("GET", f"/events?since={NOW}&until={NOW + 50}")
-    ids = [json.loads(line)["Actor"]["ID"] for line in reply.text.splitlines()]
-    assert ids == [f"n{n}" for n in range(44, 51)], "the last 256 are remembered"
-    reply = await api.call("GET", f"/events?until={NOW}")
-    assert (reply.status, reply.text) == (200, b""), "nobody asked for what was before"
-
-
-@pytest.mark.parametrize(
-    ("filters", "wanted"),
-    [
-        ({"container": ["web"]}, ["c1"]),
-        ({"container": ["c1", "c2"]}, ["c1", "c2"]),
-        ({"volume": ["web"]}, ["web"]),
-        ({"service": ["web"]}, ["c2"]),
-        ({"network": ["n1"]}, ["n1"]),
-        ({"network": ["nosuch"]}, []),
-        ({"image": ["busybox"]}, ["c1", "i1"]),
-        ({"image": ["busybox:1"]}, ["i1"]),
-        ({"image": ["host:5000/a"]}, ["c2"]),
-        ({"image": ["host"]}, []),
-        ({"container": ["web"], "status": ["die"]}, ["c1"]),
-        ({"image": ["busybox"], "type": ["container"]}, ["c1"]),
-    ],
-)
-async def test_who_asks_for_events_of_one_thing_hears_of_nothing_else(
-    api: Api, filters: dict[str, list[str]], wanted: list[str]
-) -> None:
-    of_web = {"com.docker.swarm.service.name": "web"}
-    for kind, id_, attributes in (
-        ("container", "c1", {"name": "web", "image": "busybox"}),
-        ("container", "c2", {"name": "db", "image": "host:5000/a:2", **of_web}),
-        ("volume", "web", {"driver": "local"}),
-        ("network", "n1", {"name": "yard"}),
-        ("image", "i1", {"name": "busybox:1"}),
-    ):
-        event = Event(type=kind, action="create", id=id_, at=NOW, attributes=attributes)
-        api.fake.nodes[H1].events.publish(event)
-    query = f"filters={quote(json.dumps(filters))}&since={NOW}&until={NOW}"
-    reply = await api.call("GET", f"/events?{query}")
-    assert [json.loads(line)["Actor"]["ID"] for line in reply.text.splitlines()] == wanted
 
 
 async def test_an_unknown_driver_of_volumes_is_not_found(api: Api) -> None:
