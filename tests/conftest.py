@@ -6,6 +6,7 @@ import gc
 import os
 import warnings
 from collections.abc import Generator
+from pathlib import Path
 
 import hypothesis
 import pytest
@@ -24,6 +25,7 @@ hypothesis.settings.register_profile(
 )
 hypothesis.settings.load_profile("swarmlet")
 
+LEVELS = ("level3", "level4", "level5", "level6")
 #: The longest, which begin first: at the end one of them would keep the other processes waiting.
 LONG = (
     "test_twenty_daemons_through_what_happens_in_the_field",
@@ -62,6 +64,21 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_report_header() -> str:
     return f"{VARIABLE}={run_seed()} replays what is random here"
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """A run of one level imports only the files that name its mark."""
+    mark = config.option.markexpr
+    if mark in LEVELS and collection_path.match("test_*.py"):
+        return mark not in collection_path.read_text() or None
+    return None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """So no test may have the mark of a level from another file: it would never run."""
+    for mark in item.iter_markers():
+        if mark.name in LEVELS and mark.name not in item.path.read_text():
+            raise pytest.UsageError(f"{item.nodeid}: its file must name the mark {mark.name}")
 
 
 def pytest_collection_finish() -> None:
