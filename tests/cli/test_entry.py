@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import random
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmlet import plainjson
@@ -19,9 +20,12 @@ from swarmlet.cli.container_options import create_body, read_env
 from swarmlet.cli.entry import read_plain
 from swarmlet.cli.entry import run as run_line
 from swarmlet.cli.run import exec_, run
+from tests.seeds import fresh
 
 #: What a test gives to flags: right for some, wrong for others, and odd for all.
 VALUES = ("1", "64m", "30s", "80:80", "a=b", "always", "type=tmpfs,target=/t", "-x", "", "=", "é")
+#: For each command.
+LINES = 100
 
 
 def read_by_click(command: declare.Command, words: list[str]) -> dict[str, Any]:
@@ -29,30 +33,30 @@ def read_by_click(command: declare.Command, words: list[str]) -> dict[str, Any]:
     return main.Command("it", command).make_context("it", list(words)).params
 
 
-@st.composite
-def lines(draw: st.DrawFn, command: declare.Command) -> list[str]:
+def draw_line(rng: random.Random, command: declare.Command) -> list[str]:
     words = []
     options = [option for option in command.options if not isinstance(option.type, declare.File)]
-    for option in draw(st.lists(st.sampled_from(options), max_size=5)) if options else ():
-        text = draw(st.sampled_from([*option.flags, *option.off]))
+    for option in rng.choices(options, k=rng.randint(0, 5)) if options else ():
+        text = rng.choice([*option.flags, *option.off])
         if option.is_switch:
-            words.append(text + draw(st.sampled_from(["", "", "", "=true", "=false"])))
+            words.append(text + rng.choice(["", "", "", "=true", "=false"]))
             continue
-        value = draw(st.sampled_from(VALUES))
+        value = rng.choice(VALUES)
         joined = [f"{text}={value}" if text.startswith("--") else f"{text}{value}"]
-        words += draw(st.sampled_from([[text, value], joined]))
-    return words + draw(st.lists(st.sampled_from(["box", "-it", "--", "--rm", "sh"]), max_size=3))
+        words += rng.choice([[text, value], joined])
+    return words + rng.choices(["box", "-it", "--", "--rm", "sh"], k=rng.randint(0, 3))
 
 
 @pytest.mark.parametrize("place", table.PLACES)
-@given(data=st.data())
-@settings(max_examples=40)
-def test_what_is_read_without_click_is_what_click_reads(place: str, data: st.DataObject) -> None:
+def test_what_is_read_without_click_is_what_click_reads(place: str) -> None:
+    """Without Hypothesis, which takes many times as long to draw a line as we take to read it."""
     (command,) = table.load(place)
-    words = data.draw(lines(command))
-    plain = read_plain(words, command)
-    if plain is not None:  # else it is left to click
-        assert plain == read_by_click(command, words)
+    rng = random.Random(fresh(place)[0])
+    for _ in range(LINES):
+        words = draw_line(rng, command)
+        plain = read_plain(words, command)
+        if plain is not None:  # else it is left to click
+            assert plain == read_by_click(command, words), words
 
 
 def test_common_lines_need_no_click() -> None:
