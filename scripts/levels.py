@@ -35,7 +35,8 @@ CHECKS = {
     # A part that calls each library: what the lowest versions lack shows at its first use.
     "lowest versions of the libraries": [
         str(ROOT / "build" / "lowest" / "bin" / "pytest"),
-        *("-q", "-p", "no:cacheprovider", "-n", "2", "-m", "not level4 and not level5"),
+        # One worker, so that xdist is called too: each further one reads all the tests again.
+        *("-q", "-p", "no:cacheprovider", "-n", "1", "-m", "not level4 and not level5"),
         *("tests/cli", "tests/identity", "tests/images/test_registry.py", "tests/test_codec.py"),
         *("tests/inventory", "tests/stack"),
     ],
