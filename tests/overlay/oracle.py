@@ -39,27 +39,25 @@ SYSCTLS = ("ipv4/ip_forward", "ipv4/conf/all/rp_filter", "bridge/bridge-nf-call-
 def picture(host: Host) -> dict[str, Any]:
     """Return everything in the host's namespace and in those that it keeps, without chance."""
     kept = sorted((host.run_dir / "netns").glob("*"))
-    return {path.name: _namespace(path) for path in [host.namespace, *kept]}
+    return {path.name: picture_of(path) for path in [host.namespace, *kept]}
 
 
-COMMANDS = {
-    "links": "ip -j -d address",
-    "routes": "ip -j route show table all",
-    "rules": "ip -j rule",
-    "neighbours": "ip -j neigh show nud permanent",
-    "fdb": "bridge -j fdb",
-    "nft": "nft -s list ruleset",
+#: One process of ip answers them all, each in a line.
+OF_IP = {
+    "links": "address",
+    "routes": "route show table all",
+    "rules": "rule",
+    "neighbours": "neigh show nud permanent",
 }
-SEPARATOR = "=== next"
 
 
-def _namespace(path: Path) -> dict[str, Any]:
-    script = f"; echo '{SEPARATOR}'; ".join(COMMANDS.values())
-    outputs = run_in(path, "sh", "-c", script).split(f"{SEPARATOR}\n")
-    found: dict[str, Any] = dict(zip(COMMANDS, outputs, strict=True))
-    for what in COMMANDS.keys() - {"nft"}:
-        found[what] = _stable(found[what])
-    return found | {"sysctls": netns.run_in_netns(path, _sysctls)}
+def picture_of(path: Path) -> dict[str, Any]:
+    """The same of one namespace."""
+    questions = "\n".join(OF_IP.values())
+    script = f"ip -j -d -batch - <<END && bridge -j fdb && nft -s list ruleset\n{questions}\nEND"
+    *lists, rules = run_in(path, "sh", "-c", script).split("\n", len(OF_IP) + 1)
+    found = dict(zip([*OF_IP, "fdb"], map(_stable, lists), strict=True))
+    return found | {"nft": rules, "sysctls": netns.run_in_netns(path, _sysctls)}
 
 
 def _sysctls() -> dict[str, str]:
@@ -70,7 +68,7 @@ def _sysctls() -> dict[str, str]:
 
 
 def _stable(text: str) -> list[Any]:
-    return sorted((_without_chance(item) for item in json.loads(text or "[]")), key=repr)
+    return sorted((_without_chance(item) for item in json.loads(text)), key=repr)
 
 
 def _without_chance(value: Any) -> Any:

@@ -23,7 +23,7 @@ from tests.overlay.lab import (
     run_in,
     topology_of,
 )
-from tests.overlay.oracle import picture
+from tests.overlay.oracle import picture, picture_of
 from tests.overlay.shop import SHOP, WEB, wanted
 
 pytestmark = pytest.mark.level4
@@ -118,7 +118,7 @@ async def test_what_somebody_breaks_is_healed(
             run_in(place, *command)
         elif refused_in(place, *command):
             pytest.skip(f"this kernel does not let one: {damage}")
-        assert picture(host) != before, "the damage shows"
+        assert picture_of(place) != before[place.name], "the damage shows"
         assert await host.reconciler.heal()
         assert picture(host) == before
         assert await host.reconciler.heal() == 0
