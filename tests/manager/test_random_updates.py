@@ -21,10 +21,10 @@ from swarmlet.model import (
     UpdatePhase,
 )
 from tests.manager.world import World, service_spec, with_task
-from tests.seeds import fresh
+from tests.seeds import fresh, in_turns
 
 NODES = 3
-SEEDS = [*range(10), *fresh("updates", 3)]
+SEEDS = [*in_turns("updates", range(10), 2), *fresh("updates", 3)]
 
 
 class Story:

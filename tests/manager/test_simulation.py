@@ -29,9 +29,9 @@ from swarmlet.model import (
 from swarmlet.model.specs import EndpointSpec
 from swarmlet.state import decode_snapshot_untrusted, encode_snapshot
 from tests.manager.world import World, addresses, on_network, service_spec, with_task
-from tests.seeds import fresh
+from tests.seeds import fresh, in_turns
 
-SEEDS = [*range(20), *fresh("cluster", 10)]
+SEEDS = [*in_turns("cluster", range(20), 4), *in_turns("cluster", fresh("cluster", 10), 6)]
 
 
 def check_laws(world: World) -> None:

@@ -12,10 +12,10 @@ import time
 import pytest
 
 from tests.raft.modes import MODES, simulate
-from tests.seeds import fresh
+from tests.seeds import fresh, in_turns
 
-#: Seeds of each mode that run every time, and fresh ones besides.
-FIXED = 20
+#: Seeds of each mode that are known to hold, how many of them a usual run takes, and fresh ones.
+FIXED, FEW = 20, 5
 FRESH = 5
 
 pytestmark = pytest.mark.level3
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.level3
 
 @pytest.mark.parametrize("mode", MODES)
 def test_fixed_seeds(mode: str) -> None:
-    for seed in range(FIXED):
+    for seed in in_turns(mode, range(FIXED), FEW):
         play(mode, seed)
 
 

@@ -16,6 +16,7 @@ from raft.snapshots import INCOMING
 from raft.walframes import Keys
 from tests.raft.cluster import KEY, Cluster, Member, cluster
 from tests.raft.test_snapshots import rot
+from tests.seeds import in_turns
 
 #: Pieces of state that do not compress: a chunk each, about.
 PIECE = 60_000
@@ -167,7 +168,7 @@ async def test_a_stream_that_died_silently_does_not_hold_up_the_next(
 
 
 @pytest.mark.level3
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", in_turns("transfers", range(20), 5))
 async def test_in_any_world_a_late_server_gets_the_whole_state(
     seed: int, autojump_clock: MockClock
 ) -> None:

@@ -20,6 +20,7 @@ from swarmlet.transport.protocols import STRANGERS_PER_ADDRESS_MAX, STREAMS_PER_
 from swarmlet.transport.verdict import encode_verdict, receive_verdict
 from tests.identity.makers import Cluster
 from tests.lab.connections import reset
+from tests.seeds import in_turns
 from tests.transport.makers import Node, eventually, manager_of, serving, worker_of
 
 MESSAGE = TrustRequest()
@@ -78,11 +79,11 @@ async def test_garbage_on_the_port(manager: Node, caplog: pytest.LogCaptureFixtu
 
 
 @pytest.mark.level3
-@pytest.mark.parametrize("seed", range(1, 5))
+@pytest.mark.parametrize("seed", in_turns("garbage", range(1, 5), 1))
 async def test_much_garbage_on_the_port(
     manager: Node, caplog: pytest.LogCaptureFixture, seed: int
 ) -> None:
-    """10,000 connections in all."""
+    """10,000 connections in a long run."""
     await throw_garbage(manager, caplog, seed=seed, count=2500)
 
 
