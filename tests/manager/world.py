@@ -208,11 +208,15 @@ class World:
 
     def look(self) -> None:
         """Let every loop look once."""
-        self._enact(reaper.reap(self.view))
-        self._enact(orchestrator.reconcile(self.view))
-        placements, self.explanations = scheduler.schedule(self.view)
-        self._enact(placements)
-        self._enact(scheduler.connect_nodes(self.view))
+        view = self.view
+        for loop in (reaper.reap, orchestrator.reconcile, self._schedule, scheduler.connect_nodes):
+            if decisions := loop(view):  # mostly there are none, and a view costs more than a loop
+                self._enact(decisions)
+                view = self.view
+
+    def _schedule(self, view: View) -> Sequence[Decision]:
+        placements, self.explanations = scheduler.schedule(view)
+        return placements
 
     def _enact(self, decisions: Sequence[Decision]) -> None:
         for change, _ in changes_of(self.state, decisions, term=TERM, now=self.now, rng=self.rng):
