@@ -99,9 +99,11 @@ class Faults:
         self.step, self.kind, self.raised = step, kind, False
 
     def heed(self, frame: FrameType, event: str, _: Any) -> None:
-        if event != "call" or self.raised or not is_step(name := name_of(frame)):
+        if event != "call" or self.raised:
             return
-        if self.step and name != self.step:
+        if self.step and not self.step.endswith(frame.f_code.co_qualname):
+            return  # as for almost every call, so this is asked first
+        if not is_step(name := name_of(frame)) or (self.step and name != self.step):
             return
         if not begins(frame) or (self.of and not concerns(frame, self.of)):
             return

@@ -1,4 +1,7 @@
-"""Each step of a task's way fails once: the task says why, and the others notice nothing."""
+"""Each step of a task's way fails once: the task says why, and the others notice nothing.
+
+A usual run takes some of the steps, chosen by its seed; SWARMLET_LONG takes every one.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ from swarmlet.model import (
 from swarmlet.session import ItemKey, Kind, TaskAssignment
 from tests.doubles import Images, Network, Runtime, live
 from tests.faults import KINDS, Faults, heeding
-from tests.seeds import fresh
+from tests.seeds import fresh, in_turns
 
 NEIGHBOUR, VICTIM = TaskId("neighbour"), TaskId("victim")
 #: They are the boundary, which cannot contain itself.
@@ -45,6 +48,7 @@ BOUNDARY = (
 GIVEN_BACK = (TaskState.REJECTED, TaskState.FAILED)
 #: On a clock that jumps.
 PATIENCE = 3600.0
+FEW = 50
 
 
 class Host:
@@ -145,7 +149,7 @@ async def test_each_step(
     steps = await steps_of_a_life(tmp_path)
     assert len(steps) > 100, steps
     kinds = fresh("faults of a task", len(steps))
-    for step, number in zip(steps, kinds, strict=True):
+    for step, number in in_turns("steps of a task", list(zip(steps, kinds, strict=True)), FEW):
         kind = list(KINDS)[number % len(KINDS)]
         print(f"{step} raises {kind}")
         host, faults = Host(tmp_path), Faults(of=VICTIM)
