@@ -91,6 +91,22 @@ def test_every_level_of_the_suite_is_run() -> None:
     assert {marks for marks, _ in levels.LEVELS.values()} >= set(marks) - by_hand
 
 
+def test_a_level_reads_only_its_own_files_and_loses_no_test_by_it(tmp_path: Path) -> None:
+    def collect(*words: str) -> subprocess.CompletedProcess[str]:
+        argv = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-p", "tests.conftest"]
+        return subprocess.run([*argv, *words, tmp_path], cwd=ROOT, capture_output=True, text=True)
+
+    body = "import pytest\n@pytest.mark.{}\ndef test_it(): pass\n"
+    (tmp_path / "test_named.py").write_text(body.format("level4"))
+    (tmp_path / "test_hidden.py").write_text(body.format("__getattr__('level' + '4')"))
+    said = collect("-m", "level4").stdout
+    assert "test_named" in said
+    assert "test_hidden" not in said
+    whole = collect()
+    assert whole.returncode
+    assert "test_hidden.py::test_it: its file must name the mark level4" in whole.stderr
+
+
 def test_a_report_has_medians_and_the_ratio_of_ours_to_the_peers(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
