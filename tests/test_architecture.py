@@ -343,8 +343,16 @@ TEXTS = {p.relative_to(ROOT).as_posix(): p.read_text() for p in (*SOURCES, *TEST
 OURS = {name: text for name, text in TEXTS.items() if not name.startswith("tests/")}
 
 
+def statements_in(node: ast.AST) -> Iterator[ast.AST]:
+    """At any depth. ast.walk() would also go through all expressions, which import nothing."""
+    for block in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for inner in getattr(node, block, ()):
+            yield inner
+            yield from statements_in(inner)
+
+
 def imports_of(text: str) -> Iterator[str]:
-    for node in ast.walk(ast.parse(text)):
+    for node in statements_in(ast.parse(text)):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):

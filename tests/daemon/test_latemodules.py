@@ -32,8 +32,9 @@ print(*late)
 
 @pytest.mark.parametrize("is_compiled", [True, False])
 def test_late_modules_are_there_when_the_files_are_gone(is_compiled: bool, tmp_path: Path) -> None:
+    # What is compiled already comes along, but not what another process is just writing.
+    ignore = shutil.ignore_patterns("*.pyc.*" if is_compiled else "__pycache__")
     for package in ("swarmlet", "raft", "overlay"):
-        ignore = shutil.ignore_patterns("__pycache__")
         shutil.copytree(ROOT / package, tmp_path / package, ignore=ignore)
     late = "import gc\n\nlooks_for_garbage = gc.isenabled()\n"
     (tmp_path / "swarmlet" / "late.py").write_text(late)
