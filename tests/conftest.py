@@ -11,12 +11,13 @@ from pathlib import Path
 import hypothesis
 import pytest
 
-from tests.seeds import VARIABLE, run_seed
+from tests.seeds import IS_LONG, VARIABLE, run_seed
 
 # Where it finds CI in the environment, Hypothesis changes its defaults and takes no seed. With all
 # of them named here, a seed draws the same cases on any machine, however busy it is.
 hypothesis.settings.register_profile(
     "swarmlet",
+    max_examples=100 if IS_LONG else 50,
     derandomize=False,
     database=None,
     print_blob=True,

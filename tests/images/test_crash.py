@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import random
 import subprocess
 import sys
 import tempfile
@@ -14,16 +13,17 @@ import trio
 
 from swarmlet.images.store import ImageStore
 from tests.images.making import directory, stream, tar_of
+from tests.seeds import IS_LONG, fresh
 
 ROOT = Path(__file__).parent.parent.parent
 #: Steps of one run of the test; `python -m tests.images.crash FOLDER SEED 0` takes every one.
-KILLS = 40
+KILLS = 40 if IS_LONG else 15
 MEMORY = Path("/dev/shm")
 ROOTFS = tar_of(directory("etc/"), ("etc/motd", b"welcome\n"))
 
 
 def test_killed_store_keeps_its_promises(tmp_path: Path) -> None:
-    seed = random.randrange(2**32)
+    (seed,) = fresh("kills of a store")
     # Killing asks nothing of the disk, and there an fsync costs nothing.
     with tempfile.TemporaryDirectory(dir=MEMORY if os.access(MEMORY, os.W_OK) else tmp_path) as at:
         program = [sys.executable, "-m", "tests.images.crash"]

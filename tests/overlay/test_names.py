@@ -25,6 +25,7 @@ from overlay.topology import (
     Topology,
     Underlay,
 )
+from tests.seeds import IS_LONG, fresh
 
 HERE, THERE = IPv4Address("10.66.0.1"), IPv4Address("10.66.0.2")
 SHOP = Network(id=NetworkId("n1"), name="shop", vni=1, subnet=IPv4Network("10.1.0.0/24"))
@@ -32,7 +33,7 @@ OFFICE = Network(id=NetworkId("n2"), name="office", vni=2, subnet=IPv4Network("1
 VIP, WEB1, WEB2 = (IPv4Address(f"10.1.0.{number}") for number in (100, 11, 12))
 DESK = IPv4Address("10.2.0.20")
 BOTH, SHOP_ONLY = SandboxId("both"), SandboxId("shop-only")
-PACKETS = 10_000
+PACKETS = 10_000 if IS_LONG else 3000
 
 
 def attached(network: Network, address: IPv4Address, interface: str) -> Attachment:
@@ -257,7 +258,7 @@ def test_a_name_that_dns_cannot_carry_is_refused_at_the_door(name: str) -> None:
 
 def test_no_bytes_make_the_resolver_stumble() -> None:
     """Mutations of good queries: either BadMessage or a query that gets a well-formed answer."""
-    seed = random.randrange(1 << 32)
+    (seed,) = fresh("queries")
     rng = random.Random(seed)
     outcomes = {"bad": 0, "answered": 0, "not ours": 0}
     for packet in mutations(rng, PACKETS):
@@ -279,7 +280,7 @@ def test_no_bytes_make_the_resolver_stumble() -> None:
 
 def test_no_reply_from_outside_can_break_the_answer() -> None:
     """Whatever a name server sends about a name that another one stands for."""
-    seed = random.randrange(1 << 32)
+    (seed,) = fresh("replies")
     rng = random.Random(seed)
     query = dns.parse_query_untrusted(dnslib.DNSRecord.question("db").pack())
     whole = 0

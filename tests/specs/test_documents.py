@@ -6,26 +6,25 @@ A fresh seed each run, which pytest prints; SWARMLET_LONG tries every value in e
 from __future__ import annotations
 
 import logging
-import os
 import random
 from pathlib import Path
 
 import pytest
 
-from tests.seeds import fresh
+from tests.seeds import IS_LONG, fresh
 from tests.specs.leader import leader
 from tests.specs.odd import mutations
 from tests.specs.trying import KINDS, document_of
 
 #: Documents of each kind in a usual run: a few seconds for all.
-COUNTS = {"service": 400, "container": 150}
+COUNTS = {"service": 200, "container": 75}
 
 
 @pytest.mark.parametrize("kind", KINDS)
 async def test_odd_values_do_no_harm(
     kind: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    count = 0 if os.environ.get("SWARMLET_LONG") else COUNTS.get(kind, 100)
+    count = 0 if IS_LONG else COUNTS.get(kind, 50)
     (seed,) = fresh(f"odd values for a {kind}")
     caplog.set_level(logging.CRITICAL, "swarmlet")
     attempt = KINDS[kind][0]

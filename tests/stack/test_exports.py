@@ -24,11 +24,12 @@ from swarmlet.stack.manifests import read_manifests
 from swarmlet.stack.remainder import ANNOTATION, SECTION
 from swarmlet.stack.tree import Findings
 from swarmlet.stack.yamltext import read_documents
+from tests.seeds import IS_LONG
 from tests.stack import reading
 from tests.stack.reading import deployed
 from tests.stack.test_laws import FILES, VALUES
 
-few = settings(max_examples=30)
+few = settings(max_examples=30 if IS_LONG else 15)
 one_of = st.sampled_from
 
 

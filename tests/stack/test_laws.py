@@ -14,13 +14,14 @@ from swarmlet.stack.loading import load
 from swarmlet.stack.tree import Findings
 from swarmlet.stack.variables import escaped, read_variables, substitute
 from swarmlet.stack.yamltext import write_documents
+from tests.seeds import IS_LONG
 from tests.stack.reading import read, sources
 
 WORDS = st.text("ab1.-_/", min_size=1, max_size=6).map(lambda text: f"a{text}")
 VALUES = st.text("ab$#'\" :\\\n=", max_size=8)
 
 
-few = settings(max_examples=40)
+few = settings(max_examples=40 if IS_LONG else 20)
 
 
 def quoted(text: str) -> str:
