@@ -446,7 +446,8 @@ class Dispatcher:
             return
         for action in actions:
             self._actions_send.send_nowait(action)
-        if not isinstance(event, Heard):  # of which there are many, and none changes a connection
+        # These come for each node, again and again. What they change shows with the next tick.
+        if not isinstance(event, Heard | Suspected | Confirmed):
             self._leadership.observations.set_connections(self._liveness.connections)
 
     async def _act_forever(self) -> None:
