@@ -25,8 +25,9 @@ from swarmlet.api.server import LATE_ROUTES, ROUTES, make_router
 from swarmlet.model import NodeId, Role
 from tests.api.fake import H1, H2, H3, Fake
 from tests.api.test_convert import FULL
+from tests.seeds import IS_LONG
 
-REQUESTS = 10_000 if os.environ.get("SWARMLET_LONG") else 3000
+REQUESTS = 10_000 if IS_LONG else 3000
 BODIES: list[object] = [
     {},
     [],

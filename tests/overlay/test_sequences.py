@@ -8,7 +8,6 @@ SWARMLET_SEED replays a run.
 
 from __future__ import annotations
 
-import os
 import random
 import socket
 from collections.abc import Iterable, Iterator
@@ -34,7 +33,7 @@ from tests.overlay.lab import (
     topology_of,
 )
 from tests.overlay.test_isolation import PORT, send_frame
-from tests.seeds import fresh, run_seed
+from tests.seeds import IS_LONG, fresh, run_seed
 
 pytestmark = pytest.mark.level4
 
@@ -48,8 +47,7 @@ NETWORKS = tuple(
     )
     for number, name in enumerate(("red", "green", "blue"))
 )
-LONG = bool(os.environ.get("SWARMLET_LONG"))
-SEQUENCES, ROUNDS = (8, 25) if LONG else (1, 6)
+SEQUENCES, ROUNDS = (8, 25) if IS_LONG else (1, 6)
 #: Changes between two looks.
 STEPS = 5
 

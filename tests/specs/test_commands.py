@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 import shlex
 from collections.abc import Iterator
@@ -13,7 +12,7 @@ import pytest
 
 from swarmlet.cli.main import cli
 from tests.cli.world import Shell, open_shell
-from tests.seeds import fresh
+from tests.seeds import IS_LONG, fresh
 from tests.specs.odd import TEXTS
 
 #: Command lines that are right, without the options: {} is where those go.
@@ -103,7 +102,7 @@ def options_of(line: str) -> list[click.Option]:
 
 
 def lines(rng: random.Random) -> Iterator[str]:
-    every = bool(os.environ.get("SWARMLET_LONG"))
+    every = IS_LONG
     for line in LINES:
         options = options_of(line)
         pairs = [(option, value) for option in options for value in VALUES]

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-import os
 import random
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -25,7 +24,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.model import Network, NetworkId, Node, NodeId, Service, ServiceId, Table
 from swarmlet.model.validation import check_network_spec, check_node, check_service
 from swarmlet.state import Change, Guard, Put
-from tests.seeds import fresh
+from tests.seeds import IS_LONG, fresh
 from tests.specs import documents
 from tests.specs.leader import Leader, leader
 from tests.specs.odd import NUMBERS, TEXTS
@@ -122,7 +121,7 @@ async def test_an_odd_record_harms_no_other(
     async with leader(tmp_path) as opened:
         whole = await row_of(kind, opened)
         places = [(p, cls) for p, cls in scalars_in(whole) if p[0] in ("spec", "facts")]
-        for _ in range(COUNT * (50 if os.environ.get("SWARMLET_LONG") else 1)):
+        for _ in range(COUNT * (50 if IS_LONG else 1)):
             place, cls = rng.choice(places)
             value = odd_of(cls, rng)
             said = f"{'.'.join(map(str, place))} = {value!r:.100}"

@@ -8,7 +8,6 @@ tries many.
 from __future__ import annotations
 
 import inspect
-import os
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
@@ -32,14 +31,14 @@ from swarmlet.agent.standalone.records import (
     RestartPolicy,
 )
 from swarmlet.runtime.failures import RuntimeFailure
-from tests.seeds import fresh
+from tests.seeds import IS_LONG, fresh
 from tests.standalone.test_engine import engine as engine  # the fixture
 
 pytestmark = pytest.mark.level4
 
 Act = Callable[[Engine, Container], Awaitable[object]]
 #: Moments of each pair: a moment is a step of any task, of which two operations take 8 to 200.
-MOMENTS = 5 if os.environ.get("SWARMLET_LONG") else 1
+MOMENTS = 5 if IS_LONG else 1
 #: Seconds after which an operation, or a forced removal, hangs.
 HANGS_AFTER = 60.0
 

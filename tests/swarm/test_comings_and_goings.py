@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import json
-import os
 from functools import partial
 from pathlib import Path
 
@@ -14,6 +13,7 @@ import pytest
 import trio
 
 from tests.lab import eventually
+from tests.seeds import IS_LONG
 from tests.swarm.client import Crowd, Place
 from tests.swarm.cluster import Swarm, swarm
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.level5
 
 #: A busy machine has time for half of them in one update and drain; a second one takes as long.
 REQUESTS = 10_000
-ANSWERED_LEAST = REQUESTS if os.environ.get("SWARMLET_LONG") else 300
+ANSWERED_LEAST = REQUESTS if IS_LONG else 300
 #: Slow to listen, and away as soon as it is told to end.
 SERVE = """
 trap 'exit 0' TERM

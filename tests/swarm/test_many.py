@@ -6,18 +6,17 @@ SWARMLET_LONG starts 400 tasks.
 
 from __future__ import annotations
 
-import os
 import sys
 import time
 
 import pytest
 
 from tests.lab import Host, Lab, eventually
+from tests.seeds import IS_LONG
 from tests.swarm.cluster import Swarm, swarm
 
 pytestmark = pytest.mark.level5
 
-IS_LONG = bool(os.environ.get("SWARMLET_LONG"))
 TASKS, SECONDS = (400, 300.0) if IS_LONG else (12, 60.0)
 
 #: Becomes the daemon, which inherits what it has opened.

@@ -7,7 +7,6 @@ managers and the API do with such values is tried without a daemon in tests/spec
 from __future__ import annotations
 
 import json
-import os
 import random
 
 import pytest
@@ -15,7 +14,7 @@ import trio
 
 from swarmlet.api.convert.service import read_service_spec
 from tests.lab import Host, eventually
-from tests.seeds import fresh
+from tests.seeds import IS_LONG, fresh
 from tests.specs.documents import SERVICE
 from tests.specs.odd import completed, mutations
 from tests.swarm.cluster import swarm
@@ -50,7 +49,7 @@ async def remove(host: Host, id_: str) -> None:
 
 async def test_no_spec_ends_a_daemon_or_harms_its_neighbour() -> None:
     (seed,) = fresh("odd services on a daemon")
-    count = COUNT * (100 if os.environ.get("SWARMLET_LONG") else 1)
+    count = COUNT * (100 if IS_LONG else 1)
     async with swarm(1, 0) as s:
         host = s.first
         await s.create("good", "--publish", "9090:80")

@@ -7,13 +7,13 @@ stops.
 
 from __future__ import annotations
 
-import os
 import signal
 import time
 
 import pytest
 import trio
 
+from tests.seeds import IS_LONG
 from tests.swim.agents import Agent, Group, OurProgram, group, host_of
 
 pytestmark = pytest.mark.level5
@@ -30,7 +30,7 @@ async def test_twenty_processes_through_all_that_happens_in_the_field() -> None:
         await g.until(g.all_alive, PATIENCE)
         await stopped(g, 1.0)
         await stopped(g, 5.0)
-        if os.environ.get("SWARMLET_LONG"):
+        if IS_LONG:
             for count in (5, 8):
                 await stopped(g, 30.0, count)
                 # All agree at once, but those who slept have yet to read what was said of them.
