@@ -113,14 +113,14 @@ class Autoscaler:
         self._calm = {id_: calm for id_, calm in self._calm.items() if id_ in tasks}
         for service in services:
             found = [used[task.id] for task in tasks[service.id] if task.id in used]
-            await self._scale(service, found)
+            await self._scale(service, found, len(tasks[service.id]) - len(found))
 
-    async def _scale(self, service: Service, used: list[Usage]) -> None:
+    async def _scale(self, service: Service, used: list[Usage], unknown: int) -> None:
         scale, mode = service.spec.autoscale, service.spec.mode
         assert scale is not None
         assert isinstance(mode, Replicated), "the validation lets no other mode in"
         calm = self._calm.setdefault(service.id, Calm())
-        wanted = needed(scale, mode.replicas, used)
+        wanted = needed(scale, mode.replicas, used, unknown)
         replicas = calm.settle(time.monotonic(), mode.replicas, wanted)
         if replicas == mode.replicas:
             return

@@ -26,15 +26,22 @@ class Usage:
     memory_bytes: int
 
 
-def needed(scale: Autoscale, replicas: int, tasks: Sequence[Usage]) -> int:
-    """Return how many tasks would be at the target. *tasks* are those that run."""
+def needed(scale: Autoscale, replicas: int, tasks: Sequence[Usage], unknown: int = 0) -> int:
+    """Return how many tasks would be at the target. *tasks* are those that run and gave figures.
+
+    *unknown* others run too, and may be as busy as they should: they are no reason for fewer.
+    """
     shares = []
     if tasks and scale.nano_cpus:
         shares.append(sum(task.nano_cpus for task in tasks) / len(tasks) / scale.nano_cpus)
     if tasks and scale.memory_bytes:
         shares.append(sum(task.memory_bytes for task in tasks) / len(tasks) / scale.memory_bytes)
     share = max(shares, default=1.0)
-    wanted = replicas if abs(share - 1) <= TOLERANCE else math.ceil(len(tasks) * share)
+    wanted = replicas
+    if share > 1 + TOLERANCE:
+        wanted = max(replicas, math.ceil(len(tasks) * share))
+    elif share < 1 - TOLERANCE:
+        wanted = min(replicas, math.ceil(len(tasks) * share) + unknown)
     return min(max(wanted, scale.least), scale.most)
 
 

@@ -26,6 +26,12 @@ def test_as_many_as_keep_each_at_its_target(cpus: list[int], memory: int, wanted
     assert needed(SCALE, 3, [Usage(one, memory) for one in cpus]) == wanted
 
 
+def test_tasks_without_figures_are_no_reason_for_fewer() -> None:
+    assert needed(SCALE, 8, [Usage(750, 10)] * 2) == 8, "the few that run are too busy"
+    assert needed(SCALE, 8, [Usage(250, 10)] * 2, unknown=6) == 7
+    assert needed(SCALE, 8, [Usage(250, 10)] * 2) == 2, "the others wait for a node"
+
+
 def test_more_come_at_once_and_fewer_after_a_while() -> None:
     calm = Calm()
     assert calm.settle(0, 2, 5) == 5
