@@ -37,6 +37,7 @@ from swarmlet.state import ClusterState
 HostPort: TypeAlias = tuple[int, str]
 #: A service, and the number of its version.
 VersionId: TypeAlias = tuple[ServiceId, int]
+NO_DEVICE = "no device"
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,7 +185,7 @@ def why_unfit(view: View, node: Node, needs: Needs) -> str | None:
         return unknown
     for request in needs.devices:
         if not has(devices_of(view, node.id), request):
-            return f"no device {request}"
+            return f"{NO_DEVICE} {request}"
     if needs.protocols and (protocol := lacks_protocol(view, node.id, needs.protocols)):
         return f"no {protocol.upper()} in the kernel"
     for is_encrypted, asked in needs.networks:

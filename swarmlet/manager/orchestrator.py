@@ -307,7 +307,7 @@ def _fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Deci
         versions = {task.spec_version for task in good}
         if len(versions) == 1 or not updating:  # else the update decides
             decisions.extend(_retire(good[1:], Desired.SHUTDOWN))
-        if view.is_ready(good[0]):
+        if view.is_seen_ready(good[0]):
             decisions.extend(_retire(left, Desired.SHUTDOWN))
         decisions.add(_wait_for_replacing(view, service, good))
         return decisions

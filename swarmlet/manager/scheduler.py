@@ -24,6 +24,7 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.fitting import (
+    NO_DEVICE,
     HostPort,
     Load,
     Needs,
@@ -184,9 +185,11 @@ class _Places:
         if load is None or version is None or not may_keep(version.template, load.node):
             return None
         reason = why_away(self._view, load.node)
-        if reason is None:
-            if why_unfit(self._view, load.node, version.needs):
+        if reason is None and (unfit := why_unfit(self._view, load.node, version.needs)):
+            if not unfit.startswith(NO_DEVICE) or load.node.id in self._view.hosts:
                 return None
+            reason = "its devices are not known yet"
+        if reason is None:
             reason = why_full(load, version)
             if reason is None:
                 load.take(version)

@@ -97,7 +97,7 @@ def advance(
                 dirty.append(place)
             continue
         until = _good_at(view, place.new, config.monitor)
-        serves = any(view.is_ready(task) for task in place.new)
+        serves = any(view.is_seen_ready(task) for task in place.new)
         if place.old and not serves and any(view.is_ready(task) for task in place.old):
             # Begun by the update that this one takes the place of.
             if order is UpdateOrder.STOP_FIRST:
@@ -322,10 +322,17 @@ def _failures(
     """
     assert service.update
     failed: dict[tuple[int, NodeId], str] = {}
-    for task in tasks:
-        if not is_current(service, task) or task.created_at < service.spec_version_at:
-            continue
-        if view.held.get(task.id, 0.0) > config.monitor:
+    mine = [t for t in tasks if is_current(service, t) and t.created_at >= service.spec_version_at]
+    newest: dict[tuple[int, NodeId], float] = {}
+    for task in mine:
+        newest[task.place] = max(task.created_at, newest.get(task.place, 0.0))
+    for task in mine:
+        held = view.held.get(task.id, 0.0)
+        is_inherited = task.outcome is not None and task.version < view.led_from
+        if is_inherited and task.created_at < newest[task.place]:
+            # Only an earlier leader knew how long it was ready, and went on. The next task decides.
+            held = task.updated_at - task.created_at
+        if held > config.monitor:
             continue
         at = _failed_at(view, task)
         if at is not None and at >= service.update.started_at:

@@ -156,6 +156,10 @@ class View:
             return seen.ready
         return self._ran_before(task)
 
+    def is_seen_ready(self, task: Task) -> bool:
+        """Whether its node has told this leader so: only then may it take another one's place."""
+        return task.id in self.observations and self.is_ready(task)
+
     def _ran_before(self, task: Task) -> bool:
         """Whether an earlier leader placed *task*, and its node has told this one nothing yet."""
         return task.node not in self.reported and task.version < self.led_from

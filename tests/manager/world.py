@@ -81,6 +81,8 @@ class World:
         self.explanations: dict[TaskId, str] = {}
         self.hosts: dict[NodeId, HostView] = {}  # what nodes have told of them
         self.silent: set[NodeId] = set()  # nodes that are gone
+        self.unheard: set[NodeId] = set()  # nodes that have no session with a new leader yet
+        self.led_from = 0
         self.broken: set[str] = set()  # images whose containers exit at once
         self.changes = 0
         self._start_ticks = start_ticks
@@ -176,12 +178,13 @@ class World:
 
     @property
     def view(self) -> View:
-        up = frozenset(self.state.nodes.keys() - self.silent)
+        up = frozenset(self.state.nodes.keys() - self.silent - self.unheard)
         return dataclasses.replace(
-            self.told.view(self.state, now=self.now, led_from=0),
+            self.told.view(self.state, now=self.now, led_from=self.led_from),
             connections={
-                n: Connection.DISCONNECTED if n in self.silent else Connection.READY
-                for n in self.state.nodes
+                **dict.fromkeys(self.state.nodes, Connection.DISCONNECTED),
+                **dict.fromkeys(self.unheard, Connection.UNKNOWN),
+                **dict.fromkeys(up, Connection.READY),
             },
             reported=up,
             acknowledged=dict.fromkeys(up, self.state.index),
@@ -193,9 +196,17 @@ class World:
     def observations(self) -> dict[TaskId, Observation]:
         return self.told._seen
 
-    def change_leader(self) -> None:
-        """Another one leads: what was only in memory is gone, and the agents tell it again."""
+    def change_leader(self, *, looks_first: bool = False) -> None:
+        """Another one leads: what was only in memory is gone, and the agents tell it again.
+
+        *looks_first*: its loops look once before any agent has.
+        """
         before, self.told = self.told, Observations()
+        self.led_from = self.state.index + 1
+        if looks_first:
+            self.unheard = self.state.nodes.keys() - self.silent
+            self.look()
+            self.unheard = set()
         for node in sorted(self.state.nodes.keys() - self.silent):
             mine = [Report(t, s) for t, s in before._seen.items() if before._node_of[t] == node]
             self.told.report(node, mine, complete=True, now=self.now)

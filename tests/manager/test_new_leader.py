@@ -1,0 +1,104 @@
+"""What a leader does not know yet, or no longer, is not taken for a fact."""
+
+from __future__ import annotations
+
+import dataclasses
+
+from swarmlet.model import (
+    ContainerTemplate,
+    Desired,
+    FailureAction,
+    OfflinePolicy,
+    ServiceId,
+    ServiceSpec,
+    UpdateConfig,
+    UpdateOrder,
+    UpdatePhase,
+)
+from swarmlet.session import HostView
+from tests.manager.world import World, service_spec, with_task
+
+START_FIRST = UpdateConfig(monitor=2.0, order=UpdateOrder.START_FIRST)
+
+
+def spec_of(image: str, update: UpdateConfig, replicas: int = 1) -> ServiceSpec:
+    return dataclasses.replace(service_spec(replicas=replicas, image=image), update=update)
+
+
+def test_start_first_keeps_the_old_task_until_the_new_one_is_heard_to_be_ready() -> None:
+    world = World(3, start_ticks=10)
+    web = world.add_service(spec_of("busybox:1", START_FIRST))
+    world.tick(15)
+    world.update(web, spec_of("busybox:2", START_FIRST))
+    world.tick(3)
+    world.change_leader(looks_first=True)
+    assert world.images(web) == ["busybox:1"]
+    world.tick(20)
+    assert (world.images(web), world.phase(web)) == (["busybox:2"], UpdatePhase.COMPLETED)
+
+
+def test_a_drained_node_keeps_its_task_until_the_next_one_is_heard_to_be_ready() -> None:
+    world = World(3, start_ticks=10)
+    web = world.add_service(spec_of("busybox:1", START_FIRST))
+    world.tick(15)
+    (old,) = world.running(web)
+    world.drain(old.node)
+    world.tick(3)
+    world.change_leader(looks_first=True)
+    assert world.state.tasks[old.id].desired is Desired.RUNNING
+    world.tick(20)
+    assert world.nodes_of(web) not in ([], [old.node])
+
+
+def slow_update(world: World) -> ServiceId:
+    config = UpdateConfig(monitor=2.0, delay=40.0, failure_action=FailureAction.ROLLBACK)
+    web = world.add_service(spec_of("busybox:1", config, 3))
+    world.tick(6)
+    world.update(web, spec_of("busybox:2", config, 3))
+    return web
+
+
+def test_a_failure_that_the_last_leader_passed_over_rolls_nothing_back() -> None:
+    world = World(3)
+    web = slow_update(world)
+    world.tick(15)
+    (new,) = (task for task in world.running(web) if task.spec_version == 2)
+    world.fail(new.id)
+    world.tick(15)
+    world.change_leader(looks_first=True)
+    world.tick(200)
+    assert (world.images(web), world.phase(web)) == (["busybox:2"] * 3, UpdatePhase.COMPLETED)
+
+
+def test_a_version_that_fails_is_rolled_back_whenever_the_leader_changes() -> None:
+    for seconds in range(6):
+        world = World(3)
+        world.broken.add("busybox:2")
+        web = slow_update(world)
+        world.tick(seconds)
+        world.change_leader(looks_first=True)
+        world.tick(40)
+        assert world.phase(web) is UpdatePhase.ROLLBACK_COMPLETED
+
+
+def test_a_pinned_task_does_not_leave_a_node_that_has_yet_to_name_its_devices() -> None:
+    world = World(2)
+    with_card = HostView(devices=("nvidia.com/gpu:1", "nvidia.com/gpu=0"))
+    world.hosts = dict.fromkeys(world.state.nodes, with_card)
+    spec = with_task(
+        service_spec(replicas=1), container=ContainerTemplate(image="a", devices=("gpu:1",))
+    )
+    model = world.add_service(dataclasses.replace(spec, offline=OfflinePolicy.PIN))
+    world.tick(5)
+    (first,) = world.running(model)
+    world.fail(first.id)
+    del world.hosts[first.node]
+    world.change_leader()
+    world.tick(2)
+    world.hosts[first.node] = with_card
+    world.tick(20)
+    assert world.nodes_of(model) == [first.node]
+    world.hosts[first.node] = HostView()
+    world.fail(world.running(model)[0].id)
+    world.tick(40)
+    assert world.nodes_of(model) not in ([], [first.node]), "now it is known to have none"
