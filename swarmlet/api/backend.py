@@ -198,6 +198,10 @@ class Control(Protocol):
         """What the user is to know of the service that was created or updated through this."""
         ...
 
+    async def hear_nodes(self, until: Callable[[], object]) -> None:
+        """Give the nodes some seconds to report to a new leader, or *until* that is enough."""
+        ...
+
     def see_own_host(self, host: HostView) -> None:
         """Learn what the leader's host itself uses, before ports and addresses are allocated."""
         ...

@@ -20,7 +20,7 @@ class Shared:
 
 
 class Sharing(Protocol):
-    def find(self, name: str) -> Shared | None:
+    async def find(self, name: str) -> Shared | None:
         """On the leader: None if no node has it, or if the nodes have different images by that
         name."""
         ...

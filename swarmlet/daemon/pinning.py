@@ -11,8 +11,6 @@ import logging
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
-import trio
-
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import (
@@ -37,8 +35,6 @@ IMAGE_PATH = "task_template.container_spec.image"
 NO_IMAGE = "scratch:latest"
 #: Characters of a digest that are shown: `sha256:` and twelve digits.
 SHORT_DIGEST = 19
-#: Seconds for the nodes to tell a new leader what they have.
-REPORTS_PATIENCE = 10.0
 
 
 class NoSuchImage(ControlError):
@@ -71,8 +67,11 @@ class ImagePinner:
             return Pinned(image)
         own = self._own(image)
         is_id = own is not None and name not in own.references
+        swarm_first = not ask_registry or reference.registry == NO_REGISTRY
         known = self._newest_here(own, name)
-        if known and (is_id or not ask_registry or reference.registry == NO_REGISTRY):
+        if swarm_first and not is_id:
+            known = await self._once_all_have_told(image, name)
+        if known and (is_id or swarm_first):
             return Pinned(f"{image}@{_only(known, name)}")
         try:
             found = await self._store.tags.resolve(reference, registry_auth, insists=not known)
@@ -102,13 +101,9 @@ class ImagePinner:
 
     async def _once_all_have_told(self, image: str, name: str) -> set[str]:
         """What the swarm has of *name*. A new leader has yet to hear from the nodes."""
-        with trio.move_on_after(REPORTS_PATIENCE):
-            while not (known := self._newest_here(self._own(image), name)):
-                leadership = self._leadership()
-                if leadership is None or not leadership.view.awaits_nodes():
-                    break
-                await leadership.observations.wait_beyond(leadership.observations.changes)
-        return known
+        if (leadership := self._leadership()) is not None:
+            await leadership.hear_nodes(until=lambda: self._pushed(name))
+        return self._newest_here(self._own(image), name)
 
     def known(self, name: str) -> set[str]:
         """What *name* means in the swarm; several digests if it is not known which."""

@@ -47,7 +47,12 @@ class NodeSharing:
         self._pinner = pinner
         self._leadership = leadership
 
-    def find(self, name: str) -> Shared | None:
+    async def find(self, name: str) -> Shared | None:
+        if self._leadership is not None:
+            await self._leadership.hear_nodes(lambda: (found := self._find(name)) and found.nodes)
+        return self._find(name)
+
+    def _find(self, name: str) -> Shared | None:
         if self._leadership is None or self._pinner is None:
             return None
         if pinned := parse_reference(name).digest:
@@ -80,7 +85,7 @@ class NodeSharing:
         if node is None:
             return False
         name = (reference if reference.digest else reference.tagged).familiar
-        found = self.find(name) if self._leadership else await self._ask_leader(node, name)
+        found = await (self.find(name) if self._leadership else self._ask_leader(node, name))
         if found is None:
             return False
         if not await node.agent.images.bring(name, found.digest, found.nodes, runs=runs):

@@ -139,6 +139,9 @@ class Control:
         """Know what this leader's host has now, before addresses are given: a card may be new."""
         self._leadership.observations.see_host(self._own, usable_host(host))
 
+    async def hear_nodes(self, until: Callable[[], object]) -> None:
+        await self._leadership.hear_nodes(until)
+
     # Services.
 
     async def create_service(

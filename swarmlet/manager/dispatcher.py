@@ -157,6 +157,7 @@ class Dispatcher:
 
         An agent whose manager leads no more must look for the one that does.
         """
+        self._list(self._leadership.store.state.nodes.values())  # before anybody asks for them
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._push_forever)
@@ -411,7 +412,7 @@ class Dispatcher:
                 leadership.observations.fail("assignments", attempts.failed)
                 self._index = index
             self._liveness.config = _liveness_config(self._settings)
-            self._step(Listed(tuple((n.id, n.state) for n in view.state.nodes.values())))
+            self._list(view.state.nodes.values())
             for number, session in enumerate(list(self._sessions.values()), 1):
                 session.poke()
                 if number % TOLD_A_STEP == 0:
@@ -437,6 +438,9 @@ class Dispatcher:
             missed = int((trio.current_time() - due) / TICK_SECONDS)
             due += missed * TICK_SECONDS
             self._step(Tick(missed))
+
+    def _list(self, nodes: Iterable[Node]) -> None:
+        self._step(Listed(tuple((node.id, node.state) for node in nodes)))
 
     def _step(self, event: Event) -> None:
         try:

@@ -9,6 +9,7 @@ something is another one; a wake-up carries no data.
 from __future__ import annotations
 
 import logging
+import math
 import random
 import secrets
 import time
@@ -45,6 +46,8 @@ RESYNC = 30.0
 RETRY = 0.2
 #: The same after a look that failed for another reason.
 FAILED_RETRY = 5.0
+#: Seconds for the nodes to tell a new leader what they have.
+REPORTS_PATIENCE = 10.0
 
 
 Role: TypeAlias = Callable[[View, Attempt], Decisions | Steps[Decisions]]
@@ -90,6 +93,7 @@ class Leadership:
         self.led_from = store.state.index + 1
         self._refused: dict[str, set[str]] = {}  # what was logged already
         self._preset = PresetChoice(round_trips)
+        self._heard_by = math.inf
         self.writing = trio.Lock()  #: held from the look at the state to the commit
         self.time = ClusterTime(wall, time.monotonic, own=own, floor=newest_stamp(store.state))
         self.now = self.time.now
@@ -102,6 +106,16 @@ class Leadership:
             led_from=self.led_from,
             wrong_clocks=self.time.wrong_clocks(),
         )
+
+    async def hear_nodes(self, until: Callable[[], object] = lambda: False) -> None:
+        """Wait while this leader is too new to know all nodes, or *until* says that it need not.
+
+        The patience is one for the whole term: a node may be up and never open a session.
+        """
+        self._heard_by = min(self._heard_by, trio.current_time() + REPORTS_PATIENCE)
+        with trio.move_on_at(self._heard_by):
+            while self.view.awaits_nodes() and not until():
+                await self.observations.wait_beyond(self.observations.changes)
 
     async def commit(self, draft: Draft, *, bytes_max: int = STEP_BYTES_MAX) -> int:
         """Write *draft*, which was computed under the lock. Raises what Store.propose raises."""

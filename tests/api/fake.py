@@ -194,7 +194,7 @@ def engine_of(folder: Path, supervisor: Any, images: ImageStore) -> Engine:
 class FakeSharing:
     """No other node has an image."""
 
-    def find(self, name: str) -> Shared | None:
+    async def find(self, name: str) -> Shared | None:
         return None
 
     def holders(self, digests: Collection[str]) -> tuple[NodeView, ...]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import random
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from swarmlet.identity import CertificateAuthority
@@ -168,6 +168,9 @@ class FakeCluster:
 
     def find_made(self, *, repeated: bool) -> str | None:
         return None  # no request is named
+
+    async def hear_nodes(self, until: Callable[[], object]) -> None:
+        """It has heard them all."""
 
     def see_own_host(self, host: HostView) -> None:
         """It is the machine of the tests, which is none of the cluster's."""

@@ -9,13 +9,14 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.daemon.pinning import REPORTS_PATIENCE, ImagePinner, NoSuchImage
+from swarmlet.daemon.pinning import ImagePinner, NoSuchImage
+from swarmlet.daemon.sharing import NodeSharing
 from swarmlet.images.errors import ImageNotFound, RegistryDenied, RegistryError, RegistryUnavailable
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import ControlError
-from swarmlet.manager.leadership import Leadership
+from swarmlet.manager.leadership import REPORTS_PATIENCE, Leadership
 from swarmlet.model import Connection, NodeId, Role
 from swarmlet.session import HeldImage
 from tests.images.making import make_image, oci_archive, stream, tar_of
@@ -164,7 +165,40 @@ async def test_a_worker_does_not_say_what_a_name_means_if_a_manager_does(
     assert (await pinner.pin(NAME, "")).image == f"{NAME}@{OLD}"
 
 
-async def test_a_new_leader_hears_the_nodes_before_it_says_that_none_has_the_image(
+async def report_late(leadership: Leadership) -> None:
+    await trio.sleep(2)
+    hold(leadership, "n1", NEW, 6.0)
+    leadership.observations.set_connections({NodeId("n1"): Connection.READY})
+
+
+@pytest.mark.parametrize("ask_registry", [True, False])
+@pytest.mark.parametrize("has_older", [True, False])
+async def test_a_new_leader_hears_the_nodes_before_it_says_what_a_name_means(
+    has_older: bool, ask_registry: bool, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    pinner, leadership = pinner_of(tmp_path, RegistryUnavailable("offline"))
+    leadership.observations.set_connections({NodeId("n1"): Connection.UNKNOWN})
+    if has_older:
+        hold(leadership, "n2", OLD, 5.0)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(report_late, leadership)
+        assert (await pinner.pin(NAME, "", ask_registry=ask_registry)).image == f"{NAME}@{NEW}"
+    assert trio.current_time() == 2
+
+
+async def test_a_new_leader_hears_the_nodes_before_it_tells_run_that_none_has_the_image(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    pinner, leadership = pinner_of(tmp_path, RegistryUnavailable("offline"))
+    leadership.observations.set_connections({NodeId("n1"): Connection.UNKNOWN})
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(report_late, leadership)
+        found = await NodeSharing(None, pinner, leadership).find(NAME)
+    assert found is not None
+    assert [node.id for node in found.nodes] == ["n1"]
+
+
+async def test_a_node_that_never_reports_is_waited_for_once(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     pinner, leadership = pinner_of(tmp_path, RegistryUnavailable("offline"))
@@ -172,15 +206,7 @@ async def test_a_new_leader_hears_the_nodes_before_it_says_that_none_has_the_ima
         await pinner.pin(NAME, "")
     assert trio.current_time() == 0, "nobody is waited for"
     leadership.observations.set_connections({NodeId("n1"): Connection.UNKNOWN})
-    with pytest.raises(NoSuchImage):
-        await pinner.pin(NAME, "")
-    assert trio.current_time() == REPORTS_PATIENCE
-
-    async def report() -> None:
-        await trio.sleep(2)
-        hold(leadership, "n1", OLD, 5.0)
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(report)
-        assert (await pinner.pin(NAME, "")).image == f"{NAME}@{OLD}"
-    assert trio.current_time() == REPORTS_PATIENCE + 2
+    for _ in range(2):
+        with pytest.raises(NoSuchImage):
+            await pinner.pin(NAME, "")
+        assert trio.current_time() == REPORTS_PATIENCE

@@ -3,19 +3,29 @@
 from __future__ import annotations
 
 import dataclasses
+from unittest.mock import Mock
 
+import trio
+from trio.testing import MockClock
+
+from swarmlet.api.calls.call import Call
+from swarmlet.api.cluster.whereabouts import look_for
 from swarmlet.model import (
     ContainerTemplate,
     Desired,
     FailureAction,
+    Observation,
     OfflinePolicy,
     ServiceId,
     ServiceSpec,
+    TaskState,
     UpdateConfig,
     UpdateOrder,
     UpdatePhase,
 )
-from swarmlet.session import HostView
+from swarmlet.session import HostView, Report
+from tests.manager.test_control import control_of
+from tests.manager.test_dispatcher import leading
 from tests.manager.world import World, service_spec, with_task
 
 START_FIRST = UpdateConfig(monitor=2.0, order=UpdateOrder.START_FIRST)
@@ -102,3 +112,33 @@ def test_a_pinned_task_does_not_leave_a_node_that_has_yet_to_name_its_devices() 
     world.fail(world.running(model)[0].id)
     world.tick(40)
     assert world.nodes_of(model) not in ([], [first.node]), "now it is known to have none"
+
+
+async def test_exec_finds_a_container_whose_node_reports_a_moment_later(
+    autojump_clock: MockClock,
+) -> None:
+    world = World(2)
+    web = world.add_service(service_spec(replicas=1))
+    world.tick(5)
+    (task,) = world.running(web)
+    async with leading(world) as (leadership, _), trio.open_nursery() as nursery:
+
+        async def report() -> None:
+            await trio.sleep(1)
+            seen = Observation(state=TaskState.RUNNING, container="abc")
+            leadership.observations.report(task.node, [Report(task.id, seen)], complete=True, now=0)
+
+        nursery.start_soon(report)
+        call = Call(Mock(headers={}), Mock(control=control_of(leadership)), {}, Mock())
+        assert await look_for(call, "web.1") == {"Node": task.node, "Container": "abc"}
+        assert trio.current_time() == 1, "the other node is not waited for"
+
+
+async def test_the_nodes_are_awaited_also_while_the_first_assignments_are_worked_out(
+    autojump_clock: MockClock,
+) -> None:
+    world = World(2)
+    world.add_service(service_spec(replicas=1000))
+    world.look()
+    async with leading(world) as (leadership, _):
+        assert leadership.view.awaits_nodes()

@@ -17,10 +17,17 @@ PREFIX_MIN = 4
 
 async def where_is(call: Call) -> Answer:
     """What a manager asks the leader: the node and the id of a task's container."""
-    document = find_place(call.view, call.params["id"])
+    document = await look_for(call, call.params["id"])
     if document is None:
         raise NotFound("container", call.params["id"])
     return json_response(document)
+
+
+async def look_for(call: Call, reference: str) -> dict[str, str] | None:
+    """A new leader knows the containers of a node only when that has reported."""
+    if call.known is None:
+        await call.control.hear_nodes(until=lambda: find_place(call.view, reference))
+    return find_place(call.view, reference)
 
 
 def find_place(view: View, reference: str) -> dict[str, str] | None:

@@ -70,9 +70,9 @@ async def _ask_where(call: Call, reference: str) -> tuple[NodeId, str] | None:
     if not (is_own and here.state is LocalState.ACTIVE and here.role is Role.MANAGER):
         return None
     if call.node.control is not None:
-        from swarmlet.api.cluster.whereabouts import find_place  # with a swarm
+        from swarmlet.api.cluster.whereabouts import look_for  # with a swarm
 
-        document = find_place(call.node.control.view, reference)
+        document = await look_for(call, reference)
     else:
         document = await _ask_leader(call, reference)
     if document is None:

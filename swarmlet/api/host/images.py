@@ -501,7 +501,7 @@ def _write_distribution(target: Descriptor, platforms: Sequence[Platform] = ()) 
 
 async def find_shared(call: Call) -> Answer:
     """What a node asks the leader: what a name means in the swarm, and which nodes have it."""
-    found = call.node.sharing.find(call.params["name"])
+    found = await call.node.sharing.find(call.params["name"])
     if found is None:
         raise ImageNotFound(f"no node has {call.params['name']}")
     return json_response(write_shared(found))
