@@ -57,6 +57,8 @@ class Client:
         self._seconds = seconds
         self.host = host
         self._warn = warn
+        #: The last of those warnings. Empty it before a call to see whether that brings one.
+        self.warning = ""
         self.path = socket_path(host)
         self._idle: list[Connection] = []  # taken and given back whole: signals call, too
 
@@ -177,7 +179,8 @@ class Client:
                 raise Unreachable(f"{text}; see its log, and try again") from None
             raise
         if warning := answer.headers.get("warning"):
-            self._warn(warning.partition(" ")[2].partition(" ")[2].strip('"'))
+            self.warning = warning.partition(" ")[2].partition(" ")[2].strip('"')
+            self._warn(self.warning)
         return connection, answer
 
     def _connection(self) -> Connection:

@@ -42,6 +42,8 @@ POLL_SECONDS_MAX = 2.0
 PATIENCE_SECONDS = 30.0
 #: For the tasks of a removed service to stop: their grace, and the rest.
 REMOVAL_SECONDS = 120.0
+#: In the warning of a manager that answers from its own copy, before the reason (maybe_old).
+MAY_BE_OLD = "may be old: "
 
 
 class Screen(AbstractContextManager["Screen"]):
@@ -107,7 +109,7 @@ class Watcher:
     def __init__(self, client: Client, *, quiet: bool) -> None:
         self._client = client
         self._quiet = quiet
-        self._patience = _Patience()
+        self._patience = _Patience(client)
         self._ids: dict[str, str] = {}  # this and the next two by the names of the services
         self._convergences: dict[str, Convergence] = {}
         self._looks: dict[str, Look] = {}
@@ -192,9 +194,9 @@ def _tasks_of(client: Client, ids: list[str], filters: dict[str, Any]) -> dict[s
 
 def watch_removal(client: Client, id_: str, name: str, *, quiet: bool) -> None:
     """Wait until no task of a removed service is left to be stopped."""
-    filters = {"service": {id_: True}}
     _watch_tasks(
-        lambda: client.get("/tasks", filters=filters),
+        client,
+        {"service": {id_: True}},
         lambda left: Line(name, f"{left} task{'s' * (left != 1)} still to stop"),
         quiet=quiet,
         advice=f"`swarmlet node ls` shows whether a node is away; service {name} itself is removed",
@@ -203,10 +205,10 @@ def watch_removal(client: Client, id_: str, name: str, *, quiet: bool) -> None:
 
 def watch_drain(client: Client, node: str, name: str, *, quiet: bool) -> None:
     """Wait until no task runs on a drained node any more."""
-    filters = {"node": {node: True}}
     with suppress(KeyboardInterrupt):
         _watch_tasks(
-            lambda: client.get("/tasks", filters=filters),
+            client,
+            {"node": {node: True}},
             lambda left: Line(name, f"{left} task{'s' * (left != 1)} still to move"),
             quiet=quiet,
             advice=f"`swarmlet node ps {name}` shows what stays, and why",
@@ -214,13 +216,13 @@ def watch_drain(client: Client, node: str, name: str, *, quiet: bool) -> None:
 
 
 def _watch_tasks(
-    list_tasks: Callable[[], Any], line: Callable[[int], Line], *, quiet: bool, advice: str
+    client: Client, filters: Any, line: Callable[[int], Line], *, quiet: bool, advice: str
 ) -> None:
-    patience = _Patience()
+    patience = _Patience(client)
     deadline = time.monotonic() + REMOVAL_SECONDS
     with Screen(quiet=quiet) as screen:
         while True:
-            tasks = patience.ask(list_tasks)
+            tasks = patience.ask(lambda: client.get("/tasks", filters=filters))
             if tasks is not None:
                 left = sum(_is_alive(task) for task in tasks)
                 if not left:
@@ -233,7 +235,7 @@ def _watch_tasks(
 
 def watch_rotation(client: Client, *, quiet: bool) -> None:
     """Wait until every connected node has moved to the cluster's new root certificate."""
-    patience = _Patience()
+    patience = _Patience(client)
     advice = "Use `swarmlet ca` to check progress."
     with suppress(KeyboardInterrupt), Screen(quiet=quiet, advice=advice) as screen:
         while True:
@@ -253,7 +255,8 @@ def _is_alive(task: Any) -> bool:
 class _Patience:
     """Bears with a cluster that has no leader for a moment, and leaves a busy one its time."""
 
-    def __init__(self) -> None:
+    def __init__(self, client: Client) -> None:
+        self._client = client
         self._since: float | None = None
         self._asked_at = time.monotonic()
 
@@ -265,8 +268,11 @@ class _Patience:
     def ask(self, call: Callable[[], T]) -> T | None:
         """Return what *call* returns, None if it has to be tried again. Raises ClientError."""
         self._asked_at = time.monotonic()
+        self._client.warning = ""
         try:
             answer = call()
+            if reason := self._client.warning.partition(MAY_BE_OLD)[2]:
+                raise Refused(503, reason)  # that copy may lack the very change that is watched
         except ClientError as exc:
             passing = isinstance(exc, Unreachable) or (
                 isinstance(exc, Refused) and exc.status == 503

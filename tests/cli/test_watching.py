@@ -15,6 +15,7 @@ from swarmlet.cli import watching
 from swarmlet.cli.app import Failure
 from swarmlet.model import TaskState
 from swarmlet.state import Draft
+from tests.api.fake import H2
 from tests.cli.world import Shell, open_shell
 
 NAMES = [f"s{number}" for number in range(6)]
@@ -70,7 +71,7 @@ def test_a_slow_answer_makes_a_longer_pause(
     now, slept = [0.0], list[float]()
     clock = SimpleNamespace(monotonic=lambda: now[-1], sleep=slept.append)
     monkeypatch.setattr(watching, "time", clock)
-    patience = watching._Patience()
+    patience = watching._Patience(Client())
     now.append(100.0)  # what came before the question does not count
     patience.ask(lambda: now.append(100.0 + took))
     patience.pause()
@@ -179,3 +180,18 @@ def test_rm_removes_all_services_before_it_waits(
     code, out, said = shell.type("swarmlet service rm k_s0 none k_s1")
     assert (code, out, left) == (1, "k_s0\nk_s1\n", [4, 4])
     assert said == "swarmlet: service none not found\nk_s0 still runs\nk_s1 still runs\n"
+
+
+@pytest.mark.parametrize("back_at", [9, 99])
+def test_what_a_manager_knew_last_is_no_proof(shell: Shell, clock: Clock, back_at: int) -> None:
+    def lose_majority(error: str) -> None:
+        node = shell.fake.nodes[H2]
+        node.status = dataclasses.replace(node.status, error=error)
+
+    clock.events[1] = lambda: lose_majority("no manager leads")
+    clock.events[back_at] = lambda: lose_majority("")
+    code, out, said = shell.type("h2: swarmlet service create --name web a")
+    if back_at < watching.PATIENCE_SECONDS:
+        assert (code, "converged" in out, clock.now) == (0, True, back_at)
+    else:
+        assert (code, "converged" in out, "no manager leads" in said) == (1, False, True)
