@@ -24,6 +24,8 @@ STATES = (
 )  # fmt: skip
 ORDER = {state: number for number, state in enumerate(STATES, 1)}
 RUNNING = ORDER["running"]
+#: The states of an update that the leader has not ended yet.
+UNDER_WAY = ("updating", "rollback_started")
 #: Bars beyond this number tell nobody anything (the docker client draws as many).
 BARS_MAX = 20
 BAR_CHARACTERS = 50
@@ -104,6 +106,10 @@ class Convergence:
         up = {node["ID"] for node in nodes if node["Status"]["State"] != "down"}
         current = _current(tasks, up, service)
         current = {key: task for key, task in current.items() if place_of(task) not in waiting}
+        left_out = self._left_out(service, state, current)
+        if _is_global(service) and not left_out:
+            # A task that was stopped stays in the list, also where no other is to follow it.
+            current = {key: task for key, task in current.items() if not _was_stopped(task)}
         wanted = _wanted(service, current) - len(waiting)
         running = sum(_is_running(task) or _is_finished(task, service) for task in current.values())
         word = "rolling back update: " if rolls_back else ""
@@ -126,12 +132,12 @@ class Convergence:
         has_failed_since, self._failures = failures > self._failures, failures
         is_stable = running == wanted and not (_is_global(service) and not current)
         if is_stable and not (has_failed_since and self._stable_since is not None):
-            return self._verify(service, lines, state, now)
-        if self._stable_since is not None:
+            return self._verify(service, lines, state, now, may_end=wanted > 0 or not waiting)
+        is_next_node = _is_global(service) and state in UNDER_WAY and not has_failed_since
+        if self._stable_since is not None and not is_next_node:
             lines.append(Line("verify", "Detected task failure", is_error=True))
         self._stable_since = None
-        error = self._left_out(service, state, current) or self._hopeless(service, tasks, current)
-        return Look(tuple(lines), error=error)
+        return Look(tuple(lines), error=left_out or self._hopeless(service, tasks, current))
 
     def _left_out(self, service: Document, state: str, current: Mapping[str, Document]) -> str:
         """Name a place where start-first has ended with the old task; "" if there is none."""
@@ -157,10 +163,13 @@ class Convergence:
         if schedule := (service["Spec"].get("Swarmlet") or {}).get("Schedule"):
             return Look((Line("job", f"runs by its schedule: {schedule['Cron']}"),), done=True)
         down = {node["ID"] for node in nodes if node["Status"]["State"] == "down"}
+        drained = {node["ID"] for node in nodes if node["Spec"]["Availability"] == "drain"}
         places: dict[str, Document] = {}
         for task in sorted(tasks, key=lambda task: str(task["CreatedAt"])):
             before = places.get(_place(task))
-            away = _is_global(service) and task.get("NodeID", "") in down
+            node = task.get("NodeID", "")
+            is_lost = node in down or (node in drained and not _is_complete(task))
+            away = _is_global(service) and is_lost
             if not away and (before is None or not _is_complete(before)):
                 places[_place(task)] = task
         counts = service["Spec"]["Mode"].get("ReplicatedJob") or {}
@@ -176,7 +185,10 @@ class Convergence:
         failed = [task for task in tasks if _place(task) in left]
         return Look(tuple(lines), error=self._hopeless(service, failed, left))
 
-    def _verify(self, service: Document, lines: list[Line], state: str, now: float) -> Look:
+    def _verify(
+        self, service: Document, lines: list[Line], state: str, now: float, *, may_end: bool
+    ) -> Look:
+        """*may_end*: an update under way has some place that does not wait for its node."""
         if self._stable_since is None:
             self._stable_since = now
         monitor = _monitor(service)
@@ -189,12 +201,12 @@ class Convergence:
                 f"Waiting {seconds} second{'s' * (seconds != 1)} to verify that tasks are stable..."
             )
             return Look((*lines, Line("verify", text, is_news=news)))
-        if state == "rollback_started":
-            return Look(tuple(lines))  # its last tasks are being watched, and then it has an end
-        if state == "updating" and _is_global(service):
-            return Look(tuple(lines))  # nodes whose turn has not come have no new task to count
+        if state in UNDER_WAY and may_end:
+            # The leader still watches the last tasks. Or, of a global service, there are nodes
+            # whose turn has not come: they have no new task to count.
+            return Look(tuple(lines))
         verified = (*lines, Line("verify", f"Service {self._name} converged"))
-        if state == "rollback_completed" and not self._wants_rollback:
+        if state.startswith("rollback") and not self._wants_rollback:
             reason = (service.get("UpdateStatus") or {}).get("Message", "")
             return Look(verified, done=True, error=f"{self._name} was rolled back: {reason}")
         return Look(verified, done=True)
@@ -326,6 +338,10 @@ def _is_job(service: Document) -> bool:
 
 def _is_complete(task: Document) -> bool:
     return bool(task["Status"]["State"] == "complete")
+
+
+def _was_stopped(task: Document) -> bool:
+    return bool(task["Status"]["State"] == "shutdown")
 
 
 def _wanted(service: Document, current: Mapping[str, Document]) -> int:

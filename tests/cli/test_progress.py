@@ -17,7 +17,12 @@ from swarmlet.cli.progress import (
 )
 
 NODES = [
-    {"ID": f"n{n}", "Status": {"State": "ready"}, "Description": {"Hostname": f"h{n}"}}
+    {
+        "ID": f"n{n}",
+        "Spec": {"Availability": "active"},
+        "Status": {"State": "ready"},
+        "Description": {"Hostname": f"h{n}"},
+    }
     for n in (1, 2, 3)
 ]
 
@@ -263,3 +268,61 @@ def test_a_pinned_task_on_a_node_that_is_away_is_named_and_not_waited_for() -> N
     core = Convergence("web")
     assert "later: web.2: when" in texts(core.step(pinned, [task(1)], nodes, 0.0, waiting))[-2]
     assert core.step(pinned, [task(1)], nodes, 6.0, waiting).done
+
+
+def last_look(
+    row: dict[str, Any], tasks: list[dict[str, Any]], nodes: Any = NODES, **more: Any
+) -> Look:
+    """What is said when nothing has changed for long."""
+    core = Convergence("web", wants_rollback=more.pop("wants_rollback", False))
+    core.step(row, tasks, nodes, 0.0, **more)
+    return core.step(row, tasks, nodes, 1000.0, **more)
+
+
+def on_nodes(*states: str) -> list[dict[str, Any]]:
+    return [{**task(n, state), "Slot": 0} for n, state in enumerate(states, 1)]
+
+
+@pytest.mark.parametrize("replicas", [None, 2])
+@pytest.mark.parametrize("state", ["updating", "completed"])
+def test_an_update_is_over_when_the_leader_says_so(replicas: int | None, state: str) -> None:
+    """A new leader watches the last tasks anew, and may still go back."""
+    tasks = [task(1), task(2)] if replicas else on_nodes("running", "running")
+    look = last_look(service(replicas, UpdateStatus={"State": state}), tasks)
+    assert look.done is (state == "completed")
+
+
+@pytest.mark.parametrize("state", ["updating", "rollback_started"])
+def test_what_cannot_end_until_a_node_is_back_is_not_waited_for(state: str) -> None:
+    row = service(1, UpdateStatus={"State": state, "Message": "task t1 failed"})
+    is_rollback = state == "rollback_started"
+    look = last_look(row, [], waiting={"1"}, wants_rollback=is_rollback)
+    assert (look.done, look.error) == (True, "")
+    assert bool(last_look(row, [], waiting={"1"}).error) is is_rollback
+
+
+def test_a_global_service_does_not_wait_for_a_node_that_it_was_taken_off() -> None:
+    """By a drain or a label. The task that was stopped there stays in the list."""
+    tasks = on_nodes("running", "shutdown")
+    look = last_look(service(None), tasks)
+    assert (texts(look)[0], look.done) == ("overall progress: 1 out of 1 tasks", True)
+    row = service(None, UpdateStatus={"State": "completed"})
+    row["Spec"]["UpdateConfig"] |= {"Order": "start-first", "FailureAction": "continue"}
+    assert "web.n2 was not updated" in last_look(row, tasks).error
+
+
+@pytest.mark.parametrize("availability", ["active", "drain"])
+def test_a_global_job_does_not_wait_for_a_drained_node(availability: str) -> None:
+    job = service()
+    job["Spec"]["Mode"] = {"GlobalJob": {}}
+    nodes = [{**node, "Spec": {"Availability": availability}} for node in NODES]
+    look = last_look(job, on_nodes("complete", "shutdown"), nodes)
+    assert look.done is (availability == "drain")
+
+
+@pytest.mark.parametrize("state", ["preparing", "failed"])
+def test_the_turn_of_the_next_node_is_no_failure(state: str) -> None:
+    row, core = service(None, UpdateStatus={"State": "updating"}), Convergence("web")
+    core.step(row, on_nodes("running"), NODES, 0.0)
+    look = core.step(row, on_nodes("running", state), NODES, 6.0)
+    assert ("verify: Detected task failure" in texts(look)) is (state == "failed")
