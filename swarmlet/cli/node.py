@@ -183,7 +183,7 @@ def update(
 ) -> None:
     """Change the availability, the role or the labels of a node.
 
-    With --availability drain it waits until the node's tasks run elsewhere.
+    With --availability drain it waits until the node's tasks have stopped.
 
     swarmlet node update --availability drain h2
     swarmlet node update --label-add zone=north h2

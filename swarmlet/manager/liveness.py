@@ -5,7 +5,7 @@ DISCONNECTED, not DOWN: that follows only when a confirmation (the leader and ot
 to reach it) failed and the node has been silent for long enough.
 
     session open, heartbeats come                     READY
-    open, silent for *silent_after* ticks             Confirm is asked; READY unless that fails
+    open, silent for *silent_after* ticks             Confirm is asked; READY if the host answers
     closed                                            DISCONNECTED, and Confirm is asked
     host silent, last heard *down_after* ticks ago    DOWN
     host refuses, last heard *daemon_grace* ago       DOWN
