@@ -32,7 +32,7 @@ In a sandbox (connections of the task, and those that come in through the mesh):
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from itertools import product
 
 from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
@@ -410,8 +410,8 @@ def entry_chains(
         entries = [f"ct direction original ct mark set ether saddr map {{ {elements} }}"]
     chains = []
     if marks and keeps_apart:
-        same_port, notice = _keeping_apart(arrived, marks)
-        chains.append(same_port)
+        zones, notice = _keeping_apart(arrived)
+        chains.append(zones)
         entries.insert(0, notice)
     chains += [
         # TCP takes the segment size from the route to the client, which is the gateway's: that only
@@ -446,28 +446,29 @@ def entry_chains(
     return chains
 
 
-def _keeping_apart(arrived: str, marks: Mapping[str, int]) -> tuple[Chain, str]:
+def _keeping_apart(arrived: str) -> tuple[Chain, str]:
     """Return what keeps apart two connections of a client that have the same port of it.
 
-    They may, if they go to two hosts. Where both end at one task they would be one to the kernel,
-    and the second would take the answers of the first. So the first packet of the second is dropped
-    by the rule, which sees that the other is there; from the next on the chain puts it into a zone
-    of its host (the end of its MAC), and the task sees another port of the client.
+    They may, if they go to two hosts. Where both end at one task they would be one to the kernel:
+    the second would take the answers of the first, or wait for seconds if that has just ended
+    (TIME_WAIT, and timestamps that do not follow each other). So the chain puts each into a zone of
+    its host, the end of its MAC, and the kernel gives one that clashes another port of the client.
+
+    A connection that began without the chain, as before an upgrade, is not found in that zone. The
+    rule notices that and drops the packet; from the next on the chain leaves it alone.
     """
-    pairs = ", ".join(f"{mac} . {mark:#x}" for mac, mark in marks.items())
-    client = "ip saddr . tcp sport . ether saddr"
-    name = "same_port"
-    known = f"{arrived} {client} @{name} update @{name} {{ {client} }}"
-    chain = Chain(
-        name,
-        (f"{known} ct original zone set @ll,80,16",),
-        "type filter hook prerouting priority raw",
-        remembers="ipv4_addr . inet_service . ether_addr",
+    name, client = "zoneless", "ip saddr . tcp sport . ether saddr"
+    zone = "ct original zone set @ll,80,16"
+    rules = (
+        f"{arrived} {client} @{name} update @{name} {{ {client} }} return",
+        f"{arrived} meta l4proto tcp {zone}",
+        # An error is looked up in its own zone. This is the protocol of the packet that it quotes.
+        f"{arrived} icmp type {{ destination-unreachable, time-exceeded }} @th,136,8 6 {zone}",
     )
+    hook = "type filter hook prerouting priority raw"
+    chain = Chain(name, rules, hook, remembers="ipv4_addr . inet_service . ether_addr")
     notice = (
-        "tcp flags & (syn | ack) == syn ct direction original ct state established "
-        f"ct mark & {MARK_MASK:#x} == {MARK_BASE:#x} ether saddr . ct mark != {{ {pairs} }} "
-        f"update @{name} {{ {client} }} drop"
+        f"ct state new tcp flags & syn == 0 {client} != @{name} update @{name} {{ {client} }} drop"
     )
     return chain, notice
 
@@ -524,7 +525,7 @@ _RESOLVER = f"ip daddr {RESOLVER_ADDRESS} {_TO_RESOLVER}"
 
 
 def _example() -> tuple[Chain, ...]:
-    chain, notice = _keeping_apart('iifname "eth0"', {"02:00:00:00:00:01": MARK_BASE})
+    chain, notice = _keeping_apart('iifname "eth0"')
     return chain, Chain("entry", (notice,))
 
 

@@ -141,7 +141,7 @@ def test_a_kernel_without_zones_is_asked_for_none() -> None:
     (sandbox,) = cluster().sandboxes
     for keeps_apart in (True, False):
         chains = entry_chains(cluster(), sandbox, 1450, keeps_apart=keeps_apart)
-        assert ("same_port" in str(chains)) is keeps_apart
+        assert ("zone set" in str(chains)) is keeps_apart
         assert "ct mark set ether saddr" in str(chains)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -66,35 +66,6 @@ async def test_a_published_port_answers_on_every_host_and_keeps_the_client(clust
         for number in (1, 2, 3):
             answers = {await ask(cluster.client, OUTSIDE[number], 8080) for _ in range(6)}
             assert answers == {f"web{n} {OUTSIDE[100]}" for n in (1, 2, 3)}
-
-
-async def test_one_port_of_a_client_is_two_connections_by_two_hosts(cluster: Lab) -> None:
-    """Of one task, too, which sees the same client address: neither takes the other's answers."""
-    behind = (WEB[0].address(INGRESS),)
-    port = PublishedPort(protocol=Protocol.TCP, port=8090, target_port=90, backends=behind)
-    for host in cluster.hosts:
-        await host.reconciler.converge(wanted(cluster, host, published_ports=(port,)))
-    with ExitStack() as stack, trio.fail_after(PATIENCE):
-
-        def bound(namespace: Path, number: int) -> trio.socket.SocketType:
-            made = stack.enter_context(socket_in(namespace, socket.SOCK_STREAM))
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            made.bind(("", number))
-            return trio.socket.from_stdlib_socket(made)
-
-        server = bound(place(cluster, WEB[0]), 90)
-        server.listen()
-        pairs = []
-        for number in (1, 2, 3):
-            client = bound(cluster.client, 40_000)
-            await client.connect((str(OUTSIDE[number]), 8090))
-            connection, _ = await server.accept()
-            stack.callback(connection.close)
-            pairs.append((client, connection))
-        for number, (client, connection) in enumerate(pairs):
-            await client.send(b"%d" % number)
-            await connection.send(b"to " + await connection.recv(10))
-            assert await client.recv(10) == b"to %d" % number
 
 
 async def test_a_published_port_answers_the_host_itself(cluster: Lab) -> None:

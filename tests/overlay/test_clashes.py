@@ -1,0 +1,142 @@
+"""One port of a client, several hosts, and behind them one task. Level 4."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import AsyncIterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+import trio
+from trio.socket import SocketType
+
+from overlay.topology import Protocol, PublishedPort
+from tests.lab import eventually
+from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, Lab, run_in, socket_in
+from tests.overlay.shop import WEB, place, wanted
+
+pytestmark = pytest.mark.level4
+
+CLIENT_PORT, PUBLISHED_PORT, TARGET_PORT = 40_000, 8090, 90
+HOSTS = 1, 2, 3
+
+
+@dataclass
+class Ends:
+    """A client with one port, and the task that it reaches by every host."""
+
+    cluster: Lab
+    stack: ExitStack
+
+    def __post_init__(self) -> None:
+        self.task = place(self.cluster, WEB[0])
+        self._server = self._bound(self.task, TARGET_PORT)
+        self._server.listen()
+
+    async def publish(self) -> None:
+        port = PublishedPort(
+            protocol=Protocol.TCP,
+            port=PUBLISHED_PORT,
+            target_port=TARGET_PORT,
+            backends=(WEB[0].address(INGRESS),),
+        )
+        for host in self.cluster.hosts:
+            await host.reconciler.converge(wanted(self.cluster, host, published_ports=(port,)))
+
+    async def connect(self, host: int) -> tuple[SocketType, SocketType]:
+        client = self._bound(self.cluster.client, CLIENT_PORT)
+        with trio.fail_after(PATIENCE):
+            await client.connect((str(OUTSIDE[host]), PUBLISHED_PORT))
+            served, _ = await self._server.accept()
+        self.stack.callback(served.close)
+        return client, served
+
+    def _bound(self, namespace: Path, port: int) -> SocketType:
+        made = socket_in(namespace, socket.SOCK_STREAM)
+        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        made.bind(("", port))
+        return self.stack.enter_context(trio.socket.from_stdlib_socket(made))
+
+
+@pytest.fixture
+async def ends(cluster: Lab) -> AsyncIterator[Ends]:
+    with ExitStack() as stack:
+        ends = Ends(cluster, stack)
+        await ends.publish()
+        yield ends
+
+
+async def talk(client: SocketType, served: SocketType, word: bytes) -> None:
+    with trio.fail_after(PATIENCE):
+        await client.send(word)
+        await served.send(b"to " + await served.recv(10))
+        assert await client.recv(10) == b"to " + word
+
+
+async def test_no_connection_takes_the_answers_of_another(ends: Ends) -> None:
+    pairs = [await ends.connect(host) for host in HOSTS]
+    for number, (client, served) in enumerate(pairs):
+        await talk(client, served, b"%d" % number)
+
+
+async def test_no_connection_meets_what_is_left_of_the_one_before(ends: Ends) -> None:
+    """The task's socket in TIME_WAIT would refuse half of them, for their timestamps."""
+    seen = []
+    for host in HOSTS:
+        client, served = await ends.connect(host)
+        seen.append(served.getpeername())
+        served.close()
+        assert await client.recv(10) == b""
+        client.close()
+        await eventually(
+            lambda: run_in(ends.task, "ss", "-Htn", "state", "time-wait", f"sport {TARGET_PORT}"),
+            until=lambda said: f":{seen[-1][1]}" in said,
+        )
+    assert seen[0] == (str(OUTSIDE[100]), CLIENT_PORT)
+    assert {address for address, _ in seen} == {str(OUTSIDE[100])}
+    assert len(set(seen)) == len(HOSTS)
+
+
+async def test_a_connection_from_before_the_zones_goes_on(ends: Ends) -> None:
+    """The first release had none."""
+    designer = ends.cluster.hosts[0].reconciler._designer
+
+    async def design(*, zones: bool) -> None:
+        designer.keeps_apart, designer._drafts = zones, type(designer._drafts)()
+        await ends.publish()
+        assert ("zone set" in run_in(ends.task, "nft", "list", "ruleset")) is zones
+
+    await design(zones=False)
+    old = await ends.connect(2)
+    await design(zones=True)
+    new = await ends.connect(3)
+    for word in (b"a", b"b"):
+        await talk(*old, word)
+        await talk(*new, word)
+
+
+async def test_the_task_hears_that_its_answers_are_too_large(ends: Ends) -> None:
+    """From a router on the way to the client; else large answers would never arrive."""
+    await ends.connect(1)
+    _, served = await ends.connect(2)  # which the task sees at another port
+    addresses = OUTSIDE[2].packed + OUTSIDE[100].packed
+    head = struct.pack("!BBHHHBB2x", 0x45, 0, 1500, 0, 0x4000, 64, socket.IPPROTO_TCP) + addresses
+    quoted = _summed(head, 10) + struct.pack("!HHI", PUBLISHED_PORT, CLIENT_PORT, 0)
+    needs_fragments = struct.pack("!BB4xH", 3, 4, 1280)
+    router, task = (
+        trio.socket.from_stdlib_socket(socket_in(at, socket.SOCK_RAW, socket.IPPROTO_ICMP))
+        for at in (ends.cluster.client, ends.task)
+    )
+    with router, task, trio.fail_after(PATIENCE):
+        await router.sendto(_summed(needs_fragments + quoted, 2), (str(OUTSIDE[2]), 0))
+        heard = await task.recv(100)
+    assert struct.unpack("!HH", heard[-8:-4]) == (TARGET_PORT, served.getpeername()[1])
+
+
+def _summed(data: bytes, at: int) -> bytes:
+    """*data* with its checksum (RFC 1071)."""
+    total = -int.from_bytes(data, "big") % 0xFFFF
+    return data[:at] + total.to_bytes(2, "big") + data[at + 2 :]
