@@ -7,7 +7,8 @@ import pty
 import select
 import subprocess
 import termios
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
@@ -21,6 +22,8 @@ IMAGE = "busybox:latest"
 ROWS, COLUMNS = 60, 200
 #: The keys of its panels, and that of a panel's next tab.
 CONTAINERS, IMAGES, VOLUMES, NETWORKS, NEXT_TAB = "3", "4", "5", "6", "]"
+#: Seconds after which a person presses Enter again in a menu that has not closed.
+AGAIN_AFTER = 20
 
 client = docker.from_env(timeout=PATIENCE)
 
@@ -40,6 +43,23 @@ class Person:
         os.write(self._terminal, keys.encode())
         texts = (see,) if isinstance(see, str) else see
         eventually(self.look, until=lambda screen: all(text in screen for text in texts))
+
+    def remove(self, *, menu: str, left: Callable[[], Any]) -> None:
+        """Take the first choice of the *menu* for removals, and wait until nothing is *left*.
+
+        The daemon is asked once at most: the menu closes before that. A failure shows the screen.
+        """
+        self.press("d", see=menu)
+        due = 0.0
+
+        def look() -> tuple[Any, str]:
+            nonlocal due
+            if menu in (screen := self.look()) and time.monotonic() >= due:
+                due = time.monotonic() + AGAIN_AFTER
+                os.write(self._terminal, b"\r")
+            return left(), screen
+
+        eventually(look, until=lambda found: not found[0])
 
 
 @contextmanager
@@ -96,9 +116,7 @@ def steer_a_container() -> None:
         person.press("r", see="running")
         box.kill()
         person.press("", see="exited (137)")
-        person.press("d", see="remove with volumes")
-        person.press("\r")
-        eventually(partial(client.api.containers, all=True), until=lambda left: not left)
+        person.remove(menu="remove with volumes", left=partial(client.api.containers, all=True))
 
 
 def look_at_the_rest() -> None:
@@ -110,13 +128,9 @@ def look_at_the_rest() -> None:
         person.press("", see=("lazy-volume", "aaa-network"))
         person.press(IMAGES, see=("aaa:second", "COMMAND"))
         person.press(VOLUMES, see=("for-nothing", volume.attrs["Mountpoint"]))
-        person.press("d", see="force remove")
-        person.press("\r")
-        eventually(client.volumes.list, until=lambda left: not left)
+        person.remove(menu="force remove", left=client.volumes.list)
         person.press(NETWORKS, see=network.id)
-        person.press("d", see="docker network rm")
-        person.press("\r")
-        eventually(partial(client.api.networks, ["aaa-network"]), until=lambda left: not left)
+        person.remove(menu="docker network rm", left=partial(client.api.networks, ["aaa-network"]))
 
 
 if __name__ == "__main__":
