@@ -455,15 +455,17 @@ def _keeping_apart(arrived: str) -> tuple[Chain, str]:
     its host, the end of its MAC, and the kernel gives one that clashes another port of the client.
 
     A connection that began without the chain, as before an upgrade, is not found in that zone. The
-    rule notices that and drops the packet; from the next on the chain leaves it alone.
+    rule notices that and drops the packet; from the next on the chain leaves it alone. Datagrams
+    just go on from another port.
     """
     name, client = "zoneless", "ip saddr . tcp sport . ether saddr"
     zone = "ct original zone set @ll,80,16"
     rules = (
         f"{arrived} {client} @{name} update @{name} {{ {client} }} return",
-        f"{arrived} meta l4proto tcp {zone}",
+        f"{arrived} meta l4proto {{ tcp, udp }} {zone}",
         # An error is looked up in its own zone. This is the protocol of the packet that it quotes.
-        f"{arrived} icmp type {{ destination-unreachable, time-exceeded }} @th,136,8 6 {zone}",
+        f"{arrived} icmp type {{ destination-unreachable, time-exceeded }} "
+        f"@th,136,8 {{ 6, 17 }} {zone}",
     )
     hook = "type filter hook prerouting priority raw"
     chain = Chain(name, rules, hook, remembers="ipv4_addr . inet_service . ether_addr")

@@ -140,3 +140,26 @@ def _summed(data: bytes, at: int) -> bytes:
     """*data* with its checksum (RFC 1071)."""
     total = -int.from_bytes(data, "big") % 0xFFFF
     return data[:at] + total.to_bytes(2, "big") + data[at + 2 :]
+
+
+async def test_each_datagram_is_answered_by_the_host_that_was_asked(cluster: Lab) -> None:
+    """As of a resolver or a telephone that speaks to all of them from one socket."""
+    behind = (WEB[0].address(INGRESS),)
+    port = PublishedPort(
+        protocol=Protocol.UDP, port=PUBLISHED_PORT, target_port=TARGET_PORT, backends=behind
+    )
+    for host in cluster.hosts:
+        await host.reconciler.converge(wanted(cluster, host, published_ports=(port,)))
+    client, task = (
+        trio.socket.from_stdlib_socket(socket_in(at, socket.SOCK_DGRAM))
+        for at in (cluster.client, place(cluster, WEB[0]))
+    )
+    with client, task, trio.fail_after(PATIENCE):
+        await task.bind(("", TARGET_PORT))
+        senders = {}
+        for host in HOSTS:
+            await client.sendto(b"?", (str(OUTSIDE[host]), PUBLISHED_PORT))
+            _, senders[host] = await task.recvfrom(10)
+        for host, sender in senders.items():
+            await task.sendto(b"!", sender)
+            assert await client.recvfrom(10) == (b"!", (str(OUTSIDE[host]), PUBLISHED_PORT))
