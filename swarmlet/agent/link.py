@@ -66,7 +66,8 @@ ERROR_CHARACTERS_MAX = 2048
 HEARTBEATS_MISSED_MAX = 3
 REDIRECTS_MAX = 3
 #: Seconds for a session to open, if a node leaves for good while it has none, as just after it got
-#: another role: without a farewell its tasks would be missed for half a minute.
+#: another role: without a farewell its tasks would be missed for half a minute. As long again
+#: for the leader to read the farewell.
 PARTING_PATIENCE = 2.0
 #: Probes for the leader under way at once.
 PROBES_MAX = 16
@@ -168,6 +169,12 @@ class Link:
                     await self._stream.send(Farewell(seconds))
                 except OSError as exc:
                     logger.debug("farewell not sent reason=%s", exc)
+        if not seconds:
+            # The leader closes the session when it has read this. If we did so first, its next
+            # write could fail and end the session with the farewell unread.
+            with trio.move_on_after(PARTING_PATIENCE):
+                while self.connected:
+                    await self._changed.wait()
 
     async def run(self) -> None:
         """Keep a session up, until cancelled or after a farewell for good."""
@@ -295,6 +302,7 @@ class Link:
             self._complain(f"manager {address}:{port}: {leaf_of(failures)}")
         finally:
             self._stream, self.connected = None, False
+            self._changed.ring()
             logger.info("session closed manager=%s reason=%s", stream.peer, self.last_error)
 
     def _complain(self, text: str) -> None:

@@ -148,6 +148,7 @@ class _Watch:
     next_confirm: int = 0
     found: Reach = Reach.ALIVE  # by the last confirmation, or since it was heard
     planned_until: int = 0
+    parted: bool = False  # it has said that it leaves for good
 
 
 class Liveness:
@@ -220,7 +221,7 @@ class Liveness:
     def _opened(self, watch: _Watch, node: NodeId) -> list[Action]:
         watch.open = watch.known = watch.served = True
         watch.heard, watch.left = self._now, None
-        watch.found, watch.planned_until = Reach.ALIVE, 0
+        watch.found, watch.planned_until, watch.parted = Reach.ALIVE, 0, False
         if watch.state is NodeState.DOWN:
             return [SetNodeState(node, NodeState.READY)]
         return []
@@ -233,9 +234,8 @@ class Liveness:
         return []
 
     def _parted(self, watch: _Watch) -> list[Action]:
-        """Treat its farewell as a failed confirmation, but not as a sign of a fault here."""
-        watch.found, watch.served = Reach.SILENT, False
-        watch.heard = self._now - self._config.down_after
+        """Its farewell outweighs every confirmation, and does not count as a fault here."""
+        watch.parted, watch.served = True, False
         return []
 
     def _confirm(self, watch: _Watch, node: NodeId) -> list[Action]:
@@ -279,6 +279,8 @@ class Liveness:
             return [SetNodeState(node, NodeState.READY)] if is_back else []
         if watch.state is NodeState.DOWN or node == self._own or self._now < watch.planned_until:
             return []
+        if watch.parted:
+            return [SetNodeState(node, NodeState.DOWN)]
         if silent >= self._patience(watch.found):
             if self._now < self._hold_until:
                 return []

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
@@ -14,6 +15,7 @@ from swarmlet import wire
 from swarmlet.agent.link import (
     BACKOFF_MIN,
     HELD_AFTER,
+    PARTING_PATIENCE,
     REPORT_BURST,
     REPORT_INTERVAL,
     STAGGER,
@@ -170,6 +172,31 @@ async def test_who_leaves_before_its_session_is_open_says_farewell(
         assert message.seconds == 0
         await stream.aclose()  # and the link asks for no other session
     assert managers.count == 1
+
+
+@pytest.mark.parametrize("leader_reads_after", [1.0, 1000.0])
+async def test_who_leaves_waits_a_while_for_the_leader_to_read_its_farewell(
+    autojump_clock: MockClock, leader_reads_after: float
+) -> None:
+    managers = Managers()
+    link = make_link(managers, dict, [LEADER])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        _, stream = await managers.next()
+        await stream.receive()
+        await stream.send(WELCOME)
+        await link.wait_connected()
+        began = trio.current_time()
+
+        async def read_late() -> None:
+            await trio.sleep(leader_reads_after)
+            await stream.aclose()
+
+        nursery.start_soon(read_late)
+        await link.farewell(0.0)
+        waited = trio.current_time() - began
+        nursery.cancel_scope.cancel()
+    assert waited == pytest.approx(min(leader_reads_after, PARTING_PATIENCE))
 
 
 async def test_a_leader_that_ends_every_session_is_not_asked_without_a_pause(

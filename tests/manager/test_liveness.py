@@ -10,6 +10,7 @@ from swarmlet.manager.liveness import (
     Closed,
     Confirm,
     Confirmed,
+    Event,
     Heard,
     HeldBack,
     Listed,
@@ -221,3 +222,13 @@ def test_a_new_leader_does_not_take_unopened_sessions_for_a_mass_disconnect() ->
         core.step(Opened(node))
     core.step(Confirmed(others[0], Reach.SILENT))
     assert SetNodeState(others[0], NodeState.DOWN) in tick(core, 8)
+
+
+@pytest.mark.parametrize(
+    "late", [Confirmed(A, Reach.REFUSED), Confirmed(A, Reach.ALIVE), Tick(missed=3)]
+)
+def test_nothing_that_comes_after_a_farewell_takes_it_back(core: Liveness, late: Event) -> None:
+    """A node that has just changed its role is still being asked for: its session had closed."""
+    for event in (Parted(A), Closed(A), late):
+        core.step(event)
+    assert tick(core, 1) == [SetNodeState(A, NodeState.DOWN)]
