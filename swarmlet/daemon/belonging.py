@@ -75,6 +75,8 @@ SESSION_PATIENCE = 15.0
 VOTE_PATIENCE = 15.0
 #: Seconds that a leaving node waits for the role that the swarm wants of it.
 ROLE_PATIENCE = 15.0
+#: Seconds of these that a manager without a leader waits to hear that it was demoted.
+DEMOTION_PATIENCE = 5.0
 #: Writes to the disk what a node begins with.
 Preparation = Callable[[], Awaitable[tuple[Membership, Credentials, "Founding | None"]]]
 #: Seconds in which a starting node hears of the others: until then it reports none as away.
@@ -490,10 +492,12 @@ class Belonging:
         """A manager that was demoted a moment ago is a worker soon."""
         with trio.move_on_after(ROLE_PATIENCE):
             while (node := self.node) is not None and node.manager is not None:
-                own = node.manager.store.state.nodes.get(node.id)
-                if own is None or own.spec.role is node.role:
+                gone = self._node_gone
+                with trio.move_on_after(DEMOTION_PATIENCE):
+                    await wait_any([partial(_hear_of_role, node), gone.wait])
+                if not gone.is_set() and not _is_changing_role(node):
                     return
-                await self._node_gone.wait()
+                await gone.wait()
                 async with self._changing:
                     pass  # the other life has begun
 
@@ -518,3 +522,18 @@ class Belonging:
             await wait_any([node.agent.link.wait_connected, gone.wait])
         if self._excused_until == until:  # else the next change has begun
             self._excused_until = 0.0
+
+
+async def _hear_of_role(node: Node) -> None:
+    """Return once this manager knows what was decided before, maybe at another manager."""
+    assert node.manager is not None
+    if not _is_changing_role(node) and not await node.manager.has_leader():
+        await trio.sleep_forever()  # no leader tells it; if its session does, this life ends
+
+
+def _is_changing_role(node: Node) -> bool:
+    """A manager that is out of Raft already, or not yet in it, is told by its session alone."""
+    assert node.manager is not None
+    stored = node.manager.store.state.nodes.get(node.id)
+    told = node.agent.find_node(node.id)
+    return Role.WORKER in (node.role, stored and stored.spec.role, told and told.role)

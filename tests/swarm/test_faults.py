@@ -352,6 +352,13 @@ async def test_a_manager_is_demoted_a_worker_promoted_and_a_node_removed() -> No
         await wait_only_manager(h1)
         last = await h1.run("swarmlet", "node", "demote", "h1", check=False)
         assert "last manager" in last.stderr
+        # Demoted elsewhere, when it has hardly begun as a manager: its own store may not know.
+        await h1.run("swarmlet", "node", "promote", "h3")
+        await eventually(
+            lambda: h3.api("GET", "/info"),
+            until=lambda got: json.loads(got.body)["Swarm"]["ControlAvailable"],
+        )
+        await h1.run("swarmlet", "node", "demote", "h3")
         await h3.run("swarmlet", "leave")
         await eventually(s.nodes, until=lambda nodes: nodes["h3"]["Status"]["State"] == "down")
         await h1.run("swarmlet", "node", "rm", "h3")
