@@ -56,6 +56,23 @@ async def test_a_spec_that_does_not_fit_into_the_log_is_refused_with_advice() ->
         await control.create_service(with_task(service_spec(), container=container))
 
 
+async def test_a_service_with_300_kb_of_environment_can_be_changed() -> None:
+    """Its row holds the previous spec, too."""
+    leadership = lead(World(1))
+    control = control_of(leadership)
+
+    def large(letter: str) -> ServiceSpec:
+        env = tuple(f"{name}={letter * 100_000}" for name in "ABC")
+        return with_task(service_spec(), container=ContainerTemplate(image="busybox:1", env=env))
+
+    await control.create_service(large("a"))
+    for letter in "bc":
+        (service,) = leadership.store.state.services.values()
+        await control.update_service(service.id, large(letter), version=service.version)
+    (service,) = leadership.store.state.services.values()
+    assert service.spec.task.container.env == large("c").task.container.env
+
+
 async def test_the_ingress_network_takes_no_name_from_another_and_its_removal_is_noted() -> None:
     leadership = lead(World(1))
     control = control_of(leadership)
