@@ -157,9 +157,9 @@ async def test_each_datagram_is_answered_by_the_host_that_was_asked(cluster: Lab
     with client, task, trio.fail_after(PATIENCE):
         await task.bind(("", TARGET_PORT))
         senders = {}
-        for host in HOSTS:
-            await client.sendto(b"?", (str(OUTSIDE[host]), PUBLISHED_PORT))
-            _, senders[host] = await task.recvfrom(10)
-        for host, sender in senders.items():
+        for number in HOSTS:
+            await client.sendto(b"?", (str(OUTSIDE[number]), PUBLISHED_PORT))
+            _, senders[number] = await task.recvfrom(10)
+        for number, sender in senders.items():
             await task.sendto(b"!", sender)
-            assert await client.recvfrom(10) == (b"!", (str(OUTSIDE[host]), PUBLISHED_PORT))
+            assert await client.recvfrom(10) == (b"!", (str(OUTSIDE[number]), PUBLISHED_PORT))
