@@ -51,7 +51,10 @@ def die_when_armed(run_dir: str) -> None:
         if wanted != last:
             made, last = 0, wanted
         if made == last:
-            os.unlink(armed)  # the next zygote lives
+            try:
+                os.unlink(armed)  # the next zygote lives
+            except FileNotFoundError:
+                return  # the test has taken it back, and counts on this one
             os.kill(zygote, signal.SIGKILL)
         made += 1
         os.write(calls, b".")

@@ -11,12 +11,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 from swarmlet.runtime.audit import probes
 from swarmlet.runtime.audit.outside import NAMESPACES, Look, examine
 from swarmlet.runtime.audit.reach import Mounted, devices, folders, mounted_of
 from swarmlet.runtime.plan import device_rules
 from swarmlet.runtime.spec import DeviceRule, Namespaces, Resources
+from tests.lab import eventually
 from tests.runtime.lab import Lab, cgroup_roots
 from tests.standalone.box import box
 
@@ -57,6 +59,10 @@ def audit(*words: str, code: int) -> dict[str, Any]:
     return found
 
 
+def audit_folders() -> set[Path]:
+    return set(Path("/var/tmp").glob("swarmlet-audit-*"))
+
+
 def opened(found: dict[str, Any]) -> dict[str, str]:
     return {f["name"]: f["why"] for f in found["findings"] if f["result"] == "open"}
 
@@ -68,6 +74,7 @@ def results(found: dict[str, Any]) -> dict[str, str]:
 @pytest.mark.level4
 def test_all_is_held_by_default() -> None:
     parent = f"swarmlet-test-audit-{os.getpid()}"
+    earlier = audit_folders()
     found = audit("--cgroup-parent", parent, code=0)
     assert opened(found) == {}
     names = {f["name"] for f in found["findings"]}
@@ -77,7 +84,9 @@ def test_all_is_held_by_default() -> None:
     assert "killed at the limit of 64 MiB" in why["memory"]
     assert "refused after" in why["processes"]
     assert not [root for root in cgroup_roots() if Path(root, parent).exists()]
-    assert not list(Path("/var/tmp").glob("swarmlet-audit-*"))
+    # Those of audits that run beside this one go when they end.
+    new = audit_folders() - earlier
+    trio.run(eventually, lambda: new.isdisjoint(audit_folders()))
 
 
 @pytest.mark.level4
@@ -136,7 +145,7 @@ async def test_the_command_audits_what_docker_run_has_made() -> None:
         assert "has not run yet" in refused.stderr
         given = ("-v", "/etc:/host/etc:ro", "-v", f"{b.host.run_dir}:/host/run")
         await b.docker(
-            "run", "-d", "--name", "all", "--privileged", *given, "busybox", "sleep", "99"
+            "run", "-d", "--name", "all", "--privileged", *given, "busybox", "sleep", "1000"
         )
         before = (await b.docker("exec", "all", "sh", "-c", LISTING)).stdout
         done = await b.swarmlet("audit", "all", check=False)
@@ -157,9 +166,9 @@ async def test_the_command_audits_what_docker_run_has_made() -> None:
 LISTING = r"""
 find / \( -path /proc -o -path /sys -o -path /host -o -path /dev/pts \) -prune -o \
     -exec stat -c '%n %F %a %u %g %s %Y %Z %t %T' {} +
-cat /proc/1/mountinfo
+grep -v ' /host/run/' /proc/1/mountinfo  # the daemon removes networks of others there
 hostname
-grep -r . /proc/sys/kernel 2>/dev/null | grep -v 'random\|ns_last_pid\|pty/nr\|next_id'
+grep -r . /proc/sys/kernel 2>/dev/null | grep -v 'random\|ns_last_pid\|pty/nr\|next_id\|hung_task'
 """
 
 

@@ -87,8 +87,9 @@ async def test_what_was_answered_holds(
             armed.write_text(str(call))
             with suppress(ZygoteLost):
                 await story(supervisor, lab, users, done)
-            if armed.exists():
-                armed.unlink(missing_ok=True)
+            # The zygote may still be at the last request: who removes the file decides.
+            with suppress(FileNotFoundError):
+                armed.unlink()
                 continue  # it got by with fewer calls this time
             await wait_for(lambda old=zygote: supervisor.table.zygote_pid != old)  # type: ignore[misc]
             lab.zygotes.add(supervisor.table.zygote_pid)

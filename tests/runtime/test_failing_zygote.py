@@ -47,8 +47,9 @@ async def life(supervisor: Supervisor, lab: Lab) -> None:
 async def says_back(supervisor: Supervisor, text: str) -> None:
     async with await supervisor.attach("neighbour") as session:
         assert session.stdin is not None
-        await session.stdin.send_all(f"{text}\n".encode())
-        await wait_for_output(supervisor, "neighbour", text)
+        line = f"{text}\n"  # with its end: "after 1" is also in an earlier "after 12"
+        await session.stdin.send_all(line.encode())
+        await wait_for_output(supervisor, "neighbour", line)
 
 
 async def test_a_fault_is_one_containers(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,6 +14,7 @@ from swarmlet.runtime.spec import Namespaces, Process, User
 from swarmlet.runtime.values import changed
 from tests.runtime.lab import Lab, output, run, wait_for_output
 from tests.runtime.recorder import FILTER, HYBRID, PLACE, kinds, make, spec_of
+from tests.runtime.test_sessions import read_all
 from tests.standalone.box import box
 
 pytestmark = pytest.mark.level4
@@ -62,19 +63,21 @@ async def test_orphans_are_reaped(lab: Lab) -> None:
                     "c", lab.spec("sh", "-c", "cat /proc/[0-9]*/stat").process
                 )
                 async with session:
-                    text = await session.stdout.receive_some(65536)
+                    text = await read_all(session.stdout)
                     await session.wait()
-                if b") Z " not in text:
+                if ") Z " not in text:
                     break
                 await trio.sleep(0.05)
-        assert b"(init)" in text
+        assert "(init)" in text
         await supervisor.remove("c", force=True)
 
 
 @pytest.mark.parametrize("user", ["0", "7"])
 async def test_the_init_is_as_confined_as_the_command(lab: Lab, user: str) -> None:
     async with lab.supervisor() as supervisor:
-        script = "cat /proc/1/status > /tmp/1; cat /proc/self/status > /tmp/2; cat /tmp/1 /tmp/2"
+        # The init confines itself after it has forked the command, and its filter comes last.
+        script = "until grep -q '^Seccomp:.2' /proc/1/status; do sleep 0.01; done"
+        script += "; cat /proc/1/status /proc/self/status"
         code, said = await run(
             supervisor, lab.spec("sh", "-c", script, init=True, user=User(user=user))
         )

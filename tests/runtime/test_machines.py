@@ -78,10 +78,14 @@ def started():
     if os.fork() == 0:
         for number in range(20):
             assert keeper.ask(plan(f"exit {number}"), lambda: None) == number
-        keeper.ask(plan("echo exec; kill -USR1 $(cat $0)".replace("$0", sys.argv[1] + ".pid")), str)
+        # A file of its own: in a shared pipe its line could come in the middle of a number.
+        os.dup2(os.open(f"{sys.argv[1]}.said", os.O_WRONLY | os.O_CREAT), 1)
+        keeper.ask(plan("echo exec"), str)
+        keeper.ask(plan(f"until [ -s {pid} ]; do sleep 0.1; done; kill -USR1 $(cat {pid})"), str)
         os._exit(0)
 
-command = f"echo $$ > {sys.argv[1]}.pid; trap 'exit 9' USR1; seq 100000"
+pid = f"{sys.argv[1]}.pid"
+command = f"trap 'exit 9' USR1; seq 100000; echo $$ > {pid}"
 command += "; while :; do sleep 0.1; done"
 keeper_ = keeper.Keeper(ours.fileno(), monitor.fileno(), output, "")
 setup = {"address": "", "gateway": "", "steps": [], "udp_ports": ()}
@@ -275,9 +279,8 @@ def test_both_ends_of_the_port(tmp_path: Path) -> None:
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60
     )
     assert done.returncode == 9, done.stderr
-    lines = done.stdout.splitlines()
-    assert "exec" in lines
-    assert [line for line in lines if line != "exec"] == [str(n) for n in range(1, 100001)]
+    assert (tmp_path / "keeper.said").read_text() == "exec\n"
+    assert done.stdout.splitlines() == [str(n) for n in range(1, 100001)]
 
 
 @pytest.fixture

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+import trio
 
 from swarmlet.runtime.host import probe
+from tests.lab import eventually
 from tests.runtime.lab import make_layer
 
 pytestmark = pytest.mark.level5
@@ -97,14 +102,27 @@ def base() -> Iterator[Path]:
     shutil.rmtree(path)
 
 
+def is_in_a_command_line(text: str) -> bool:
+    for pid in filter(str.isdecimal, os.listdir("/proc")):
+        with suppress(OSError):
+            if text.encode() in Path(f"/proc/{pid}/cmdline").read_bytes():
+                return True
+    return False
+
+
 @pytest.fixture
 def podman(base: Path, runtime: Path, image: Path) -> Iterator[Podman]:
     required("podman", "conmon")
     made = Podman(base / "p", runtime)
-    made("import", str(image), "busy:1")
+    # The first podman since the boot makes the locks of all, and fails beside another that does.
+    with open(str(shutil.which("podman")), "rb") as turn:
+        fcntl.flock(turn, fcntl.LOCK_EX)
+        made("import", str(image), "busy:1")
     yield made
     made("rm", "--all", "--force", "--time", "0")
     made("rmi", "--all", "--force")
+    # After a container's end conmon starts one more podman, which mounts the storage again.
+    trio.run(eventually, lambda: not is_in_a_command_line(f"{base}/p/"))
     # Its storage is a mount on itself.
     subprocess.run(["umount", f"{base}/p/root/overlay"], check=False, capture_output=True)
 
@@ -185,6 +203,21 @@ def ctr(base: Path, podman: Podman) -> Iterator[list[str]]:
         daemon.wait(PATIENCE)
 
 
+def first_line(*argv: str, code: int = 0) -> str:
+    """What a command says that then waits for a line, which it gets.
+
+    ctr stops copying when the command has ended, also if it has not begun to.
+    """
+    bounded = ["timeout", str(PATIENCE), *argv]
+    with subprocess.Popen(bounded, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        line = process.stdout.readline().decode()
+        os.write(process.stdin.fileno(), b"\n")
+        assert process.wait() == code, line
+    return line
+
+
 def test_containerd_runs_containers(ctr: list[str], runtime: Path) -> None:
     def call(*words: str, code: int = 0) -> str:
         done = subprocess.run(
@@ -195,25 +228,14 @@ def test_containerd_runs_containers(ctr: list[str], runtime: Path) -> None:
 
     image = "localhost/busy:1"
     run = ("run", "--runc-binary", str(runtime))
-    assert (
-        call(*run, "--rm", image, f"once-{CONTAINER}", "sh", "-c", "echo hello; exit 5", code=5)
-        == "hello\n"
-    )
+    once = (*ctr, *run, "--rm", image, f"once-{CONTAINER}")
+    assert first_line(*once, "sh", "-c", "echo hello; read x; exit 5", code=5) == "hello\n"
     # Its own end must be a terminal, too.
-    terminal = " ".join((*ctr, *run, "--rm", "-t", image, f"tty-{CONTAINER}", "tty"))
-    done = subprocess.run(
-        ["script", "-qec", terminal, "/dev/null"],
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=PATIENCE,
-        check=True,
-    )
-    assert "/dev/pts/0" in done.stdout
+    terminal = (*ctr, *run, "--rm", "-t", image, f"tty-{CONTAINER}", "sh", "-c", "tty; read x")
+    assert "/dev/pts/0" in first_line("script", "-qec", shlex.join(terminal), "/dev/null")
     call(*run, "-d", image, CONTAINER, "sleep", "1000")
-    # ctr stops copying when the command has ended, also if it has not begun to.
-    script = "echo in; sleep 0.5"
-    assert call("task", "exec", "--exec-id", "e", CONTAINER, "sh", "-c", script) == "in\n"
+    inside = (*ctr, "task", "exec", "--exec-id", "e", CONTAINER)
+    assert first_line(*inside, "sh", "-c", "echo in; read x") == "in\n"
     call("task", "pause", CONTAINER)
     assert "PAUSED" in call("task", "ls")
     call("task", "resume", CONTAINER)

@@ -104,14 +104,20 @@ async def test_a_twentieth_of_a_core_is_no_more(lab: Lab) -> None:
         spec = lab.spec("sh", "-c", "echo go; while :; do :; done", resources=resources)
         await supervisor.create("c", spec, start=True)
         await wait_for_output(supervisor, "c", "go")
-        before, began = await supervisor.stats(["c"]), time.monotonic()
+        began = time.monotonic()
+        (before,) = await supervisor.stats(["c"])
         await trio.sleep(2)
-        after = await supervisor.stats(["c"])
-        elapsed = time.monotonic() - began
-        used = after[0].group.cpu_usage_us - before[0].group.cpu_usage_us
-        # One period may be in each end of the measurement.
-        assert used / 1e6 <= 0.05 * (elapsed + 0.2), (used, elapsed)
-        assert after[0].group.throttled_periods > before[0].group.throttled_periods
+
+        async def is_held() -> bool:
+            (after,) = await supervisor.stats(["c"])
+            elapsed = time.monotonic() - began
+            used = after.group.cpu_usage_us - before.group.cpu_usage_us
+            # One period may be in each end of the measurement.
+            assert used / 1e6 <= 0.05 * (elapsed + 0.2), (used, elapsed)
+            return after.group.throttled_periods > before.group.throttled_periods
+
+        # What it took too much before a late tick it pays back in the next periods.
+        await eventually(is_held)
         await supervisor.remove("c", force=True)
 
 
@@ -196,7 +202,8 @@ async def _leave_nothing(lab: Lab, specs: list[tuple[Any, dict[str, Any]]]) -> N
         # Of the dead it is told without waiting for its answer: also when it was counted first.
         zygote = supervisor.table.zygote_pid
         await eventually(lambda: descriptors(zygote), until=lambda count: count <= zygotes)
-        assert children(zygote) == []
+        # It answers when it has killed, and reaps afterwards.
+        await eventually(lambda: children(zygote), until=lambda found: not found)
     assert host_picture(lab) == before
 
 

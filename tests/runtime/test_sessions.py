@@ -309,6 +309,9 @@ async def test_pause_freezes(lab: Lab) -> None:
         await supervisor.create("c", lab.spec("sh", "-c", "while :; do :; done"))
         await supervisor.start("c")
         await supervisor.pause("c")
+        # The kernel says "frozen" a few instructions before the process leaves the processor.
+        waits_in = trio.Path(f"/proc/{supervisor.containers['c'].pid}/wchan")
+        await eventually(waits_in.read_text, until=lambda place: place != "0")
         (before,) = await supervisor.stats()
         for _ in range(20):
             await trio.sleep(0.005)
