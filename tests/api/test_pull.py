@@ -14,6 +14,7 @@ from tests.api.fake import H1
 from tests.api.serving import Api
 from tests.images.making import make_image, oci_archive, tar_of
 from tests.images.registries import HTPASSWD, free_port, running_registry
+from tests.images.test_registry import patient_with_mirrors as patient_with_mirrors
 from tests.images.test_registry import push
 
 pytestmark = [

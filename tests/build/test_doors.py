@@ -127,17 +127,18 @@ async def test_built_image_is_pushed_and_runs_from_the_registry(yard: tuple[Box,
     configuration = {
         "version": "0.1",
         "storage": {"filesystem": {"rootdirectory": str(folder.parent / "registry")}},
-        "http": {"addr": "127.0.0.1:5000"},
+        "http": {"addr": "127.0.0.1:5001"},  # the node's own has 5000
     }
     written = folder.parent / "registry.yml"
     written.write_text(json.dumps(configuration))  # YAML reads JSON
     serving = await b.host.popen("docker-registry", "serve", str(written))
-    name = "localhost:5000/team/shop:1"
+    await eventually(lambda: b.host.run("curl", "--silent", "--fail", "127.0.0.1:5001/v2/"))
+    name = "localhost:5001/team/shop:1"
     done = await b.swarmlet("build", "--push", "-t", name, str(folder))
     assert "\n1: digest: sha256:" in done.stderr
     digest = done.stderr.partition("1: digest: ")[2].split()[0]
     await b.swarmlet("image", "rm", name)
-    assert await b.out("run", "--rm", f"localhost:5000/team/shop@{digest}") == "soup"
+    assert await b.out("run", "--rm", f"localhost:5001/team/shop@{digest}") == "soup"
     await serving.kill()
 
 

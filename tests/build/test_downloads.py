@@ -22,6 +22,7 @@ from swarmlet.build import work
 from swarmlet.build.downloads import is_link, is_repository
 from swarmlet.build.errors import BuildError
 from tests.build.yard import Yard, archive
+from tests.images.registries import free_port
 
 pytestmark = pytest.mark.level4
 
@@ -47,8 +48,7 @@ def repositories(tmp_path: Path) -> Iterator[str]:
     identity = ("-c", "user.name=a", "-c", "user.email=a@b")
     for words in (("init", "-q"), ("add", "."), (*identity, "commit", "-qm", "1"), ("tag", "v1")):
         subprocess.run(["git", *words], cwd=shop, check=True)
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    port = free_port()
     flags = ("--export-all", "--reuseaddr", "--listen=127.0.0.1", f"--port={port}")
     base = f"--base-path={shop.parent}"
     with subprocess.Popen(["git", "daemon", *flags, base], start_new_session=True) as server:

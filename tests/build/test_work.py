@@ -285,7 +285,7 @@ def test_digest_is_of_content_and_not_of_times(context: Path) -> None:
     assert digest(exclude=("src/z.o",)) != digest()
     inner = [Transfer(origin=Folder(str(context)), sources=("src",), target="/", exclude=("src",))]
     before = work.digest(inner)
-    (context / "src" / "z.o").write_text("again")
+    (context / "src" / "z.o").write_text("once more")  # times may be of one tick
     assert work.digest(inner) != before
 
 

@@ -46,7 +46,8 @@ class RunningRegistry:
 
     def requests(self) -> list[str]:
         """The requests so far, "GET /v2/…", without those of the fixture's own."""
-        # The log is behind: so one more is asked, and waited for.
+        # The log is behind: so one more is asked, and waited for. Their beginnings are counted,
+        # since the end of one may be logged long after its client has all of the answer.
         mark, began = f"/v2/?{len(self.log)}", time.monotonic()
         urlopen(f"http://{self.host}{mark}").close()
         while not any(mark in line for line in self.log):
@@ -55,7 +56,7 @@ class RunningRegistry:
         found = []
         for line in self.log:
             method, uri = _value(line, "http.request.method"), _value(line, "http.request.uri")
-            if method and 'msg="response completed"' in line and not uri.startswith("/v2/?"):
+            if method and 'msg="authorizing request"' in line and not uri.startswith("/v2/?"):
                 found.append(f"{method} {uri}")
         return found
 
@@ -66,7 +67,7 @@ def running_registry(folder: Path, **settings: Any) -> Iterator[RunningRegistry]
     port = free_port()
     configuration = {
         "version": "0.1",
-        "log": {"level": "info", "accesslog": {"disabled": True}},
+        "log": {"level": "debug", "accesslog": {"disabled": True}},
         "storage": {"filesystem": {"rootdirectory": str(folder / "data")}},
         "http": {"addr": f"127.0.0.1:{port}"} | settings.pop("http", {}),
         **settings,
@@ -103,10 +104,15 @@ def running_registry(folder: Path, **settings: Any) -> Iterator[RunningRegistry]
 
 
 def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
+    """A port where nobody listens, and that for a minute the kernel gives to nobody else.
+
+    A connection lingers there in TIME_WAIT; a server with SO_REUSEADDR can have it all the same.
+    """
+    with socket.create_server(("127.0.0.1", 0)) as probe:
         port: int = probe.getsockname()[1]
-        return port
+        with socket.create_connection(("127.0.0.1", port)):
+            probe.accept()[0].close()  # who closes first lingers
+    return port
 
 
 def _value(line: str, key: str) -> str:

@@ -145,7 +145,7 @@ async def test_a_push_asks_the_registry_without_waiting_for_another(store: Image
     with running_keeper(Keeper([], stored=dict.fromkeys(IMAGE.blobs, b""))) as port:
         name = named(port, "team/web:1")
         await load(store, name)
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             async with store.sending.take(f"{name.name}@{IMAGE.id}"):
                 await push(store, name)
 

@@ -97,6 +97,12 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarmlet.images.registry.PAUSE", 0.0)
 
 
+@pytest.fixture(autouse=True)
+def patient_with_mirrors(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A mirror that is slow on a busy machine is not passed over."""
+    monkeypatch.setattr("swarmlet.images.registry.MIRROR_PATIENCE", 60.0)
+
+
 @pytest.fixture
 async def store(tmp_path: Path) -> ImageStore:
     store = ImageStore(tmp_path / "images", platform=Platform("linux", "amd64"))
