@@ -7,14 +7,18 @@ touched. Sockets are made inside a namespace and used from the test's own Trio l
 
 from __future__ import annotations
 
+import json
+import math
 import os
 import socket
 import subprocess
+import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -59,6 +63,27 @@ def refused_in(namespace: Path, *command: str) -> bool:
     return result.returncode != 0
 
 
+def lagging(links: list[dict[str, Any]]) -> list[str]:
+    """Those of *links*, as `ip -j` lists them, whose state has yet to follow their carrier."""
+    return [
+        link["ifname"]
+        for link in links
+        if "UP" in link["flags"]
+        and ("LOWER_UP" in link["flags"]) == ("NO-CARRIER" in link["flags"])
+    ]
+
+
+def settle(*namespaces: Path) -> None:
+    """Wait until the links there carry frames: a worker of the kernel sees to that, some time.
+
+    For what is sent only once, with no ARP before it that would be tried again.
+    """
+    until = time.monotonic() + PATIENCE
+    for path in namespaces:
+        while late := lagging(json.loads(run_in(path, "ip", "-j", "link"))):
+            assert time.monotonic() < until, f"{path}: {late}"
+
+
 @dataclass
 class Host:
     """One host of the lab: its namespace, its address, its reconciler."""
@@ -75,6 +100,11 @@ class Host:
 
     def sandbox(self, sandbox: str) -> Path:
         return self.run_dir / "netns" / sandbox
+
+    @property
+    def namespaces(self) -> list[Path]:
+        """Its own, and those that it keeps."""
+        return [self.namespace, *sorted((self.run_dir / "netns").glob("*"))]
 
 
 @dataclass
@@ -188,6 +218,12 @@ async def rest(host: Host) -> None:
     """
     while await host.reconciler.heal():
         pass
+
+
+async def rest_until_told(host: Host) -> None:
+    """The same, and it looks no more of its own accord: what it mends now, it was told of."""
+    host.reconciler._heal_seconds = math.inf
+    await rest(host)
 
 
 # Topologies: a small cluster, and each host's share of it.

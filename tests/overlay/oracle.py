@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from overlay import netns
-from tests.overlay.lab import Host, run_in
+from tests.overlay.lab import Host, lagging, run_in, settle
 
 #: What differs from one link to its successor although both are right.
 VOLATILE = {
@@ -38,8 +38,7 @@ SYSCTLS = ("ipv4/ip_forward", "ipv4/conf/all/rp_filter", "bridge/bridge-nf-call-
 
 def picture(host: Host) -> dict[str, Any]:
     """Return everything in the host's namespace and in those that it keeps, without chance."""
-    kept = sorted((host.run_dir / "netns").glob("*"))
-    return {path.name: picture_of(path) for path in [host.namespace, *kept]}
+    return {path.name: picture_of(path) for path in host.namespaces}
 
 
 #: One process of ip answers them all, each in a line.
@@ -57,6 +56,9 @@ def picture_of(path: Path) -> dict[str, Any]:
     script = f"ip -j -d -batch - <<END && bridge -j fdb && nft -s list ruleset\n{questions}\nEND"
     *lists, rules = run_in(path, "sh", "-c", script).split("\n", len(OF_IP) + 1)
     found = dict(zip([*OF_IP, "fdb"], map(_stable, lists), strict=True))
+    if lagging(found["links"]):
+        settle(path)
+        return picture_of(path)
     return found | {"nft": rules, "sysctls": netns.run_in_netns(path, _sysctls)}
 
 

@@ -15,7 +15,6 @@ from hypothesis import given
 
 from overlay import NotConverged, netns, nftables
 from overlay.naming import Naming
-from overlay.reconciler import HEAL_SECONDS
 from overlay.rulesets import host_ruleset, sandbox_ruleset, virtual_chains
 from overlay.tables import Chain, difference, whole
 from overlay.topology import MTU_BYTES_MIN, VXLAN_PORT, Topology
@@ -29,6 +28,8 @@ from tests.overlay.lab import (
     ask_udp,
     laboratory,
     reconciling,
+    rest,
+    rest_until_told,
     run_in,
     socket_in,
 )
@@ -243,8 +244,9 @@ async def test_vxlan_is_tracked_only_for_a_firewall(cluster: Lab, firewall: str)
     count = host.namespace, "sysctl", "-n", "net.netfilter.nf_conntrack_count"
     assert await ask_udp(client, server, 80)
     assert run_in(*count) == "0\n"
+    await rest_until_told(host)
     run_in(host.namespace, "sh", "-c", firewall)
-    assert await ask_tcp(client, server, 80, HEAL_SECONDS / 2)
+    assert await ask_tcp(client, server, 80)
     assert run_in(*count) != "0\n"
 
 
@@ -359,11 +361,13 @@ async def test_a_narrower_underlay_narrows_what_exists(cluster: Lab) -> None:
     """Without taking any interface away from under its task."""
     host, web1 = cluster.hosts[0], place(cluster, WEB[0])
     before = [line.split(":")[:2] for line in run_in(web1, "ip", "-o", "link").splitlines()]
+    await rest(host)
     run_in(host.namespace, "ip", "link", "set", "eth0", "mtu", "1300")
     assert await host.reconciler.heal()
     assert "mtu 1250 " in run_in(web1, "ip", "link", "show", "eth1")
     after = [line.split(":")[:2] for line in run_in(web1, "ip", "-o", "link").splitlines()]
     assert after == before
+    await rest(host)
     run_in(host.namespace, "ip", "link", "set", "eth0", "mtu", "1500")
     assert await host.reconciler.heal()
     assert "mtu 1450 " in run_in(web1, "ip", "link", "show", "eth1")
@@ -372,9 +376,11 @@ async def test_a_narrower_underlay_narrows_what_exists(cluster: Lab) -> None:
 async def test_links_have_an_mtu_that_the_kernel_accepts(cluster: Lab) -> None:
     """Loopback has more than an Ethernet link can have, and some underlays less than TCP needs."""
     host, web1 = cluster.hosts[0], place(cluster, WEB[0])
+    await rest(host)
     run_in(host.namespace, "ip", "link", "set", "eth0", "mtu", "100")
     assert await host.reconciler.heal()
     assert "mtu 576 " in run_in(web1, "ip", "link", "show", "eth1")
+    await rest(host)
     run_in(host.namespace, "ip", "address", "del", f"{host.address}/24", "dev", "eth0")
     run_in(host.namespace, "ip", "address", "add", f"{host.address}/32", "dev", "lo")
     assert await host.reconciler.heal()

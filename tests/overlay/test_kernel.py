@@ -25,6 +25,7 @@ from tests.overlay.lab import (
     answering,
     ask_tcp,
     ask_udp,
+    mac_of,
     rest,
     run_in,
     socket_in,
@@ -288,7 +289,8 @@ async def test_an_address_with_another_mac_is_reached_at_once(cluster: Lab) -> N
     """The ARP caches of tasks and host forget the one before."""
     host, client = cluster.hosts[1], place(cluster, WEB[1])
     assert await ask_tcp(client, WEB[2].address(SHOP), 80)
-    before = run_in(client, "ip", "neigh", "show", str(WEB[2].address(SHOP)))
+    old = mac_of(WEB[2].address(SHOP))
+    assert old in run_in(client, "ip", "neigh")
     topology = wanted(cluster, host)
     sandboxes = tuple(
         replace(
@@ -305,9 +307,8 @@ async def test_an_address_with_another_mac_is_reached_at_once(cluster: Lab) -> N
         for e in topology.endpoints
     )
     await host.reconciler.converge(replace(topology, sandboxes=sandboxes, endpoints=endpoints))
-    # An old entry would be in use for longer than that before it is doubted.
-    assert await ask_tcp(client, WEB[2].address(SHOP), 80, seconds=5) == "web3 10.1.0.12"
-    assert run_in(client, "ip", "neigh", "show", str(WEB[2].address(SHOP))) != before
+    assert old not in run_in(client, "ip", "neigh")
+    assert await ask_tcp(client, WEB[2].address(SHOP), 80) == "web3 10.1.0.12"
 
 
 def serving(lab: Lab, host: Host, tasks: list[Task]) -> Topology:

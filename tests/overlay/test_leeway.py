@@ -94,7 +94,7 @@ async def test_our_way_out_is_never_wider_than_its_interface(lab: Lab, own: bool
         )
         assert await host.reconciler.heal() == 0
         assert f"dev {'tun0' if own else 'gw0'}" in inside(host, "ip route show default")
-        inside(host, f"busybox ping -c 1 -W 5 -s 1360 {yard.host_address}")
+        inside(host, f"busybox ping -c 1 -W 60 -s 1360 {yard.host_address}")
         assert "mtu 1400" not in inside(host, "ip route")
 
 

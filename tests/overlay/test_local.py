@@ -41,6 +41,7 @@ from tests.overlay.lab import (
     mac_of,
     reconciling,
     run_in,
+    settle,
     socket_in,
 )
 
@@ -295,6 +296,7 @@ async def test_boxes_find_each_other_by_multicast_and_broadcast(tmp_path: Path, 
         (host,) = lab.hosts
         async with reconciling(host):
             await host.reconciler.converge(at_home(lab, "a", "b"))
+        settle(*host.namespaces)
         hears, says = (socket_in(host.sandbox(name), socket.SOCK_DGRAM) for name in "ab")
         with hears, says:
             hears.bind(("", 9000))

@@ -45,8 +45,8 @@ def test_flows_that_differ_by_their_clients_are_judged_together(
 
     with laboratory(tmp_path) as lab:
         run_in(lab.client, "sysctl", "-qw", "net.ipv6.conf.lo.disable_ipv6=0")
-        for address in (asked, stays, goes):
-            run_in(lab.client, "ip", "address", "add", str(address), "dev", "lo")
+        for address in (asked, stays, goes):  # an address of IPv6 would get its route later
+            run_in(lab.client, "ip", "route", "add", "local", str(address), "dev", "lo")
         run_in(lab.client, "nft", NAT.format(family, stays, goes))
         assert run_in_netns(lab.client, work) == (25, 25)
     assert sorted(str(flow.backend) for flow in judged) == [str(stays), str(goes)]

@@ -13,7 +13,7 @@ import trio
 
 from overlay import netns
 from overlay.topology import Network, NetworkId
-from tests.overlay.lab import PATIENCE, Task, laboratory, reconciling, topology_of
+from tests.overlay.lab import PATIENCE, Task, laboratory, reconciling, settle, topology_of
 
 pytestmark = pytest.mark.level4
 
@@ -47,6 +47,7 @@ async def heard(network: Network, directory: Path) -> set[tuple[str, str]]:
         async with reconciling(*lab.hosts):
             for host in lab.hosts:
                 await host.reconciler.converge(topology_of(lab, host, tasks))
+                settle(*host.namespaces)
             places = [host.sandbox(task.name) for host, task in zip(lab.hosts, tasks, strict=True)]
             members = [stack.enter_context(listener(place)) for place in places[1:]]
             speaker = stack.enter_context(

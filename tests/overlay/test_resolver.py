@@ -77,6 +77,8 @@ class Upstream:
                 reply.add_answer(*dnslib.RR.fromZone(f"{name} 60 A 192.0.2.{number}"))
         elif name == "example.org.":
             reply.add_answer(*dnslib.RR.fromZone("example.org 60 A 192.0.2.1"))
+        elif name.startswith("failing."):
+            reply.header.rcode = dnslib.RCODE.SERVFAIL
         else:
             reply.header.rcode = 3
         return bytes(reply.pack())
@@ -136,7 +138,10 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 
 @pytest.fixture
-async def upstream() -> AsyncIterator[Upstream]:
+async def upstream(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Upstream]:
+    """It is waited for, however busy the machine is."""
+    monkeypatch.setattr(overlay.upstream, "SERVER_SECONDS", PATIENCE)
+    monkeypatch.setattr("overlay.resolver.TURN_SECONDS", PATIENCE)
     async with running_upstream() as upstream:
         yield upstream
 
@@ -279,7 +284,7 @@ def with_node(lab: Lab, *name_servers: IPAddress) -> Topology:
 
 
 async def test_a_node_of_kubernetes_and_its_pods_find_the_resolver_at_the_gateway(
-    lab: Lab, resolver: Resolver, upstream: Upstream, monkeypatch: pytest.MonkeyPatch
+    lab: Lab, resolver: Resolver, upstream: Upstream
 ) -> None:
     """kind takes the gateway of the default route, and k3d that of the network."""
     (host,) = lab.hosts
@@ -304,7 +309,6 @@ async def test_a_node_of_kubernetes_and_its_pods_find_the_resolver_at_the_gatewa
 
         # A question outlasts the end of another box, after which flows are ended.
         upstream.answers = trio.Event()
-        monkeypatch.setattr(overlay.upstream, "SERVER_SECONDS", PATIENCE)
 
         async def ask_meanwhile() -> None:
             assert await ask(node, "example.org", at=gateways[0]) == EXAMPLE
@@ -436,17 +440,20 @@ async def test_a_question_that_comes_back_is_not_asked_again(
 ) -> None:
     """A task is the resolver that its own host asks, and asks us what it does not know."""
     a = lab.hosts[0].sandbox("a")
-    packet = dnslib.DNSRecord.question("slow.example").pack()
+    question = dnslib.DNSRecord.question("failing.example").pack()[2:]
+    upstream.answers = trio.Event()
     with trio.socket.from_stdlib_socket(socket_in(a, socket.SOCK_DGRAM)) as sock:
         await sock.connect((ADDRESS, PORT))
         with trio.fail_after(PATIENCE):
-            await sock.send(packet)
-            await upstream.slow.acquire()  # asked, it asks us
-            await sock.send(bytes(2) + packet[2:])
+            await sock.send(b"\0\1" + question)
+            await eventually(resolver.statistics, until=lambda now: now.waiting == 1)
+            await sock.send(b"\0\2" + question)  # asked, it asks us
+            await eventually(resolver.statistics, until=lambda now: now.waiting == 2)
+            upstream.answers.set()
             replies = [dnslib.DNSRecord.parse(await sock.recv(512)) for _ in range(2)]
-    assert {reply.header.id for reply in replies} == {0, int.from_bytes(packet[:2], "big")}
+    assert {reply.header.id for reply in replies} == {1, 2}
     assert {dnslib.RCODE[reply.header.rcode] for reply in replies} == {"SERVFAIL"}
-    assert upstream.asked == ["slow.example."]
+    assert upstream.asked == ["failing.example."]
 
 
 async def test_a_task_may_serve_dns_itself(lab: Lab, resolver: Resolver) -> None:

@@ -22,6 +22,7 @@ import trio
 from overlay.topology import Network, NetworkId
 from tests.overlay.lab import (
     INGRESS,
+    PATIENCE,
     UNDERLAY,
     Host,
     Lab,
@@ -29,6 +30,7 @@ from tests.overlay.lab import (
     laboratory,
     mac_of,
     run_in,
+    settle,
     socket_in,
     topology_of,
 )
@@ -61,19 +63,22 @@ class Cluster:
     nursery: trio.Nursery
     tasks: dict[int, Task] = field(default_factory=dict)
     did: list[str] = field(default_factory=list)
-    _lives: dict[int, trio.CancelScope] = field(default_factory=dict)
+    _lives: dict[int, tuple[trio.CancelScope, trio.Event]] = field(default_factory=dict)
     _number: int = 10
 
     async def start(self, place: int) -> None:
         """Start the host's daemon, in place of the one that runs."""
         if place in self._lives:
-            self._lives[place].cancel()
+            scope, ended = self._lives[place]
+            scope.cancel()
+            await ended.wait()  # a pass that is under way would undo what the next daemon does
         host = self.lab.hosts[place] = self.lab.hosts[place].restarted()
-        scope = self._lives[place] = trio.CancelScope()
+        scope, ended = self._lives[place] = trio.CancelScope(), trio.Event()
 
         async def live(*, task_status: trio.TaskStatus[None]) -> None:
             with scope:
                 await host.reconciler.run(task_status=task_status)
+            ended.set()
 
         await self.nursery.start(live)
 
@@ -145,6 +150,8 @@ class Cluster:
         async with trio.open_nursery() as nursery:
             for host in self.lab.hosts:
                 nursery.start_soon(follow, host, self.rng.random() * 0.05)
+        for host in self.lab.hosts:
+            settle(*host.namespaces)
 
     def place_of(self, task: Task) -> Path:
         return self.lab.hosts[task.host].sandbox(task.name)
@@ -184,7 +191,7 @@ async def speak(cluster: Cluster) -> tuple[set[str], set[str]]:
                 wanted.add(words)
             with suppress(OSError):  # what is refused on the way out does not arrive either
                 sockets[one.name].sendto(words.encode(), (str(other.address(network)), PORT))
-        with trio.move_on_after(10):
+        with trio.move_on_after(PATIENCE):
             while not wanted <= heard:
                 heard |= set(hear(sockets.values()))
                 await trio.sleep(0.005)

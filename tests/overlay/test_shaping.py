@@ -67,10 +67,10 @@ async def send(lab: Lab, sender: str, taker: str) -> float:
                 await outgoing.connect((address, 80))
                 await trio.SocketStream(outgoing).send_all(bytes(SENT))
 
+        started = trio.current_time()  # before any byte can have gone
         nursery.start_soon(pour)
         with trio.socket.from_stdlib_socket(listener) as door:
             incoming, _ = await door.accept()
-            started = trio.current_time()
             with incoming:
                 while data := await incoming.recv(1 << 20):
                     taken += len(data)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import select
 import shutil
 import signal
 import socket
@@ -24,7 +25,7 @@ from overlay import netns
 from overlay.modules import has_module
 from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
 from overlay.topology import Network, NetworkId, Topology
-from overlay.tunnel import MISSING, Device, Peer, Tunnel, _create
+from overlay.tunnel import DISCARD_PORT, MISSING, Device, Peer, Tunnel, _create
 from tests.overlay.lab import (
     PATIENCE,
     Host,
@@ -93,7 +94,10 @@ class Member:
         if found.returncode:
             run_in(namespace, "ip", "link", "del", link)
         else:
-            os.kill(int(found.stdout), signal.SIGKILL)
+            with open(os.pidfd_open(int(found.stdout))) as program:
+                signal.pidfd_send_signal(program.fileno(), signal.SIGKILL)
+                # Its device and its port go with its last thread.
+                assert select.select([program], [], [], PATIENCE)[0]
 
     async def make(self, *peers: Peer, refused: str = "") -> None:
         command = [f"--net={self.host.namespace}", sys.executable, "-m", "overlay.tunnel"]
@@ -230,14 +234,19 @@ async def test_no_word_of_an_encrypted_network_leaves_in_plain_text(tmp_path: Pa
                     second.lose(1)
                     with pytest.raises((trio.TooSlowError, OSError)):
                         await ask_udp(one, other, 80, seconds=0.3)
-                    await second.make(first.peer(1))
+                    with socket_in(first.host.sandbox(TUNNEL_NAMESPACE), socket.SOCK_DGRAM) as ear:
+                        ear.bind(("", DISCARD_PORT))
+                        ear.settimeout(PATIENCE)
+                        await second.make(first.peer(1))
+                        # Until it is greeted, the other end sends by the session that is lost.
+                        assert ear.recv(1) == b""
                     assert SECRET in await ask_udp(one, other, 80)
             seen = [*frames(one_wire), *frames(other_wire)]
-    assert sum(
-        frame[23:24] == b"\x11" and frame[36:38] == PORT.to_bytes(2, "big") for frame in seen
-    )
+    udp = (frame for frame in seen if frame[12:14] + frame[23:24] == b"\x08\x00\x11")
+    ports = {int.from_bytes(frame[36:38]) for frame in udp}
+    assert PORT in ports
     assert not any(SECRET.encode() in frame for frame in seen)
-    assert not any(frame[36:38] == (4789).to_bytes(2, "big") for frame in seen)
+    assert 4789 not in ports
 
 
 @pytest.mark.parametrize("host", ["10.0.0.5", "192.168.1.1", "100.64.0.9", "1.2.3.4", "fd00::5"])
