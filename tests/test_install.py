@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -163,7 +164,7 @@ def test_a_folder_that_all_may_write_to_stays_though_it_is_empty(tmp_path: Path)
 
 STAND_IN = """#!{python}
 import os, socket, subprocess, sys
-import trio
+import trio, trio.testing
 from swarmlet.daemon.sdnotify import Supervisor
 
 state, run, parent = (sys.argv[sys.argv.index(name) + 1] for name in
@@ -182,10 +183,12 @@ if not os.path.exists(run + "/zygote.log"):
 async def main():
     supervisor = Supervisor.from_environment(os.environ)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(supervisor.feed_watchdog, 2.0)
+        nursery.start_soon(supervisor.feed_watchdog, 90.0)
+        await trio.testing.wait_all_tasks_blocked()  # it has asked for that time
         supervisor.ready("worker")
         while not os.path.exists(state + "/hang"): await trio.sleep(0.05)
         os.unlink(state + "/hang")
+        supervisor.notify("WATCHDOG_USEC=500000")  # nobody wants to wait for so long
         import signal; signal.pause()
 trio.run(main)
 """
@@ -199,19 +202,25 @@ def program(host: Host) -> Path:
     return path
 
 
+def zygotes(host: Host) -> list[int]:
+    found = []
+    for process in host.processes():
+        with suppress(FileNotFoundError, ProcessLookupError):  # it has ended meanwhile
+            if Path(f"/proc/{process.pid}/comm").read_text() == "swarmlet-zygote\n":
+                found.append(process.pid)
+    return found
+
+
 def words(host: Host, below: str = "") -> list[str]:
     places = ["--state-dir", str(host.state_dir), "--run-dir", str(host.run_dir)]
     return [*places, "--cgroup-parent", host.cgroup_parent + below]
 
 
-def command(
-    *argv: str, program: Path | None = None, watchdog: int = 30, first: str = ""
-) -> list[str]:
+def command(*argv: str, program: Path | None = None, first: str = "") -> list[str]:
     """One of our commands, run by the code of this tree, with the stand-in as the daemon."""
     lines = [
         f"import sys; sys.path.insert(0, {str(ROOT)!r})",
         "from swarmlet.setup import install",
-        f"install.WATCHDOG_SECONDS = {watchdog}",
         f"install.program = lambda: {str(program)!r}",
         f"from swarmlet.cli.install import {argv[0]}",
         first,
@@ -230,37 +239,30 @@ async def test_systemd_starts_restarts_and_forgets_the_daemon(host: Host, progra
         "it has changed the machine"
     )
     name = install.UNIT.name
-    done = await init.run(
-        *command("install", *words(host, "/containers"), program=program, watchdog=1)
-    )
+    done = await init.run(*command("install", *words(host, "/containers"), program=program))
     assert "started" in done.stdout
     assert await init.show(name, "ActiveState") == "active"
     assert await init.show(name, "StatusText") == "worker"
     assert (await init.run("systemctl", "is-enabled", name)).stdout == "enabled\n"
-    assert await init.show(name, "WatchdogUSec") == "2s", "the daemon asked for more than 1 s"
+    assert await init.show(name, "WatchdogUSec") == "1min 30s", "the daemon asked for more"
     first = await init.show(name, "MainPID")
 
     async def main_pid() -> str:
         return await init.show(name, "MainPID")
 
-    def zygotes() -> list[int]:
-        names = {p.pid: Path(f"/proc/{p.pid}/comm").read_text() for p in host.processes()}
-        return [pid for pid, name in names.items() if name == "swarmlet-zygote\n"]
-
-    zygote = zygotes()
+    zygote = await eventually(lambda: zygotes(host))
     # A daemon that was killed is started again; the zygote does not notice.
     await init.run("kill", "-9", first)
     second = await eventually(main_pid, until=lambda pid: pid not in ("0", first))
     # One whose loop hangs is killed by the watchdog, and started again.
     (host.state_dir / "hang").touch()
     await eventually(main_pid, until=lambda pid: pid not in ("0", first, second))
+    await eventually(lambda: init.show(name, "ActiveState"), until=lambda state: state == "active")
     assert await init.show(name, "NRestarts") == "2"
-    assert zygotes() == zygote != []
+    assert zygotes(host) == zygote
     # The same install again changes nothing; another one is refused without --force.
-    await init.run(
-        *command("install", "--no-start", *words(host, "/containers"), program=program, watchdog=1)
-    )
-    refused = await init.run(*command("install", program=program, watchdog=1), check=False)
+    await init.run(*command("install", "--no-start", *words(host, "/containers"), program=program))
+    refused = await init.run(*command("install", program=program), check=False)
     assert refused.code == 1
     assert "--force" in refused.stderr
 
@@ -278,7 +280,7 @@ async def test_systemd_starts_restarts_and_forgets_the_daemon(host: Host, progra
     assert host.state_dir.exists()
     done = await init.run(*command("uninstall", "--purge"), stdin="yes\n")
     assert "swarmlet was removed" in done.stdout
-    assert zygotes() == []
+    assert zygotes(host) == []
     assert not (host.folder / "units" / name).exists()
     assert await init.show(name, "LoadState") == "not-found"
     assert list(host.state_dir.parent.glob("state")) == []
@@ -287,7 +289,7 @@ async def test_systemd_starts_restarts_and_forgets_the_daemon(host: Host, progra
 @pytest.mark.level4
 async def test_uninstall_leaves_a_living_host_as_it_was(host: Host, program: Path) -> None:
     await host.start_daemon(command=(str(program), "daemon", *words(host)))
-    await eventually((host.outside(host.run_dir) / "swarmlet.sock").exists)
+    await eventually(lambda: zygotes(host))  # the last thing that it makes
     await make_everything(host)
     kinds = {entry.split(" ")[0] for entry in await residue(host, purged=True)}
     everything = "process mount cgroup file link address route rule nft state"

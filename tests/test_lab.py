@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from tests.lab import (
     Host,
@@ -51,6 +52,7 @@ async def lab() -> AsyncIterator[Lab]:
 
 
 async def reaches(source: Host, target: Host) -> bool:
+    """Within a second, which a busy machine may miss: for a yes, ask with `eventually`."""
     ping = ("busybox", "ping", "-c1", "-W1", target.address)
     return (await source.run(*ping, check=False)).code == 0
 
@@ -94,17 +96,16 @@ async def test_a_host_sees_itself_and_its_neighbours_and_no_way_out(lab: Lab) ->
     assert (await h1.run("ls", "/sys/fs/cgroup")).stdout.split() == sorted(
         os.listdir("/sys/fs/cgroup")
     )
-    assert await reaches(h1, h2)
-    assert (await lab.client("busybox", "ping", "-c1", "-W1", h2.address)).code == 0
-    assert (await h1.run("busybox", "ping", "-c1", "-W1", "h2")).code == 0  # /etc/hosts
+    await eventually(lambda: reaches(h1, h2))
+    assert (await lab.client("busybox", "ping", "-c1", "-W50", h2.address)).code == 0
+    assert (await h1.run("busybox", "ping", "-c1", "-W50", "h2")).code == 0  # /etc/hosts
 
 
 @pytest.mark.level4
 async def test_orphans_are_reaped(lab: Lab) -> None:
     h1 = lab.hosts[0]
     await h1.run("sh", "-c", "(sleep 0.01 &) ; (sleep 600 >/dev/null 2>&1 &)")
-    left = await eventually(h1.processes, until=lambda found: len(found) == 1)
-    assert left[0].command == "sleep 600"
+    await eventually(h1.processes, until=lambda left: [p.command for p in left] == ["sleep 600"])
 
 
 @pytest.mark.level4
@@ -125,7 +126,7 @@ async def test_a_power_cut_spares_the_disk_and_nothing_else(lab: Lab) -> None:
     assert (await h1.run("cat", "/run/file", check=False)).code == 1
     assert (await h1.run("ls", "/sys/class/net")).stdout.split() == ["eth0", "lo"]
     assert (await h1.run("cat", "/sys/class/net/eth0/address")).stdout == card
-    assert await reaches(h2, h1)
+    await eventually(lambda: reaches(h2, h1))
 
 
 @pytest.mark.level4
@@ -150,8 +151,8 @@ async def test_a_frozen_container_does_not_survive_a_power_cut(lab: Lab) -> None
 async def test_a_container_is_known_by_its_pid_namespace(lab: Lab) -> None:
     h1, h2 = lab.hosts
     await h1.popen("unshare", "--pid", "--fork", "unshare", "--pid", "--fork", "sleep", "600")
-    nested = await eventually(h1.container_pids, until=lambda pids: len(pids) == 2)
-    assert "sleep 600" in [kernel.command_of(pid) for pid in nested]
+    await eventually(lambda: "sleep 600" in map(kernel.command_of, h1.container_pids()))
+    assert len(h1.container_pids()) == 2
     assert h2.container_pids() == []
 
 
@@ -167,11 +168,25 @@ async def test_a_failed_command_shows_what_it_said(lab: Lab) -> None:
     assert (await h1.run("sh", "-c", "exit 3", check=False)).code == 3
 
 
+@pytest.fixture
+def clock() -> MockClock:
+    """It goes as the real one does, and can jump."""
+    return MockClock(rate=1)
+
+
 @pytest.mark.level4
-async def test_a_command_that_hangs_is_killed_whole(lab: Lab) -> None:
+async def test_a_command_that_hangs_is_killed_whole(clock: MockClock, lab: Lab) -> None:
     h1 = lab.hosts[0]
-    with pytest.raises(LabError, match=r"(?s)no end within 0.2 s.*so far"):
-        await h1.run("sh", "-c", "echo so far; exec sleep 600", within=0.2)
+
+    async def hang() -> None:
+        with pytest.raises(LabError, match=r"(?s)no end within 300 s.*\nso far\n"):
+            await h1.run("sh", "-c", "echo so far; exec sleep 600", within=300)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(hang)
+        await eventually(lambda: h1._started and "sleep 600" in [p.command for p in h1.processes()])
+        await wait_all_tasks_blocked()  # what it has said is read
+        clock.jump(300)
     assert h1.processes() == []
 
 
@@ -228,7 +243,7 @@ async def test_a_pulled_cable_and_a_new_address(lab: Lab) -> None:
     await eventually(lambda: reaches(h2, h1))
     old = h1.address
     await h1.renumber(f"10.77.{lab.number}.77")
-    assert await reaches(h2, h1)
+    await eventually(lambda: reaches(h2, h1))
     assert (await h2.run("busybox", "ping", "-c1", "-W1", old, check=False)).code
 
 
@@ -248,6 +263,7 @@ async def test_partition_one_way_cut_and_mending(lab: Lab) -> None:
 @pytest.mark.level4
 async def test_loss_drops_some_packets_and_tells_no_sender(lab: Lab) -> None:
     h1, h2 = lab.hosts
+    await eventually(lambda: reaches(h1, h2))  # so that no datagram waits for ARP
     await lab.lose(50, h2)
     assert 0 < await _datagrams(h1, h2, 200) < 200
     assert await _datagrams(h2, h1, 200) == 200

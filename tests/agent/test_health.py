@@ -71,7 +71,7 @@ def test_a_url_that_cannot_be_asked_is_refused(line: str) -> None:
 
 async def verdict(supervisor: Supervisor, lab: Lab, line: str) -> Verdict:
     check = Healthcheck(
-        test=("CMD-SHELL", line), interval=0.05, timeout=10, retries=1, start_interval=0.05
+        test=("CMD-SHELL", line), interval=0.05, timeout=60, retries=1, start_interval=0.05
     )
     watching = watch_health(supervisor, "c", lab.spec("true"), check)
     async with aclosing(watching) as verdicts:
@@ -99,10 +99,10 @@ async def test_containers_are_asked_in_their_own_network(tmp_path: Path) -> None
             async with session:
                 await session.wait()
             # The answer that is under way may be the one before.
-            for _ in range(100):
-                found = await verdict(supervisor, lab, "http://:80/")
-                if found.output == "HTTP/1.1 503 Busy":
-                    break
+            found = await eventually(
+                lambda: verdict(supervisor, lab, "http://:80/"),
+                until=lambda found: found.output == "HTTP/1.1 503 Busy",
+            )
             assert found == Verdict(Health.UNHEALTHY, "HTTP/1.1 503 Busy")
             await supervisor.remove("c", force=True)
     finally:
@@ -167,7 +167,7 @@ async def test_a_server_that_hangs_up_is_unhealthy_and_no_more() -> None:
         port = listener.socket.getsockname()[1]
         # Longer than the sockets' buffers, so that the request is cut off while it is sent.
         line = f"http://:{port}/{'x' * (16 << 20)}"
-        check = Healthcheck(test=("CMD-SHELL", line), interval=0.01, timeout=10, retries=1)
+        check = Healthcheck(test=("CMD-SHELL", line), interval=0.01, timeout=60, retries=1)
         async with aclosing(watch_health(supervisor, "c", spec, check)) as verdicts:
             found = await anext(verdicts)
         nursery.cancel_scope.cancel()
@@ -176,11 +176,9 @@ async def test_a_server_that_hangs_up_is_unhealthy_and_no_more() -> None:
 
 async def healthy(supervisor: Supervisor, lab: Lab, line: str) -> Verdict:
     """Ask until it is: between two answers this server listens to nobody."""
-    for _ in range(200):
-        found = await verdict(supervisor, lab, line)
-        if found.health is Health.HEALTHY:
-            break
-    return found
+    return await eventually(
+        lambda: verdict(supervisor, lab, line), until=lambda found: found.health is Health.HEALTHY
+    )
 
 
 @pytest.mark.level4

@@ -39,6 +39,11 @@ class Answer:
     body: bytes = MANIFEST
 
 
+@pytest.fixture
+def without_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Registry, "pause", lambda *_: pytest.fail("it waits to ask again"))
+
+
 @contextmanager
 def answering(answer: Callable[[str, Mapping[str, str]], Answer]) -> Iterator[int]:
     """Serve what *answer* says for a path and the headers of a request."""
@@ -82,16 +87,15 @@ async def resolve(port: int) -> str:
         (503, "3600", "in 3600 s"),
     ],
 )
+@pytest.mark.usefixtures("without_a_pause")
 async def test_busy_registry_is_quoted_at_once(status: int, retry_after: str, told: str) -> None:
     headers = [("Retry-After", retry_after)] if retry_after else []
     answer = Answer(status, headers, refusal("You have reached your pull rate limit."))
-    began = time.monotonic()
     with (
         answering(lambda path, sent: answer) as port,
         pytest.raises(RegistryUnavailable, match=rf"pull rate limit\.\); try again {told}"),
     ):
         await resolve(port)
-    assert time.monotonic() - began < 2
 
 
 async def test_denial_is_quoted() -> None:
@@ -164,12 +168,13 @@ def test_forms_of_challenges() -> None:
     }
     assert read_challenges_untrusted("Basic") == {"basic": {}}
     assert read_challenges_untrusted('"=,,=') == {}
-    began = time.monotonic()
+    began = time.thread_time()
     for text in ("a " * 30_000, "a" * 60_000, " " * 60_000, 'a="' * 20_000, r'a="\"' * 15_000):
         read_challenges_untrusted(text)
-    assert time.monotonic() - began < 2
+    assert time.thread_time() - began < 2
 
 
+@pytest.mark.usefixtures("without_a_pause")
 async def test_mirror_that_is_off_or_lacks_a_digest_is_passed_over() -> None:
     with (
         answering(lambda path, sent: Answer()) as port,
@@ -179,10 +184,8 @@ async def test_mirror_that_is_off_or_lacks_a_digest_is_passed_over() -> None:
         mirrors = (f"127.0.0.1:{free_port()}", f"127.0.0.1:{lacking}")
         policy = RegistryPolicy(mirrors={registry: mirrors})
         wanted = parse_reference(f"{registry}/team/web@{digest_of(MANIFEST)}")
-        began = time.monotonic()
         async with open_sources(wanted, policy) as sources:
             assert (await resolve_by_first(sources)).digest == wanted.digest
-        assert time.monotonic() - began < 2
 
 
 async def test_names_of_this_host_are_asked_of_no_mirror() -> None:

@@ -61,11 +61,11 @@ class NoWires:
         raise AssertionError("there is nobody")
 
 
-def replica_at(directory: Path) -> Replica:
+def replica_at(directory: Path, machine: Count | None = None) -> Replica:
     return Replica(
         directory=directory,
         keys=KEY,
-        machine=Count(),
+        machine=machine or Count(),
         transport=NoWires(),
         rng=random.Random(1),
         cluster=CLUSTER,
@@ -84,7 +84,7 @@ async def fill(directory: Path) -> None:
     ballast = directory.parent / "ballast"
     ballast.write_bytes(bytes(2 << 20))
     bootstrap(directory, KEY, CLUSTER, segment_bytes=SEGMENT)
-    replica = replica_at(directory)
+    replica = replica_at(directory, machine := Count())
     async with trio.open_nursery() as nursery:
         await nursery.start(replica.run)
         await leading(replica)
@@ -92,6 +92,9 @@ async def fill(directory: Path) -> None:
         while not replica.status.disk_full:
             outcome = await replica.propose(bytes(50_000), timeout=2)
             proposed += 1
+            # No answer in time may also be a machine that is busy.
+            while machine.count < proposed and not replica.status.disk_full:  # noqa: ASYNC110
+                await trio.sleep(0.01)
         assert proposed > 10
         assert isinstance(outcome, Unknown)
         refused = await replica.propose(b"x", timeout=2)

@@ -175,7 +175,7 @@ def test_a_fluentd_server_may_ask_for_tls(tmp_path: Path, confirms: bool) -> Non
             if confirms:  # in one record of TLS, which is more than is read at a time
                 receipt = msgpack.packb({"ack": asked[0]["chunk"]})
                 client.sendall(bytes(logstream.HEARD_BYTES_MAX) + receipt)
-            until = time.monotonic() + 5
+            until = time.monotonic() + 60
             while poller.blocked and time.monotonic() < until:
                 poller.turn(0.1)
                 poller.drop_stalled()
