@@ -183,7 +183,8 @@ def test_only_who_was_killed_by_anothers_end_comes_back_with_it() -> None:
         ).changed(**changes)
 
     first = record("first", ended_before=100.0)
-    assert ended_with(record("second", ended=Ended(code=KILLED, at=99.9)), first)
+    for at in (99.9, 94.0):  # on a busy host the first one takes its time to go
+        assert ended_with(record("second", ended=Ended(code=KILLED, at=at)), first)
     for changes in (
         {"ended": None},
         {"ended": Ended(code=0, at=99.9)},

@@ -24,7 +24,8 @@ PAUSE_MIN, PAUSE_MAX = 0.1, 60.0
 #: A run of so many seconds was no crash at the start.
 STEADY = 10.0
 #: The first process of a PID namespace takes the others with it: their ends are so close in time.
-TOGETHER = 1.0
+#: The kernel takes its namespaces down in between, for which a busy host needs seconds.
+TOGETHER = 10.0
 #: The exit code of a process that SIGKILL has ended.
 KILLED = 137
 
