@@ -55,11 +55,12 @@ def prometheus() -> None:
         IMAGE, command=SERVE, name="web", networks=["shop"], labels={"team": "a"}
     )
     client.containers.run(IMAGE, SERVE, name="alone", detach=True, ports={"80/tcp": 18080})
+    source = {"host": socket, "port": 80, "refresh_interval": "1s"}  # the task may come later
     jobs = [
-        {"job_name": role, "dockerswarm_sd_configs": [{"host": socket, "role": role, "port": 80}]}
+        {"job_name": role, "dockerswarm_sd_configs": [source | {"role": role}]}
         for role in ("nodes", "services", "tasks")
     ]
-    jobs.append({"job_name": "containers", "docker_sd_configs": [{"host": socket, "port": 80}]})
+    jobs.append({"job_name": "containers", "docker_sd_configs": [source]})
     with tempfile.TemporaryDirectory() as folder:
         config = Path(folder, "prometheus.yml")
         config.write_text(json.dumps({"scrape_configs": jobs}))
@@ -73,8 +74,7 @@ def prometheus() -> None:
                     found.setdefault(target["scrapePool"], []).append(target["discoveredLabels"])
                 return found
 
-            eventually(labels, lambda found: len(found) == len(jobs))
-            found = labels()
+            found = eventually(labels, lambda found: len(found) == len(jobs))
     swarm = "__meta_dockerswarm"
     assert found["nodes"][0][f"{swarm}_node_role"] == "manager"
     assert found["services"][0][f"{swarm}_service_label_team"] == "a"

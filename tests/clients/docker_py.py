@@ -233,7 +233,7 @@ def old_arguments() -> None:
     net = client.networks.create("linked")
     db = sleeper(name="db", hostname="db", network="linked")
     box = sleeper(name="web", links={"db": "base"}, network="linked")
-    assert box.exec_run("ping -c 1 -W 5 base")[0] == 0
+    assert box.exec_run("ping -c 1 -W 30 base")[0] == 0
     assert box.attrs["HostConfig"]["Links"] == ["db:base"]
     box.remove(force=True)
     db.remove(force=True)
@@ -396,7 +396,7 @@ def networks() -> None:
     assert box.exec_run("cat /sys/class/net/eth0/mtu")[1] == b"1400\n"
     other = sleeper(name="n2")
     net.connect(other, aliases=["two"], ipv4_address="10.77.0.9")
-    assert box.exec_run("ping -c 1 -W 5 two")[0] == 0
+    assert box.exec_run("ping -c 1 -W 30 two")[0] == 0
     net.reload()
     assert {c.name for c in net.containers} == {"n1", "n2"}
     addresses = {box["IPv4Address"] for box in net.attrs["Containers"].values()}

@@ -12,15 +12,15 @@ from typing import Any
 PATIENCE = 120
 
 
-def eventually(look: Callable[[], Any], until: Callable[[Any], object] = bool) -> None:
-    """Look until what is seen is right."""
+def eventually(look: Callable[[], Any], until: Callable[[Any], object] = bool) -> Any:
+    """Look until what is seen is right, and return that."""
     last: Any = None
     end = time.monotonic() + PATIENCE
     while time.monotonic() < end:
         try:
             last = look()
             if until(last):
-                return
+                return last
         except (OSError, LookupError) as exc:  # it is not up yet
             last = exc
         time.sleep(0.2)

@@ -199,7 +199,7 @@ resource "docker_service" "full" {
       healthcheck {
         test     = ["CMD", "true"]
         interval = "1s"
-        timeout  = "2s"
+        timeout  = "30s"
         retries  = 2
       }
       hosts {

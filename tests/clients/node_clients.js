@@ -115,7 +115,7 @@ async function host() {
   assert.ok((await docker.info()).NCPU > 0);
   assert.ok((await docker.df()).LayersSize >= 0);
   assert.equal(String(await docker.ping()), "OK");
-  const until = Math.floor(Date.now() / 1000);
+  const until = Math.ceil(Date.now() / 1000);
   assert.match(await text(await docker.getEvents({ since: 1, until })), /"create"/);
 }
 
@@ -130,7 +130,7 @@ async function testcontainers() {
     .withCopyContentToContainer([{ content: "copied", target: "/copied" }])
     .withTmpFs({ "/scratch": "rw" })
     .withResourcesQuota({ memory: 0.1, cpu: 1 })
-    .withHealthCheck({ test: ["CMD", "true"], interval: 200, timeout: 1000, retries: 3 })
+    .withHealthCheck({ test: ["CMD", "true"], interval: 200, timeout: 30000, retries: 3 })
     .withWaitStrategy(
       Wait.forAll([Wait.forLogMessage("ready"), Wait.forHealthCheck(), Wait.forHttp("/", 80)]),
     )

@@ -30,7 +30,7 @@ async def use_aiodocker() -> None:
         assert (await client.version())["ApiVersion"]
         assert (await client.system.info())["Containers"] == 0
         assert await client.images.list()
-        events = client.events.subscribe()
+        events = client.events.subscribe(since="1")  # it connects later, in a task of its own
         config = {
             "Image": IMAGE,
             "Cmd": ["sh", "-c", "echo one; read line; echo got $line"],
@@ -52,11 +52,12 @@ async def use_aiodocker() -> None:
         box = await client.containers.create_or_replace("aio", config)
         await box.start()
         for tty in (False, True):
-            made = await box.exec(["sh", "-c", "echo $0; cat"], stdin=True, tty=tty)
+            script = "echo $0; read line; echo got $line; cat"  # a terminal repeats what is typed
+            made = await box.exec(["sh", "-c", script], stdin=True, tty=tty)
             async with made.start() as stream:
                 await said(stream, b"sh")
                 await stream.write_in(b"typed\n")
-                await said(stream, b"typed")
+                await said(stream, b"got typed")
         await box.delete(force=True)
         config = {"Image": IMAGE, "Cmd": ["cat"], "OpenStdin": True, "StopSignal": "SIGKILL"}
         box = await client.containers.create_or_replace("aio", config)

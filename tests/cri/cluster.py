@@ -84,9 +84,9 @@ class Cluster:
             )
 
     def wait(self, what: str, *words: str, until: str) -> None:
-        """Return when *words* print what they shall."""
+        """Return when *words* print what they shall, and no more: a list of faults has "ok" too."""
         deadline = time.monotonic() + SECONDS
-        while until not in subprocess.run(words, capture_output=True, text=True).stdout:
+        while until != subprocess.run(words, capture_output=True, text=True).stdout.strip():
             for name, process in self.running.items():
                 assert process.poll() is None, f"{name} ended: see {self.folder}/{name}.log"
             assert time.monotonic() < deadline, (

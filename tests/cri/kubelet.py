@@ -38,7 +38,7 @@ class Client:
         return getattr(stub, name)(request, timeout=SECONDS, wait_for_ready=True)
 
     def events(self) -> Any:
-        return self._stubs[0].GetContainerEvents(PROTO.GetEventsRequest(), timeout=SECONDS)
+        return self._stubs[0].GetContainerEvents(PROTO.GetEventsRequest(), timeout=5 * SECONDS)
 
     def refused(self, name: str, **fields: Any) -> str:
         try:
@@ -243,6 +243,8 @@ def main(folder: str, step: str) -> None:
     streams.send(stdin, b"typed\n", is_last=True)
     streams.read(lambda: "error" in streams.ended)
     assert streams.data["stdout"] == b"typed\n"
+    listeners = {"container_id": web, "cmd": ["netstat", "-ltn"]}
+    wait(lambda: b":80 " in client.ask("ExecSync", **listeners).stdout)
     streams = Streams(client.ask("PortForward", pod_sandbox_id=id_, port=[80]).url)
     for request in map(str, range(40)):  # the client ends its side when the pod has ended its own
         streams.ended.clear()

@@ -74,8 +74,9 @@ def test_a_long_log_is_gone_on_with_behind_its_last_line(tmp_path: Path) -> None
 
 async def serve(host: Host) -> Running:
     running = await host.popen("swarmlet", "cri")
-    socket = ("test", "-S", "/run/swarmlet/cri.sock")
-    await eventually(lambda: host.run(*socket, check=False), until=lambda done: done.code == 0)
+    # The file is there before anybody listens, and stays when its program is killed.
+    listeners = ("ss", "-xH", "state", "listening", "src", "/run/swarmlet/cri.sock")
+    await eventually(lambda: host.run(*listeners), until=lambda done: done.stdout)
     return running
 
 
@@ -87,8 +88,8 @@ async def test_a_pods_life_as_a_kubelet_has_it(tmp_path: Path) -> None:
         assert second.stderr.splitlines()[-1].endswith("--run-dir")
         (tmp_path / "Dockerfile").write_text("FROM busybox\nENV SHOP=1\n")
         await b.swarmlet("build", "--push", "-t", "localhost:5000/shop:1", str(tmp_path))
-        await b.host.run(sys.executable, str(KUBELET), str(tmp_path), "before")
+        await b.host.run(sys.executable, str(KUBELET), str(tmp_path), "before", within=300)
         await first.kill()
         await serve(b.host)
-        await b.host.run(sys.executable, str(KUBELET), str(tmp_path), "after")
+        await b.host.run(sys.executable, str(KUBELET), str(tmp_path), "after", within=300)
         assert await b.names("--all") == []

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -124,7 +125,8 @@ async def test_a_kubelet_runs_its_pods(tmp_path: Path) -> None:
             assert await b.ask(8088) == "prepared"
             said = await kubelet.ask("run/default/web-h1/main?cmd=cat%20/site/index.html", "-XPOST")
             assert said == "prepared\n"
-            assert await kubelet.ask("containerLogs/default/web-h1/side") == "beside\n"
+            log = partial(kubelet.ask, "containerLogs/default/web-h1/side")
+            await eventually(log, until=lambda said: said == "beside\n")
             summary = json.loads(await kubelet.ask("stats/summary"))["pods"]
             (web,) = (one for one in summary if one["podRef"]["name"] == "web-h1")
             assert web["containers"][0]["rootfs"]["capacityBytes"] > 0

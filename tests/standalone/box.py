@@ -62,6 +62,11 @@ class Box:
     async def names(self, *more: str) -> list[str]:
         return sorted((await self.out("ps", "--format", "{{.Names}}", *more)).split())
 
+    async def commands(self, name: str) -> list[str]:
+        """The command lines in `top`, whole: that of a shell has the words of all its children."""
+        _, *rows = (await self.out("top", name)).splitlines()
+        return [row.split(None, 7)[-1] for row in rows]
+
     async def put_archive(self, name: str, path: str, archive: bytes) -> Completed:
         """Send *archive* as no docker client would; the answer is printed."""
         file = Path(self.lab.folder) / "archive.tar"
@@ -90,7 +95,8 @@ class Box:
     async def ask(self, port: int, *, address: str = "") -> str:
         """What the host's *port* answers to a client on the LAN; "" when it is refused."""
         url = f"http://{address or self.host.address}:{port}/"
-        words = ["curl", "--silent", "--show-error", "--max-time", "5", url]
+        # The kernel takes a connection; the answer needs a process, which may have to wait.
+        words = ["curl", "--silent", "--show-error", "--connect-timeout", "5", "-m", "30", url]
         return (await self.lab.client(*words, check=False)).stdout.strip()
 
     async def wait_serving(self, port: int) -> None:

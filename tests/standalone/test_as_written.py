@@ -103,9 +103,10 @@ async def test_queries_are_taken_as_libraries_of_other_languages_write_them() ->
         assert "saved" in names.split()
         await b.docker("image", "inspect", "localhost:5000/app:new")
         logs = "/containers/web/logs?stdout=1&"
+        whole = partial(b.host.api, "GET", f"{logs}since=-1")
+        await eventually(whole, until=lambda answer: answer.body.startswith(b"one"))
         in_milliseconds = await b.host.api("GET", f"{logs}since=1700000000000")
         assert (in_milliseconds.status, in_milliseconds.body) == (200, b"")
-        assert (await b.host.api("GET", f"{logs}since=-1")).body.startswith(b"one")
 
 
 @pytest.mark.parametrize("header", ["null", "bnVsbA==", "{}", "e30="])
@@ -128,7 +129,7 @@ async def test_mounts_below_a_read_only_bind_stay_writable_if_asked() -> None:
 
 async def test_a_link_is_removed_by_the_name_that_it_gave() -> None:
     async with box() as b:
-        await b.docker("run", "-d", "--name", "redis", "busybox", "sleep", "99")
+        await b.docker("run", "-d", "--name", "redis", "busybox", "sleep", "999")
         ask = ("busybox", "grep", "-c", "cache", "/etc/hosts")
         assert await b.out("run", "--name", "web", "--link", "redis:cache", *ask) == "1"
         assert await b.out("inspect", "-f", "{{.Name}}", "web/cache") == "/redis"
@@ -140,7 +141,7 @@ async def test_a_link_is_removed_by_the_name_that_it_gave() -> None:
 
 async def test_a_link_follows_a_container_that_starts_again_with_another_address() -> None:
     async with box("docker") as b:
-        sleep = ("busybox", "sleep", "99")
+        sleep = ("busybox", "sleep", "999")
         await b.docker("run", "-d", "--name", "redis", *sleep)
         await b.docker("run", "-d", "--name", "web", "--link", "redis:cache", *sleep)
         address = ("inspect", "-f", "{{.NetworkSettings.Networks.bridge.IPAddress}}", "redis")
@@ -167,7 +168,7 @@ async def test_a_network_of_one_host_may_have_any_name_and_one_address() -> None
         for number, name in enumerate(("branch_" + "x" * 80 + "_default", "_my net+1")):
             id_ = await b.out("network", "create", name)
             web = f"web{number}"
-            await b.docker("run", "-d", "--name", web, "--network", name, "busybox", "sleep", "99")
+            await b.docker("run", "-d", "--name", web, "--network", name, "busybox", "sleep", "999")
             ping = f"ping -c1 {web} && ping -c1 {web}.{id_[:12]}"
             await b.docker("run", "--rm", "--network", name, "busybox", "sh", "-c", ping)
             await b.docker("rm", "-f", web)
@@ -175,7 +176,7 @@ async def test_a_network_of_one_host_may_have_any_name_and_one_address() -> None
         refused = await b.docker("network", "create", "a/b", check=False)
         assert "is not a valid name" in refused.stderr
         await b.docker("network", "create", "--subnet", "192.168.77.0/31", "tiny")
-        await b.docker("run", "-d", "--name", "one", "--network", "tiny", "busybox", "sleep", "99")
+        await b.docker("run", "-d", "--name", "one", "--network", "tiny", "busybox", "sleep", "999")
         assert "192.168.77.1/31 scope" in await b.out("exec", "one", "ip", "address")  # no `brd`
         await b.docker("exec", "one", "ping", "-c1", "192.168.77.0")
         second = await b.docker("run", "--rm", "--network", "tiny", "busybox", "true", check=False)

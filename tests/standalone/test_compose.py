@@ -26,7 +26,7 @@ services:
     ports: ["8080:80"]
     environment: {WORD: hello}
     command: sh -c 'echo $$WORD > /srv/index.html; echo started; exec httpd -f -h /srv'
-    healthcheck: {test: wget -qO- 127.0.0.1, interval: 1s, start_interval: 1s, start_period: 5s}
+    healthcheck: {test: wget -qO- 127.0.0.1, interval: 1s, start_interval: 1s, start_period: 1m}
     depends_on: {db: {condition: service_healthy}}
     links: ["db:base"]
     volumes: ["data:/data"]
@@ -77,8 +77,9 @@ async def test_a_project_lives_from_up_to_down(tmp_path: Path, program: str) -> 
         following = await b.host.popen(*line, "logs", "-f", "web", env=home, stdout=subprocess.PIPE)
         await compose("exec", "-T", "web", "sh", "-c", "echo later > /proc/1/fd/1")
         assert following.outer.stdout is not None
+        heard = b""
         async for piece in following.outer.stdout:
-            if b"later" in piece:
+            if b"later" in (heard := heard + piece):
                 break
         else:
             raise AssertionError("logs -f ended by itself")

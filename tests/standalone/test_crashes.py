@@ -13,6 +13,7 @@ import pytest
 from tests.lab import eventually
 from tests.lab.crashes import call, for_each_change, wait_containers
 from tests.standalone.box import box
+from tests.standalone.test_upgrade import zygotes
 
 pytestmark = pytest.mark.level5
 SCALE = int(os.environ.get("SWARMLET_SCALE", "1"))
@@ -111,7 +112,8 @@ async def test_a_container_outlives_daemon_and_zygote_again_and_again() -> None:
             if number % 4 != 3:
                 await host.stop_daemon(15 if number % 2 else 9)
             if number % 4 > 1:
-                [zygote] = [p.pid for p in host.processes() if "zygote" in p.command]
+                # What it has forked for a command has its name, too.
+                [zygote] = await eventually(lambda: zygotes(b), until=lambda pids: len(pids) == 1)
                 os.kill(zygote, 9)
             if number % 4 != 3:
                 await host.start_daemon()
@@ -157,6 +159,7 @@ async def test_a_service_gets_its_task_and_loses_it() -> None:
             elif "created" in done and "removing" not in done:
                 assert names == ["web"]
             if not names:
+                await wait_containers(host, 1)  # the task of one that was removed answers as well
                 await call(host, "POST", "/services/create", SERVICE)
             await eventually(lambda: b.ask(8080), until=lambda said: said == "here")
             assert len(host.main_pids()) == 2

@@ -182,13 +182,17 @@ async def test_a_forced_removal_waits_for_nobody(
 ) -> None:
     """Whoever copies its files, starts it or changes it is told that it is gone."""
 
+    async def stay() -> None:
+        begun.set()
+        await trio.sleep_forever()
+
     async def copy(container: Container) -> None:
         async with engine.files(container, writes=True):
-            await trio.sleep_forever()
+            await stay()
 
     async def start(container: Container) -> None:
         async def never(_: object) -> tuple[str, ...]:
-            await trio.sleep_forever()
+            await stay()
             raise AssertionError
 
         monkeypatch.setattr(engine.starter, "layers", never)
@@ -196,17 +200,17 @@ async def test_a_forced_removal_waits_for_nobody(
 
     async def change(container: Container) -> None:
         async with engine.loops.hold(container):
-            await trio.sleep_forever()
+            await stay()
 
     async def told(work: Callable[[Container], Awaitable[object]], container: Container) -> None:
         with pytest.raises(NoSuch):
             await work(container)
 
     for work in (copy, change, start):
-        container = await create(engine)
+        container, begun = await create(engine), trio.Event()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(told, work, container)
-            await wait_all_tasks_blocked()
+            await begun.wait()  # who waits for a thread is blocked, too
             nursery.start_soon(told, engine.start, container)  # which waits for the other
             await wait_all_tasks_blocked()
             with trio.fail_after(60):
@@ -321,7 +325,7 @@ async def test_volumes_are_removed_without_a_look_at_all_containers_for_each(
     # Those that come and go after that look count all the same: by hand, and of tasks.
     point = MountPoint(kind=MountKind.VOLUME, source="data", target="/data")
     config = ContainerConfig(
-        image="busybox", command=("sleep", "100"), network="none", mounts=(point,)
+        image="busybox", command=("sleep", "1000"), network="none", mounts=(point,)
     )
     container = await engine.create(config)
     with pytest.raises(Conflict, match=container.id):

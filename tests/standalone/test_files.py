@@ -111,7 +111,7 @@ async def test_a_container_leads_no_copy_out_of_its_root(tmp_path: Path) -> None
             f"while :; do ln -sfn {target.parent} /swap; ln -sfn /real /swap; done"
         )
         await b.docker("run", "-d", "--name", "evil", "busybox", "sh", "-c", swap)
-        await b.wait_state("evil", "running")
+        await eventually(partial(b.docker, "exec", "evil", "test", "-L", "/swap"))
         for turn in range(20):
             done = await b.docker("cp", "-L", "evil:/swap/host-file", "-", check=False)
             assert HOST_SECRET not in done.stdout
@@ -265,8 +265,8 @@ async def test_a_task_with_users_of_its_own_owns_what_is_copied_in(tmp_path: Pat
 #: Deletes and makes again what its image has, and ends when it is told to.
 CHANGES = (
     "rm -r /d /etc/group; mkdir /d; echo new > /d/new; chmod 4711 /bin/busybox; chown 5:6 /d/new;"
-    "ln /d/new /d/again; mkfifo /pipe; echo own > /data/own; touch /done;"
-    "trap exit TERM; while :; do sleep 0.1; done"
+    "ln /d/new /d/again; mkfifo /pipe; echo own > /data/own;"
+    "trap exit TERM; touch /done; while :; do sleep 0.1; done"
 )
 
 
@@ -293,7 +293,7 @@ async def test_a_container_says_the_same_of_its_files_running_and_stopped(tmp_pa
         async def said(name: str) -> list[str]:
             questions = (
                 f"diff {name}",
-                f"export {name} | tar tv --numeric-owner",
+                f"export {name} | tar tv --numeric-owner --full-time",
                 f"export {name} | tar x -O d/again data",
                 f"cp {name}:/d - | tar tv --numeric-owner",
                 f"cp {name}:/data/own - | tar x -O",

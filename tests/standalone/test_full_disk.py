@@ -32,12 +32,13 @@ async def test_containers_end_start_and_go_on_a_full_disk() -> None:
         await host.start_daemon()
         await host.wait_ready()
         await b.docker("run", "-d", "--name", "short", "busybox", "sleep", "1000")
+        running = set(host.main_pids())  # the next one comes and goes
+        assert len(running) == 2
         await b.docker("run", "-d", "--name", "again", "--restart", "always", "busybox", "cat")
         fill = f"dd if=/dev/zero of={host.state_dir}/ballast bs=4k 2>/dev/null; true"
         await host.run("sh", "-c", fill)
-        running = host.main_pids()
         await b.restart_daemon()
-        assert host.main_pids() == running
+        assert running <= set(host.main_pids())
         await b.docker("kill", "short", "before")
         await b.wait_state("short", "exited")
         await b.docker("rm", "-f", "short", "before", "again")

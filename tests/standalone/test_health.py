@@ -14,15 +14,9 @@ pytestmark = pytest.mark.level5
 
 async def test_each_check_is_told_with_its_code_and_counts_as_in_docker() -> None:
     async with box() as b:
-        options = [
-            "--health-cmd",
-            "echo asked; exit $(cat /code || echo 3)",
-            "--health-retries",
-            "1000",
-        ]
-        script = "echo 3 > /code; exec sleep 1000"
-        options += ["--health-interval", "100ms"]
-        await b.docker("run", "-d", "--name", "web", *options, "busybox", "sh", "-c", script)
+        options = ["--health-cmd", "echo asked; test -e /well || exit 3"]
+        options += ["--health-retries", "1000", "--health-interval", "100ms"]
+        await b.docker("run", "-d", "--name", "web", *options, "busybox", "sleep", "1000")
         found = await eventually(
             lambda: health(b), until=lambda found: found["FailingStreak"] > 1, within=60
         )
@@ -30,7 +24,7 @@ async def test_each_check_is_told_with_its_code_and_counts_as_in_docker() -> Non
         last = found["Log"][-1]
         assert (last["ExitCode"], last["Output"]) == (3, "asked\n")
         assert last["Start"] < last["End"]
-        await b.docker("exec", "web", "sh", "-c", "echo 0 > /code")
+        await b.docker("exec", "web", "touch", "/well")
         found = await eventually(
             lambda: health(b), until=lambda found: found["Status"] == "healthy", within=60
         )

@@ -18,9 +18,8 @@ async def test_top_and_stats_show_what_runs_and_what_it_uses(client: str) -> Non
         busy = "dd if=/dev/zero of=/f bs=1M count=4; sleep 1000 & while :; do :; done"
         options = ["--name", "busy", "--memory", "64m", "--pids-limit", "30"]
         await b.docker("run", "-d", *options, "busybox", "sh", "-c", busy)
-        top = await eventually(
-            lambda: b.out("top", "busy"), until=lambda said: "sleep 1000" in said
-        )
+        await eventually(lambda: b.commands("busy"), until=lambda found: "sleep 1000" in found)
+        top = await b.out("top", "busy")
         assert " ".join(top.split()[:8]) == "UID PID PPID C STIME TTY TIME CMD"
         assert len(top.splitlines()) == 3
         pid = str((await b.inspect("busy"))["State"]["Pid"])

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab import eventually
 from tests.standalone.box import Box, box
 
 pytestmark = pytest.mark.level5
@@ -62,7 +63,8 @@ async def test_an_image_is_mounted_to_read_and_kept_for_the_container() -> None:
         copy = Path(b.lab.folder) / "copy"
         await b.docker("cp", "box:/m/usr/w/f", str(copy))
         assert copy.read_text() == "one\n"
-        assert await left_on_host(b) == []
+        # The client ends with the archive, and the daemon unmounts after that.
+        await eventually(lambda: left_on_host(b), until=lambda found: not found)
 
 
 async def test_what_cannot_be_mounted_is_said() -> None:

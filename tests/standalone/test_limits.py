@@ -66,7 +66,7 @@ async def test_a_limit_is_lifted_and_none_is_more_than_there_is() -> None:
     async with box() as b:
         options = ("--name", "web", "--pids-limit", "20", "--restart", "on-failure:3")
         fixed = ("--ulimit", "nofile=512", "--device", "/dev/null:/dev/sink", "--init")
-        await b.docker("run", "-d", *options, *fixed, "busybox", "sleep", "99")
+        await b.docker("run", "-d", *options, *fixed, "busybox", "sleep", "999")
         limit = ("inspect", "-f", "{{.HostConfig.PidsLimit}}", "web")
         # What cannot be changed may be sent back as it is.
         whole = {**(await b.inspect("web"))["HostConfig"], "PidsLimit": 30}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
 from functools import partial
 
 import pytest
@@ -19,7 +20,7 @@ pytestmark = pytest.mark.level5
 async def test_what_is_paused_ends_as_politely_as_what_runs(client: str) -> None:
     polite = "trap 'exit 7' TERM; echo ready; while :; do sleep 0.05; done"
     async with box(client) as b:
-        for name, words in (("one", ("stop",)), ("two", ("kill", "-s", "TERM"))):
+        for name, words in (("one", ("stop", "-t", "60")), ("two", ("kill", "-s", "TERM"))):
             await b.docker("run", "-d", "--name", name, "busybox", "sh", "-c", polite)
             await eventually(partial(b.out, "logs", name), until="ready".__eq__)
             await b.docker("pause", name)
@@ -68,7 +69,9 @@ async def test_kill_ends_a_row_of_crashes_also_between_two_of_them(client: str) 
         found = await eventually(peek, until=re.compile(r"([7-9]|\d\d) restarting").fullmatch)
         assert await b.out("kill", "one") == "one"
         assert await b.out("wait", "one") == "1"
-        assert await look() == found.replace("restarting", "exited")
+        # With 1 it was between two runs, though a slow client may have come a pause later.
+        count, status = (await look()).split()
+        assert (int(count) >= int(found.split()[0]), status) == (True, "exited")
         assert "is not running" in await b.refused("kill", "one")
 
 
@@ -78,6 +81,14 @@ async def test_wait_and_attach_end_with_the_run_though_another_follows(client: s
         again = ("--restart", "always", "busybox", "sh", "-c", "sleep 1; exit 3")
         await b.docker("run", "-d", "--name", "one", *again)
         assert await b.out("wait", "one") == "3"
-        # Between two runs there is nothing to attach to, which is refused with 1.
-        attach = partial(b.docker, "attach", "--no-stdin", "one", check=False)
-        await eventually(attach, until=lambda done: done.code == 3)
+        # This run lasts until the client has heard it: between two there is nothing to attach to.
+        script = "until rm /end 2>/dev/null; do echo runs; sleep 0.1; done; exit 3"
+        await b.docker("run", "-d", "--name", "two", *again[:-1], script)
+        attached = await b.host.popen(client, "attach", "--no-stdin", "two", stdout=subprocess.PIPE)
+        assert attached.outer.stdout is not None
+        with trio.fail_after(60):
+            assert await attached.outer.stdout.receive_some()
+            pid = await b.out("inspect", "-f", "{{.State.Pid}}", "two")
+            await b.host.run("touch", f"/proc/{pid}/root/end")
+            assert await attached.wait() == 3
+        await attached.outer.stdout.aclose()

@@ -95,7 +95,7 @@ async def test_a_privileged_container_makes_groups_of_its_own() -> None:
             cd /sys/fs/cgroup
             if test -d unified; then mkdir devices/own && cd unified || exit; fi
             mkdir -p own/deeper && echo 0 > own/deeper/cgroup.procs && echo made
-            while :; do sleep 1; done
+            while :; do sleep 1000; done
         """
         await b.docker("run", "-d", "--name", "init", "--privileged", "busybox", "sh", "-c", script)
 
@@ -103,7 +103,7 @@ async def test_a_privileged_container_makes_groups_of_its_own() -> None:
             return await b.out("logs", "init") == "made"
 
         await eventually(made)
-        await eventually(lambda: b.out("top", "init"), until=lambda said: "sleep 1" in said)
+        await eventually(lambda: b.commands("init"), until=lambda found: "sleep 1000" in found)
         await b.docker("rm", "-f", "init")
         script = "cd /sys/fs/cgroup; test -d unified && cd unified; mkdir own"
         await b.refused("run", "--rm", "busybox", "sh", "-c", script, code=1)

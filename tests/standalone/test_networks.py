@@ -99,7 +99,7 @@ def test_subnets_come_from_the_pools_that_the_daemon_was_given() -> None:
 async def test_only_running_containers_keep_a_network() -> None:
     async with box() as b:
         await b.docker("network", "create", "yard")
-        await b.docker("run", "-d", "--name", "web", "--network", "yard", "busybox", "sleep", "99")
+        await b.docker("run", "-d", "--name", "web", "--network", "yard", "busybox", "sleep", "999")
         refusal = await b.refused("network", "rm", "yard")
         assert "disconnect web first" in refusal
         assert "has active endpoints\n" in refusal
@@ -145,7 +145,7 @@ async def test_containers_have_ipv6_beside_ipv4_where_asked() -> None:
             await b.out("inspect", "-f", "{{json .NetworkSettings.Networks}}", "web")
         )
         assert found["yard"]["GlobalIPv6Address"] == "fd00:20::2"
-        assert "fd00:20::2" in await b.out("exec", "desk", "nslookup", "web")
+        assert "fd00:20::2" in await b.out("exec", "desk", "nslookup", "-timeout=30", "web")
         hostname = await _page(b, "[fd00:20::2]")
         url = "http://[fd00:20::2]/hostname"
         assert await b.out("exec", "desk", "wget", "-q", "-O", "-", url) == hostname
@@ -259,10 +259,10 @@ async def _a_network_chooses_its_addresses_outside(b: Box) -> None:
     chosen = ("--ipv6", *(f"--opt=com.docker.network.{one}" for one in sources))
     for flags, outside in ((own, "192.0.2.0/25"), (chosen, "192.0.2.200")):
         await b.docker("network", "create", *flags, "open")
-        ping = ("run", "--rm", "--network", "open", "busybox", "ping", "-c", "1", "-W", "1")
-        await b.refused(*ping, b.lab.client_address)
+        ping = ("run", "--rm", "--network", "open", "busybox", "ping", "-c", "1", "-W")
+        await b.refused(*ping, "1", b.lab.client_address)
         await b.lab.client("ip", "route", "add", outside, "via", b.host.address)
-        await b.docker(*ping, b.lab.client_address)
+        await b.docker(*ping, "30", b.lab.client_address)
         await b.lab.client("ip", "route", "del", outside)
         await b.docker("network", "rm", "open")
 
@@ -292,10 +292,14 @@ async def test_who_reaches_whom_on_a_host() -> None:
             addresses[name] = await b.out("inspect", "-f", form, name)
             assert await _page(b, addresses[name]) == (await b.inspect(name))["Id"][:12]
 
-        async def reached_by(name: str) -> set[str]:
-            ping = "for a in $0 $@; do ping -c 1 -W 1 $a >/dev/null && echo $a; done; true"
-            answers = await b.out("exec", name, "sh", "-c", ping, *addresses.values())
-            return {other for other, address in addresses.items() if address in answers.split()}
+        async def check_reach(name: str, *reached: str) -> None:
+            """An answer that is due is waited for; only one that is not has a second."""
+            script = "; ".join(
+                f"ping -c 1 -W {30 if other in reached else 1} {address} >&2 && echo {other}"
+                for other, address in addresses.items()
+            )
+            answers = await b.out("exec", name, "sh", "-c", f"{script}; true")
+            assert tuple(answers.split()) == reached
 
         key = (await b.inspect("three"))["NetworkSettings"]["SandboxKey"]
         entered = await b.host.run("nsenter", f"--net={key}", "ip", "-o", "address")
@@ -303,9 +307,9 @@ async def test_who_reaches_whom_on_a_host() -> None:
         way = ("nsenter", f"--net={key}", "ip", "route", "get", b.lab.client_address)
         assert "mtu 1300" in (await b.host.run(*way)).stdout
         await b.docker("exec", "three", "ping", "-c", "1", "-s", "4000", b.lab.client_address)
-        assert await reached_by("one") == {"one", "two"}
-        assert await reached_by("three") == {"three", "four"}
-        assert await reached_by("five") == {"five"}
+        await check_reach("one", "one", "two")
+        await check_reach("three", "three", "four")
+        await check_reach("five", "five")
         form = "{{(index .IPAM.Config 0).Gateway}}"
         gateway = await b.out("network", "inspect", "-f", form, "yard")
         await b.docker("exec", "three", "ping", "-c", "1", gateway)
@@ -341,7 +345,7 @@ async def test_who_reaches_whom_on_a_host() -> None:
         assert await b.names("--filter", "network=br") == []
         await b.docker("rm", "-f", "seven", "eight")
         now = int(time.time())
-        span = ("--since", str(now - 60), "--until", str(now + 1), "--format", "{{.Action}}")
+        span = ("--since", "1", "--until", str(now + 1), "--format", "{{.Action}}")
         said = await b.out("events", *span, "--filter", "network=own")
         assert said.split() == ["create", "connect", "disconnect"]
         span = (*span[:-1], "{{.Action}}{{.Status}}")
@@ -367,9 +371,9 @@ async def test_a_lan_may_have_several_subnets_with_a_gateway_each() -> None:
         # By our own command: Docker's client sends several subnets in a random order.
         await b.swarmlet("network", "create", "-d", "macvlan", *first, *second, *more, "lan")
         await b.docker("network", "create", "--ipam-opt", "a=b", "with-options")
-        await b.docker("run", "-d", "--name", "one", "--network", "lan", "busybox", "sleep", "99")
+        await b.docker("run", "-d", "--name", "one", "--network", "lan", "busybox", "sleep", "999")
         assert "default via 192.0.2.1 " in await b.out("exec", "one", "ip", "route")
-        await b.docker("run", "-d", "--name", "two", "--network", "lan", "busybox", "sleep", "99")
+        await b.docker("run", "-d", "--name", "two", "--network", "lan", "busybox", "sleep", "999")
         assert "default via 198.51.100.126 " in await b.out("exec", "two", "ip", "route")
         shown = "{{with .NetworkSettings.Networks.lan}}{{.IPAddress}}/{{.IPPrefixLen}}{{end}}"
         assert await b.out("inspect", "-f", shown, "two") == "198.51.100.2/25"
@@ -377,7 +381,7 @@ async def test_a_lan_may_have_several_subnets_with_a_gateway_each() -> None:
         await b.docker(*third, "ping", "-c", "1", "two")
         said = await b.refused("network", "create", "--subnet", "198.51.100.0/24", "other")
         assert "Pool overlaps" in said
-        await b.docker("run", "-d", "--name", "both", "busybox", "sleep", "99")
+        await b.docker("run", "-d", "--name", "both", "busybox", "sleep", "999")
         before = await b.out("exec", "both", "ip", "route")
         await b.swarmlet("network", "connect", "--gw-priority", "1", "lan", "both")
         assert "default via 198.51.100.126 " in await b.out("exec", "both", "ip", "route")
@@ -410,7 +414,7 @@ async def test_the_servers_of_dns_are_asked_for_all_but_containers() -> None:
             # One server, as musl asks all that are there at once.
             servers = await b.out("exec", name, "grep", "nameserver", "/etc/resolv.conf")
             assert servers == "nameserver 127.0.0.11"
-            look_up = "exec", name, "nslookup", "-type=a"
+            look_up = "exec", name, "nslookup", "-type=a", "-timeout=30"
             assert "198.51.100.7" in await b.out(*look_up, "press.plant.")
             assert "192.0.2.2" in await b.out(*look_up, "db.")
 

@@ -66,12 +66,13 @@ async def test_who_shares_a_namespace_has_it_after_a_restart() -> None:
         await b.docker("stop", "-t", "0", "vpn", "network")
         assert await b.out("exec", "behind", "cat", "/sys/class/net/eth0/operstate") == "up"
         await b.docker("start", "vpn", "network")
+        await wait_together(b)
         await b.docker("rm", "-f", "behind")
         server = await pid_of(b, "network")
         await b.docker("stop", "-t", "0", "vpn")
         await b.restart_daemon()
         assert await b.ask(8080) == "It works."
-        assert await b.state("pid") == "exited"
+        await b.wait_state("pid", "exited")
         await b.docker("start", "vpn")
         await wait_together(b)
         assert await pid_of(b, "network") == server

@@ -69,7 +69,7 @@ async def test_gateway_modes_say_what_a_route_leads_to() -> None:
             place = "--network", "plant", "--ip", OWN, "--ip6", OWN_6, "-p", "8080:80"
             await b.docker("run", "-d", "--name", "web", *place, "busybox", *TWO_PORTS)
             await eventually(partial(_answers, b, *reached), until=reached.__eq__)
-            assert await _answers(b, *places) == reached, options
+            assert await _answers(b, *(p for p in places if p not in reached)) == [], options
             assert sorted((await b.out("port", "web", "80")).split()) == sorted(shown.split())
             exposed = (await b.host.run("swarmlet", "net", "exposed")).stdout
             assert ("network plant: for clients with a route" in exposed) == bool(options)

@@ -171,10 +171,10 @@ async def test_a_published_port_leads_in_and_belongs_to_one() -> None:
         # On one address of the host only.
         local = ["-p", "127.0.0.1:8081:80", "-p", "[::1]:8083:80"]
         await b.docker("run", "-d", "--name", "local", *local, "busybox", *SERVE)
-        assert "It works." not in await b.ask(8081)
         for place in ("127.0.0.1:8081", "[::1]:8083", "[::1]:8080"):
             ask = partial(b.host.run, "curl", "-sS", "--max-time", "5", f"http://{place}/")
             await eventually(ask, until=lambda done: done.stdout.strip() == "It works.")
+        assert "It works." not in await b.ask(8081)
         done = await b.host.run("curl", "-sS", "http://127.0.0.1:8083/", check=False)
         assert "refused" in done.stderr or "connect" in done.stderr
         both = ["-p", "8100:100", "-p", "8009:9"]
@@ -243,7 +243,7 @@ async def test_systemds_stop_signal_has_no_name_of_its_own() -> None:
     async with box() as b:
         script = "trap 'exit 5' 37; echo ready; while true; do sleep 0.1; done"
         run = ("run", "-d", "--stop-signal", "SIGRTMIN+3", "--name")
-        for name, end in (("stopped", ("stop",)), ("killed", ("kill", "-s", "RTMIN+3"))):
+        for name, end in (("stopped", ("stop", "-t60")), ("killed", ("kill", "-s", "RTMIN+3"))):
             await b.docker(*run, name, "busybox", "sh", "-c", script)
             await eventually(partial(b.out, "logs", name), until=lambda said: said == "ready")
             await b.docker(*end, name)
@@ -270,12 +270,15 @@ async def test_policies_restart_what_crashes_and_say_how_often() -> None:
 async def test_containers_do_not_notice_that_the_daemon_is_killed() -> None:
     async with box() as b:
         await b.docker("run", "-d", "--name", "web", "-p", "8080:80", "busybox", *SERVE)
-        await b.docker("run", "-d", "--name", "soon", "busybox", "sh", "-c", "sleep 1; exit 9")
+        soon = "until test -e /end; do sleep 0.1; done; exit 9"
+        await b.docker("run", "-d", "--name", "soon", "busybox", "sh", "-c", soon)
+        pid = await b.out("inspect", "-f", "{{.State.Pid}}", "soon")
         await b.docker("create", "--name", "idle", "busybox", "true")
         before = await b.inspect("web")
         await b.host.stop_daemon(signal.SIGKILL)
         await b.wait_serving(8080)
-        await trio.sleep(1.5)  # while the daemon is away one of them ends
+        await b.host.run("touch", f"/proc/{pid}/root/end")  # it ends while the daemon is away
+        await eventually(b.host.main_pids, until=lambda pids: len(pids) == 1)
         await b.host.start_daemon()
         await b.host.wait_ready()
         after = await b.inspect("web")
@@ -299,6 +302,7 @@ async def test_after_a_reboot_the_policies_decide_with_nobody_in_reach() -> None
         ):
             options = ["--name", name, "--restart", policy]
             await b.docker("run", "-d", *options, "busybox", "sh", "-c", count)
+            await eventually(partial(b.docker, "exec", name, "test", "-s", "/lives"))
         await b.docker("run", "-d", "--rm", "--name", "gone", "busybox", "sleep", "1000")
         await b.docker("stop", "-t", "0", "stopped")
         await b.host.reboot()
@@ -309,9 +313,10 @@ async def test_after_a_reboot_the_policies_decide_with_nobody_in_reach() -> None
             lives = partial(b.out, "exec", name, "cat", "/lives")
             await eventually(lives, until=lambda said: said.split() == ["x", "x"])
         assert await b.state("stopped") == "exited"
+        await eventually(partial(b.inspect, "no"), until=lambda c: c["State"]["ExitCode"] == 255)
         assert await b.state("no") == "exited"
-        assert (await b.inspect("no"))["State"]["ExitCode"] == 255
-        assert await b.names("-a") == ["always", "no", "stopped", "unless"]
+        kept = ["always", "no", "stopped", "unless"]
+        await eventually(partial(b.names, "-a"), until=kept.__eq__)
 
 
 async def test_nothing_is_left_of_what_was_removed() -> None:

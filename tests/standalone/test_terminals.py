@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
+from tests.lab import eventually
 from tests.standalone.box import both_clients, box
 from tests.standalone.terminals import SIZE, terminal
 
@@ -62,15 +63,20 @@ async def test_a_terminal_without_input_is_as_large_and_ctrl_c_is_a_signal(clien
 @both_clients
 async def test_a_container_that_ignores_ctrl_c_does_not_keep_the_terminal(client: str) -> None:
     async with box(client) as b:
-        script = "trap '' INT; echo ready; exec sleep 1000"
+        script = "trap 'echo ignored' INT; echo ready; while :; do sleep 0.1; done"
         run = ("run", "--name", "deaf", "busybox", "sh", "-c", script)
         async with terminal(b.host, client, *run) as t, trio.open_nursery() as nursery:
             await t.see("ready")
 
+            async def log() -> bytes:
+                return (await b.host.api("GET", "/containers/deaf/logs?stdout=1")).body
+
             async def interrupt() -> None:
-                while True:  # two at once may arrive as one
+                """Each when the last has arrived: one too many would end the client as it exits."""
+                while True:
+                    before = await log()
                     t.type("\x03")
-                    await trio.sleep(0.2)
+                    await eventually(log, until=before.__ne__)
 
             nursery.start_soon(interrupt)
             assert await t.end() == 1

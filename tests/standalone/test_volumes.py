@@ -41,7 +41,7 @@ async def test_a_file_system_is_there_while_somebody_uses_it() -> None:
         await b.docker("run", "-d", "--name", "one", *volumes, "busybox", "sh", "-c", script)
         assert await mounts(b) == ["disk", "fast"]
         await eventually(lambda: b.out("logs", "one"), until=lambda said: said == "kept")
-        await eventually(lambda: (data / "new").exists(), until=bool)
+        await eventually((data / "new").read_text)
         assert await b.out("run", "--rm", *volumes, "busybox", "cat", "/fast/x") == "shared"
         assert await mounts(b) == ["disk", "fast"], "the other one uses them still"
 
@@ -54,8 +54,8 @@ async def test_a_file_system_is_there_while_somebody_uses_it() -> None:
         assert (data / "new").read_text() == "new\n"
 
         # The files of a container that rests are those of its volumes.
-        assert await b.out("cp", "one:/disk/new", "/tmp/new") == ""
-        await b.host.run("rm", "/tmp/new")
+        assert await b.out("cp", "one:/disk/new", str(data.with_name("copy"))) == ""
+        assert data.with_name("copy").read_text() == "new\n"
         await wait_mounts(b)
         await b.docker("start", "one")
         await b.host.reboot()
