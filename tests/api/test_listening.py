@@ -7,6 +7,7 @@ import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+import pytest
 import trio
 import trio.testing
 
@@ -62,3 +63,15 @@ async def test_a_client_may_leave_before_it_hears_that_it_needs_tls() -> None:
         async with await trio.open_tcp_stream("127.0.0.1", port) as client:
             await client.send_all(plain)
             assert b"Clients need TLS" in await client.receive_some()
+
+
+async def test_who_is_refused_by_tls_may_end_its_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else it would tell its user of a broken pipe, and not of the reason."""
+    monkeypatch.setattr("swarmlet.api.calls.http.LINGER_SECONDS", PATIENCE)
+    async with (
+        listening(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)) as port,
+        await trio.open_tcp_stream("127.0.0.1", port) as client,
+    ):
+        await client.send_all(b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert b"Clients need TLS" in b"".join([piece async for piece in client])
+        await client.send_all(bytes(16 << 20))  # more than the sockets hold

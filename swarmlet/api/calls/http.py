@@ -162,7 +162,7 @@ class _Connection:
     async def _begin_again(self) -> bool:
         """Say whether another request may follow the one that was answered, and be ready for it."""
         if not await self._drain():
-            await _linger(self._stream)
+            await linger(self._stream)
             return False
         if self._wire.our_state is h11.DONE and self._wire.their_state is h11.DONE:
             self._wire.start_next_cycle()
@@ -395,7 +395,7 @@ class _Connection:
             await answer.run(RawStream(self._stream, leftover, of_node=self._peer is not None))
         except ApiError as exc:
             logger.warning("stream broken off path=%s reason=%s", request.path, exc)
-        await _linger(self._stream)
+        await linger(self._stream)
 
     async def _refuse(self, status: int, message: str) -> None:
         """Answer what was not a request, as far as HTTP still allows an answer."""
@@ -434,7 +434,7 @@ async def wait_until_read(stream: trio.abc.Stream) -> None:
             await trio.sleep(0.0002)
 
 
-async def _linger(stream: trio.abc.Stream) -> None:
+async def linger(stream: trio.abc.Stream) -> None:
     """End what is sent, and take what the client still sends, for a moment.
 
     A socket that is closed with unread input is reset: `docker run -i … head` would report that,

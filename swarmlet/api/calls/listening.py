@@ -16,6 +16,7 @@ import ssl
 import stat
 import struct
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -30,6 +31,7 @@ from swarmlet.api.calls.http import (
     Respond,
     RespondOrRelay,
     contained,
+    linger,
     serve_stream,
 )
 from swarmlet.files.keys import load_pair
@@ -223,8 +225,11 @@ async def _agree(stream: TlsStream, user: str) -> bool:
         except GONE as exc:
             logger.info("client refused address=%s reason=%s", user, exc)
             error = tls_error_of(exc)
-            if error is not None and error.reason == "HTTP_REQUEST":
-                await stream.transport_stream.send_all(PLAIN_HTTP)
+            with suppress(*GONE):
+                if error is not None and error.reason == "HTTP_REQUEST":
+                    await stream.transport_stream.send_all(PLAIN_HTTP)
+                # In TLS 1.3 a client sends its request before it hears of its certificate.
+                await linger(stream.transport_stream)
             return False
         return True
     return False
