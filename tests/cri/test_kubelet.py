@@ -101,12 +101,18 @@ def is_settled(pods: dict[str, dict[str, Any]]) -> bool:
     if len(pods) < len(PODS):
         return False
     conditions = {one["type"]: one["status"] for one in pods["web"].get("conditions", ())}
-    restarts = [one["restartCount"] for one in pods["again"].get("containerStatuses", ())]
+    again = pods["again"].get("containerStatuses", ())
     return (
         conditions.get("Ready") == "True"
         and pods["none"]["phase"] == "Failed"
-        and any(count > 0 for count in restarts)
+        and any(one["restartCount"] > 0 and "terminated" in one["lastState"] for one in again)
     )
+
+
+def knows_the_disk(summary: str) -> bool:
+    pods = json.loads(summary)["pods"] or ()
+    web = [one for pod in pods if pod["podRef"]["name"] == "web-h1" for one in pod["containers"]]
+    return bool(web and web[0].get("rootfs", {}).get("capacityBytes"))
 
 
 async def test_a_kubelet_runs_its_pods(tmp_path: Path) -> None:
@@ -127,9 +133,7 @@ async def test_a_kubelet_runs_its_pods(tmp_path: Path) -> None:
             assert said == "prepared\n"
             log = partial(kubelet.ask, "containerLogs/default/web-h1/side")
             await eventually(log, until=lambda said: said == "beside\n")
-            summary = json.loads(await kubelet.ask("stats/summary"))["pods"]
-            (web,) = (one for one in summary if one["podRef"]["name"] == "web-h1")
-            assert web["containers"][0]["rootfs"]["capacityBytes"] > 0
+            await eventually(partial(kubelet.ask, "stats/summary"), until=knows_the_disk)
             kept = await b.out("ps", "-q", "--filter", "name=_web-h1_")
 
         async with kubelet.running():  # it finds them as they were

@@ -105,6 +105,8 @@ class Group:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             cwd=ROOT,
+            # The kernel may share the processors by sessions: in ours all would starve together.
+            start_new_session=True,
         )
         agent = self.agents[number] = Agent(number, process)
         self._nursery.start_soon(self._follow, agent)
