@@ -408,6 +408,7 @@ class ServiceView:
     networks: tuple[ServiceNetwork, ...] = ()
     ports: tuple[PortConfig, ...] = ()
     inner: tuple[InnerPort, ...] = ()
+    listens: int = 0  # on how many ports its tasks do, if it names none: a new one is waited for
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

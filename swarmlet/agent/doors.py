@@ -2,7 +2,9 @@
 
 Pure. A server needs a moment from its start until it listens, and refuses clients that are sent to
 it meanwhile. So load balancers wait until the ports that its service publishes are listened on, or
-one that its image exposes. Some programs never listen, or not on all of them: patience has an end.
+one that its image exposes. Where neither names a port, they wait until the task listens on as many
+as the service's other tasks do: the number alone, since ports may be chosen by chance or change
+with an update. Some programs never listen, or not on all of them: patience has an end.
 """
 
 from __future__ import annotations
@@ -13,9 +15,9 @@ from swarmlet.model import PortConfig, Protocol
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 
-#: Seconds for which a task is kept out while nothing listens on what its service publishes.
+#: Seconds for which a task is kept out while nothing listens on what it is known to serve.
 PATIENCE = 30.0
-#: And while only some of that is listened on, or nothing is published.
+#: And while only some of that is listened on, or ports are only exposed.
 PATIENCE_WITH_SOME = 5.0
 
 
@@ -25,6 +27,7 @@ class Doors:
 
     published: frozenset[int] = frozenset()
     exposed: frozenset[int] = frozenset()  # by the image, which says less
+    usual: int = 0  # on how many the service's other tasks listen
 
     @property
     def awaited(self) -> frozenset[int]:
@@ -32,16 +35,28 @@ class Doors:
 
     def are_open(self, listening: Collection[int], seconds: float) -> bool:
         """Whether the task can take connections *seconds* after its start, or never will."""
+        if not self.awaited:
+            patience = PATIENCE_WITH_SOME if listening else PATIENCE
+            return len(listening) >= self.usual or seconds >= patience
         some = self.awaited.intersection(listening)
         if some == self.awaited or (some and not self.published):
             return True
         return seconds >= (PATIENCE if self.published and not some else PATIENCE_WITH_SOME)
 
+    def missed(self, listening: Collection[int]) -> str:
+        """What was waited for in vain, in words for the user; "" if nothing."""
+        if ports := sorted(self.published.difference(listening)):
+            return f"nothing listens on port {', '.join(map(str, ports))}"
+        if not self.awaited and len(listening) < self.usual:
+            return "it listens on fewer ports than the service's other tasks"
+        return ""
 
-def doors_of(published: Iterable[PortConfig], exposed: Iterable[str]) -> Doors:
+
+def doors_of(published: Iterable[PortConfig], exposed: Iterable[str], usual: int = 0) -> Doors:
     """Return the ports to wait for; *exposed* is as images have it: "80/tcp"."""
     declared = (port.partition("/") for port in exposed)
     return Doors(
         frozenset(port.target for port in published if port.protocol is Protocol.TCP),
         frozenset(int(p) for p, _, kind in declared if is_number(p) and kind in ("", "tcp")),
+        usual,
     )

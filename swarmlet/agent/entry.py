@@ -61,6 +61,7 @@ class Entry:
     health: HealthLog = field(default_factory=HealthLog)
     gate: Gate = field(default_factory=Gate)
     awaits: Doors | None = None  # not listened on yet, so no client is sent to it
+    listens: int | None = None  # as in Observation
     changed_at: float = 0.0
     stopping: bool = False
     ended_by_hand: str = ""  # the container that a user ended last
@@ -100,6 +101,7 @@ class Entry:
             ends=self.ends,
             restarts_at=self.restarts_at,
             opening=self.awaits is not None,
+            listens=self.listens,
         )
 
 

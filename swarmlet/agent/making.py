@@ -13,6 +13,7 @@ import trio
 from swarmlet.agent import container as containers
 from swarmlet.agent import filling, templates
 from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.doors import Doors, doors_of
 from swarmlet.agent.entry import Entry
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.hostfiles import read_host_files
@@ -147,6 +148,14 @@ class Making:
         """The ports of *task* that clients come to, in either mode."""
         service = self._assignment().find(Kind.SERVICE, task.service, ServiceView)
         return (*task.ports, *(service.ports if service is not None else ()))
+
+    def doors_of(self, task: TaskAssignment, image: UnpackedImage) -> Doors | None:
+        """What must be listened on before clients are sent to *task*; None: none are sent."""
+        if not task.endpoints:
+            return None
+        service = self._assignment().find(Kind.SERVICE, task.service, ServiceView)
+        usual = service.listens if service is not None else 0
+        return doors_of(self.published_of(task), image.config.exposed_ports, usual)
 
     def _taken(self) -> set[str]:
         """Devices that tasks have for themselves, or will have."""

@@ -15,7 +15,7 @@ import trio
 
 from overlay.netns import run_in_netns
 from overlay.sockets import read_connected, read_listeners
-from swarmlet.agent.doors import Doors
+from swarmlet.agent.doors import PATIENCE, Doors
 from swarmlet.agent.entry import Entry
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.probes import Probes, gate_of
@@ -27,6 +27,9 @@ T = TypeVar("T")
 
 #: Seconds from one look at a task's sockets to the next: at first, and at most.
 LOOK_FIRST, LOOK_LAST = 0.01, 0.25
+#: Seconds until a task's ports are counted again, at least; else that part of its age. So one that
+#: never listens is looked at some 50 times on its first day, and 3 times on its second.
+COUNT_FIRST, COUNT_PART = 0.5, 0.25
 
 
 def await_readiness(
@@ -34,13 +37,15 @@ def await_readiness(
 ) -> tuple[TaskState, str]:
     """Note what a container that was just started has to pass; return its state and message."""
     entry.gate, entry.health, entry.awaits = gate_of(template), HealthLog(), None
+    entry.listens = None
     if entry.gate.is_closed:
         return TaskState.STARTING, "started, and not ready yet"
     if check is not None:
         # As Docker counts: a task with a health check runs once it has passed.
         entry.health = HealthLog(Health.STARTING)
         return TaskState.STARTING, "started, and its health check has not passed yet"
-    entry.awaits = doors
+    if doors is not None and (doors.awaited or doors.usual):
+        entry.awaits = doors
     return TaskState.RUNNING, "started"
 
 
@@ -86,12 +91,33 @@ async def _wait_open(
         listening: frozenset[int] = await _look(container, _listening, frozenset())
         if doors.are_open(listening, container.seconds_up):
             entry.awaits = None
-            missing = ", ".join(map(str, sorted(doors.published - listening)))
-            silent = f"; nothing listens on port {missing}" if missing else ""
-            reach(TaskState.RUNNING, f"started{silent}")
+            if not doors.awaited:
+                entry.listens = len(listening)  # with its readiness: the next task may start then
+            missed = doors.missed(listening)
+            reach(TaskState.RUNNING, f"started; {missed}" if missed else "started")
             return
         await trio.sleep(pause)
         pause = min(2 * pause, LOOK_LAST)
+
+
+async def count_ports(supervisor: Supervisor, entry: Entry, tell: Callable[[Entry], None]) -> None:
+    """Keep in *entry* on how many ports the task listens, until that is unlikely to change.
+
+    The service's next tasks are waited for by that, on whichever node (View.listens).
+    """
+    container = supervisor.state_of(entry.container)
+    assert container is not None, entry.container
+    await trio.sleep(COUNT_FIRST)
+    while True:
+        age = container.seconds_up
+        if entry.awaits is None:
+            listening: frozenset[int] = await _look(container, _listening, frozenset())
+            if (listening or age >= PATIENCE) and entry.listens != len(listening):
+                entry.listens = len(listening)
+                tell(entry)
+            if listening and age >= PATIENCE:
+                return
+        await trio.sleep(max(COUNT_FIRST, COUNT_PART * age))
 
 
 async def wait_unused(container: ContainerState) -> None:

@@ -19,7 +19,6 @@ from swarmlet.agent import container as containers
 from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
-from swarmlet.agent.doors import Doors, doors_of
 from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of, exit_of, newer
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import HealthLog
@@ -43,7 +42,7 @@ from swarmlet.agent.lifecycle import (
 from swarmlet.agent.limits import adjust_limits
 from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork, NetworkFailed
-from swarmlet.agent.readiness import await_readiness, follow_readiness, wait_unused
+from swarmlet.agent.readiness import await_readiness, count_ports, follow_readiness, wait_unused
 from swarmlet.agent.remains import Remains, by_task, recall_failure
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
@@ -334,7 +333,13 @@ class Worker:
                 entry.image = await self._image_of(entry, task)
             own, reach = task.template.container, partial(self._reach, entry)
             health = containers.healthcheck_of(own, entry.image.config)
-            unhealthy.append(await follow_readiness(self._supervisor, entry, own, health, reach))
+            doors = self._making.doors_of(task, entry.image)
+            async with trio.open_nursery() as nursery:
+                if health is None and doors is not None and not doors.awaited:
+                    nursery.start_soon(count_ports, self._supervisor, entry, self._tell)
+                reason = await follow_readiness(self._supervisor, entry, own, health, reach)
+                unhealthy.append(reason)
+                nursery.cancel_scope.cancel()
 
         waits: list[Callable[[], Awaitable[object]]] = [lambda: entry.bell.wait_beyond(rung)]
         if not self._companions.go_on(entry, task, entry.container):
@@ -428,7 +433,7 @@ class Worker:
         assert state is not None, entry.container
         assert entry.image is not None
         checked = containers.healthcheck_of(task.template.container, entry.image.config)
-        doors = self._doors_of(task, entry.image)
+        doors = self._making.doors_of(task, entry.image)
         reached = await_readiness(entry, task.template.container, checked, doors)
         entry.pid = state.pid
         entry.error, entry.exit_code, entry.log_tail = "", None, ()
@@ -446,13 +451,6 @@ class Worker:
             await self._note_exit(entry, entry.container)
             entry.error = f"task: after its start {reason}"
             self._tell(entry)
-
-    def _doors_of(self, task: TaskAssignment, image: UnpackedImage) -> Doors | None:
-        """The ports that must be listened on before clients are sent to the task."""
-        if not task.endpoints:
-            return None
-        doors = doors_of(self._making.published_of(task), image.config.exposed_ports)
-        return doors if doors.awaited else None
 
     async def _stop(self, entry: Entry, task: TaskAssignment) -> None:
         entry.stopping = True

@@ -136,6 +136,9 @@ class Assignments:
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
         self._made: Memo = Memo(before._made if before is not None else None)
+        self._listens: Mapping[ServiceId, int] = view.listens()
+        if before is not None and before._listens == self._listens:
+            self._listens = before._listens  # the memo knows it by its identity
         cluster = view.state.cluster
         self._log_driver = cluster.spec.log_driver if cluster is not None else None
         #: What the items of tasks are made from, beside the tasks.
@@ -346,7 +349,7 @@ class Assignments:
             return _EMPTY
         groups = [self._group(id_, letter) for letter in self._on_network.get(id_, ())]
         containers = self._containers.get(id_, ())
-        source = network, self._state.tables.get(Table.SERVICE), *groups, *containers
+        source = network, self._state.tables.get(Table.SERVICE), self._listens, *groups, *containers
         return self._made.find_whole(id_, source, partial(self._network_items, network, groups))
 
     def _group(self, network: NetworkId, letter: str) -> _Group:
@@ -385,7 +388,9 @@ class Assignments:
         for service in self._state.services.values():
             if service.id in services or service.is_on(network):
                 key = ItemKey(Kind.SERVICE, service.id)
-                is_whole &= self._add(made, items, service, key, partial(service_view, service))
+                listens = self._listens.get(service.id, 0)
+                found = partial(service_view, service, listens)
+                is_whole &= self._add(made, items, service, key, found, listens)
         return items, is_whole
 
     def _add(

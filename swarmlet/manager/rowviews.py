@@ -88,7 +88,7 @@ def container_endpoint_view(row: ContainerEndpoint) -> EndpointView:
     )
 
 
-def service_view(service: Service) -> ServiceView:
+def service_view(service: Service, listens: int = 0) -> ServiceView:
     virtual = {v.network: v.address for v in service.virtual_addresses}
     networks = tuple(
         ServiceNetwork(
@@ -105,6 +105,7 @@ def service_view(service: Service) -> ServiceView:
         networks=networks,
         ports=ports,
         inner=service.spec.endpoint.inner,
+        listens=listens,
     )
 
 

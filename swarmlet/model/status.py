@@ -59,7 +59,8 @@ class Observation:
     *ready* is what load balancers and updates look at: running, and healthy if it has a health
     check. *attempt* counts local restarts; *ends* has the last of them, oldest first. *restarts_at*
     is when the next one is due, while the task waits for it. *opening*: it runs, and is not ready
-    only because nothing listens yet on the ports of its service.
+    only because nothing listens yet on the ports of its service. *listens*: on how many TCP ports,
+    where neither its service nor its image names one; None: not counted, or too early to say.
     """
 
     state: TaskState
@@ -75,6 +76,7 @@ class Observation:
     ends: tuple[End, ...] = ()
     restarts_at: float = 0.0
     opening: bool = False
+    listens: int | None = None
 
 
 def last_words(log_tail: Sequence[str]) -> str:

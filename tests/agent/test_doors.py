@@ -29,3 +29,22 @@ def test_a_task_is_open_from_then_on(
     doors = doors_of(published, exposed)
     assert doors.are_open(listening, seconds)
     assert not seconds or not doors.are_open(listening, seconds - 0.1)
+
+
+@pytest.mark.parametrize(
+    ("usual", "listening", "seconds"),
+    [
+        (0, set(), 0.0),
+        (1, {41873}, 0.0),
+        (1, set(), PATIENCE),
+        (2, {80, 9090}, 0.0),
+        (2, {9090}, PATIENCE_WITH_SOME),
+    ],
+)
+def test_where_no_port_is_named_the_other_tasks_are_the_measure(
+    usual: int, listening: set[int], seconds: float
+) -> None:
+    doors = doors_of([], [], usual)
+    assert doors.are_open(listening, seconds)
+    assert not seconds or not doors.are_open(listening, seconds - 0.1)
+    assert bool(doors.missed(listening)) == bool(seconds)

@@ -9,6 +9,7 @@ import pytest
 from swarmlet.codec import unpack_untrusted
 from swarmlet.manager.assignments import NOTHING, SOURCES_MAX, Assignments
 from swarmlet.model import (
+    ContainerTemplate,
     Desired,
     EndpointSpec,
     NodeId,
@@ -16,6 +17,7 @@ from swarmlet.model import (
     PortConfig,
     PublishMode,
     ServiceSpec,
+    Task,
     TaskState,
     UpdateConfig,
 )
@@ -30,7 +32,7 @@ from swarmlet.session import (
     TaskAssignment,
 )
 from tests.manager.test_simulation import act
-from tests.manager.world import World, on_network, service_spec
+from tests.manager.world import World, on_network, service_spec, with_task
 
 DIGEST = "sha256:" + "ab" * 32
 
@@ -242,3 +244,33 @@ def test_the_mesh_sends_to_each_task_where_its_version_listens() -> None:
         if isinstance(endpoint, EndpointView) and endpoint.ready
     }
     assert listening == {(80,), ()}
+
+
+def test_all_nodes_learn_on_how_many_ports_the_tasks_of_a_service_listen() -> None:
+    world = World(3)
+    shop = world.add_network("shop")
+    spec = on_network(service_spec(replicas=3), shop)
+    spec = dataclasses.replace(spec, update=UpdateConfig(parallelism=1, delay=60.0))
+    service = world.add_service(spec)
+    world.tick(8)
+    assignments = Assignments(world.view, {})
+
+    def after(task: Task, listens: int | None) -> int:
+        nonlocal assignments
+        world.observe(task.id, TaskState.RUNNING, ready=True, listens=listens)
+        assignments = Assignments(world.view, {}, before=assignments)
+        key = ItemKey(Kind.SERVICE, service)
+        (body,) = {assignments.of(one.node).items()[key] for one in world.running()}
+        return unpack_untrusted(ServiceView, body).listens
+
+    first, second, third = world.running()
+    assert after(first, None) == 0
+    assert after(first, 2) == 2, "those that have not told yet say nothing against it"
+    assert after(second, 1) == 1
+    assert after(third, 1) == 1
+    world.update(service, with_task(spec, container=ContainerTemplate(image="batch:1")))
+    world.tick(8)
+    old, _, new = sorted(world.running(), key=lambda task: task.spec_version)
+    assert after(old, 1) == 1
+    assert after(new, 3) == 3
+    assert after(new, 0) == 0

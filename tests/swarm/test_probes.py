@@ -1,4 +1,7 @@
-"""The start check and the ready check of a task's containers, by flags and as probes of a pod."""
+"""The start check and the ready check of a task's containers, by flags and as probes of a pod.
+
+And what is waited for where a service has no check and names no port.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,8 @@ from typing import Any
 import pytest
 import trio
 
+from swarmlet.agent.doors import PATIENCE
+from swarmlet.agent.readiness import COUNT_FIRST
 from tests.lab import eventually
 from tests.swarm.cluster import Swarm, swarm
 
@@ -111,3 +116,26 @@ async def test_a_pod_gets_connections_while_it_is_ready() -> None:
         await status(s, "plain", State="starting", Err="not ready: ls: /ready: No such file")
         await h1.run("swarmlet", "service", "update", "--detach", "--ready-cmd", "", "plain")
         await s.wait_running("plain", 1)
+
+        await a_task_is_waited_for_until_it_listens_like_the_others(s)
+
+
+async def a_task_is_waited_for_until_it_listens_like_the_others(s: Swarm) -> None:
+    run = partial(s.first.run, "swarmlet")
+
+    async def found() -> int:
+        said = await run("exec", "inner.1", "nslookup", "-type=a", "tasks.inner.", check=False)
+        return said.stdout.count("Name:")
+
+    late = "until [ $SLOT = 1 -o -e /go ]; do sleep 0.1; done; exec httpd -f"
+    options = "--detach", "--network", "back", "--env", "SLOT={{.Task.Slot}}"
+    await run("network", "create", "-d", "overlay", "back")
+    await s.create("inner", *options, command=("sh", "-c", late))
+    await eventually(found, until=lambda count: count == 1)
+    await trio.sleep(3 * COUNT_FIRST)  # nothing shows that its ports were counted
+    await run("service", "scale", "--detach", "inner=2")
+    await s.wait_running("inner", 2)
+    await trio.sleep(0.5)
+    assert await found() == 1
+    await run("exec", "inner.2", "touch", "/go")
+    await eventually(found, until=lambda count: count == 2, within=PATIENCE / 2)
