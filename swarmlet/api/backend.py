@@ -58,6 +58,8 @@ NO_NODE = NodeId("")
 NO_CLUSTER = ClusterId("")
 #: Of a new cluster.
 DEFAULT_SPEC = ClusterSpec(gossip_preset=AUTOMATIC)
+#: For a majority of the managers to elect a leader: busy ones need several rounds.
+ELECTION_SECONDS = 15.0
 
 
 class LocalState(enum.StrEnum):

@@ -15,6 +15,7 @@ import trio
 from raft import boot, repair
 from raft.scan import LogMissing
 from raft.walframes import Keys
+from swarmlet.api.backend import ELECTION_SECONDS
 from swarmlet.api.calls.upstream import Broken, fetch
 from swarmlet.api.cluster.recovery import read_state
 from swarmlet.api.raftstate import OtherManager, RaftPeer, RaftState, Survey
@@ -33,8 +34,8 @@ logger = logging.getLogger(__name__)
 #: For another manager to say what it has.
 ASK_SECONDS = 5.0
 ANSWER_BYTES_MAX = 64 * 1024
-#: For a majority that answers to elect a leader, and between two looks at that.
-ELECTION_SECONDS, ELECTION_PAUSE = 15.0, 0.25
+#: Between two looks whether a leader was elected.
+ELECTION_PAUSE = 0.25
 
 Restart = Callable[[Callable[[], None]], Awaitable[None]]
 

@@ -8,7 +8,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.api.calls.proxy import ELECTION_SECONDS, RETRY_SECONDS
+from swarmlet.api.backend import ELECTION_SECONDS
+from swarmlet.api.calls.proxy import RETRY_SECONDS
 from tests.api.fake import H1, H2
 from tests.api.serving import Api
 
@@ -17,7 +18,7 @@ from tests.api.serving import Api
     ("has_majority", "seconds", "status"),
     [
         (True, RETRY_SECONDS + 2, 200),
-        (True, RETRY_SECONDS + ELECTION_SECONDS + 2, 503),
+        (True, ELECTION_SECONDS + 2, 503),
         (False, RETRY_SECONDS + 2, 503),
     ],
 )

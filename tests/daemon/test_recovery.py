@@ -10,6 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from swarmlet.api.backend import ELECTION_SECONDS
 from swarmlet.api.raftstate import OtherManager, RaftState, Survey
 from swarmlet.daemon import recovery
 from swarmlet.manager.errors import Conflicting
@@ -27,7 +28,7 @@ class Restarted(Exception):
     ("other", "elected_after", "outcome", "seconds"),
     [
         (THERE, 3, Conflicting, 3),
-        (THERE, math.inf, Restarted, recovery.ELECTION_SECONDS),
+        (THERE, math.inf, Restarted, ELECTION_SECONDS),
         (GONE, math.inf, Restarted, 0),
         (BROKEN, math.inf, Restarted, 0),
     ],

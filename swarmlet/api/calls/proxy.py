@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import trio
 
-from swarmlet.api.backend import LocalNode
+from swarmlet.api.backend import ELECTION_SECONDS, LocalNode
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
@@ -28,10 +28,9 @@ from swarmlet.model import NodeId
 from swarmlet.numerals import is_number
 from swarmlet.streams.splicing import splice
 
-#: How long the election of a leader is waited for, and the pause between two tries.
+#: How long a leader is waited for where no majority is known to elect one, and
+#: the pause between two tries.
 RETRY_SECONDS, RETRY_PAUSE = 5.0, 0.25
-#: So much longer while enough managers are there to elect one: busy ones need several rounds.
-ELECTION_SECONDS = 10.0
 #: Leaders that may be lost while one request waits.
 BREAKS_MAX = 3
 #: The leader's time to answer: it waits for the managers to agree.
@@ -79,7 +78,7 @@ async def forward(
                 # the first: connections that were being made break at once.
                 unreached, deadline = True, trio.current_time() + RETRY_SECONDS
             if to is None and node.status.has_majority:
-                deadline = max(deadline, min(trio.current_time(), elected_by) + RETRY_SECONDS)
+                deadline = max(deadline, min(trio.current_time() + RETRY_SECONDS, elected_by))
             if trio.current_time() >= deadline:
                 if tries is not None and tries.unclear:
                     raise Unclear(tries.unclear) from exc
