@@ -37,7 +37,6 @@ from swarmlet.state import ClusterState
 HostPort: TypeAlias = tuple[int, str]
 #: A service, and the number of its version.
 VersionId: TypeAlias = tuple[ServiceId, int]
-NO_DEVICE = "no device"
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +184,7 @@ def why_unfit(view: View, node: Node, needs: Needs) -> str | None:
         return unknown
     for request in needs.devices:
         if not has(devices_of(view, node.id), request):
-            return f"{NO_DEVICE} {request}"
+            return f"no device {request}"
     if needs.protocols and (protocol := lacks_protocol(view, node.id, needs.protocols)):
         return f"no {protocol.upper()} in the kernel"
     for is_encrypted, asked in needs.networks:

@@ -24,7 +24,6 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.fitting import (
-    NO_DEVICE,
     HostPort,
     Load,
     Needs,
@@ -185,8 +184,9 @@ class _Places:
         if load is None or version is None or not may_keep(version.template, load.node):
             return None
         reason = why_away(self._view, load.node)
-        if reason is None and (unfit := why_unfit(self._view, load.node, version.needs)):
-            if not unfit.startswith(NO_DEVICE) or load.node.id in self._view.hosts:
+        if reason is None and why_unfit(self._view, load.node, version.needs):
+            others = replace(version.needs, devices=())
+            if load.node.id in self._view.hosts or why_unfit(self._view, load.node, others):
                 return None
             reason = "its devices are not known yet"
         if reason is None:
