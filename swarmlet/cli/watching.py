@@ -22,6 +22,7 @@ from swarmlet.cli.progress import (
 )
 from swarmlet.cli.tasks import FILTER_IDS_MAX
 from swarmlet.cli.terminal import can_redraw
+from swarmlet.docker.doubts import read_doubt
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -42,8 +43,6 @@ POLL_SECONDS_MAX = 2.0
 PATIENCE_SECONDS = 30.0
 #: For the tasks of a removed service to stop: their grace, and the rest.
 REMOVAL_SECONDS = 120.0
-#: In the warning of a manager that answers from its own copy, before the reason (maybe_old).
-MAY_BE_OLD = "may be old: "
 
 
 class Screen(AbstractContextManager["Screen"]):
@@ -271,7 +270,7 @@ class _Patience:
         self._client.warning = ""
         try:
             answer = call()
-            if reason := self._client.warning.partition(MAY_BE_OLD)[2]:
+            if reason := read_doubt(self._client.warning):
                 raise Refused(503, reason)  # that copy may lack the very change that is watched
         except ClientError as exc:
             passing = isinstance(exc, Unreachable) or (

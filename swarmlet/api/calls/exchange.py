@@ -21,6 +21,7 @@ from urllib.parse import parse_qsl
 
 import trio
 
+from swarmlet.docker.doubts import write_doubt
 from swarmlet.docker.times import parse_timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NodeId, Role
@@ -333,7 +334,7 @@ class RawStream(trio.abc.HalfCloseableStream):
 
 def maybe_old(answer: Response, manager: str, reason: str) -> Response:
     """*answer* with a warning that no leader has confirmed what *manager* says in it."""
-    return with_warning(answer, f"this is what {manager} knew last, and may be old: {reason}")
+    return with_warning(answer, write_doubt(manager, reason))
 
 
 def with_warning(answer: Response, warning: str) -> Response:
