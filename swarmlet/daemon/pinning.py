@@ -68,9 +68,10 @@ class ImagePinner:
         own = self._own(image)
         is_id = own is not None and name not in own.references
         swarm_first = not ask_registry or reference.registry == NO_REGISTRY
-        known = self._newest_here(own, name)
         if swarm_first and not is_id:
             known = await self._once_all_have_told(image, name)
+        else:
+            known = self._newest_here(own, name)
         if known and (is_id or swarm_first):
             return Pinned(f"{image}@{_only(known, name)}")
         try:
