@@ -12,6 +12,7 @@ from swarmlet.docker.loglines import (
     CONTAINER,
     NOT_WHOLE,
     PREFIX,
+    ROUNDING_SECONDS,
     WAITING,
     read_details,
     read_frames,
@@ -33,8 +34,6 @@ if TYPE_CHECKING:
 #: Seconds for a daemon that went away to be back, and between two looks for it.
 BACK_WITHIN = 60.0
 LOOK_EVERY = 0.25
-#: More than a time of the log changes as a float.
-ROUNDING_SECONDS = 1e-5
 
 
 _STREAM, _TEXT = itemgetter(0), itemgetter(1)
@@ -81,13 +80,26 @@ def print_log(
         query = {**query, **place.resume(), "tail": "all"}
 
 
-class _Place:
-    """How far a follower has read the log of one container."""
+class _Beginning:
+    """Where a follower has asked to begin, and when."""
 
     def __init__(self, query: Mapping[str, Any]) -> None:
         self._tail = int(text) if (text := str(query.get("tail"))).isdecimal() else None
         self._since: str | None = query.get("since")
         self._began = time.time()
+
+    def _start(self, moment: float) -> str | None:
+        """Since when a log is wanted that has shown no line; a tail ends at *moment*."""
+        if self._tail is None or (self._since and _moment(self._since) >= moment):
+            return self._since
+        return f"{moment:.6f}"
+
+
+class _Place(_Beginning):
+    """How far a follower has read the log of one container."""
+
+    def __init__(self, query: Mapping[str, Any]) -> None:
+        super().__init__(query)
         self._place = LogPlace(self._tail)
 
     def new_of(self, parts: list[Parts]) -> list[Parts]:
@@ -105,14 +117,8 @@ class _Place:
         self._place.resume()
         return {"since": self._place.time}
 
-    def _start(self, moment: float) -> str | None:
-        """Since when a log is wanted that has shown no line; a tail ends at *moment*."""
-        if self._tail is None or (self._since and _moment(self._since) >= moment):
-            return self._since
-        return f"{moment:.6f}"
 
-
-class _Places(_Place):
+class _Places(_Beginning):
     """The same for each log of a service or a task, whose lines have details.
 
     One time for all would pass over lines of a node that was away, or whose clock is behind.
@@ -169,7 +175,7 @@ def _moment(text: str) -> float:
 
 def _show_new(
     lines: list[bytes],
-    place: _Place,
+    place: _Place | _Places,
     show: Callable[[list[bytes]], list[bytes]],
     *,
     timestamps: bool,

@@ -41,6 +41,7 @@ from swarmlet.docker.loglines import (
     CONTAINER,
     NOT_WHOLE,
     PREFIX,
+    ROUNDING_SECONDS,
     WAITING,
     read_details,
     read_places,
@@ -81,8 +82,6 @@ SOURCES_MAX = 1500
 ORDER_SECONDS = 0.2
 #: While following: how often tasks that are new are looked for.
 NEW_TASKS_SECONDS = 1.0
-#: More than a time of the log loses as a float.
-BEFORE_SECONDS = 1e-5
 
 #: Why a source has nothing to read; the cluster may have kept its last lines.
 NO_CONTAINER = "its node has no container of the task"
@@ -319,7 +318,7 @@ class ServiceLogs:
     def _before_gap(self, source: Source, options: LogOptions) -> str:
         """A time before the lines still to come: a client goes on from the latest that it saw."""
         last = _moment_of(source.place)
-        return timestamp((last or options.since or self._began) - BEFORE_SECONDS)
+        return timestamp((last or options.since or self._began) - ROUNDING_SECONDS)
 
     def _may_come(self, task: Task) -> bool:
         """Whether a follower waits for the container that is not there."""
