@@ -274,9 +274,9 @@ async def _rename_task(call: Call, found: Found, name: str) -> None:
 async def update_container(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     body = await call.request.body.json()
-    fields = Fields(body)
+    fields, sent = Fields(body), Fields(body)  # each gives a field once
     # An update of limits comes with a restart policy whose name is empty.
-    policy = Fields(body).child("RestartPolicy")
+    policy = sent.child("RestartPolicy")
     says = policy is not None and bool(policy.text("Name"))
     restart = read_restart(fields.child("RestartPolicy"))
     # Clients of an older API send a PidsLimit of 0 with every update.
@@ -299,7 +299,7 @@ async def update_container(call: Call) -> Answer:
         "Ulimits",
     ):
         # Programs change one limit in what `inspect` shows, and send all of it back.
-        if Fields(body).take(name) != shown.get(name):
+        if sent.take(name) != shown.get(name):
             fields.refuse(name, "cannot be changed while the container lives; make another one")
     if found.standalone is None:
         await _update_task(call, found, changed, restarts=says and restart != found.config.restart)
