@@ -11,14 +11,15 @@ Pure. The state lies in the store; the leader asks advance() now and then what f
                 renews by that)
 
 With *compromised* the older roots are gone as soon as the connected nodes have moved, after ten
-minutes at the latest, and leave neither cross nor retired root: the thief of a key of theirs can
-sign anything. Nodes that were away then need a new token. A stolen key does not wait: such a
-rotation takes the place of one that is under way.
+minutes at the latest if one manager leads, and leave neither cross nor retired root: the thief of a
+key of theirs can sign anything. Nodes that were away then need a new token. A stolen key does not
+wait: such a rotation takes the place of one that is under way.
 """
 
 from __future__ import annotations
 
 import enum
+import math
 import random
 from collections.abc import Iterable
 from dataclasses import replace
@@ -29,6 +30,9 @@ from swarmlet.quickclass import dataclass
 
 #: Seconds after which a connected node that has not taken the new bundle is not waited for.
 PATIENCE = 600.0
+#: But not before a leader has led for so many: without one no node can do its part, and a node's
+#: next try at a renewal may be a minute and a half away.
+PATIENCE_OF_NEW_LEADER = 180.0
 #: Seconds for which the old root still vouches fully for nodes that are away: a certificate's life.
 GRACE = 90 * 86400.0
 #: Renewals that a leader takes in a second beside its work: a handshake and a signature each.
@@ -95,24 +99,28 @@ def begin(
     )
 
 
-def advance(rotation: Rotation, nodes: Iterable[NodeTrust], *, now: float) -> Rotation:
+def advance(
+    rotation: Rotation, nodes: Iterable[NodeTrust], *, now: float, led_for: float = math.inf
+) -> Rotation:
     """Return what follows from *rotation*: itself, or the next phase. Never more than one step.
 
     Once the phase is REISSUE, the private key of the leaving root has no use any more.
+    *led_for*: the seconds since the leader that asks was elected.
     """
     known = list(nodes)
     connected = [node for node in known if node.connected]
     waited = now - rotation.since
+    is_late = waited >= PATIENCE and led_for >= PATIENCE_OF_NEW_LEADER
     match rotation.phase:
         case Phase.DISTRIBUTE:
             have = all(node.bundle_version >= rotation.bundle.version for node in connected)
-            if have or waited >= PATIENCE:
+            if have or is_late:
                 return replace(
                     rotation, phase=Phase.REISSUE, since=now, signing=rotation.bundle.roots[-1]
                 )
         case Phase.REISSUE:
             moved = not any(_lags(rotation, node) for node in connected)
-            if rotation.compromised and (moved or waited >= PATIENCE):
+            if rotation.compromised and (moved or is_late):
                 return _stable(rotation, now)
             if moved:
                 return replace(rotation, phase=Phase.RETIRE, since=now)

@@ -14,6 +14,7 @@ import random
 import secrets
 import time
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from functools import partial
 from typing import TypeAlias
 
@@ -129,6 +130,7 @@ class Leadership:
             self._schedule,
             scheduler.connect_nodes,
         )
+        began = trio.current_time()  # not the cluster's time, which may be put right later
         while True:
             index, seen = self.store.state.index, self.observations.changes
             wake_at = self.now() + RESYNC
@@ -146,7 +148,7 @@ class Leadership:
                     rootrotation.next_step,
                     levels.next_step,
                 ):
-                    wake_at = min(wake_at, await self._take_step(next_step) or wake_at)
+                    wake_at = min(wake_at, await self._take_step(next_step, began) or wake_at)
             except (ChangeConflict, OutcomeUnknown) as exc:
                 logger.debug("look repeated reason=%s", exc)
                 await trio.sleep(RETRY)
@@ -218,10 +220,11 @@ class Leadership:
         self.observations.explain(explanations)
         return decisions
 
-    async def _take_step(self, next_step: Callable[[View], Step]) -> float | None:
+    async def _take_step(self, next_step: Callable[[View], Step], began: float) -> float | None:
         """Take the step of the cluster's record that is due; return when the next one may be."""
         async with self.writing:
-            view, attempts = self.view, Attempts(self.boundary)
+            view = replace(self.view, led_for=trio.current_time() - began)
+            attempts = Attempts(self.boundary)
             if view.state.cluster is None:
                 return None
             step = attempts(view.state.cluster, partial(next_step, view))

@@ -66,7 +66,7 @@ def next_step(view: View) -> Step:
         return Step()
     rotation = _rotation_of(cluster)
     nodes = [_trust_of_node(view, cluster, node) for node in view.state.nodes.values()]
-    after = advance(rotation, nodes, now=view.now)
+    after = advance(rotation, nodes, now=view.now, led_for=view.led_for)
     if after == rotation:
         return Step()
     if after.signing == rotation.signing:

@@ -6,6 +6,7 @@ Pure.
 from __future__ import annotations
 
 import dataclasses
+import math
 from collections.abc import Collection, Mapping
 from dataclasses import field
 from typing import Any
@@ -59,6 +60,8 @@ class View:
     wrong_clocks: Mapping[NodeId, float] = field(default_factory=dict)
     #: the first index that this leader can have written; older tasks may be unknown to it
     led_from: int = 0
+    #: for how many seconds it has led; told to the steps of the cluster's record alone
+    led_for: float = math.inf
 
     def for_node(self, node: NodeId) -> View:
         """What *node* may know as a worker: the services that it has tasks of, ended ones too, and

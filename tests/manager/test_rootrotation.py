@@ -5,11 +5,14 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
+import trio
+from trio.testing import MockClock
 
 from swarmlet.identity import CertificateAuthority, Role, TrustBundle
 from swarmlet.identity.certificates import digest_of
-from swarmlet.identity.rotation import GRACE, PATIENCE, RotationRefused
+from swarmlet.identity.rotation import GRACE, PATIENCE, PATIENCE_OF_NEW_LEADER, RotationRefused
 from swarmlet.identity.trust import pem_of
+from swarmlet.manager.leadership import RESYNC
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.rootrotation import (
     NOT_TRUSTED,
@@ -25,8 +28,10 @@ from swarmlet.manager.rootrotation import (
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, ClusterId, Node, NodeId, NodeSpec, NodeState, Table
 from swarmlet.model import Role as NodeRole
-from swarmlet.state import ClusterState
+from swarmlet.state import SCHEMA, ClusterState
 from tests.identity.makers import NOW, key_pair
+from tests.manager.leading import lead
+from tests.manager.world import World
 
 FIRST = CertificateAuthority.create("c" * 26, now=NOW)
 SECOND = CertificateAuthority.create("c" * 26, now=NOW)
@@ -152,3 +157,32 @@ def test_one_rotation_at_a_time(record: Record) -> None:
     record.put(begun(record.cluster, SECOND, now=NOW))
     with pytest.raises(RotationRefused, match="under way"):
         begun(record.cluster, SECOND, now=NOW)
+
+
+@pytest.mark.parametrize("steps", [0, 1])
+async def test_a_time_without_a_leader_shuts_no_node_out(
+    record: Record, autojump_clock: MockClock, steps: int
+) -> None:
+    record.put(begun(record.cluster, SECOND, now=NOW, compromised=True))
+    record.acknowledge(A, B)
+    for _ in range(steps):
+        record.step()
+    world = World(2)
+    world.now = NOW + 3 * PATIENCE
+    world.write(dataclasses.replace(record.cluster, id=ClusterId("c1"), level=SCHEMA))
+    leadership = lead(world)
+
+    def phase() -> str:
+        cluster = leadership.store.state.cluster
+        assert cluster is not None
+        assert cluster.roots is not None
+        return cluster.roots.phase
+
+    before = phase()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(leadership.run_roles)
+        await trio.sleep(PATIENCE_OF_NEW_LEADER - 1)
+        assert phase() == before
+        await trio.sleep(RESYNC + 2)
+        assert phase() != before, "nodes that never move are not waited for without end"
+        nursery.cancel_scope.cancel()
