@@ -175,6 +175,7 @@ class Control:
             draft.put(service)
             return service
 
+        await networks.hear_hosts_for(spec, self._leadership)
         service = await self._write(write)
         self.warnings += [fault.advice for fault in port_faults(self.view, service, ())]
         logger.info("service created id=%s name=%s", service.id, spec.name)
@@ -226,6 +227,7 @@ class Control:
                 current = dataclasses.replace(current, registry_auth=registry_auth)
             return put_spec(draft, current, wanted, allocator, now, update=update)
 
+        await networks.hear_hosts_for(spec, self._leadership)
         changed = await self._write(write, bytes_max=STEP_BYTES_MAX)
         if not known or changed.ports != known.ports:
             self.warnings += [fault.advice for fault in port_faults(self.view, changed, ())]
@@ -251,6 +253,7 @@ class Control:
 
         if spec.encrypted:
             await self._wait_while(partial(may_yet_encrypt, now=self._leadership.now()), NEW)
+        await self._leadership.hear_hosts()
         network = await self._write(write)
         logger.info("network created id=%s name=%s vni=%d", network.id, spec.name, network.vni)
         return network

@@ -109,13 +109,18 @@ class Leadership:
         )
 
     async def hear_nodes(self, until: Callable[[], object] = lambda: False) -> None:
-        """Wait while this leader is too new to know all nodes, or *until* says that it need not.
+        """Wait while this leader is too new to know all nodes, or *until* says that it need not."""
+        await self._hear(lambda: self.view.awaits_nodes() and not until())
 
-        The patience is one for the whole term: a node may be up and never open a session.
-        """
+    async def hear_hosts(self) -> None:
+        """Wait while it does not know which addresses all hosts use: a subnet is chosen once."""
+        await self._hear(lambda: self.view.awaits_hosts())
+
+    async def _hear(self, is_awaited: Callable[[], bool]) -> None:
+        """The patience is one for the whole term: a node may be up and never open a session."""
         self._heard_by = min(self._heard_by, trio.current_time() + REPORTS_PATIENCE)
         with trio.move_on_at(self._heard_by):
-            while self.view.awaits_nodes() and not until():
+            while is_awaited():
                 await self.observations.wait_beyond(self.observations.changes)
 
     async def commit(self, draft: Draft, *, bytes_max: int = STEP_BYTES_MAX) -> int:

@@ -104,8 +104,18 @@ def see_to_ingress(
     leadership: Leadership,
 ) -> None:
     """Make the ingress network when the first service publishes a port through it."""
-    if state.ingress is None and any(p.mode is PublishMode.INGRESS for p in spec.endpoint.ports):
+    if _lacks_ingress(state, spec):
         _new(state, draft, default_ingress(state), allocator, leadership)
+
+
+async def hear_hosts_for(spec: ServiceSpec, leadership: Leadership) -> None:
+    """Wait until a subnet can be chosen, if see_to_ingress() will need one."""
+    if _lacks_ingress(leadership.store.state, spec):
+        await leadership.hear_hosts()
+
+
+def _lacks_ingress(state: ClusterState, spec: ServiceSpec) -> bool:
+    return state.ingress is None and any(p.mode is PublishMode.INGRESS for p in spec.endpoint.ports)
 
 
 def default_ingress(state: ClusterState) -> NetworkSpec:

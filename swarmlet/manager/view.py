@@ -193,6 +193,18 @@ class View:
         unknown = (id_ for id_, seen in self.connections.items() if seen is Connection.UNKNOWN)
         return any(map(self.is_up, unknown))
 
+    def awaits_hosts(self) -> bool:
+        """The same of what their hosts have, which a node tells after its Hello.
+
+        One that has acknowledged an assignment and told nothing has nothing to tell.
+        """
+        told = self.hosts.keys() | self.acknowledged.keys()
+        there = (Connection.UNKNOWN, Connection.READY)
+        return any(
+            seen in there and id_ not in told and self.is_up(id_)
+            for id_, seen in self.connections.items()
+        )
+
     def is_up(self, node: NodeId) -> bool:
         row = self.state.nodes.get(node)
         return row is not None and row.state is NodeState.READY

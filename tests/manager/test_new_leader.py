@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import dataclasses
+from ipaddress import ip_network
 from unittest.mock import Mock
 
+import pytest
 import trio
 from trio.testing import MockClock
 
 from swarmlet.api.calls.call import Call
 from swarmlet.api.cluster.whereabouts import look_for
+from swarmlet.manager.leadership import REPORTS_PATIENCE
 from swarmlet.model import (
     ContainerTemplate,
     Desired,
+    EndpointSpec,
     FailureAction,
+    NetworkSpec,
+    NodeId,
     Observation,
     OfflinePolicy,
+    PortConfig,
     ServiceId,
     ServiceSpec,
     TaskState,
@@ -23,9 +30,9 @@ from swarmlet.model import (
     UpdateOrder,
     UpdatePhase,
 )
-from swarmlet.session import HostView, Report
+from swarmlet.session import HostView, Report, Status, Surrounding
 from tests.manager.test_control import control_of
-from tests.manager.test_dispatcher import leading
+from tests.manager.test_dispatcher import hello, leading, session
 from tests.manager.world import World, service_spec, with_task
 
 START_FIRST = UpdateConfig(monitor=2.0, order=UpdateOrder.START_FIRST)
@@ -142,3 +149,31 @@ async def test_the_nodes_are_awaited_also_while_the_first_assignments_are_worked
     world.look()
     async with leading(world) as (leadership, _):
         assert leadership.view.awaits_nodes()
+
+
+@pytest.mark.parametrize("by_a_port", [False, True])
+async def test_a_subnet_is_chosen_once_the_hosts_have_told_theirs(
+    autojump_clock: MockClock, by_a_port: bool
+) -> None:
+    lan = Surrounding(subnet="10.128.0.0/16", interface="eth1")
+    async with leading(World(2)) as (leadership, dispatcher), trio.open_nursery() as nursery:
+
+        async def tell() -> None:
+            await trio.sleep(1)
+            async with session(dispatcher, hello()) as stream:
+                await trio.sleep(1)
+                await stream.send(Status(host=HostView(surroundings=(lan,))))
+                await trio.sleep_forever()
+
+        nursery.start_soon(tell)
+        leadership.observations.see_host(NodeId("n2"), HostView())
+        control = control_of(leadership)
+        if by_a_port:
+            endpoint = EndpointSpec(ports=(PortConfig(target=80, published=8080),))
+            await control.create_service(dataclasses.replace(service_spec(), endpoint=endpoint))
+        else:
+            await control.create_network(NetworkSpec(name="shop"))
+        (network,) = leadership.store.state.networks.values()
+        assert not ip_network(network.subnet).overlaps(ip_network(lan.subnet))
+        assert trio.current_time() < REPORTS_PATIENCE
+        nursery.cancel_scope.cancel()
