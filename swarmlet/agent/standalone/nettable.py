@@ -24,6 +24,7 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.errors import Conflict, Forbidden, Invalid, NoSuch, Taken
 from swarmlet.agent.standalone.names import new_id, new_network_id
+from swarmlet.agent.standalone.pools import address_in_one, gateway_in, pool_in, range_in
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
     BUILT_IN_IDS,
@@ -39,9 +40,8 @@ from swarmlet.agent.standalone.records import (
     Pool,
 )
 from swarmlet.agent.standalone.store import read_record, write_record
-from swarmlet.fields.reader import shown
 from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION, card_of
-from swarmlet.model.subnets import ends_of, hides, size_in
+from swarmlet.model.subnets import hides, size_in
 from swarmlet.session import HostView, Kind, NetworkView
 
 #: Networks of one host; each is a namespace with a bridge.
@@ -197,10 +197,10 @@ class NetworkTable:
                 name=name,
                 created_at=time.time(),
                 subnet=str(chosen),
-                gateway=_gateway_in(chosen, gateway),
-                ip_range=_range_in(chosen, ip_range),
+                gateway=gateway_in(chosen, gateway),
+                ip_range=range_in(chosen, ip_range),
                 reserved={
-                    name: _address_in_one(every, address, f"auxiliary address {name}")
+                    name: address_in_one(every, address, f"auxiliary address {name}")
                     for name, address in (reserved or {}).items()
                 },
                 ipv6=pool,
@@ -213,7 +213,7 @@ class NetworkTable:
                 vlan=vlan or self._vlan_made_for(options.get(PARENT_OPTION, "") if is_lan else ""),
                 attachable=attachable,
                 ipam_options=dict(ipam_options or {}),
-                more=tuple(map(_pool_in, subnets[1:], more)),
+                more=tuple(map(pool_in, subnets[1:], more)),
             )
             self._check_wire(network)
             await self._keep({**self.table, network.id: network})
@@ -300,7 +300,7 @@ class NetworkTable:
                     f"Pool overlaps with other one on this address space: {text} and "
                     f"{theirs} of network {other.name}"
                 )
-        return _pool_in(subnet, asked)
+        return pool_in(subnet, asked)
 
     async def look_around(self) -> HostView:
         """Return what this host has of its own at this moment."""
@@ -550,50 +550,3 @@ def _check_parent(name: str) -> None:
 def _has_address(record: ContainerRecord, network: str) -> bool:
     """Whether it is up: a container has its address on a network from its start to its end."""
     return any(a.network == network and a.address for a in record.config.attachments)
-
-
-def _address_in(subnet: IPNetwork, asked: str, what: str) -> str:
-    """*asked*, "" if that is nothing. Raises Invalid for what is not an address in *subnet*."""
-    if not asked:
-        return ""
-    try:
-        inside = "%" not in asked and ipaddress.ip_address(asked) in subnet
-    except ValueError:
-        inside = False
-    if not inside:
-        raise Invalid(f"{what} {shown(asked)} is not an address in the subnet {subnet}")
-    return str(ipaddress.ip_address(asked))  # addresses are compared as text
-
-
-def _address_in_one(subnets: Sequence[IPNetwork], asked: str, what: str) -> str:
-    """As _address_in(), for any of *subnets*."""
-    alike = [subnet for subnet in subnets if (subnet.version == 6) == (":" in asked)] or subnets
-    for subnet in alike[1:]:
-        with suppress(Invalid):
-            return _address_in(subnet, asked, what)
-    return _address_in(alike[0], asked, what)
-
-
-def _gateway_in(subnet: IPNetwork, asked: str) -> str:
-    """*asked*, or the first address that can be had. Raises Invalid."""
-    first = next((one for one in subnet if one not in ends_of(subnet)), None)
-    if first is None:
-        raise Invalid(f"failed to allocate gateway: {subnet} has no address for it; take a /64")
-    return _address_in(subnet, asked, "gateway") or str(first)
-
-
-def _pool_in(subnet: IPNetwork, asked: Pool) -> Pool:
-    """Raises Invalid."""
-    return Pool(str(subnet), _gateway_in(subnet, asked.gateway), _range_in(subnet, asked.ip_range))
-
-
-def _range_in(subnet: IPNetwork, asked: str) -> str:
-    if not asked:
-        return ""
-    try:
-        part = ipaddress.ip_network(asked, strict=False)
-    except ValueError:
-        raise Invalid(f"IP range {shown(asked)} is not a subnet such as {subnet}") from None
-    if part.version != subnet.version or not part.subnet_of(subnet):  # type: ignore[arg-type]
-        raise Invalid(f"IP range {asked} is not in the subnet {subnet}")
-    return str(part)
