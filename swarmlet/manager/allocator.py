@@ -43,7 +43,8 @@ from swarmlet.model import (
     Task,
     VirtualAddress,
 )
-from swarmlet.model.subnets import IPNetwork, free_subnet, hides, ipv6_beside
+from swarmlet.model.specs import Subnet
+from swarmlet.model.subnets import IPNetwork, free_subnet, hides, ipv6_beside, usual_gateway
 from swarmlet.numerals import is_number
 from swarmlet.session import HostView
 from swarmlet.state import ClusterState
@@ -321,7 +322,7 @@ class Allocator:
         """
         if not spec.has_ipv4:
             chosen = ipaddress.ip_network(self.subnet_ipv6(spec.subnet, spec))
-            return str(chosen), spec.gateway or str(chosen[1])
+            return str(chosen), gateway_of(spec.subnets[0], spec) if spec.subnet else str(chosen[1])
         taken = [
             (ipaddress.ip_network(one.subnet), network.spec.name)
             for network in self._networks
@@ -348,7 +349,7 @@ class Allocator:
                     advice = "; networks on one LAN need an --ip-range each" if spec.is_lan else ""
                     raise SpecError(path, f"{wanted} overlaps {other} of network {name}{advice}")
         if spec.subnet:
-            return spec.subnet, spec.gateway or first_of(spec.subnet)
+            return spec.subnet, gateway_of(spec.subnets[0], spec)
         pools = cluster.spec.pools
         if pools == ClusterSpec().pools:
             pools += SPARE_POOLS  # a VPN may lead to all of the usual one
@@ -489,9 +490,10 @@ def _beside(network: Network, reserved: str) -> str:
 _subnet = lru_cache(256)(ipaddress.ip_network)
 
 
-def first_of(subnet: str) -> str:
-    """Return the address that the gateway of *subnet* has if nobody chose another."""
-    return str(_subnet(subnet)[1])
+def gateway_of(one: Subnet, spec: NetworkSpec) -> str:
+    """Return the gateway of a subnet of *spec*. That of a LAN is its router, whatever the range."""
+    ip_range = "" if spec.is_lan else one.ip_range
+    return one.gateway or usual_gateway(_subnet(one.subnet), ip_range, spec.reserved.values())
 
 
 def _ends(subnet: IPNetwork) -> tuple[IPAddress, IPAddress]:

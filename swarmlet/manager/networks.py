@@ -10,7 +10,7 @@ from itertools import chain, count
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import containerendpoints, levels
-from swarmlet.manager.allocator import INGRESS_NAME, Allocator, first_of
+from swarmlet.manager.allocator import INGRESS_NAME, Allocator, gateway_of
 from swarmlet.manager.changes import new_id
 from swarmlet.manager.encrypting import refuse_plain_nodes
 from swarmlet.manager.errors import Ambiguous, Conflicting
@@ -28,6 +28,7 @@ from swarmlet.model import (
     Table,
 )
 from swarmlet.model.lans import flag_of
+from swarmlet.model.specs import Subnet
 from swarmlet.model.validation import VXLAN_OPTION
 from swarmlet.state import ClusterState, Draft
 
@@ -73,12 +74,10 @@ def _new(
     leadership: Leadership,
 ) -> Network:
     subnet, gateway = allocator.subnet(spec, cluster_of(state))
-    more = [
-        dataclasses.replace(one, gateway=one.gateway or first_of(one.subnet)) for one in spec.more
-    ]
+    more = [dataclasses.replace(one, gateway=gateway_of(one, spec)) for one in spec.more]
     beside = allocator.subnet_ipv6(spec.subnet_ipv6, spec) if spec.has_ipv4 and spec.ipv6 else ""
     if beside and spec.is_lan and not spec.gateway_ipv6:
-        spec = dataclasses.replace(spec, gateway_ipv6=first_of(beside))
+        spec = dataclasses.replace(spec, gateway_ipv6=gateway_of(Subnet(subnet=beside), spec))
     now = leadership.now()
     network = Network(
         id=NetworkId(new_id(leadership.rng)),

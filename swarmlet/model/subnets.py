@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from itertools import islice
 from typing import TypeAlias
 
 from swarmlet.numerals import is_number
@@ -37,6 +38,20 @@ def ends_of(subnet: IPNetwork) -> set[IPv4Address | IPv6Address]:
     if subnet.version == 6:
         return {subnet.network_address}
     return {subnet.network_address, subnet.broadcast_address} if subnet.prefixlen < 31 else set()
+
+
+def usual_gateway(subnet: IPNetwork, ip_range: str = "", reserved: Collection[str] = ()) -> str:
+    """Return the gateway of *subnet* if nobody chose one; "" if it has no address for that.
+
+    As with Docker it is the first address of *ip_range*. Where Docker would then fail, since that
+    one is *reserved* or the range has no other, it is the first of the subnet.
+    """
+    ends = ends_of(subnet)
+    if ip_range:
+        two = list(islice((one for one in ip_network(ip_range) if one not in ends), 2))
+        if len(two) == 2 and two[0] not in map(ip_address, reserved):
+            return str(two[0])
+    return next((str(one) for one in subnet if one not in ends), "")
 
 
 def hides(wanted: IPNetwork, used: IPNetwork, *, is_link: bool) -> bool:

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -24,7 +25,7 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.errors import Conflict, Forbidden, Invalid, NoSuch, Taken
 from swarmlet.agent.standalone.names import new_id, new_network_id
-from swarmlet.agent.standalone.pools import address_in_one, gateway_in, pool_in, range_in
+from swarmlet.agent.standalone.pools import address_in_one, pool_in
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
     BUILT_IN_IDS,
@@ -185,25 +186,27 @@ class NetworkTable:
             if ipv4:
                 chosen = await self._subnet(subnet, is_lan=is_lan)
             else:
-                alone = self._pool_of_ipv6(Pool(subnet, gateway, ip_range), id_)
-                chosen = ipaddress.ip_network(alone.subnet)
-            pool = self._pool_of_ipv6(ipv6, id_) if ipv6 is not None else None
+                chosen = self._subnet_of_ipv6(subnet, id_)
+            beside = self._subnet_of_ipv6(ipv6.subnet, id_) if ipv6 is not None else None
             subnets = [chosen]
             for one in more:
                 subnets.append(await self._subnet(one.subnet, is_lan=is_lan, beside=subnets))
-            every = [*subnets, *([ipaddress.ip_network(pool.subnet)] if pool else ())]
+            every = [*subnets, *([beside] if beside else ())]
+            kept = {
+                name: address_in_one(every, address, f"auxiliary address {name}")
+                for name, address in (reserved or {}).items()
+            }
+            filled = partial(pool_in, reserved=kept.values(), is_lan=is_lan)
+            first = filled(chosen, Pool(subnet, gateway, ip_range))
             network = LocalNetwork(
                 id=id_,
                 name=name,
                 created_at=time.time(),
-                subnet=str(chosen),
-                gateway=gateway_in(chosen, gateway),
-                ip_range=range_in(chosen, ip_range),
-                reserved={
-                    name: address_in_one(every, address, f"auxiliary address {name}")
-                    for name, address in (reserved or {}).items()
-                },
-                ipv6=pool,
+                subnet=first.subnet,
+                gateway=first.gateway,
+                ip_range=first.ip_range,
+                reserved=kept,
+                ipv6=filled(beside, ipv6) if beside and ipv6 else None,
                 internal=internal,
                 labels=dict(labels),
                 options=dict(options),
@@ -213,7 +216,7 @@ class NetworkTable:
                 vlan=vlan or self._vlan_made_for(options.get(PARENT_OPTION, "") if is_lan else ""),
                 attachable=attachable,
                 ipam_options=dict(ipam_options or {}),
-                more=tuple(map(pool_in, subnets[1:], more)),
+                more=tuple(map(filled, subnets[1:], more)),
             )
             self._check_wire(network)
             await self._keep({**self.table, network.id: network})
@@ -278,13 +281,12 @@ class NetworkTable:
                 )
         return subnet
 
-    def _pool_of_ipv6(self, asked: Pool, id_: str) -> Pool:
-        """Return addresses of IPv6 for the network *id_*: those *asked* for, or some of its own.
+    def _subnet_of_ipv6(self, text: str, id_: str) -> IPNetwork:
+        """Return addresses of IPv6 for the network *id_*: those in *text*, or some of its own.
 
         Raises Invalid, Forbidden.
         """
         # Unique local addresses with a global id by chance (RFC 4193).
-        text = asked.subnet
         if size := size_in(text or "::/64"):
             text = f"fd{id_[:2]}:{id_[2:6]}:{id_[6:10]}::/{size}"
         try:
@@ -300,7 +302,7 @@ class NetworkTable:
                     f"Pool overlaps with other one on this address space: {text} and "
                     f"{theirs} of network {other.name}"
                 )
-        return pool_in(subnet, asked)
+        return subnet
 
     async def look_around(self) -> HostView:
         """Return what this host has of its own at this moment."""

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.records import Pool
 from swarmlet.fields.reader import shown
-from swarmlet.model.subnets import IPNetwork, ends_of
+from swarmlet.model.subnets import IPNetwork, usual_gateway
 
 
 def _address_in(subnet: IPNetwork, asked: str, what: str) -> str:
@@ -34,20 +34,16 @@ def address_in_one(subnets: Sequence[IPNetwork], asked: str, what: str) -> str:
     return _address_in(alike[0], asked, what)
 
 
-def gateway_in(subnet: IPNetwork, asked: str) -> str:
-    """*asked*, or the first address that can be had. Raises Invalid."""
-    first = next((one for one in subnet if one not in ends_of(subnet)), None)
-    if first is None:
+def pool_in(subnet: IPNetwork, asked: Pool, reserved: Collection[str], *, is_lan: bool) -> Pool:
+    """*asked*, with a gateway. That of a LAN is its router, whatever the range. Raises Invalid."""
+    ip_range = _range_in(subnet, asked.ip_range)
+    usual = usual_gateway(subnet, "" if is_lan else ip_range, reserved)
+    if not usual:
         raise Invalid(f"failed to allocate gateway: {subnet} has no address for it; take a /64")
-    return _address_in(subnet, asked, "gateway") or str(first)
+    return Pool(str(subnet), _address_in(subnet, asked.gateway, "gateway") or usual, ip_range)
 
 
-def pool_in(subnet: IPNetwork, asked: Pool) -> Pool:
-    """Raises Invalid."""
-    return Pool(str(subnet), gateway_in(subnet, asked.gateway), range_in(subnet, asked.ip_range))
-
-
-def range_in(subnet: IPNetwork, asked: str) -> str:
+def _range_in(subnet: IPNetwork, asked: str) -> str:
     if not asked:
         return ""
     try:

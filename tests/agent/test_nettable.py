@@ -1,0 +1,70 @@
+"""The networks of one host, as they are made and joined; no kernel is asked."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.standalone import nettable
+from swarmlet.agent.standalone.records import Pool
+from swarmlet.model.specs import NetworkSpec, Subnet
+from tests.agent.test_lans import TOPOLOGY
+from tests.manager.test_levels import create_network
+from tests.manager.world import World
+
+
+@pytest.fixture
+def table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> nettable.NetworkTable:
+    monkeypatch.setattr(nettable, "knows", lambda _: True)
+    monkeypatch.setattr(nettable, "_vlan_of", lambda _: 0)
+    host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), surroundings=AsyncMock())
+    return nettable.NetworkTable(tmp_path / "networks", host, tuple, Mock(), random.Random(0), ())
+
+
+@pytest.mark.parametrize(
+    ("ip_range", "reserved", "gateway"),
+    [
+        ("", {}, "10.5.0.1"),
+        ("10.5.0.0/25", {}, "10.5.0.1"),
+        ("10.5.0.128/25", {}, "10.5.0.128"),
+        ("10.5.0.128/25", {"printer": "10.5.0.128"}, "10.5.0.1"),
+        ("10.5.0.9/32", {}, "10.5.0.1"),
+    ],
+)
+async def test_the_gateway_is_of_the_range_on_a_bridge_and_on_an_overlay(
+    table: nettable.NetworkTable, ip_range: str, reserved: dict[str, str], gateway: str
+) -> None:
+    bridge = await table.create(
+        "yard",
+        subnet="10.5.0.0/24",
+        ip_range=ip_range,
+        reserved=reserved,
+        more=[Pool("10.6.0.0/24", "", "10.6.0.64/26")],
+        ipv6=Pool("fd05::/64", "", "fd05::100/120"),
+        labels={},
+        options={},
+    )
+    assert [one.gateway for one in (bridge, *bridge.more)] == [gateway, "10.6.0.64"]
+    assert bridge.ipv6 is not None
+    assert bridge.ipv6.gateway == "fd05::100"
+    more = (Subnet(subnet="10.6.0.0/24", ip_range="10.6.0.64/26"),)
+    spec = NetworkSpec(
+        name="shop", subnet="10.5.0.0/24", ip_range=ip_range, reserved=reserved, more=more
+    )
+    overlay = create_network(spec, World(1))
+    assert [one.gateway for one in overlay.subnets] == [gateway, "10.6.0.64"]
+
+
+async def test_the_router_of_a_lan_is_not_looked_for_in_the_range(
+    table: nettable.NetworkTable,
+) -> None:
+    subnet, part, options = "10.5.0.0/24", "10.5.0.128/25", {"parent": "eth0"}
+    own = await table.create(
+        "lan", subnet=subnet, ip_range=part, labels={}, options=options, driver="macvlan"
+    )
+    spec = NetworkSpec(name="lan", driver="macvlan", subnet=subnet, ip_range=part, options=options)
+    assert own.gateway == create_network(spec, World(1)).gateway == "10.5.0.1"
