@@ -10,9 +10,9 @@ import pytest
 
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.standalone import nettable
-from swarmlet.agent.standalone.records import Pool
+from swarmlet.agent.standalone.records import Attachment, Pool
 from swarmlet.model.specs import NetworkSpec, Subnet
-from tests.agent.test_lans import TOPOLOGY
+from tests.agent.test_lans import TOPOLOGY, record
 from tests.manager.test_levels import create_network
 from tests.manager.world import World
 
@@ -68,3 +68,14 @@ async def test_the_router_of_a_lan_is_not_looked_for_in_the_range(
     )
     spec = NetworkSpec(name="lan", driver="macvlan", subnet=subnet, ip_range=part, options=options)
     assert own.gateway == create_network(spec, World(1)).gateway == "10.5.0.1"
+
+
+async def test_a_stopped_container_that_is_connected_again_keeps_its_aliases(
+    table: nettable.NetworkTable,
+) -> None:
+    yard = await table.create("yard", subnet="10.5.0.0/24", labels={}, options={})
+    stopped = record(Attachment(network=yard.id, aliases=("one",)))
+    for aliases in ((), ("two", "one")):
+        asked = Attachment(network="yard", aliases=aliases)
+        stopped = table.connected(stopped, "yard", asked, {}, is_up=False)
+    assert [one.aliases for one in stopped.config.attachments] == [("one", "two")]

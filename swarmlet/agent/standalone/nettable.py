@@ -472,7 +472,9 @@ class NetworkTable:
         elif is_up:
             text = f"endpoint with name {record.name} already exists in network {reference}"
             raise Forbidden(text)
-        else:
+        else:  # others may know it by the aliases that it has
+            had = next(a.aliases for a in attachments if a.network == found.network)
+            found = replace(found, aliases=tuple(dict.fromkeys((*had, *found.aliases))))
             attachments = tuple(found if a.network == found.network else a for a in attachments)
         if found.network == DEFAULT_NETWORK:
             links = tuple(dict.fromkeys((*links, *found.links)))
