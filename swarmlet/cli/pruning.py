@@ -220,7 +220,7 @@ def df(app: App, format_: str, verbose: bool) -> None:
 
     swarmlet system df
     """
-    document = app.client.get("/system/df")
+    document = app.client.get("/system/df", unmeasured=True)
     if verbose:
         _show_verbose(document)
         return

@@ -9,6 +9,7 @@ import tarfile
 from functools import partial
 from math import inf
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -346,6 +347,16 @@ async def test_older_clients_count_images_by_their_virtual_size(api: Api) -> Non
     await api.call("POST", "/images/create?fromSrc=-&repo=box", body=rootfs())
     (row,) = (await api.call("GET", "/v1.41/system/df?type=image")).json["Images"]
     assert row["VirtualSize"] == row["Size"] > 0
+
+
+async def test_a_volume_without_a_size_is_listed_only_for_who_asks(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rows = [{"UsageData": {"RefCount": 0, "Size": size}} for size in (0, -1)]
+    monkeypatch.setattr("swarmlet.api.host.disk.measured_volumes", AsyncMock(return_value=rows))
+    path = "/v1.45/system/df?type=volume"
+    assert (await api.call("GET", path)).json["Volumes"] == rows[:1]
+    assert (await api.call("GET", f"{path}&unmeasured=1")).json["Volumes"] == rows
 
 
 async def test_image_that_a_spec_needs_stays(api: Api) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -36,7 +37,9 @@ async def disk_usage(call: Call) -> Answer:
         if kind not in KINDS:
             raise ApiError(400, f"type: {kind[:40]!r} is not one of {', '.join(KINDS)}")
     request = call.request
-    usages = {kind: await MEASURES[kind](node) for kind in KINDS if kind in kinds}
+    of_volumes = partial(_of_volumes, unmeasured=request.query.flag("unmeasured"))
+    measures = MEASURES | {"volume": of_volumes}
+    usages = {kind: await measures[kind](node) for kind in KINDS if kind in kinds}
     is_verbose = request.query.flag("verbose")
     # Docker drops the lists with 1.53. Programs that read them often take the newest version.
     lists = write_lists(usages) if request.is_before(1, 52) or not is_verbose else {}
@@ -58,9 +61,14 @@ async def _of_containers(node: LocalNode) -> Usage:
     return Usage.of(rows, lambda row: row["State"] in ACTIVE, lambda row: row["SizeRw"])
 
 
-async def _of_volumes(node: LocalNode) -> Usage:
+async def _of_volumes(node: LocalNode, *, unmeasured: bool = False) -> Usage:
+    """Docker leaves the *unmeasured* out, and its client would show their size as -1B."""
     return Usage.of(
-        await measured_volumes(node),
+        [
+            row
+            for row in await measured_volumes(node)
+            if unmeasured or row["UsageData"]["Size"] >= 0
+        ],
         lambda row: row["UsageData"]["RefCount"] > 0,
         lambda row: max(row["UsageData"]["Size"], 0),  # -1: it has a file system of its own
     )
