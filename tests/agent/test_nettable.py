@@ -12,9 +12,10 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.standalone import nettable
 from swarmlet.agent.standalone.records import Attachment, Pool
 from swarmlet.model.specs import NetworkSpec, Subnet
-from tests.agent.test_lans import TOPOLOGY, record
+from tests.agent.test_lans import TOPOLOGY
 from tests.manager.test_levels import create_network
 from tests.manager.world import World
+from tests.standalone.test_networks import record
 
 
 @pytest.fixture
@@ -48,7 +49,7 @@ async def test_the_gateway_is_of_the_range_on_a_bridge_and_on_an_overlay(
         labels={},
         options={},
     )
-    assert [one.gateway for one in (bridge, *bridge.more)] == [gateway, "10.6.0.64"]
+    assert [bridge.gateway, bridge.more[0].gateway] == [gateway, "10.6.0.64"]
     assert bridge.ipv6 is not None
     assert bridge.ipv6.gateway == "fd05::100"
     more = (Subnet(subnet="10.6.0.0/24", ip_range="10.6.0.64/26"),)
