@@ -8,7 +8,6 @@ daemon's restart takes no service away, and without a leader dead backends leave
 
 from __future__ import annotations
 
-import errno
 import logging
 import math
 import random
@@ -28,6 +27,7 @@ from swarmlet.swim.gossip import Gossip
 from swarmlet.swim.knobs import Settings, bend_settings
 from swarmlet.swim.messages import Address, MemberId, Ping, State, SyncDigest, UserEvent
 from swarmlet.swim.sealing import Keyring
+from swarmlet.swim.streams import is_refusal
 from swarmlet.swim.views import MemberView, Reachability, Statistics, Transition
 from swarmlet.transport import ConnectFailed, FrameStream, PeerRefused, Protocol, Stalled, Transport
 
@@ -421,9 +421,7 @@ class NodeGossip:
         except Stalled:
             return Reach.REFUSED  # its kernel answers
         except ConnectFailed as exc:
-            cause = exc.__cause__
-            refused = isinstance(cause, OSError) and cause.errno == errno.ECONNREFUSED
-            return Reach.REFUSED if refused else Reach.SILENT
+            return Reach.REFUSED if is_refusal(exc) else Reach.SILENT
         await stream.aclose()
         return Reach.ALIVE
 

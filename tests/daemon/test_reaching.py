@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import random
+import socket
 from contextlib import nullcontext
 from unittest.mock import Mock
 
@@ -16,8 +17,10 @@ from swarmlet.model import NodeId
 from swarmlet.session import NodeView, Reach
 from swarmlet.swim.messages import State
 from swarmlet.swim.views import MemberView, Reachability
-from swarmlet.transport import ConnectFailed
+from swarmlet.transport import ConnectFailed, Transport
+from tests.identity.makers import Cluster
 from tests.swim.group import keyring
+from tests.transport.makers import worker_of
 
 B = NodeView(id=NodeId("b"), name="b", address="192.0.2.2", port=7947)
 
@@ -25,7 +28,7 @@ B = NodeView(id=NodeId("b"), name="b", address="192.0.2.2", port=7947)
 class Doubter:
     """A node, and in the place of its gossip and its network what the test says of B."""
 
-    def __init__(self) -> None:
+    def __init__(self, transport: Transport | None = None) -> None:
         self.answer, self.takes = Reachability.ALIVE, 0.0
         self.rtt: float | None = None
         self.asked = 0
@@ -37,7 +40,7 @@ class Doubter:
             address=lambda: ("192.0.2.1", 7947),
             is_manager=False,
             journal=Mock(),
-            transport=Mock(connect=Mock(side_effect=ConnectFailed)),
+            transport=transport or Mock(connect=Mock(side_effect=ConnectFailed)),
             suspect=Mock(),
             returned=Mock(),
             serve=lambda alive, silent: setattr(self, "masked", B.id in silent),
@@ -151,3 +154,14 @@ async def test_the_dead_are_asked_only_while_they_are_of_the_cluster(
     a.node.set_known([B])  # as for one that joined while no manager told this node
     await trio.sleep(1)
     assert a.asked
+
+
+async def test_a_host_that_refuses_the_connection_is_not_silent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Its kernel's answer to a ping may not come: it sends few of them, and firewalls drop them."""
+    a = Doubter(worker_of(Cluster()).transport)
+    monkeypatch.setattr(gossip, "REACH_LEAST", 60.0)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        assert await a.node.reach(B.id, *closed.getsockname()) is Reach.REFUSED
