@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from dataclasses import replace
 from pathlib import Path
 
@@ -87,3 +88,9 @@ async def test_a_virtual_ip_is_named_only_if_the_tasks_behind_it_answer(monkeypa
     assert (fault.network, fault.to, fault.hop) == (SHOP, "web (10.128.0.2)", "virtual IP")
     (fault,) = await faults_with(monkeypatch, {"10.128.0.2", "10.128.0.6"})
     assert fault.hop == "container"
+
+
+async def test_a_port_that_refuses_is_told_from_one_that_is_silent():
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        assert await netcheck._connect(*closed.getsockname()) == netcheck.REFUSED
