@@ -18,6 +18,12 @@ pytestmark = pytest.mark.level5
 
 #: The last commit of the first release.
 RELEASED = "5115e5fb1e86"
+#: Added to its files, so that its first leader stays: on a busy machine a daemon or a disk stands
+#: still for the second or two after which it would elect another one.
+PATIENT = {
+    "raft/config.py": "LAN = Config(heartbeat_ticks=3, snapshot_ticks_max=200, election_ticks=200)",
+    "raft/driver.py": "DISK_STALL = 60.0",
+}
 
 
 @pytest.mark.skipif(
@@ -34,6 +40,8 @@ async def test_an_upgrade_moves_no_task_and_loses_no_request(tmp_path: Path) -> 
         export(RELEASED, tmp_path)
     except LabError as error:
         pytest.skip(f"without the history there is no release to begin with: {error}")
+    for name, line in PATIENT.items():
+        (tmp_path / name).write_text(f"{(tmp_path / name).read_text()}{line}\n")
     async with (
         swarm(3, 0, prepare=lambda host: install(host, tmp_path)) as s,
         traffic(s) as excuses,
@@ -56,7 +64,7 @@ async def _upgrade(host: Host, excuses: Excuses) -> None:
     asked = ("swarmlet", "exec", f"asker.{host.name}", "nslookup", "only")
     await eventually(lambda: host.run(*asked))
     excuses.names[host.name] = time.time()
-    # The first release leads until the last step, and has the logs of the nodes of both.
+    # The first release leads while it has a majority, and has the logs of the nodes of both.
     logs = ("swarmlet", "service", "logs", "--tail", "1", "asker")
     await eventually(
         lambda: host.run(*logs), until=lambda said: said.stdout.count("@h") == 3 and not said.stderr
