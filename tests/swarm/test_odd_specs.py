@@ -73,4 +73,4 @@ async def test_no_spec_ends_a_daemon_or_harms_its_neighbour() -> None:
         assert after["Status"]["ContainerStatus"] == before["Status"]["ContainerStatus"]
         assert await s.ask(host, 9090)
         await eventually(lambda: s.tasks("odd"), until=lambda tasks: not tasks)
-        assert "Traceback" not in "\n".join(host.last_words(100_000))
+        assert "Traceback" not in host.last_words(100_000)
