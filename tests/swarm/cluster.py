@@ -48,6 +48,7 @@ class Swarm:
     async def voters(self) -> int:
         """How many managers vote. One that has just joined first gets the log."""
         answer = await self.first.api("GET", "/swarmlet/raft")
+        assert answer.status == 200, answer.body
         count: int = json.loads(answer.body)["Voters"]
         return count
 
@@ -172,6 +173,12 @@ async def swarm(
         except BaseException:
             print(story.logs())
             raise
+
+
+async def wait_listening(host: Host, port: int) -> None:
+    """Until a program that was just started on *host* takes connections at *port*."""
+    look = partial(host.run, "ss", "-Hltn", f"sport = :{port}")
+    await eventually(look, until=lambda done: done.stdout)
 
 
 async def a_few_at_once(do: Callable[[Host], Awaitable[None]], hosts: Iterable[Host]) -> None:

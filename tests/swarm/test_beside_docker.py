@@ -138,7 +138,8 @@ async def story(s: Swarm) -> None:
                 assert await fetch(host, tasks[host.name], target) == other.name
 
     async def theirs_work(docker: Docker, other: Host) -> None:
-        await s.ask_until(docker.host, {"theirs"}, DOCKERS)
+        for host in (docker.host, other):
+            await s.ask_until(host, {"theirs"}, DOCKERS)
         assert await docker.fetch(f"{other.address}:{DOCKERS}") == "theirs"
 
     await ours_work()

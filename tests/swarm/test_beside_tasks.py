@@ -22,8 +22,10 @@ async def test_a_task_is_debugged_and_its_volume_is_saved_from_another_container
         run = ("swarmlet", "run", "--rm")
         inside = ("--network", "container:web.1", "--pid", f"container:{task['ID'][:12]}")
         look = "wget -qO- 127.0.0.1; wget -qO- web; cat /proc/1/comm"
-        said = await eventually(lambda: h1.run(*run, *inside, "busybox", "sh", "-c", look))
-        assert said.stdout.split() == [task["ID"][:12], task["ID"][:12], "httpd"]
+        await eventually(
+            lambda: h1.run(*run, *inside, "busybox", "sh", "-c", look),
+            until=lambda said: said.stdout.split() == [task["ID"][:12], task["ID"][:12], "httpd"],
+        )
 
         read = "cat /data/f /anonymous/f; touch /data/g 2>/dev/null || echo refused"
         said = await h1.run(*run, "--volumes-from", "web.1:ro", "busybox", "sh", "-c", read)

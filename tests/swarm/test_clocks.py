@@ -139,7 +139,8 @@ async def test_a_wrong_clock_is_named_and_disturbs_nobody() -> None:
             await eventually(wrong, until=lambda found: not found)
             set_clock(h1, off=86400)
             assert abs(await created("during")) < 60
-            assert await wrong() == {"h1": "Ready (clock 24 hours ahead)"}
+            expected = {"h1": "Ready (clock 24 hours ahead)"}
+            await eventually(wrong, until=lambda found: found == expected)
             for host in (h2, h3):  # it is alone now, and nobody knows better
                 await host.stop_daemon(9)
             await eventually(lambda: created(f"n{time.time_ns()}"), until=lambda off: off > 80000)
@@ -189,7 +190,7 @@ async def test_a_swarm_founded_long_ago_a_minute_ago() -> None:
                 await start(host, off=-YEARS)
                 await eventually(lambda: pids(s, "web"), until=lambda found: found == before)
             await s.create("again", "--mode", "global")
-            assert len(await s.running("again")) == 3
+            await s.wait_running("again", 3)
             for host in (h1, h2):
                 set_clock(host, off=0)
             await s.create("last", "--mode", "global")

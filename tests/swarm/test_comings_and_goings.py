@@ -103,6 +103,7 @@ async def test_a_long_answer_ends_before_its_server_is_stopped() -> None:
         patient = ("--publish", "8080:80", "--drain-connections", "1m")
         there = ("--mount", "source=told,target=/told", "--constraint", "node.hostname==h2")
         await s.create("web", *patient, *there, command=("sh", "-c", SLOW))
+        await eventually(partial(s.ask, s.first))
         url = f"http://{s.first.address}:8080/cgi-bin/long"
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_scale_soon, s)

@@ -105,10 +105,12 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services(
         assert [c["Subnet"] for c in shown["IPAM"]["Config"]][:2] == subnets[1::2]
         assert "10.128.0.77/24" in [c["IPv4Address"] for c in shown["Containers"].values()]
         # Both ways, by name and alias, and to a service's virtual address.
+        for asked in ((h1, "one", "db"), (h2, "db", "web")):
+            await eventually(partial(fetch, *asked))  # once it listens, and the other host knows
+        await eventually(partial(h2.run, "docker", "exec", "db", "ping", "-c", "1", "one"))
         assert await fetch(h1, "one", "db") == await fetch(h1, "one", "store") == "db"
         assert await fetch(h1, "one", "db39.line.hall.plant.test") == "db"
         assert await fetch(h2, "db", "web") == await fetch(h2, "db", "web-1") == "web-1"
-        await h2.run("docker", "exec", "db", "ping", "-c", "1", "one")
         said = await h2.run("docker", "exec", "db", "ping", "-6", "-c", "1", "one")
         assert "bytes from fd00:20::77:" in said.stdout
         # What is asked of all by IPv6 is answered at the link-local address.
@@ -144,7 +146,8 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services(
         await s.create("private", *quiet)
         name = (await h1.run("docker", "ps", "-qf", "name=private")).stdout.strip()
         # A new key of gossip brings each host a second device, and packets go on.
-        assert [await count_tunnels(host) for host in s.hosts] == [1, 1]
+        for host in s.hosts:
+            await eventually(partial(count_tunnels, host), until=lambda count: count == 1)
         await h1.run("swarmlet", "update", "--rotate-gossip-key")
         for host in s.hosts:
             await eventually(partial(count_tunnels, host), until=lambda count: count == 2)

@@ -9,6 +9,7 @@ import pytest
 
 from swarmlet.cli.daemon import DEFAULTS
 from swarmlet.state import SCHEMA
+from tests.lab import eventually
 from tests.pages import DOCS, run_examples
 from tests.swarm.cluster import swarm
 
@@ -34,10 +35,13 @@ async def test_the_examples_of_operating_run_and_the_disk_holds_what_it_says(
     async with swarm(1, 1) as s:
         await s.create("web", "--replicas", "2", "--mount", "type=volume,source=d,target=/d")
         await s.first.run("swarmlet", "run", "--rm", "busybox", "true")
-        found = {path.name.removesuffix("-wal") for path in s.first.state_dir.iterdir()}
         rows = OPERATING.read_text().partition("| below `state-dir` |")[2].partition("\n\n")[0]
         told = {name for row in rows.splitlines() for name in re.findall(r"`([\w.]+)`", row[:40])}
-        assert found == told - {"build", "machines", "modules", "detour"}  # made when needed
+        told -= {"build", "machines", "modules", "detour"}  # made when needed
+        await eventually(  # a file that is being replaced has another one beside it
+            lambda: {path.name.removesuffix("-wal") for path in s.first.state_dir.iterdir()},
+            until=lambda found: found == told,
+        )
         await run_examples(s.first, OPERATING.read_text(), tmp_path)
 
 

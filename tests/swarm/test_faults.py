@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import trio
 
+from swarmlet.daemon.config import Membership
 from tests.lab import Host, eventually
 from tests.swarm.cluster import WAITS_FOR_NODE, Swarm, swarm
 
@@ -138,11 +139,12 @@ async def test_containers_survive_their_daemon_and_are_adopted() -> None:
         on_h2 = ["--constraint", "node.hostname==h2"]
         await s.create("web", *on_h2, "--publish", "8080:80")
         (task,) = await s.running("web")
-        pids = h2.container_pids()
+        await s.ask_until(s.first, {task["ID"][:12]})
+        pids = h2.main_pids()  # the server has another process for each request
         assert pids
         for number in (signal.SIGKILL, signal.SIGTERM):
             await h2.stop_daemon(number)
-            assert h2.container_pids() == pids
+            assert h2.main_pids() == pids
             assert await s.ask(s.first) == task["ID"][:12], "it serves without its daemon"
             await h2.start_daemon()
             await h2.wait_ready()
@@ -151,7 +153,7 @@ async def test_containers_survive_their_daemon_and_are_adopted() -> None:
                 lambda: s.running("web"),
                 until=lambda tasks: [_identity(t) for t in tasks] == [_identity(task)],
             )
-            assert h2.container_pids() == pids
+            assert h2.main_pids() == pids
         await s.first.run("swarmlet", "service", "rm", "web")
         await eventually(h2.container_pids, until=lambda left: not left)
 
@@ -193,7 +195,8 @@ async def test_a_worker_that_boots_with_no_manager_in_reach_runs_its_work_again(
         await h1.boot()
         await h1.start_daemon()
         await h1.wait_ready()
-        await s.wait_running("web", 2)
+        await s.wait_nodes_ready()  # until then the leader lists what it knew last
+        await _lives(s, "web", "ask")
         assert {task["ID"]: _addresses(task) for task in await s.running("web")} == before
         assert [await _containers(host) for host in (h2, h3)] == containers
 
@@ -379,6 +382,10 @@ async def test_a_node_that_lost_its_journal_finds_managers_that_came_after_its_j
         # The one that h3 joined at goes for good.
         await h1.run("swarmlet", "node", "demote", "h1")
         await wait_only_manager(h2)
+        await eventually(  # h3 has heard of it, and has written it down
+            lambda: Membership.load(h3.state_dir),
+            until=lambda known: known and f"{h2.address}:7947" in known.managers,
+        )
         await h1.kill()
         await h3.kill()
         await h3.boot()
@@ -420,7 +427,7 @@ async def _lives(s: Swarm, *services: str) -> dict[str, dict[str, int]]:
 
     def are_reported(tasks: list[dict[str, Any]]) -> bool:
         """A new leader knows of no process until the nodes have told it."""
-        return all("ContainerStatus" in task["Status"] for task in tasks)
+        return bool(tasks) and all("ContainerStatus" in task["Status"] for task in tasks)
 
     return {
         name: {

@@ -61,6 +61,7 @@ async def test_a_swarm_behind_ufw_and_firewalld() -> None:
         await s.wait_nodes_ready()  # one that was shut out for long is down, and gets no task
         await s.first.run("swarmlet", "network", "create", "shop")
         await s.create("web", "--mode", "global", "--network", "shop", "--publish", "8080:80")
+        await s.wait_running("web", 2)
         tasks = [(await host.run("docker", "ps", "-q")).stdout.strip() for host in s.hosts]
         names = set[str]()
         for host, task in zip(s.hosts, tasks, strict=True):

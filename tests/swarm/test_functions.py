@@ -18,7 +18,7 @@ import trio
 from tests.images.busybox import busybox_rootfs
 from tests.lab import Host, eventually
 from tests.runtime.modules import SITE
-from tests.swarm.cluster import Swarm, swarm
+from tests.swarm.cluster import Swarm, swarm, wait_listening
 
 pytestmark = pytest.mark.level5
 
@@ -178,6 +178,7 @@ async def test_functions_run_when_they_are_called_whatever_happens_to_the_leader
         await deploy(h1, "nowhere", "cat", constraints=["node.labels.floor==2"], annotations=again)
         told = Path(s.lab.folder) / "told"
         await h2.popen("python3", "-c", RECEIVER, str(told))
+        await wait_listening(h2, 9000)
         callback = ("--header", "X-Callback-Url: http://127.0.0.1:9000/")
         later = ("curl", "--silent", "--fail", "--data", "late", *callback)
         await h1.run(*later, f"{GATEWAY}/async-function/nowhere")

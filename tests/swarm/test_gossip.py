@@ -68,7 +68,8 @@ async def test_a_copied_disk_is_reported_though_both_claim_one_address() -> None
         h1, h2, h3 = s.hosts
         await h2.stop_daemon()
         shutil.rmtree(h2.state_dir)
-        shutil.copytree(h3.state_dir, h2.state_dir)
+        # It fails if a file goes that it has just found: that daemon lives.
+        await eventually(lambda: shutil.copytree(h3.state_dir, h2.state_dir, dirs_exist_ok=True))
         async with _monitored(h1) as (news, _):
             await _heard(h1, news)
             await h2.start_daemon()

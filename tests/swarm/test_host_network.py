@@ -76,7 +76,7 @@ async def test_a_task_without_a_network_has_a_loopback() -> None:
         shown = await s.first.run("docker", "inspect", "-f", form, listed.stdout.strip())
         name, address = shown.stdout.split()
         assert name == "bridge"
-        await s.first.run("curl", "-sSf", "--max-time", "5", f"http://{address}/")
+        await eventually(lambda: s.first.run("curl", "-sSfm5", f"http://{address}/"))
         form = "{{range .Containers}}{{.IPv4Address}}{{end}}"
         shown = await s.first.run("docker", "network", "inspect", "-f", form, "bridge")
         assert shown.stdout.startswith(f"{address}/")

@@ -77,7 +77,9 @@ async def test_a_task_takes_its_address_on_the_lan_along_to_another_node() -> No
         await h1.run("swarmlet", "node", "update", "--availability", "drain", "h1")
         await eventually(partial(s.hosts_of, "dns"), until=lambda hosts: hosts == ["h2"])
         # Before the client has asked anybody again.
-        assert await known_as(s, fixed) == await known_as(s, fixed_6) == await mac_on(h2)
+        moved = await mac_on(h2)
+        for address in (fixed, fixed_6):
+            await eventually(partial(known_as, s, address), until=lambda known: known == moved)
         (second,) = await s.running("dns")
         await eventually(partial(ask, s, fixed), until=lambda said: said == second["ID"][:12])
         await h1.run("swarmlet", "node", "update", "--availability", "active", "h1")
@@ -119,7 +121,8 @@ async def test_tasks_on_the_lan_find_each_other_and_a_node_that_is_not_on_it_say
         assert addresses.isdisjoint(host.address for host in s.hosts)
         for address in addresses:
             await eventually(partial(ask, s, address), until=lambda said: said in names)
-        await s.ask_until(h3, names)
+        for host in (h2, h3):
+            await s.ask_until(host, names)
         shown = ("swarmlet", "net", "exposed", "--format", "{{.Port}} {{.Address}} {{.Rule}}")
         rows = {f"all {address} network lan: macvlan on eth0" for address in addresses}
         assert rows <= set((await h1.run(*shown)).stdout.splitlines())

@@ -23,6 +23,8 @@ async def begin(b: Box, *options: str) -> None:
     words = ("--detach", "--name", "db", *mount, *options, "busybox", "sh", "-c", SLOW_END)
     await b.swarmlet("service", "create", *words)
     await eventually((b.host.state_dir / "volumes/data/_data/ready").exists)
+    # Its program may be quicker than the daemon's note that it runs.
+    await eventually(lambda: b.out("ps", "-q", "--filter", "name=db"))
 
 
 async def test_who_leaves_gives_each_task_its_time() -> None:

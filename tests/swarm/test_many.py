@@ -49,7 +49,8 @@ async def test_one_host_takes_all_tasks_at_once() -> None:
 
 #: More than a worker may have streams to another node, and than a stock kernel has inotifies.
 CROWD = 200
-INOTIFIES = "ls -l /proc/$(pgrep -f 'm swarmlet[.]daemon')/fd | grep -c inotify"
+#: Of the oldest process: a child of the daemon has its command line until it executes another.
+INOTIFIES = "ls -l /proc/$(pgrep -of 'm swarmlet[.]daemon')/fd | grep -c inotify"
 
 
 async def test_a_crowd_of_tasks_on_another_node_is_heard_and_seen_whole() -> None:
@@ -76,6 +77,6 @@ async def test_a_crowd_of_tasks_on_another_node_is_heard_and_seen_whole() -> Non
 
         await shell(h2, f"docker events --since {began} > /run/events 2>&1 < /dev/null &")
         await eventually(lambda: lines(h2, "events", "start"))
-        await h1.run("swarmlet", "service", "rm", "many")
+        await h1.run("swarmlet", "service", "rm", "many", within=150)
         await eventually(lambda: lines(h2, "events", "destroy"), until=CROWD.__eq__, within=120)
         assert await lines(h2, "events", "container.die") == CROWD

@@ -11,6 +11,7 @@ import pytest
 from tests.lab import Host, eventually
 from tests.lab.crashes import start_dying
 from tests.swarm.cluster import Swarm, swarm
+from tests.swarm.test_recovery import raft
 
 pytestmark = pytest.mark.level5
 
@@ -25,8 +26,8 @@ SERVICE = {
 async def find_leader(s: Swarm) -> Host | None:
     """The one that leads, once it has the two others."""
     for host in s.hosts:
-        raft = json.loads((await host.api("GET", "/swarmlet/raft")).body)
-        if raft["Role"] == "leader" and raft["Voters"] == 3:
+        state = await raft(host)
+        if state["Role"] == "leader" and state["Voters"] == 3:
             return host
     return None
 

@@ -13,7 +13,7 @@ import pytest
 from tests.build.test_kit import PLUGINS, needs_buildx
 from tests.images.registries import HTPASSWD
 from tests.lab import Lab, eventually
-from tests.swarm.cluster import Swarm
+from tests.swarm.cluster import Swarm, wait_listening
 
 pytestmark = [
     pytest.mark.level5,
@@ -49,6 +49,7 @@ async def test_a_login_lets_every_node_of_a_service_pull(tmp_path: Path) -> None
         image = f"{registry}/shop/web:1"
         configuration = configure_registry(registry, tmp_path / "registry")
         serving = await h1.popen("docker-registry", "serve", configuration)
+        await wait_listening(h1, 5000)  # now: a daemon listens at that port of localhost
         for host in lab.hosts:
             await host.start_daemon("--insecure-registry", registry)
             await host.wait_ready()
@@ -108,6 +109,7 @@ async def test_nodes_of_a_service_read_their_registry_once(tmp_path: Path) -> No
         configuration = configure_registry(registry, tmp_path / "registry", locked=False)
         with (tmp_path / "log").open("w") as log:
             await h1.popen("docker-registry", "serve", configuration, stderr=log)
+        await wait_listening(h1, 5000)
         for host in lab.hosts:
             await host.start_daemon("--insecure-registry", registry)
             await host.wait_ready()

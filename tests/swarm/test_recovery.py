@@ -114,7 +114,7 @@ async def test_a_manager_whose_log_is_gone_says_so_and_begins_anew() -> None:
         h1, h2, h3 = s.hosts
         await voters(h1, 3)
         await s.create("web", "--constraint", "node.hostname==h3")
-        (pid,) = h3.container_pids()
+        (pid,) = h3.main_pids()
         await h3.stop_daemon()
         shutil.rmtree(h3.state_dir / "raft")
         await h3.start_daemon()

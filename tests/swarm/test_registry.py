@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab import Lab, eventually
-from tests.swarm.cluster import Swarm
+from tests.swarm.cluster import Swarm, wait_listening
 
 pytestmark = pytest.mark.level5
 
@@ -115,14 +115,14 @@ async def test_daemon_does_without_a_port_that_another_program_has() -> None:
     async with Lab(1) as lab:
         (host,) = lab.hosts
         other = await host.popen("python3", "-m", "http.server", "--bind", "127.0.0.1", "5000")
-        await host.run(
-            "bash", "-c", "until (: </dev/tcp/127.0.0.1/5000) 2>/dev/null; do sleep 0.1; done"
-        )
+        await wait_listening(host, 5000)
         await host.start_daemon()
         await host.wait_ready()
-        told = (await host.run("swarmlet", "info")).stdout
-        assert "localhost:5000 is not served" in told
-        assert "registry-port" in told
+        told = await eventually(  # the API answers before that port is tried
+            lambda: host.run("swarmlet", "info"),
+            until=lambda done: "localhost:5000 is not served" in done.stdout,
+        )
+        assert "registry-port" in told.stdout
         await other.kill()
 
         async def is_served() -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 
 import pytest
@@ -25,6 +26,10 @@ async def test_a_removed_managers_old_disk_reads_nothing_of_a_worker() -> None:
         await h1.run("swarmlet", "node", "demote", "h2")
         await eventually(s.nodes, until=lambda nodes: "ManagerStatus" not in nodes["h2"])
         await h1.run("swarmlet", "node", "rm", "--force", "h2")
+        await eventually(  # the worker has heard of it
+            lambda: h3.api("GET", "/swarmlet/members"),
+            until=lambda got: {row["Name"] for row in json.loads(got.body)} == {"h1", "h3"},
+        )
 
         # Whoever has the disk keeps it from the managers, who would tell it.
         await s.lab.partition([h2], [h1])

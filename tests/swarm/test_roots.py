@@ -84,7 +84,7 @@ async def test_a_compromised_root_is_trusted_by_nobody_any_more() -> None:
         assert (again.code, "goes with --rotate" in again.stderr) == (2, True)
 
         await h3.start_daemon()
-        assert "join" in await eventually(lambda: error_of(h3), until=bool)
+        await eventually(lambda: error_of(h3), until=lambda error: "join" in error)
         await h2.run("swarmlet", "leave")
         refused = await h2.run(
             "swarmlet", "join", "--token", old_token, f"{h1.address}:7947", check=False

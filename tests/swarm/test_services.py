@@ -62,9 +62,9 @@ async def test_the_stock_docker_client_does_the_same() -> None:
         listed = (await h1.run("docker", "ps", "--format", "{{.Names}}")).stdout.split()
         assert len(listed) == 1
         assert listed[0].startswith("web.")
+        logs = partial(h1.run, "docker", "service", "logs", "web")
+        await eventually(logs, until=lambda done: done.stdout.count("| ready") == 2)
         assert "ready" in (await h1.run("docker", "logs", listed[0])).stdout
-        logs = await h1.run("docker", "service", "logs", "web")
-        assert logs.stdout.count("ready") == 2, logs
         await h1.run("docker", "service", "scale", "web=3")
         assert len(await s.running("web")) == 3
         await h1.run("docker", "service", "update", "--env-add", "X=1", *QUICK_UPDATE, "web")
@@ -76,8 +76,11 @@ async def test_the_stock_docker_client_does_the_same() -> None:
         await eventually(lambda: s.tasks("web"), until=lambda tasks: not tasks)
         await h1.run("docker", "network", "rm", "shop")
         past = ("docker", "events", "--since", "1h", "--until", "0s", "--filter", "scope=swarm")
-        told = (await h1.run(*past, "--format", "{{.Type}} {{.Action}}")).stdout.splitlines()
-        assert {"network create", "service create", "service update", "service remove"} <= {*told}
+        wanted = {"network create", "service create", "service update", "service remove"}
+        await eventually(  # the client's "0s" is the beginning of this second
+            partial(h1.run, *past, "--format", "{{.Type}} {{.Action}}"),
+            until=lambda told: wanted <= {*told.stdout.splitlines()},
+        )
 
 
 async def test_scale_update_and_roll_back() -> None:
@@ -94,7 +97,7 @@ async def test_scale_update_and_roll_back() -> None:
         assert all(t["Spec"]["ContainerSpec"]["Env"] == ["COLOUR=blue"] for t in after)
         await h1.run("swarmlet", "service", "rollback", "web")
         back = await s.running("web")
-        assert all(t["Spec"]["ContainerSpec"]["Env"] == ["COLOUR=red"] for t in back)
+        assert [t["Spec"]["ContainerSpec"]["Env"] for t in back] == [["COLOUR=red"]] * 4
 
 
 async def test_a_failed_update_goes_back_at_once_and_costs_no_request() -> None:
@@ -103,7 +106,8 @@ async def test_a_failed_update_goes_back_at_once_and_costs_no_request() -> None:
         options += ["--restart-delay", "10m", "--publish", "8080:80", *QUICK_UPDATE]
         await s.create("web", *options)
         before = await s.running("web")
-        await s.ask_until(s.first, {before[0]["ID"][:12]})
+        for host in s.hosts:
+            await s.ask_until(host, {before[0]["ID"][:12]})
         client = Client(s.lab.door(), s.hosts, 8080)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(client.run)
@@ -261,7 +265,10 @@ async def test_a_tasks_container_has_the_events_of_any_other() -> None:
 async def test_a_crashing_task_is_started_again_and_writes_nothing_to_the_log() -> None:
     async with swarm(1, 0) as s:
         words = ["swarmlet", "service", "create", "-d", "--name", "crash", "--restart-delay", "1s"]
-        await s.first.run(*words, "busybox", "sh", "-c", "echo again; sleep 1; exit 1")
+        # It ends when it is told to: after too many ends the managers make another task.
+        script = "echo again; until [ -e /told/end ]; do sleep 0.1; done; rm /told/end; exit 1"
+        words += ["--mount", "source=told,target=/told"]
+        await s.first.run(*words, "busybox", "sh", "-c", script)
         await s.wait_running("crash", 1)
         index = json.loads((await s.first.api("GET", "/services/crash")).body)["Version"]["Index"]
 
@@ -270,6 +277,10 @@ async def test_a_crashing_task_is_started_again_and_writes_nothing_to_the_log() 
             return [row for row in await s.tasks("crash") if "ContainerOf" not in row]
 
         (task,) = await tasks()
+        end = s.first.state_dir / "volumes/told/_data/end"
+        for _ in range(2):
+            end.touch()
+            await eventually(lambda: not end.exists())
         await eventually(lambda: s.tasks("crash"), until=lambda rows: len(rows) >= 3)
         (again,) = await tasks()  # the same task, and the same object in the store
         assert again["ID"] == task["ID"]
@@ -307,7 +318,7 @@ async def test_a_task_serves_once_it_is_healthy_and_is_replaced_when_it_is_not()
         await eventually(
             lambda: h1.run("swarmlet", "service", "ls"), until=lambda done: "1/1" in done.stdout
         )
-        assert await s.ask(h1)
+        await eventually(partial(s.ask, h1))
         (task,) = await s.running("web")
         await h1.run("docker", "exec", container, "rm", "/www/good")
         # A new container of the same task, for nothing is wrong with this node.

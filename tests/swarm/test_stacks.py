@@ -223,7 +223,7 @@ async def test_manifests_of_kubernetes_run_on_the_swarm() -> None:
     async with swarm(1, 1) as s:
         apply = ["swarmlet", "apply", "-f", "-"]
         await s.first.run(*apply, stdin=MANIFESTS)
-        assert await s.ask(s.hosts[1], 30080) == "one"
+        assert await eventually(partial(s.ask, s.hosts[1], 30080)) == "one"
         words = (await s.first.run("swarmlet", "service", "logs", "default_ask")).stdout
         assert "one" in words
         assert "| onedone\n" in words, "a job has ended when all its containers have"
@@ -242,7 +242,8 @@ async def test_manifests_of_kubernetes_run_on_the_swarm() -> None:
         secret = f"{{kind: Secret, metadata: {{name: tls}}, type: kubernetes.io/tls, data: {data}}}"
         await s.first.run(*apply, stdin=secret)
         await eventually(
-            lambda: s.first.run(*ask, check=False), until=lambda done: done.stdout == ""
+            lambda: s.first.run(*ask, "--write-out", "%{redirect_url}"),
+            until=lambda done: done.stdout.startswith("https://"),
         )
         secure = ["--location", "--insecure", "--resolve", "shop.example.com:8443:127.0.0.1"]
         assert (await s.first.run(*ask, *secure)).stdout == "one", "sent on to HTTPS"
@@ -252,12 +253,13 @@ async def test_manifests_of_kubernetes_run_on_the_swarm() -> None:
             # Before the server's own number there may be that of its child, which has answered.
             shared = re.match(r"one(\d+ )*1\b", logged.stdout)
             assert shared, f"it shares the network and the processes: {logged.stdout}"
-        await s.first.run("swarmlet", "exec", "default_web.1.look", "killall", "sleep")
+        end = "until killall sleep; do usleep 100000; done"  # its shell may not have come so far
+        await s.first.run("swarmlet", "exec", "default_web.1.look", "sh", "-c", end)
         shown = ["swarmlet", "service", "ps", "default_web"]
         said = "container look: non-zero exit (143); it is started again"
         await eventually(lambda: s.first.run(*shown), until=lambda found: said in found.stdout)
         await s.first.run(*apply, "--prune", stdin=MANIFESTS.replace("html: one", "html: two"))
-        assert await s.ask(s.hosts[1], 30080) == "two"
+        assert await eventually(partial(s.ask, s.hosts[1], 30080)) == "two"
         web = (
             await s.first.run("swarmlet", "ps", "-qf", "name=default_web.[12].[0-9a-z]*$")
         ).stdout

@@ -13,7 +13,7 @@ import msgpack
 import pytest
 
 from tests.lab import Host, eventually, hearing
-from tests.swarm.cluster import STOPS_SOON, Swarm, swarm
+from tests.swarm.cluster import STOPS_SOON, WAITS_FOR_NODE, Swarm, swarm
 
 pytestmark = pytest.mark.level5
 
@@ -29,7 +29,7 @@ async def test_each_end_is_listed_and_its_log_is_read_also_after_a_power_cut() -
             "[ $n -lt 2 ] && exit 3; exec sleep 1000"
         )
         create = ["service", "create", "--name", "web", "--mount", "source=seen,target=/seen"]
-        create += [*words, *STOPS_SOON, "busybox", "sh", "-c", fails_twice]
+        create += [*words, *STOPS_SOON, *WAITS_FOR_NODE, "busybox", "sh", "-c", fails_twice]
         await h1.run("swarmlet", *create)
 
         async def past() -> list[dict[str, Any]]:

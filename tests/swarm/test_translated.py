@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.lab import Host, Lab
+from tests.lab import Host, Lab, eventually
 from tests.swarm.cluster import Swarm
 
 pytestmark = pytest.mark.level5
@@ -53,7 +53,10 @@ async def test_a_swarm_of_hosts_with_translated_addresses() -> None:
         await h1.run("swarmlet", "network", "create", "-d", "overlay", "shop")
         await s.create("web", "--network", "shop", "--replicas", "2", "--publish", "8080:80")
         assert await s.hosts_of("web") == ["h1", "h2"]
-        addresses = await h1.run("swarmlet", "exec", "web.1", "nslookup", "tasks.web")
+        addresses = await eventually(  # once both listen, and its host has heard so
+            lambda: h1.run("swarmlet", "exec", "web.1", "nslookup", "tasks.web"),
+            until=lambda done: done.stdout.count("10.128.") == 2,
+        )
         found = {line.split()[-1] for line in addresses.stdout.splitlines() if "10.128" in line}
         for address in found:
             await h1.run("swarmlet", "exec", "web.1", "ping", "-c", "1", "-W", "5", address)

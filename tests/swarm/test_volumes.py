@@ -42,8 +42,11 @@ async def test_a_volume_of_a_service_is_what_its_options_say() -> None:
         mount = f"type=volume,src=disk,dst=/disk,volume-label=a=b,{options}"
         script = ("sh", "-c", "cat /disk/old; echo new > /disk/new; sleep 1000")
         await s.create("web", "--mount", mount, command=script)
-        await eventually(lambda: (data / "new").exists(), until=bool)
-        assert "kept" in (await host.run("swarmlet", "service", "logs", "--raw", "web")).stdout
+        await eventually((data / "new").read_text)
+        await eventually(
+            lambda: host.run("swarmlet", "service", "logs", "--raw", "web"),
+            until=lambda done: "kept" in done.stdout,
+        )
         shown = json.loads((await host.run("swarmlet", "volume", "inspect", "disk")).stdout)[0]
         assert (shown["Labels"], shown["Options"]["device"]) == ({"a": "b"}, str(data))
         place = host.state_dir / "volumes/disk/_data"
