@@ -191,7 +191,7 @@ async def test_buildx_builds_in_a_container_of_its_own() -> None:
         )
         add_buildkit(folder / "busybox.tar")
         image, entry = "localhost/buildkit", 'ENTRYPOINT ["buildkitd"]'
-        await b.docker("import", "-c", entry, str(folder / "busybox.tar"), image)
+        await b.docker("import", "-c", entry, str(folder / "busybox.tar"), image, within=180)
 
         async def buildx(*words: str) -> str:
             done = await b.host.run(str(BUILDX), *words, env={"HOME": str(folder)}, within=180)
