@@ -117,12 +117,13 @@ class Story:
             raise Failure(f"the tasks are not spread over the hosts: {sorted(nodes)}")
 
     async def request_ports(self) -> None:
-        tasks = set()
+        async def answerers(host: Host) -> set[str]:
+            return {await self.request(host) for _ in range(REPLICAS)}
+
+        # A host learns of a task a moment after the leader has.
         for host in self.lab.hosts:
-            for _ in range(REPLICAS):
-                tasks.add(await self.request(host))
-        if len(tasks) != REPLICAS:
-            raise Failure(f"{len(tasks)} of {REPLICAS} tasks answered: {sorted(tasks)}")
+            look = partial(answerers, host)
+            await eventually(look, until=lambda tasks: len(tasks) == REPLICAS, within=PATIENCE)
 
     async def request(self, host: Host) -> str:
         """Ask a host's published port from the LAN; the name of the task that answered."""
@@ -186,7 +187,7 @@ class Story:
         await self.type(self.first, "swarmlet", "node", "ls")
         await self.type(self.first, "swarmlet", "service", "ps", "web")
         for host in survivors:
-            await self.request(host)
+            await eventually(partial(self.request, host), within=PATIENCE)
 
     async def remove(self) -> None:
         """Stop and uninstall on the hosts that still run, and look whether anything is left."""

@@ -70,7 +70,7 @@ async def test_hosts_with_ipv6_alone_are_a_swarm() -> None:
         said = await eventually(partial(h1.run, *words, check=False), until=lambda s: s.code == 0)
         assert said.stdout.strip() == "h2"
         await story.wait_mtu("web", 1400 - 70)  # less VXLAN and the headers of IPv6
-        checked = await h1.run("swarmlet", "net", "check")
+        checked = await eventually(partial(h1.run, "swarmlet", "net", "check"))
         assert checked.stderr.count("all work") == 2, checked
         await no_container_sends_vxlan(h1, h2)
 

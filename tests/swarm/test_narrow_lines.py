@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.lab import eventually
 from tests.swarm.cluster import swarm
 
 pytestmark = pytest.mark.level5
@@ -25,7 +26,8 @@ async def test_networks_fit_the_narrowest_line_while_it_is_there() -> None:
         await story.join(h3, "worker")
         await story.wait_running("web", 3)
         await story.wait_mtu("web", 1372 - VXLAN_BYTES)
-        checked = await h1.run("swarmlet", "net", "check", "shop")
+        # Other hosts learn of the new task a moment after the leader has.
+        checked = await eventually(lambda: h1.run("swarmlet", "net", "check", "shop"))
         assert checked.stderr.count("all work") == 3, checked
 
         await h3.run("swarmlet", "leave")
