@@ -215,6 +215,6 @@ def programs_of(inodes: Collection[int]) -> dict[int, str]:
                 with suppress(FileNotFoundError):  # closed meanwhile
                     inode = wanted.get(os.readlink(process / "fd" / entry))
                     if inode is not None:
-                        name = (process / "comm").read_text().strip()
+                        name = (process / "comm").read_text(errors="replace").strip()
                         found.setdefault(inode, f"{name} (pid {process.name})")
     return found

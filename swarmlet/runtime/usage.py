@@ -20,7 +20,7 @@ def read_stats(
     for container_id, pid, own_network in running:
         try:
             group = driver.read_stats(container_id)
-            text = Path(f"/proc/{pid}/net/dev").read_text() if own_network else ""
+            text = Path(f"/proc/{pid}/net/dev").read_text(errors="replace") if own_network else ""
         except OSError:
             continue  # it ended meanwhile
         interfaces = parse_interfaces(text)

@@ -265,7 +265,7 @@ def is_zygote(pid: int) -> bool:
 
 def name_of(pid: int) -> str:
     try:
-        return Path(f"/proc/{pid}/comm").read_text().rstrip("\n")
+        return Path(f"/proc/{pid}/comm").read_text(errors="replace").rstrip("\n")
     except OSError:
         return ""
 
@@ -287,7 +287,7 @@ def open_files(pid: int) -> Iterator[str]:
 def sockets_within(entries: tuple[str, ...]) -> set[str]:
     """What /proc/PID/fd calls the Unix sockets that are bound within these entries."""
     found = set()
-    for line in Path("/proc/net/unix").read_text().splitlines()[1:]:
+    for line in os.fsdecode(Path("/proc/net/unix").read_bytes()).splitlines()[1:]:
         fields = line.split(maxsplit=7)  # proc_net(5): the seventh is the inode, then the path
         if len(fields) == 8 and is_within(fields[7], entries):
             found.add(f"socket:[{fields[6]}]")

@@ -191,7 +191,7 @@ def _open_live(view: Live) -> int:
 def _start_ticks(pid: int) -> int:
     """When the process began (proc_pid_stat(5), field 22); 0 if there is none."""
     try:
-        text = Path(f"/proc/{pid}/stat").read_text()
+        text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     except OSError:
         return 0
     return int(text.rpartition(")")[2].split()[19])
