@@ -231,7 +231,7 @@ def _source_toward(host: str) -> str:
 
     "" without a route.
     """
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError, UnicodeError):  # the second for a name such as "a..b"
         found = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)
         for family, kind, _, _, where in sorted(found, key=lambda one: one[0] != socket.AF_INET):
             with socket.socket(family, kind) as probe, contextlib.suppress(OSError):
@@ -352,7 +352,7 @@ def _given(text: str) -> tuple[str, str]:
 def _named(text: str, found: str) -> str:
     try:
         named = present_address(text)
-    except OSError:
+    except (OSError, UnicodeError):
         raise ValueError(
             f"{text} is neither an address of this host nor an interface with one, nor a name "
             f"that is known; {found}"

@@ -46,7 +46,7 @@ async def dial(
     with trio.move_on_after(within):
         try:
             tcp = await trio.open_tcp_stream(*address)
-        except OSError as exc:
+        except (OSError, UnicodeError) as exc:  # the second for a name such as "a..b"
             raise explain_tcp(address, exc) from exc
         return await _enter(tcp, address, context, protocol, check)
     raise explain_timeout(address, within, stalled=tcp is not None)

@@ -57,11 +57,11 @@ _NOT_TLS = frozenset(
 )
 
 
-def explain_tcp(address: tuple[str, int], error: OSError) -> Unreachable:
+def explain_tcp(address: tuple[str, int], error: OSError | UnicodeError) -> Unreachable:
     """Return what the caller should know of a connection that TCP did not make."""
     where = format_address(address)
-    cause = _first_cause(error)
-    if isinstance(cause, socket.gaierror):
+    cause = _first_cause(error) if isinstance(error, OSError) else error
+    if isinstance(cause, socket.gaierror | UnicodeError):
         text = f"the name {address[0]} has no address: check its spelling, or give the IP address"
     elif isinstance(cause, ConnectionRefusedError):
         text = (

@@ -17,6 +17,7 @@ from swarmlet.daemon.config import (
     Membership,
     Reach,
     Settings,
+    _source_toward,
     check_apart,
     present_address,
     reach_of,
@@ -159,3 +160,9 @@ def test_the_domain_that_a_node_has_joined_by_outlasts_the_managers_addresses() 
     moved = membership.with_managers([("198.51.100.8", 7947)])
     assert moved.managers == ["198.51.100.8:7947", "plant.example.com:7947"]
     assert moved.with_managers([("198.51.100.8", 7947)]) == moved == moved.with_managers([])
+
+
+def test_a_dot_too_many_is_a_name_that_is_not_known() -> None:
+    with pytest.raises(ValueError, match="nor a name that is known"):
+        reach_of(ANYWHERE, "10.0..1", None)
+    assert _source_toward("10.0..1") == ""

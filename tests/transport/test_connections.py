@@ -435,6 +435,11 @@ async def test_name_without_an_address(cluster: Cluster) -> None:
     assert "the name no-such.invalid has no address" in str(refusal)
 
 
+async def test_name_that_no_host_can_have(cluster: Cluster) -> None:
+    refusal = await refusal_of(worker_of(cluster), ("10.0..1", 7947), Protocol.SESSION)
+    assert "the name 10.0..1 has no address" in str(refusal)
+
+
 async def test_silent_address(cluster: Cluster) -> None:
     """A daemon that hangs: its host's kernel accepts, and nobody says anything."""
     (listener,) = await open_listeners("127.0.0.1", 0)
