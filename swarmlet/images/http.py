@@ -81,6 +81,14 @@ def split_url(url: str) -> tuple[Origin, str]:
     return Origin(parts.scheme, host, port or default), target
 
 
+def join_url(url: str, location: str) -> str:
+    """Return where *location* in an answer from *url* leads. Raises RegistryError."""
+    try:
+        return urljoin(url, location)
+    except ValueError:
+        raise RegistryError(f"{location[:200]!r} is not an address") from None
+
+
 @dataclass(slots=True)
 class Response:
     """An answer whose body is still to be read.
@@ -166,7 +174,7 @@ class HttpClient:
                 if response.status not in REDIRECTS or "location" not in response.headers:
                     yield response
                     return
-            url = urljoin(url, response.headers["location"])
+            url = join_url(url, response.headers["location"])
             following, _ = split_url(url)
             if origin.scheme == "https" and following.scheme != "https":
                 raise RegistryError(f"{origin} redirects to {following}, which has no TLS")
@@ -210,13 +218,13 @@ class HttpClient:
                     if proxy:
                         await _tunnel(stream, proxy, origin)
                     stream = await self._secure(stream, origin)
-        except (*FAULTS, trio.TooSlowError) as error:
+        except (*FAULTS, trio.TooSlowError, UnicodeError) as error:
             if isinstance(error.__cause__, ssl.SSLCertVerificationError):
                 raise RegistryError(
                     f"the certificate of {origin} does not hold: {error.__cause__.verify_message};"
                     f" {self._advice}"
                 ) from error
-            if type(error.__cause__) is ssl.SSLError:  # and no subclass: it did not just close
+            if _is_not_tls(error.__cause__):
                 raise WithoutTls(
                     f"{origin} does not speak TLS; name it in insecure-registries if it has none"
                 ) from error
@@ -408,9 +416,18 @@ async def _body(connection: _Connection) -> AsyncGenerator[bytes, None]:
         yield data
 
 
+def _is_not_tls(cause: BaseException | None) -> bool:
+    """Not a subclass, for a server that just closed; nor an alert, which is said in TLS."""
+    if type(cause) is not ssl.SSLError:
+        return False
+    return not (getattr(cause, "reason", None) or "").startswith(("TLSV1", "SSLV3_ALERT"))
+
+
 def _why(error: BaseException) -> str:
     if isinstance(error, trio.TooSlowError):
         return "it took too long"
+    if isinstance(error, UnicodeError):  # of the resolver, for one such as "a..b"
+        return "no host can have that name"
     cause = leaf_of(error.__cause__ or error)
     text = getattr(cause, "strerror", None) or str(cause) or type(error).__name__
     # Trio's: "Error connecting to ('10.0.0.2', 5000): Connection refused".

@@ -23,7 +23,7 @@ from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanage
 from dataclasses import field
 from functools import partial
 from typing import TypeAlias
-from urllib.parse import urlencode, urljoin
+from urllib.parse import urlencode
 
 from swarmlet.images.answers import read_refusal
 from swarmlet.images.errors import (
@@ -32,7 +32,7 @@ from swarmlet.images.errors import (
     RegistryError,
     RegistryUnavailable,
 )
-from swarmlet.images.http import Response, Upload, split_url
+from swarmlet.images.http import Response, Upload, join_url, split_url
 from swarmlet.images.manifest import Descriptor, Platform
 from swarmlet.images.parcel import Document, Parcel, Piece, open_piece, pack
 from swarmlet.images.policy import RegistryPolicy
@@ -405,7 +405,7 @@ def find_address(response: Response) -> str:
     location = response.headers.get("location", "")
     if not location:
         raise RegistryError(f"{response.url} does not say where the upload has to go")
-    address = urljoin(response.url, location)
+    address = join_url(response.url, location)
     asked, given = split_url(response.url)[0], split_url(address)[0]
     if asked.scheme == "https" and given.scheme == "http":
         if asked.host != given.host:

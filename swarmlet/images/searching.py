@@ -52,7 +52,7 @@ async def search(
 def read_hits_untrusted(data: bytes) -> list[Hit]:
     try:
         return [_read_hit(row) for row in json.loads(data)["results"]]
-    except (ValueError, LookupError, TypeError) as error:
+    except (ValueError, LookupError, TypeError, RecursionError) as error:
         raise RegistryError("the search was answered with no list of images") from error
 
 

@@ -1,0 +1,52 @@
+"""However the libraries below fail, a request ends in an error of ours that says why."""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import aclosing
+from functools import partial
+
+import pytest
+import trio
+
+from swarmlet.images.errors import RegistryError
+from swarmlet.images.http import HttpClient
+from swarmlet.images.searching import read_hits_untrusted
+
+REDIRECT = b"HTTP/1.1 302 Go\r\nLocation: %s\r\nContent-Length: 0\r\n\r\n"
+#: RFC 8446, section 6: the fatal alert unrecognized_name.
+ALERT = bytes.fromhex("15 0303 0002 02 70")
+
+
+@pytest.mark.parametrize(
+    ("scheme", "answer", "reason"),
+    [
+        ("http", REDIRECT % b"http://a..b/", "a..b cannot be reached: no host can have that name"),
+        ("http", REDIRECT % b"http://[::1/", "is not an address"),
+        ("https", ALERT, "cannot be reached: .*unrecognized name"),
+        ("https", b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak TLS"),
+    ],
+    ids=["empty label", "open bracket", "alert", "plain"],
+)
+async def test_a_failure_has_its_reason(
+    monkeypatch: pytest.MonkeyPatch, scheme: str, answer: bytes, reason: str
+) -> None:
+    async def serve(stream: trio.SocketStream) -> None:
+        await stream.receive_some()
+        await stream.send_all(answer)
+        await trio.sleep_forever()
+
+    monkeypatch.setenv("NO_PROXY", "*")
+    client = HttpClient(lambda _: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), advice="")
+    async with aclosing(client), trio.open_nursery() as nursery:
+        (listener,) = await nursery.start(partial(trio.serve_tcp, host="127.0.0.1"), serve, 0)
+        url = f"{scheme}://127.0.0.1:{listener.socket.getsockname()[1]}/"
+        with pytest.raises(RegistryError, match=reason):
+            async with client.request("GET", url, {}):
+                pass
+        nursery.cancel_scope.cancel()
+
+
+def test_hits_that_are_nested_without_end() -> None:
+    with pytest.raises(RegistryError, match="no list of images"):
+        read_hits_untrusted(b"[" * 200_000)
