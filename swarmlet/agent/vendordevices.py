@@ -69,7 +69,10 @@ def _load(path: str) -> Any:
     """Raises OSError, ValueError."""
     text = Path(path).read_bytes()
     if path.endswith(".json"):
-        return json.loads(text)
+        try:
+            return json.loads(text)
+        except RecursionError:
+            raise ValueError("it is nested too deep") from None
     import yaml  # most hosts have no such file
 
     try:

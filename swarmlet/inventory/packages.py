@@ -71,7 +71,7 @@ def read_contents(tree: Tree) -> Contents:
             continue
         try:
             found |= {replace(package, place=show(path)) for package in reader(node.content)}
-        except (ValueError, LookupError, TypeError, AttributeError) as error:
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
             raise BadLayer(f"{show(path)} of the image cannot be read: {error}") from error
     contents = (tree[path].content for path in OS_RELEASE if path in tree)
     release = next((content for content in contents if content), b"")

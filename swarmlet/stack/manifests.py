@@ -10,7 +10,6 @@ Fields that were not read in the end have no meaning here, and are reported: tre
 from __future__ import annotations
 
 import base64
-import binascii
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -256,7 +255,7 @@ def _data(one: Manifest) -> dict[str, bytes]:
                 coded = "".join(text.split())
                 content = base64.b64decode(coded, validate=True) if is_coded else text.encode()
                 found.setdefault(name, content)
-            except binascii.Error:
+            except ValueError:  # a plain one for letters outside of ASCII
                 one.spot.at(key, name).refuse("is not base64; write the text into stringData")
     for key in ("type", "immutable"):
         one.spot.at(key)

@@ -126,3 +126,8 @@ def test_the_name_of_a_library_is_read_as_the_linker_does(tmp_path: Path) -> Non
 def test_parts_are_there_once() -> None:
     one = Edits(mounts=(Mounted("/a", "/b"),), env=("A=1",))
     assert one + one == one
+
+
+def test_a_file_that_is_nested_without_end_is_a_fault_of_its_own(tmp_path: Path) -> None:
+    (tmp_path / "deep.json").write_text("[" * 200_000)
+    assert list(read_registry([tmp_path]).faults.values()) == ["it is nested too deep"]

@@ -168,6 +168,18 @@ def test_a_place_that_is_not_there_is_no_clean_bill(tmp_path: Path) -> None:
     assert list(read_for(str(tmp_path), Contents(DEBIAN, ()))) == []
 
 
+def test_a_damaged_archive_is_named(tmp_path: Path) -> None:
+    path = tmp_path / "npm" / "all.zip"
+    path.parent.mkdir()
+    with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as archive:
+        archive.writestr("a.json", "{}")
+    data = bytearray(path.read_bytes())
+    data[data.index(b"a.json") + len("a.json")] = 0xFF  # no kind of block
+    path.write_bytes(data)
+    with pytest.raises(ExportError, match=r"all\.zip cannot be read"):
+        list(read_records(str(tmp_path), {"npm"}, {"a"}))
+
+
 def test_an_ignore_file() -> None:
     assert read_ignored("# ours\nCVE-2023-1 not reachable\n\n  GHSA-x # until May\n") == {
         "CVE-2023-1",

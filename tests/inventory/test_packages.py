@@ -116,6 +116,8 @@ def test_python_and_npm() -> None:
     assert not is_wanted(split_path(b"app/node_modules/x/dist/esm/package.json"))
     with pytest.raises(BadLayer, match=r"/app/node_modules/x/package\.json of the image"):
         found("app/node_modules/x/package.json", b'{"name": ')
+    with pytest.raises(BadLayer, match="cannot be read"):
+        found("app/node_modules/x/package.json", b"[" * 200_000)
 
 
 def go_program(release: bytes, modules: bytes) -> bytes:

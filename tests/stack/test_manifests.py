@@ -563,3 +563,8 @@ def test_workloads_of_two_kinds_cannot_share_a_name() -> None:
     _, (said,) = read(workload() + workload("DaemonSet"))
     assert "DaemonSet/web: Deployment/web has this name too" in said
     assert one(workload() + workload(replicas=2))["Mode"] == {"Replicated": {"Replicas": 2}}
+
+
+def test_a_secret_with_a_letter_that_base64_has_not() -> None:
+    _, said = read("apiVersion: v1\nkind: Secret\nmetadata: {name: s}\ndata: {word: geheimß}\n")
+    assert any("is not base64; write the text into stringData" in line for line in said)
