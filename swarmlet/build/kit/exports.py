@@ -22,6 +22,7 @@ from swarmlet.grpc.connection import Call, Connection
 from swarmlet.images.manifest import describe
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
+from swarmlet.waiting import leaf_of
 
 DIFF_COPY = "/moby.filesync.v1.FileSend/DiffCopy"
 PIECE_BYTES = 32 * 1024
@@ -92,14 +93,21 @@ async def export_folder(
         await write(keep)
         file.seek(0)
         entries = await trio.to_thread.run_sync(_list, file)
-        async with target.call() as call, trio.open_nursery() as nursery:
-            nursery.start_soon(_tell, call, entries)
-            while (data := await call.receive()) is not None:
-                packet = session["Packet"].FromString(data)
-                if packet.type == REQUEST and len(entries) > packet.ID:
-                    await _give(call, file, packet.ID, entries[packet.ID])
-                elif packet.type == FIN:
-                    await call.send(session["Packet"](type=FIN).SerializeToString(), is_last=True)
+        try:
+            await _offer(target, file, entries)
+        except ExceptionGroup as group:
+            raise leaf_of(group) from None  # a client that refuses is known by its Status
+
+
+async def _offer(target: Target, file: IO[bytes], entries: Sequence[tarfile.TarInfo]) -> None:
+    async with target.call() as call, trio.open_nursery() as nursery:
+        nursery.start_soon(_tell, call, entries)
+        while (data := await call.receive()) is not None:
+            packet = session["Packet"].FromString(data)
+            if packet.type == REQUEST and len(entries) > packet.ID:
+                await _give(call, file, packet.ID, entries[packet.ID])
+            elif packet.type == FIN:
+                await call.send(session["Packet"](type=FIN).SerializeToString(), is_last=True)
 
 
 def _list(file: IO[bytes]) -> list[tarfile.TarInfo]:
