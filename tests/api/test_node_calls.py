@@ -509,11 +509,15 @@ async def test_what_docker_has_is_not_supported_and_what_it_has_not_is_not_found
         assert (await api.call(method, path)).status == status, path
 
 
-async def test_wait_answers_its_head_at_once_and_its_body_at_the_end(running: Api) -> None:
+@pytest.mark.parametrize("condition", ["not-running", "next-exit", "removed"])
+async def test_wait_answers_its_head_at_once_and_its_body_at_the_end(
+    running: Api, condition: str
+) -> None:
+    """Also for `removed`: a task's container outlasts `rm -f`, for its log."""
     supervisor = running.fake.nodes[H1].supervisor
     (id_,) = supervisor.containers
     upstream = Upstream(running.connect())
-    head = await upstream.request("POST", f"/containers/{id_}/wait?condition=next-exit")
+    head = await upstream.request("POST", f"/containers/{id_}/wait?condition={condition}")
     assert head.status == 200
     supervisor.end(id_, 3)
     with trio.fail_after(60):

@@ -5,13 +5,15 @@ from __future__ import annotations
 import json
 import re
 import subprocess
+from contextlib import AsyncExitStack
 from functools import partial
 
 import pytest
 import trio
 
+from swarmlet.api.calls.upstream import Upstream
 from tests.lab import eventually
-from tests.standalone.box import both_clients, box
+from tests.standalone.box import Box, both_clients, box
 
 pytestmark = pytest.mark.level5
 
@@ -92,3 +94,36 @@ async def test_wait_and_attach_end_with_the_run_though_another_follows(client: s
             await b.host.run("touch", f"/proc/{pid}/root/end")
             assert await attached.wait() == 3
         await attached.outer.stdout.aclose()
+        async with trio.open_nursery() as nursery:
+            for policy in ("no", "on-failure", "always", "unless-stopped"):
+                nursery.start_soon(wait_for_two_ends_and_the_removal, b, policy)
+
+
+async def wait_for_two_ends_and_the_removal(b: Box, policy: str) -> None:
+    """`next-exit` is the end of one run, whatever follows; `removed` outlasts them all."""
+    name = f"policy-{policy}"
+    script = "test -e /ran && exec sleep 1000; touch /ran; exit 3"
+    options = "--name", name, "--restart", policy, "--network", "none"
+    await b.docker("create", *options, "busybox", "sh", "-c", script)
+    async with AsyncExitStack() as stack:
+
+        async def wait(condition: str) -> Upstream:
+            """The head of the answer says that the daemon has begun to wait."""
+            waiting = Upstream(await trio.open_unix_socket(b.host.socket))
+            stack.push_async_callback(waiting.aclose)
+            head = await waiting.request("POST", f"/containers/{name}/wait?condition={condition}")
+            assert head.status == 200
+            return waiting
+
+        async def code(waiting: Upstream) -> object:
+            with trio.fail_after(60):
+                return json.loads(await waiting.receive())["StatusCode"]
+
+        first, removed = await wait("next-exit"), await wait("removed")
+        await b.docker("start", name)
+        assert await code(first) == 3, policy
+        await b.wait_state(name, "exited" if policy == "no" else "running")
+        second = await wait("next-exit")
+        await b.docker("start", name)  # nothing to one that runs
+        await b.docker("rm", "-f", name)
+        assert (await code(second), await code(removed)) == (137, 137), policy
