@@ -432,10 +432,13 @@ def entry_chains(
         ),
     ]
     if sandbox.gateway:
-        # A UDP server that is bound to no address answers from the address of its route to the
-        # client, which is the gateway's (only the mark leads back here, and that comes later). So
-        # that is the address it is asked at. Clients on the link itself need no such help.
-        wildcard = f"{arrived} meta l4proto udp ip saddr != {subnet} {marked} == {MARK_BASE:#x}"
+        # A server of UDP or SCTP that is bound to no address answers from the address of its route
+        # to the client, which is the gateway's (only the mark leads back here, and that comes
+        # later). So that is the address it is asked at. Clients on the link need no such help.
+        wildcard = (
+            f"{arrived} meta l4proto {{ udp, sctp }} ip saddr != {subnet} "
+            f"{marked} == {MARK_BASE:#x}"
+        )
         chains.append(
             Chain(
                 "wildcard",
@@ -456,16 +459,16 @@ def _keeping_apart(arrived: str) -> tuple[Chain, str]:
 
     A connection that began without the chain, as before an upgrade, is not found in that zone. The
     rule notices that and drops the packet; from the next on the chain leaves it alone. Datagrams
-    just go on from another port.
+    just go on from another port. No release had SCTP without the chain.
     """
     name, client = "zoneless", "ip saddr . tcp sport . ether saddr"
     zone = "ct original zone set @ll,80,16"
     rules = (
         f"{arrived} {client} @{name} update @{name} {{ {client} }} return",
-        f"{arrived} meta l4proto {{ tcp, udp }} {zone}",
+        f"{arrived} meta l4proto {{ tcp, udp, sctp }} {zone}",
         # An error is looked up in its own zone. This is the protocol of the packet that it quotes.
         f"{arrived} icmp type {{ destination-unreachable, time-exceeded }} "
-        f"@th,136,8 {{ 6, 17 }} {zone}",
+        f"@th,136,8 {{ 6, 17, 132 }} {zone}",
     )
     hook = "type filter hook prerouting priority raw"
     chain = Chain(name, rules, hook, remembers="ipv4_addr . inet_service . ether_addr")

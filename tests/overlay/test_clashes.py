@@ -1,4 +1,7 @@
-"""One port of a client, several hosts, and behind them one task. Level 4."""
+"""One port of a client, several hosts, and behind them one task. Level 4.
+
+`scripts/vm tests/overlay/test_clashes.py` has a kernel with SCTP.
+"""
 
 from __future__ import annotations
 
@@ -17,11 +20,16 @@ from overlay.topology import Protocol, PublishedPort
 from tests.lab import eventually
 from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, Lab, run_in, socket_in
 from tests.overlay.shop import WEB, place, wanted
+from tests.overlay.test_sctp import NEEDED
 
 pytestmark = pytest.mark.level4
 
 CLIENT_PORT, PUBLISHED_PORT, TARGET_PORT = 40_000, 8090, 90
 HOSTS = 1, 2, 3
+NUMBERS = {Protocol.TCP: socket.IPPROTO_TCP, Protocol.SCTP: socket.IPPROTO_SCTP}
+also_by_sctp = pytest.mark.parametrize(
+    "ends", [Protocol.TCP, pytest.param(Protocol.SCTP, marks=NEEDED)], indirect=True
+)
 
 
 @dataclass
@@ -30,6 +38,7 @@ class Ends:
 
     cluster: Lab
     stack: ExitStack
+    protocol: Protocol
 
     def __post_init__(self) -> None:
         self.task = place(self.cluster, WEB[0])
@@ -38,7 +47,7 @@ class Ends:
 
     async def publish(self) -> None:
         port = PublishedPort(
-            protocol=Protocol.TCP,
+            protocol=self.protocol,
             port=PUBLISHED_PORT,
             target_port=TARGET_PORT,
             backends=(WEB[0].address(INGRESS),),
@@ -55,16 +64,16 @@ class Ends:
         return client, served
 
     def _bound(self, namespace: Path, port: int) -> SocketType:
-        made = socket_in(namespace, socket.SOCK_STREAM)
+        made = socket_in(namespace, socket.SOCK_STREAM, NUMBERS[self.protocol])
         made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         made.bind(("", port))
         return self.stack.enter_context(trio.socket.from_stdlib_socket(made))
 
 
 @pytest.fixture
-async def ends(cluster: Lab) -> AsyncIterator[Ends]:
+async def ends(cluster: Lab, request: pytest.FixtureRequest) -> AsyncIterator[Ends]:
     with ExitStack() as stack:
-        ends = Ends(cluster, stack)
+        ends = Ends(cluster, stack, getattr(request, "param", Protocol.TCP))
         await ends.publish()
         yield ends
 
@@ -76,6 +85,7 @@ async def talk(client: SocketType, served: SocketType, word: bytes) -> None:
         assert await client.recv(10) == b"to " + word
 
 
+@also_by_sctp
 async def test_no_connection_takes_the_answers_of_another(ends: Ends) -> None:
     pairs = [await ends.connect(host) for host in HOSTS]
     for number, (client, served) in enumerate(pairs):
@@ -118,12 +128,14 @@ async def test_a_connection_from_before_the_zones_goes_on(ends: Ends) -> None:
         await talk(*new, word)
 
 
+@also_by_sctp
 async def test_the_task_hears_that_its_answers_are_too_large(ends: Ends) -> None:
     """From a router on the way to the client; else large answers would never arrive."""
     await ends.connect(1)
     _, served = await ends.connect(2)  # which the task sees at another port
     addresses = OUTSIDE[2].packed + OUTSIDE[100].packed
-    head = struct.pack("!BBHHHBB2x", 0x45, 0, 1500, 0, 0x4000, 64, socket.IPPROTO_TCP) + addresses
+    protocol = NUMBERS[ends.protocol]
+    head = struct.pack("!BBHHHBB2x", 0x45, 0, 1500, 0, 0x4000, 64, protocol) + addresses
     quoted = _summed(head, 10) + struct.pack("!HHI", PUBLISHED_PORT, CLIENT_PORT, 0)
     needs_fragments = struct.pack("!BB4xH", 3, 4, 1280)
     router, task = (
