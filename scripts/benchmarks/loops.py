@@ -138,10 +138,10 @@ class Scene:
     def run_all(self) -> None:
         """Let every task have been running for a while."""
         tasks = self.view.state.tasks
-        seen = Observation(state=TaskState.RUNNING, ready=True, at=NOW)
+        seen = Observation(state=TaskState.RUNNING, ready=True, at=NOW, listens=1)
         self.view = dataclasses.replace(
             self.view,
-            observations=dict.fromkeys(tasks, seen),
+            observations={id_: dataclasses.replace(seen, container=id_) for id_ in tasks},
             ready_since=dict.fromkeys(tasks, NOW),
             now=NOW + 60,
         )
@@ -162,9 +162,11 @@ class Scene:
     ) -> tuple[dict[NodeId, Plan], Assignments]:
         """Work out what every node is to be told."""
         plans: dict[NodeId, Plan] = {}
-        assignments = Assignments(self.view, HOLDERS, before=before)
+        made: list[Assignments] = []
 
         def steps() -> Iterator[None]:
+            assignments = Assignments(self.view, HOLDERS, before=before)
+            made.append(assignments)
             yield from assignments.prepare()
             for number, node in enumerate(self.view.state.nodes, 1):
                 plans[node] = assignments.of(node)
@@ -175,7 +177,7 @@ class Scene:
             yield
 
         self.longest(what, steps())
-        return plans, assignments
+        return plans, made[0]
 
 
 async def measure(report: Report, side: str, *, quick: bool) -> None:
