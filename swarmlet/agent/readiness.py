@@ -6,6 +6,7 @@ namespace.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -27,9 +28,9 @@ T = TypeVar("T")
 
 #: Seconds from one look at a task's sockets to the next: at first, and at most.
 LOOK_FIRST, LOOK_LAST = 0.01, 0.25
-#: Seconds until a task's ports are counted again, at least; else that part of its age. So one that
-#: never listens is looked at some 50 times on its first day, and 3 times on its second.
-COUNT_FIRST, COUNT_PART = 0.5, 0.25
+#: Seconds until a task's ports are counted again, at least. Else the pause is as long as the task
+#: has run, and so many times that if it listens: a look takes 2 ms, and tasks may be a thousand.
+COUNT_FIRST, COUNT_RARER = 0.5, 3
 
 
 def await_readiness(
@@ -100,24 +101,33 @@ async def _wait_open(
         pause = min(2 * pause, LOOK_LAST)
 
 
-async def count_ports(supervisor: Supervisor, entry: Entry, tell: Callable[[Entry], None]) -> None:
-    """Keep in *entry* on how many ports the task listens, until that is unlikely to change.
+async def count_ports(
+    supervisor: Supervisor, entry: Entry, tell: Callable[[Entry], None], turn: trio.Lock
+) -> None:
+    """Keep in *entry* on how many ports the task listens; one that it has closed counts no more.
 
-    The service's next tasks are waited for by that, on whichever node (View.listens).
+    The service's next tasks are waited for by that, on whichever node (manager/roster.py). A host's
+    tasks take their *turn*: after the daemon's start all are due, and would take all its threads.
     """
     container = supervisor.state_of(entry.container)
     assert container is not None, entry.container
-    await trio.sleep(COUNT_FIRST)
-    while True:
+    most, since, pause = math.inf, 0.0, 0.0
+    while most:
+        await trio.sleep(max(COUNT_FIRST, pause))
+        async with turn:
+            listening = None if entry.awaits else await _look(container, _listening, None)
         age = container.seconds_up
-        if entry.awaits is None:
-            listening: frozenset[int] = await _look(container, _listening, frozenset())
-            if (listening or age >= PATIENCE) and entry.listens != len(listening):
-                entry.listens = len(listening)
+        if listening is not None and (listening or age >= PATIENCE):
+            count = int(min(len(listening), most))
+            if age >= PATIENCE and entry.listens is not None:
+                if count < entry.listens:
+                    most = count
+                elif count > entry.listens:
+                    since = age  # a late one may be open for a moment only: look again soon
+            if count != entry.listens:
+                entry.listens = count
                 tell(entry)
-            if listening and age >= PATIENCE:
-                return
-        await trio.sleep(max(COUNT_FIRST, COUNT_PART * age))
+        pause = (age - since) * (COUNT_RARER if entry.listens else 1)
 
 
 async def wait_unused(container: ContainerState) -> None:

@@ -117,6 +117,7 @@ class Worker:
         self._ending, self._tidying = FairTurns(ENDING_AT_ONCE), FairTurns(ENDING_AT_ONCE)
         self._assignment = Assignment()
         self._nursery: trio.Nursery | None = None
+        self._counting = trio.Lock()
         self._is_leaving = False
 
     @property
@@ -336,7 +337,8 @@ class Worker:
             doors = self._making.doors_of(task, entry.image)
             async with trio.open_nursery() as nursery:
                 if health is None and doors is not None and not doors.awaited:
-                    nursery.start_soon(count_ports, self._supervisor, entry, self._tell)
+                    count = partial(count_ports, self._supervisor, entry, self._tell)
+                    nursery.start_soon(count, self._counting)
                 reason = await follow_readiness(self._supervisor, entry, own, health, reach)
                 unhealthy.append(reason)
                 nursery.cancel_scope.cancel()

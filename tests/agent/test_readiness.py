@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import math
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -38,11 +38,19 @@ class Aging:
 
 
 @pytest.mark.parametrize(
-    ("opens_at", "counts", "looks_max"),
-    [([3], [1], 20), ([1, 10], [1, 2], 20), ([100], [0, 1], 25), ([math.inf], [0], 55)],
+    ("ports", "counts", "looks_max"),
+    [
+        pytest.param(lambda age: int(age >= 3), [1], 12, id="server"),
+        pytest.param(lambda age: (age >= 1) + (age >= 10), [1, 2], 12, id="second port"),
+        pytest.param(lambda age: int(age >= 100), [0, 1], 20, id="slow server"),
+        pytest.param(lambda age: 0, [0], 20, id="worker"),
+        pytest.param(lambda age: int(age < 100), [1, 0], 6, id="for a while"),
+        pytest.param(lambda age: int(60 < age < 70 or age > 99), [0, 1, 0], 12, id="now and then"),
+        pytest.param(lambda age: None if 30 < age < 99 else 1, [1], 12, id="a look fails"),
+    ],
 )
 async def test_ports_are_counted_ever_more_rarely_and_told_when_they_change(
-    opens_at: list[float],
+    ports: Callable[[float], int | None],
     counts: list[int],
     looks_max: int,
     autojump_clock: MockClock,
@@ -51,9 +59,10 @@ async def test_ports_are_counted_ever_more_rarely_and_told_when_they_change(
     looks: list[float] = []
     told: list[int | None] = []
 
-    async def look(container: Aging, *_: object) -> set[int]:
+    async def look(container: Aging, _: object, ended: object) -> object:
         looks.append(container.seconds_up)
-        return {80 + n for n, at in enumerate(opens_at) if at <= container.seconds_up}
+        count = ports(container.seconds_up)
+        return ended if count is None else set(range(count))
 
     def tell(entry: Entry) -> None:
         told.append(entry.observation().listens)
@@ -62,6 +71,27 @@ async def test_ports_are_counted_ever_more_rarely_and_told_when_they_change(
     monkeypatch.setattr(readiness, "_look", look)
     supervisor: Any = SimpleNamespace(state_of=lambda _: Aging())
     with trio.move_on_after(24 * 3600):
-        await count_ports(supervisor, Entry(TaskId("web1"), None), tell)
+        await count_ports(supervisor, Entry(TaskId("web1"), None), tell, trio.Lock())
     assert told == counts
     assert len(looks) <= looks_max
+
+
+async def test_the_ports_of_one_task_are_counted_at_a_time(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    alone, turn = trio.Lock(), trio.Lock()
+
+    async def look(*_: object) -> set[int]:
+        assert not alone.locked()
+        async with alone:
+            await trio.sleep(0.002)
+        return {80}
+
+    monkeypatch.setattr(readiness, "_look", look)
+    supervisor: Any = SimpleNamespace(state_of=lambda _: Aging())
+    entries = [Entry(TaskId(f"web{number}"), None) for number in range(5)]
+    with trio.move_on_after(1):
+        async with trio.open_nursery() as nursery:
+            for entry in entries:
+                nursery.start_soon(count_ports, supervisor, entry, lambda _: None, turn)
+    assert [entry.listens for entry in entries] == [1] * 5
