@@ -25,6 +25,7 @@ from swarmlet.model import (
     Placement,
     PortConfig,
     PublishMode,
+    Service,
     ServiceId,
     Task,
     TaskTemplate,
@@ -130,6 +131,15 @@ def any_ports(ports: Iterable[PortConfig]) -> tuple[str, ...]:
         for port in ports
         if port.mode is PublishMode.HOST and not port.published
     )
+
+
+def takes_nothing(service: Service) -> bool:
+    """Whether a task of its present version leaves all of a node to others: see Load.take()."""
+    template = service.spec.task
+    reserved = template.reserved
+    if reserved.memory_bytes or reserved.nano_cpus or host_ports(service.ports):
+        return False
+    return not any(container.devices for container in template.containers)
 
 
 def read_version(state: ClusterState, task: Task) -> Version | None:

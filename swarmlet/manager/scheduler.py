@@ -7,7 +7,8 @@ user reads in `service ps`.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
+from collections.abc import Container
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import TypeAlias
@@ -31,6 +32,7 @@ from swarmlet.manager.fitting import (
     VersionId,
     host_ports,
     read_version,
+    takes_nothing,
     why_away,
     why_full,
     why_unfit,
@@ -74,10 +76,9 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
     pinned: dict[tuple[ServiceId, int], list[Task]] = {
         (task.service, task.slot): [] for task in waiting if is_pinned(services.get(task.service))
     }
-    for task, pause in paced(view.state.tasks.values()):
-        yield from pause
-        places.count(task)
-        if pinned and (task.service, task.slot) in pinned:
+    yield from places.count({task.service for task in waiting})
+    for task in view.state.tasks.values() if pinned else ():
+        if (task.service, task.slot) in pinned:
             pinned[task.service, task.slot].append(task)
     homes = {slot: last for slot, tasks in pinned.items() if (last := last_at_home(tasks))}
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
@@ -133,8 +134,35 @@ class _Places:
             for id_, node in sorted(self._view.state.nodes.items())
         }
 
-    def count(self, task: Task) -> None:
-        """Add to its node what *task* has of it: for all that are there, before any is placed."""
+    def count(self, asked: Container[ServiceId]) -> Steps[None]:
+        """Add to the nodes what their tasks have of them, before any is placed.
+
+        Only tasks of the services *asked* for can be placed then. Most tasks take nothing of their
+        node: those are just counted, which is several times as fast.
+        """
+        state, loads = self._view.state, self._loads
+        plain = {
+            id_: service.spec_version
+            for id_, service in state.services.items()
+            if takes_nothing(service)
+        }
+        siblings: list[tuple[ServiceId, NodeId]] = []
+        for task, pause in paced(state.tasks.values()):
+            yield from pause
+            is_plain = plain.get(task.service) == task.spec_version and not task.host_ports
+            if not (is_plain and is_wanted(task)):
+                self._count(task)
+            elif (load := loads.get(task.node)) is not None:
+                load.tasks += 1
+                if task.service in asked:
+                    siblings.append((task.service, task.node))
+        for ((service, node), count), pause in paced(Counter(siblings).items()):
+            yield from pause
+            loads[node].services[service] += count
+            loads[node].versions[service, plain[service]] += count
+            self._used[service].add(node)
+
+    def _count(self, task: Task) -> None:
         load = self._loads.get(task.node)
         if load is None:
             return
@@ -252,7 +280,7 @@ class Room(_Places):
         self._is_counted = True
         for task, pause in paced(self._view.state.tasks.values()):
             yield from pause
-            self.count(task)
+            self._count(task)
             if not task.node and is_wanted(task):
                 self._waiting.setdefault(task.only_node, {})[task.service, task.spec_version] = task
 

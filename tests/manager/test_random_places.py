@@ -119,6 +119,11 @@ class PlainCandidates:
 
 
 class PlainPlaces(scheduler._Places):
+    def count(self, asked):
+        for task in self._view.state.tasks.values():
+            self._count(task)
+        yield
+
     def candidates_for(self, task):
         version = self._version_of(task)
         loads = [load for id_, load in self._loads.items() if task.only_node in ("", id_)]
@@ -220,7 +225,7 @@ class Maker:
         for node in rng.sample(nodes, rng.randrange(2)):
             for _ in range(FAILURES_MAX):
                 add(node=node, outcome=Outcome(state=TaskState.FAILED, at=NOW))
-        for _ in range(rng.choice([1, 4, 20])):
+        for _ in range(rng.choice([0, 1, 4, 20])):
             add(only_node=mostly("", "", rng.choice(nodes)))
         return rows
 
