@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
 from operator import attrgetter
@@ -24,6 +24,7 @@ from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.gossippreset import preset_of
 from swarmlet.manager.memo import Memo
 from swarmlet.manager.rootrotation import trust_view
+from swarmlet.manager.roster import Roster, Tasks
 from swarmlet.manager.rowviews import (
     container_endpoint_view,
     network_view,
@@ -69,6 +70,8 @@ Items = Mapping[ItemKey, bytes]
 News: TypeAlias = tuple[dict[ItemKey, bytes], list[ItemKey]]
 #: The endpoints of some tasks on one network, and the services of those.
 _Group: TypeAlias = tuple[Items, set[ServiceId]]
+#: The items of a node's tasks, and the networks that those are on.
+_Own: TypeAlias = tuple[Items, set[NetworkId]]
 
 
 def managers_of(view: View) -> tuple[ManagerView, ...]:
@@ -136,9 +139,7 @@ class Assignments:
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
         self._made: Memo = Memo(before._made if before is not None else None)
-        self._listens: Mapping[ServiceId, int] = view.listens()
-        if before is not None and before._listens == self._listens:
-            self._listens = before._listens  # the memo knows it by its identity
+        self._roster: Roster = Roster(view, before._roster if before is not None else None)
         cluster = view.state.cluster
         self._log_driver = cluster.spec.log_driver if cluster is not None else None
         #: What the items of tasks are made from, beside the tasks.
@@ -150,29 +151,20 @@ class Assignments:
         )
         #: By the ids of the old and the new part; the old one is kept, so that its id stays taken.
         self._part_news: dict[tuple[int, int], tuple[Items, News]] = {}
-        self._tasks: dict[NodeId, list[Task]] = defaultdict(list)
-        #: In groups by the first letter of their ids, so that a change costs its group alone.
-        self._on_network: dict[NetworkId, dict[str, list[Task]]] = defaultdict(
-            lambda: defaultdict(list)
-        )
+        self._on_network: dict[NetworkId, dict[str, Tasks]] = defaultdict(dict)
+        for (network, letter), tasks in self._roster.on_network.items():
+            self._on_network[network][letter] = tasks
         self._groups: dict[tuple[NetworkId, str], _Group] = {}
         self._containers: dict[NetworkId, list[ContainerEndpoint]] = {}  # run by hand
-        self._networks_of: dict[NodeId, set[NetworkId]] = defaultdict(set)
+        self._attached: dict[NodeId, set[NetworkId]] = {}  # the networks of those
         for row in self._state.rows(Table.CONTAINER_ENDPOINT).values():
             network = row.endpoint.network
             self._containers.setdefault(network, []).append(row)
-            self._networks_of[row.node].add(network)
-        ended = []
-        for task in self._state.tasks.values():  # once: each pass over thousands takes its time
-            if task.outcome is not None:
-                ended.append(task)
-            elif task.node:
-                self._tasks[task.node].append(task)
-                for endpoint in task.endpoints:
-                    self._networks_of[task.node].add(endpoint.network)
-                    self._on_network[endpoint.network][task.id[:1]].append(task)
-        for task in _kept_for_their_logs(self._state, ended):
-            self._tasks[task.node].append(task)
+            self._attached.setdefault(row.node, set()).add(network)
+        self._leaving_on: dict[NodeId, list[object]] = {}
+        for id_, is_drained in leaving.items():
+            if (task := self._state.tasks.get(id_)) is not None:
+                self._leaving_on.setdefault(task.node, []).extend((task, is_drained))
 
     def prepare(self) -> Iterator[None]:
         """Work out what nodes share, in steps: else the first node waits for all."""
@@ -188,11 +180,10 @@ class Assignments:
 
     def of(self, node: NodeId) -> Plan:
         """Everything that *node* needs."""
-        tasks = self._tasks.get(node, [])
-        leaving = [task.id for task in tasks if task.id in self._leaving] if self._leaving else []
-        source = *self._sources, *tasks, *leaving, *map(self._leaving.get, leaving)
-        own = self._made.find_whole(node, source, partial(self._own, tasks, node))
-        networks = self._networks_of[node] | self._ingress
+        tasks = self._roster.on_node.get(node)
+        source = *self._sources, tasks, *self._leaving_on.get(node, ())
+        own, of_tasks = self._made.find_whole(node, source, partial(self._own, tasks or {}, node))
+        networks = self._ingress.union(of_tasks, self._attached.get(node, ()))
         if self._encrypted and not can_encrypt(self._state.nodes.get(node)):
             networks -= self._encrypted
         shared = {"": self._part("", self._common)}
@@ -239,8 +230,11 @@ class Assignments:
             for digest in digests
         }
 
-    def _own(self, tasks: list[Task], node: NodeId, made: Memo) -> tuple[Items, bool]:
+    def _own(self, placed: Tasks, node: NodeId, made: Memo) -> tuple[_Own, bool]:
         """The tasks of *node* with what is theirs, and whether none of them failed."""
+        tasks = [task for task in placed.values() if task.outcome is None]
+        networks = {endpoint.network for task in tasks for endpoint in task.endpoints}
+        tasks += _kept_for_their_logs(self._state, placed.values())
         items: dict[ItemKey, bytes] = {}
         needs: dict[int, Items] = {}  # by id() of a template, for this view and node alone
         is_whole = True
@@ -249,7 +243,7 @@ class Assignments:
             for part in mine or ():
                 items.update(part)
             is_whole &= mine is not None
-        return items, is_whole
+        return (items, networks), is_whole
 
     def _task_items(
         self, task: Task, node: NodeId, made: Memo, needs: dict[int, Items]
@@ -335,12 +329,14 @@ class Assignments:
             images=tuple(sorted(_images_of(self._state))),
             trust=trust_view(cluster),
         )
-        items = {ItemKey(Kind.CLUSTER, cluster.id): pack(view)}
+        nodes = self._made.find_whole(("nodes",), (self._state.nodes,), self._node_items)
+        return {ItemKey(Kind.CLUSTER, cluster.id): pack(view), **nodes}
+
+    def _node_items(self, made: Memo) -> tuple[Items, bool]:
+        items: dict[ItemKey, bytes] = {}
         for node in self._state.nodes.values():
-            self._add(
-                self._made, items, node, ItemKey(Kind.NODE, node.id), partial(node_view, node)
-            )
-        return items
+            self._add(made, items, node, ItemKey(Kind.NODE, node.id), partial(node_view, node))
+        return items, len(items) == len(self._state.nodes)
 
     def _of_network(self, id_: NetworkId) -> Items:
         """The network with all that is on it."""
@@ -349,7 +345,8 @@ class Assignments:
             return _EMPTY
         groups = [self._group(id_, letter) for letter in self._on_network.get(id_, ())]
         containers = self._containers.get(id_, ())
-        source = network, self._state.tables.get(Table.SERVICE), self._listens, *groups, *containers
+        services = self._state.tables.get(Table.SERVICE)
+        source = network, services, self._roster.listens, *groups, *containers
         return self._made.find_whole(id_, source, partial(self._network_items, network, groups))
 
     def _group(self, network: NetworkId, letter: str) -> _Group:
@@ -358,19 +355,19 @@ class Assignments:
         if key not in self._groups:
             tasks = self._on_network[network][letter]
             services = self._state.services  # whose ports may have changed
-            of_tasks = map(services.get, dict.fromkeys(map(_service_of, tasks)))
-            source = *of_tasks, *tasks, *map(self._view.is_ready, tasks)
+            of_tasks = map(services.get, dict.fromkeys(map(_service_of, tasks.values())))
+            source = tasks, *of_tasks
             make = partial(self._endpoints, network, tasks)
             self._groups[key] = self._made.find_whole(("group", *key), source, make)
         return self._groups[key]
 
-    def _endpoints(self, network: NetworkId, tasks: list[Task], made: Memo) -> tuple[_Group, bool]:
+    def _endpoints(self, network: NetworkId, tasks: Tasks, made: Memo) -> tuple[_Group, bool]:
         items: dict[ItemKey, bytes] = {}
-        for task in tasks:
+        for task in tasks.values():
             key = ItemKey(Kind.ENDPOINT, endpoint_id(task.id, network))
             also = self._view.is_ready(task), self._state.services.get(task.service)
             self._add(made, items, task, key, partial(self._endpoint, task, network), *also)
-        return (items, {task.service for task in tasks}), len(items) == len(tasks)
+        return (items, {task.service for task in tasks.values()}), len(items) == len(tasks)
 
     def _network_items(
         self, network: Network, groups: list[_Group], made: Memo
@@ -388,7 +385,7 @@ class Assignments:
         for service in self._state.services.values():
             if service.id in services or service.is_on(network):
                 key = ItemKey(Kind.SERVICE, service.id)
-                listens = self._listens.get(service.id, 0)
+                listens = self._roster.listens.get(service.id, 0)
                 found = partial(service_view, service, listens)
                 is_whole &= self._add(made, items, service, key, found, listens)
         return items, is_whole
@@ -532,7 +529,7 @@ class Assignments:
                     yield ItemKey(kind, reference.id), pack(view)
 
 
-def _kept_for_their_logs(state: ClusterState, tasks: list[Task]) -> Iterator[Task]:
+def _kept_for_their_logs(state: ClusterState, tasks: Iterable[Task]) -> Iterator[Task]:
     """Of *tasks* that have ended, those whose containers stay on their nodes for what they wrote.
 
     That is often what a job was run for: its last ones stay. Of any other service the last one of

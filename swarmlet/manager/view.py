@@ -18,7 +18,6 @@ from swarmlet.model import (
     NodeState,
     Object,
     Observation,
-    ServiceId,
     Table,
     Task,
     TaskId,
@@ -163,22 +162,6 @@ class View:
     def is_seen_ready(self, task: Task) -> bool:
         """Whether its node has told this leader so: only then may it take another one's place."""
         return task.id in self.observations and self.is_ready(task)
-
-    def listens(self) -> dict[ServiceId, int]:
-        """On how many ports a new task of each service can be expected to listen, if on any.
-
-        The least that one of its tasks has told: one that has more, as a primary may, holds no
-        other up. Tasks of other versions count until one of the present version has told.
-        """
-        tasks, services = self.state.tasks, self.state.services
-        least: dict[ServiceId, tuple[bool, int]] = {}
-        for id_, seen in self.observations.items():
-            if seen.listens is None or (task := tasks.get(id_)) is None or task.outcome is not None:
-                continue
-            if (service := services.get(task.service)) is not None:
-                told = task.spec_version != service.spec_version, seen.listens
-                least[service.id] = min(told, least.get(service.id, told))
-        return {id_: count for id_, (_, count) in least.items() if count > 0}
 
     def _ran_before(self, task: Task) -> bool:
         """Whether an earlier leader placed *task*, and its node has told this one nothing yet."""

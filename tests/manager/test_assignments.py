@@ -31,6 +31,7 @@ from swarmlet.session import (
     ServiceView,
     TaskAssignment,
 )
+from tests.manager.test_roster import stirred
 from tests.manager.test_simulation import act
 from tests.manager.world import World, on_network, service_spec, with_task
 
@@ -205,9 +206,12 @@ def test_what_is_kept_of_earlier_views_is_what_would_be_made_anew(seed: int) -> 
     for number in range(60):
         act(world, number)
         world.tick(world.rng.randint(0, 3))
-        holders = {DIGEST: frozenset(world.rng.sample(sorted(world.state.nodes), 2))}
-        assignments = Assignments(world.view, holders, before=assignments)
-        anew = Assignments(world.view, holders)
+        if number % 5 == 0:  # with other holders nothing of a node's own is kept
+            holders = {DIGEST: frozenset(world.rng.sample(sorted(world.state.nodes), 2))}
+        view = stirred(world)
+        leaving = {id_: world.rng.random() < 0.5 for id_ in view.state.tasks if id_ < "9"}
+        assignments = Assignments(view, holders, before=assignments, leaving=leaving)
+        anew = Assignments(view, holders, leaving=leaving)
         for node in sorted(told):
             if world.rng.random() < 0.3:
                 continue  # it is not told of every view

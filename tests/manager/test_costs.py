@@ -19,6 +19,7 @@ from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, straight
 from swarmlet.model import (
     EndpointSpec,
+    NodeId,
     Placement,
     PortConfig,
     PublishMode,
@@ -184,6 +185,23 @@ def test_one_change_on_a_large_network_is_not_worked_out_for_all_tasks(monkeypat
     monkeypatch.setattr(Assignments, "_endpoint", lambda own, *more: made(own, *more))
     list(Assignments(world.view, {}, before=before).prepare())
     assert made.call_count == 1
+
+
+def test_one_change_is_told_with_fewer_calls_than_there_are_tasks() -> None:
+    world = running(MANY)
+    for task in world.state.tasks:
+        world.observe(task, TaskState.RUNNING, ready=True, listens=1)
+
+    def tell(before):
+        made.append(Assignments(world.view, holders, before=before))
+        yield from made[-1].prepare()
+        yield from map(made[-1].of, world.state.nodes)
+
+    made: list[Assignments] = []
+    holders: dict[str, frozenset[NodeId]] = {}
+    list(tell(None))
+    world.observe(task, TaskState.RUNNING, ready=False)
+    assert sum(calls_in(tell(made[0]))) < MANY
 
 
 def test_a_change_of_one_service_packs_no_task_of_another(monkeypatch) -> None:

@@ -1,0 +1,154 @@
+"""The tasks of a view by node and by network, and on how many ports they listen. Pure.
+
+It is made from the roster of an earlier view and from the tasks that differ, so that one change
+does not cost a look at each of thousands. A group in which nothing has changed is the very object
+of before, by which a memo knows it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Generic, TypeAlias, TypeVar
+
+from swarmlet.manager.view import View
+from swarmlet.model import Desired, NetworkId, NodeId, ServiceId, Task, TaskId
+from swarmlet.state import ClusterState
+
+K = TypeVar("K")
+
+Tasks: TypeAlias = Mapping[TaskId, Task]
+#: A service, its version, and on how many ports a task of that listens.
+_Told: TypeAlias = tuple[ServiceId, int, int]
+
+
+class _Groups(Generic[K]):
+    """Tasks by some key. A group of *before* is copied when it is first changed."""
+
+    def __init__(self, before: _Groups[K] | None) -> None:
+        self.all: dict[K, dict[TaskId, Task]] = dict(before.all) if before is not None else {}
+        self._copied: set[K] = set()
+
+    def put(self, key: K, task: Task) -> None:
+        self._own(key)[task.id] = task
+
+    def drop(self, key: K, task: Task) -> None:
+        group = self._own(key)
+        group.pop(task.id, None)
+        if not group:
+            del self.all[key]
+            self._copied.remove(key)
+
+    def _own(self, key: K) -> dict[TaskId, Task]:
+        if key not in self._copied:
+            self._copied.add(key)
+            self.all[key] = dict(self.all.get(key, ()))
+        return self.all[key]
+
+
+class Roster:
+    def __init__(self, view: View, before: Roster | None = None) -> None:
+        if before is not None and before._view.led_from != view.led_from:
+            before = None
+        self._view: View = view
+        self._on_node: _Groups[NodeId] = _Groups(before._on_node if before else None)
+        self._on_network: _Groups[tuple[NetworkId, str]] = _Groups(
+            before._on_network if before else None
+        )
+        self._told: Counter[_Told] = before._told.copy() if before else Counter()
+        self._follow(before._view if before else View(state=ClusterState()))
+        listens = self._listens()
+        #: On how many ports a new task of each service can be expected to listen, if on any.
+        self.listens: Mapping[ServiceId, int] = (
+            before.listens if before and before.listens == listens else listens
+        )
+
+    @property
+    def on_node(self) -> Mapping[NodeId, Tasks]:
+        """Those that have ended, too."""
+        return self._on_node.all
+
+    @property
+    def on_network(self) -> Mapping[tuple[NetworkId, str], Tasks]:
+        """In groups by the first letter of their ids, so that a change costs its group alone.
+
+        A group is another object, too, when one of its tasks has become ready or is so no more.
+        """
+        return self._on_network.all
+
+    def _follow(self, old: View) -> None:
+        """Come from the view *old* to this one."""
+        view = self._view
+        were, tasks = old.state.tasks, view.state.tasks
+        for id_ in dict.fromkeys(self._stirred(old)):
+            was, task = were.get(id_), tasks.get(id_)
+            if was is not None and (told := _told_by(old, was)):
+                self._told[told] -= 1
+            if task is not None and (told := _told_by(view, task)):
+                self._told[told] += 1
+            if was is not task:
+                self._replace(was, task)
+            elif task is not None and old.is_ready(task) != view.is_ready(task):
+                for key in _groups_of(task):
+                    self._on_network.put(key, task)
+        self._told = +self._told
+
+    def _stirred(self, old: View) -> list[TaskId]:
+        """The tasks of which the row, the observation or the node is another one than in *old*."""
+        view = self._view
+        found = _differing(old.state.tasks, view.state.tasks)
+        found += _differing(old.observations, view.observations)
+        nodes = _differing(old.state.nodes, view.state.nodes)
+        for node in (*nodes, *sorted(old.reported ^ view.reported)):
+            found += self.on_node.get(node, ())
+        return found
+
+    def _replace(self, was: Task | None, task: Task | None) -> None:
+        if was is not None and was.node:
+            self._on_node.drop(was.node, was)
+            for key in _groups_of(was):
+                self._on_network.drop(key, was)
+        if task is not None and task.node:
+            self._on_node.put(task.node, task)
+            for key in _groups_of(task):
+                self._on_network.put(key, task)
+
+    def _listens(self) -> dict[ServiceId, int]:
+        """The least that a task has told: one that has more, as a primary may, holds no other up.
+
+        Tasks of other versions count until one of the present version has told. Those of a job do
+        not: they take nobody's place, and may be over before the patience with them is.
+        """
+        services = self._view.state.services
+        least: dict[ServiceId, tuple[bool, int]] = {}
+        for id_, version, count in self._told:
+            if (service := services.get(id_)) is not None and not service.spec.is_job:
+                told = version != service.spec_version, count
+                least[id_] = min(told, least.get(id_, told))
+        return {id_: count for id_, (_, count) in least.items() if count > 0}
+
+
+def _told_by(view: View, task: Task) -> _Told | None:
+    seen = view.observations.get(task.id)
+    if seen is None or seen.listens is None or task.outcome is not None:
+        return None
+    if task.desired > Desired.RUNNING and not view.is_up(task.node):
+        return None  # it was given up with its node, and has no outcome for a day
+    return task.service, task.spec_version, seen.listens
+
+
+def _groups_of(task: Task) -> list[tuple[NetworkId, str]]:
+    if task.outcome is not None or not task.node:
+        return []
+    return [(endpoint.network, task.id[:1]) for endpoint in task.endpoints]
+
+
+def _differing(old: Mapping[K, object], new: Mapping[K, object]) -> list[K]:
+    """The keys that only one has, or for which they have not the very same object."""
+    if old is new:
+        return []
+    get = old.get
+    found = [key for key, value in new.items() if get(key) is not value]
+    if len(old) + sum(key not in old for key in found) != len(new):
+        found += [key for key in old if key not in new]
+    return found
