@@ -19,6 +19,7 @@ from dataclasses import dataclass
 
 import trio
 
+from overlay.faults import Faults
 from overlay.naming import Naming
 from overlay.netlink import FRA_PROTOCOL, IFA_ADDRESS, IFLA_MTU, PROTOCOL, read_links
 from overlay.passage import CHAIN, TABLES
@@ -68,6 +69,7 @@ class Notices:
 
     def __init__(self, naming: Naming) -> None:
         self._naming = naming
+        self._faults = Faults()
         with ExitStack() as stack:
             self._sockets = tuple(
                 stack.enter_context(_subscribed(protocol, groups))
@@ -101,8 +103,15 @@ class Notices:
     def read(self) -> Told:
         """Read all that was told, and return what of ours was changed."""
         told = [message for sock in self._sockets for message in _messages(sock)]
-        found = {kind >> 8 == NFNL_SUBSYS_NFTABLES for kind, b in told if self._concerns(kind, b)}
+        found = {kind >> 8 == NFNL_SUBSYS_NFTABLES for kind, b in told if self._counts(kind, b)}
         return Told(rules=True in found, others=False in found)
+
+    def _counts(self, kind: int, body: bytes) -> bool:
+        try:
+            return self._concerns(kind, body)
+        except Exception as exc:
+            self._faults.reason_of(exc, "a notice")
+            return True  # it may be about something of ours
 
     def _concerns(self, kind: int, body: bytes) -> bool:
         if kind < 0:

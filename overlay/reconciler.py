@@ -217,9 +217,11 @@ class Reconciler:
                     if told.rules or told.others:
                         self._next_wish().everything = True
                         await trio.sleep(NOTICE_SECONDS)
-        except OSError as exc:
-            logger.warning("no notices of the network reason=%s", exc)
-            task_status.started()
+        except Exception as exc:
+            reason = self._memory.faults.reason_of(exc, "notices")
+            logger.warning("no notices of the network reason=%s", reason)
+            if self._notices is None:  # else it has started already
+                task_status.started()
         finally:
             self._notices = None
 

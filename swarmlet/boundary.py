@@ -14,6 +14,8 @@ How it is used
 and before that
     if why := boundary.why_held("task/ID"):          it was in hand when the last daemon ended
         status = why                                 say so, and try again later
+and for a loop that runs beside the others
+    nursery.start_soon(boundary.keep_up, loop)       it begins again after a fault
 
 What lifts a hold: its time (a minute, longer after each further end), another key (put an object's
 version into its key where a change is to lift it), release(), and a reboot of the host, for the
@@ -24,8 +26,7 @@ signal (a crash in a library, a loop that the watchdog ended) all that were in h
 end one after the other, so that the next end has one suspect. SIGKILL comes from outside, mostly:
 what was in hand is held only if it was in hand the last time too.
 
-The standard library alone. Nothing here raises because the run folder is full or read-only: then
-nothing is marked.
+Nothing here raises because the run folder is full or read-only: then nothing is marked.
 """
 
 from __future__ import annotations
@@ -36,11 +37,13 @@ import logging
 import mmap
 import os
 import time
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import IO, Final
+
+import trio
 
 from swarmlet.files.durable import write_atomically
 from swarmlet.quickclass import dataclass
@@ -58,6 +61,8 @@ HOLD_MAX: Final = 3600.0
 HOLDS_APART: Final = 15.0
 #: Seconds after which an end of the daemon does not count any more.
 FORGOTTEN_AFTER: Final = 2 * HOLD_MAX
+#: Seconds after which a loop that has failed begins again.
+LOOP_PAUSE: Final = 5.0
 #: Reasons that are remembered so that a traceback is logged once.
 TOLD_MAX: Final = 1000
 REASON_CHARACTERS_MAX: Final = 300
@@ -150,6 +155,25 @@ class Boundary:
             self._told[key, words] = None
             logger.error("%s failed reason=%s", key, words, exc_info=failure)
         return f"swarmlet failed on this: {words}; the daemon's log has the details"
+
+    @contextmanager
+    def contained(self, key: str) -> Iterator[None]:
+        """What the block raises ends only the block, and is explained in the log."""
+        try:
+            yield
+        except* Exception as failures:
+            self.explain(key, failures)
+
+    async def keep_up(self, loop: Callable[..., Awaitable[object]], *arguments: object) -> None:
+        """Run *loop* until it returns; after a fault, again from its start.
+
+        So it must begin with a look at how things are: what it was told meanwhile is lost.
+        """
+        while True:
+            with self.contained(f"background work {getattr(loop, '__qualname__', 'of a loop')}"):
+                await loop(*arguments)
+                return
+            await trio.sleep(LOOP_PAUSE)
 
     def blame(self, failure: BaseException) -> None:
         """The daemon ends with *failure*: leave a mark of the object that raised it, if one did."""

@@ -126,10 +126,13 @@ class Agent:
             self.network.open()
             await nursery.start(self.worker.run)
             nursery.start_soon(self.link.run)
-            nursery.start_soon(self._storing.run)
+            nursery.start_soon(self._boundary.keep_up, self._storing.run)
             nursery.start_soon(self._tell_of_images)
             nursery.start_soon(
-                keep_copies, self.images, lambda: self.assignment.all(Kind.IMAGE, ImageView)
+                keep_copies,
+                self.images,
+                lambda: self.assignment.all(Kind.IMAGE, ImageView),
+                self._boundary,
             )
             task_status.started()
 

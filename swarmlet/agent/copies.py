@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 import trio
 
 from swarmlet.agent.imaging import Images
+from swarmlet.boundary import Boundary
 from swarmlet.images.errors import ImageError
 from swarmlet.session import ImageView
 
@@ -18,7 +19,9 @@ logger = logging.getLogger(__name__)
 LOOK_EVERY = 30.0
 
 
-async def keep_copies(images: Images, wanted: Callable[[], Iterable[ImageView]]) -> None:
+async def keep_copies(
+    images: Images, wanted: Callable[[], Iterable[ImageView]], boundary: Boundary
+) -> None:
     """Fetch what is *wanted*, one image at a time, until cancelled."""
     before: set[str] = set()
     reasons: dict[str, str] = {}
@@ -26,13 +29,15 @@ async def keep_copies(images: Images, wanted: Callable[[], Iterable[ImageView]])
         await trio.sleep(LOOK_EVERY)
         views = {view.digest: view for view in wanted() if view.is_copy}
         for digest in views.keys() & before:
-            if images.has(digest):
-                continue
             try:
+                if images.has(digest):
+                    continue
                 await images.copy(views[digest])
                 logger.info("image copied for other nodes name=%s", views[digest].name)
             except (ImageError, OSError) as exc:  # tried again at the next look
                 if reasons.get(digest) != str(exc):
                     logger.warning("image not copied name=%s reason=%s", views[digest].name, exc)
                 reasons[digest] = str(exc)
+            except Exception as exc:
+                boundary.explain(f"copy of image {digest}", exc)
         before = set(views)

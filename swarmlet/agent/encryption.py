@@ -87,15 +87,17 @@ class Encryption:
         while True:
             rung = self._bell.rung
             before = self.public_keys, self.fault
-            lack = await self._see_to_keys() if self._epoch else BEGINS  # 0: in no cluster
-            if self._wanted is None:
-                self._made, self.fault = None, BEGINS
-            elif self._keys is None:
-                self.fault = lack
-            else:
-                await self._see_to_device(self._wanted, self._keys)
-            if before != (self.public_keys, self.fault):
-                self._changed()
+            try:
+                lack = await self._see_to_keys() if self._epoch else BEGINS  # 0: in no cluster
+                if self._wanted is None:
+                    self._made, self.fault = None, BEGINS
+                elif self._keys is None:
+                    self.fault = lack
+                else:
+                    await self._see_to_device(self._wanted, self._keys)
+            finally:  # after a fault as well: the next turn would not see that the keys are new
+                if before != (self.public_keys, self.fault):
+                    self._changed()
             rests = self._wanted is None and self._keys is not None and len(self._keys.keys) == 1
             with trio.move_on_after(float("inf") if rests else LOOK):
                 await self._bell.wait_beyond(rung)

@@ -46,6 +46,7 @@ from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_re
 from swarmlet.agent.surroundings import Surroundings
 from swarmlet.agent.topology import build, ip
 from swarmlet.agent.tunnelkeys import peers
+from swarmlet.boundary import Boundary
 from swarmlet.model import NodeId
 from swarmlet.session import ClusterView, EndpointView, Kind, NetworkView, NodeView
 from swarmlet.waiting import Bell, FairTurns
@@ -85,16 +86,17 @@ class HostNetwork:
         gateway: str,
         run_dir: Path,
         state_dir: Path,
+        boundary: Boundary,
         keeper: SocketKeeper | None = None,
     ) -> None:
         """*address* is this host's own while it is in no cluster; *keeper* the resolver's."""
         self._address_alone = self._address = address
         self._gateway: IPNetwork = ipaddress.ip_network(gateway)
-        self._run_dir = run_dir
+        self._run_dir, self._boundary = run_dir, boundary
         self._places_file = state_dir / PLACES_FILE
         self._reconciler = Reconciler(run_dir=run_dir, on_other_mtu=self.poke)
         self._resolver = Resolver(run_dir=run_dir, keeper=keeper)
-        self._six_ports = SixPorts()
+        self._six_ports = SixPorts(boundary)
         self._encryption = Encryption(run_dir, state_dir, self.poke)
         self.detour = Detour(state_dir, self.poke)
         self._paths = PathMtus(lambda: self._tell_leader())
@@ -118,8 +120,7 @@ class HostNetwork:
         self._serving: set[str] = set()
         self._is_open = False
         self._is_leaving = False
-        self._wish = Bell()
-        self._done = Bell()
+        self._wish, self._done = Bell(), Bell()
         self._granted = 0  # the last wish that a pass has looked at
         self._following = Following()
         self._waiting = 0  # callers, for a pass
@@ -357,11 +358,9 @@ class HostNetwork:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self._reconciler.run)
                 await nursery.start(self._resolver.run)
-                nursery.start_soon(self.surroundings.run)
                 nursery.start_soon(self._six_ports.run)
-                nursery.start_soon(self._encryption.run)
-                nursery.start_soon(self.detour.run)
-                nursery.start_soon(self._paths.run)
+                for side in (self.surroundings, self._encryption, self.detour, self._paths):
+                    nursery.start_soon(self._boundary.keep_up, side.run)
                 nursery.start_soon(self._follow_programs)
                 await self._keep()
                 nursery.cancel_scope.cancel()
@@ -424,15 +423,17 @@ class HostNetwork:
     async def _remove_all(self) -> None:
         self._resolver.update({})
         await self._resolver.close_all()
-        try:
-            await self._reconciler.remove_all()
-        except (NotConverged, OSError) as exc:
-            logger.warning("network not removed reason=%s", exc)
+        with self._boundary.contained("removal of the network"):
+            try:
+                await self._reconciler.remove_all()
+            except (NotConverged, OSError) as exc:
+                logger.warning("network not removed reason=%s", exc)
 
     async def _pass(self, wish: int) -> None:
         self._left_out = {}
         index = self._assignment.index
-        self.detour.want(tuple(self._assignment.all(Kind.NODE, NodeView)), self._masked)
+        with self._boundary.contained("detour"):
+            self.detour.want(tuple(self._assignment.all(Kind.NODE, NodeView)), self._masked)
         try:
             topology = await self._topology()
             topology = replace(topology, redirects=self._six_ports.update(topology))

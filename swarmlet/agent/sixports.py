@@ -35,6 +35,7 @@ from overlay.publishing import RELAY, RELAY_OF_ALL
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.topology import HostPort, Protocol, PublishedPort, Redirect, Topology
 from swarmlet.agent.memory import memory_bytes
+from swarmlet.boundary import Boundary
 from swarmlet.quickclass import dataclass
 from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.splicing import splice_equals
@@ -147,7 +148,8 @@ def spare_connections() -> int:
 class SixPorts:
     """Owned by run(); update() may be called from any task, also while nothing runs."""
 
-    def __init__(self) -> None:
+    def __init__(self, boundary: Boundary) -> None:
+        self._boundary = boundary
         self._open: dict[Door, _Open] = {}
         self._drafts = Drafts()
         self._bell = Bell()
@@ -209,7 +211,7 @@ class SixPorts:
                     for door, one in self._open.items():
                         if not one.is_served:
                             one.is_served = True
-                            nursery.start_soon(_serve, door, one, spare)
+                            nursery.start_soon(_serve, door, one, spare, self._boundary)
                     await self._bell.wait_beyond(rung)
         finally:
             self.update(None)
@@ -232,7 +234,7 @@ def _listen(door: Door) -> trio.socket.SocketType:
         raise
 
 
-async def _serve(door: Door, one: _Open, spare: _Spare) -> None:
+async def _serve(door: Door, one: _Open, spare: _Spare, boundary: Boundary) -> None:
     is_stream = door.protocol == Protocol.TCP.value
     serve = partial(_serve_streams, spare) if is_stream else _serve_datagrams
     number = socket.IPPROTO_TCP if is_stream else socket.IPPROTO_UDP
@@ -251,7 +253,8 @@ async def _serve(door: Door, one: _Open, spare: _Spare) -> None:
                 return None
             return one.doors.get(asked)
 
-        await serve(one.socket, door_of)
+        # The socket stays open after a fault: the host's rules lead to its port.
+        await boundary.keep_up(serve, one.socket, door_of)
 
 
 def _packed(address: Any) -> bytes:

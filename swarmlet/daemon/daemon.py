@@ -82,6 +82,7 @@ class Daemon:
             run_dir=settings.run_dir,
             state_dir=settings.state_dir,
             keeper=self.supervisor.table.deposit,
+            boundary=boundary,
         )
         self.events = EventBus(boundary)
         self.standalone = Engine(
@@ -123,7 +124,7 @@ class Daemon:
                 self.events, self.supervisor, self._describe, self.boundary, renamed
             )
             foundation.start_soon(of_tasks.run)
-            foundation.start_soon(watch_oom_kills, self.supervisor.table)
+            foundation.start_soon(self.boundary.keep_up, watch_oom_kills, self.supervisor.table)
             await self.standalone.load()
             await foundation.start(self.standalone.run)
             foundation.start_soon(
@@ -224,10 +225,8 @@ class Daemon:
 
     def start_soon(self, act: Callable[..., Awaitable[None]], *arguments: object) -> None:
         async def contained() -> None:
-            try:
+            with self.boundary.contained(f"background work {act.__qualname__}"):
                 await act(*arguments)
-            except* Exception as failures:
-                self.boundary.explain(f"background work {act.__qualname__}", failures)
 
         assert self._nursery is not None
         self._nursery.start_soon(contained)

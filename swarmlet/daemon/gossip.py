@@ -19,6 +19,7 @@ import trio
 
 from swarmlet import wire
 from swarmlet.agent.journal import Journal
+from swarmlet.boundary import Boundary
 from swarmlet.daemon.facts import own_facts
 from swarmlet.model import NodeId, Role
 from swarmlet.session import ManagerView, NodeView, Reach
@@ -91,6 +92,7 @@ class NodeGossip:
         serve: Callable[[Collection[NodeId], Collection[NodeId]], None],
         want_keys: Callable[[], None],
         rng: random.Random,
+        boundary: Boundary,
     ) -> None:
         """*suspect* is told of doubts, *returned* of nodes that are alive again, *serve* of the
         nodes whose hosts answer and of those whose hosts are silent; *want_keys* is called when
@@ -105,6 +107,7 @@ class NodeGossip:
         self._serve = serve
         self._want_keys = want_keys
         self._rng = rng
+        self._boundary = boundary
         self._gossip: Gossip | None = None
         self.settings = Settings()
         self._has_joined = False
@@ -190,7 +193,8 @@ class NodeGossip:
                     await nursery.start(self._gossip.run, datagrams)
                     nursery.start_soon(self._call_for_keys, self._gossip)
                     async for transition in transitions:
-                        self._on_transition(transition)
+                        with self._boundary.contained("news of gossip"):
+                            self._on_transition(transition)
         finally:
             self._nursery = None
             self._ended.set()
@@ -264,7 +268,7 @@ class NodeGossip:
     def _start_asking(self, node: NodeId) -> None:
         if self._is_doubted(node) and node not in self._asking and self._nursery is not None:
             self._asking[node] = trio.CancelScope()
-            self._nursery.start_soon(self._ask_host, node)
+            self._nursery.start_soon(self._keep_asking, node)
             self._look_around()
 
     def _look_around(self) -> None:
@@ -287,6 +291,12 @@ class NodeGossip:
         alive = {NodeId(m) for m, view in self.members.items() if view.state <= State.SUSPECT}
         self._serve((alive | self._answering) - self._silent, self._silent)
 
+    async def _keep_asking(self, node: NodeId) -> None:
+        try:
+            await self._boundary.keep_up(self._ask_host, node)
+        finally:
+            del self._asking[node]
+
     async def _ask_host(self, node: NodeId) -> None:
         """Ask the host of a member in doubt until gossip has decided, or it is dead and silent.
 
@@ -294,27 +304,24 @@ class NodeGossip:
         before: then it has booted, and its tasks have not started yet.
         """
         silent_tries = 0
-        try:
-            while self._is_doubted(node):
-                view = self.members[MemberId(node)]
-                found = await self.reach(node, *view.address)
-                if not self._is_doubted(node):
-                    return  # it is back, and was welcomed: what was found is of before
-                silent_tries = silent_tries + 1 if found is Reach.SILENT else 0
-                if found is not Reach.SILENT:
-                    self._answering.add(node)
-                if found is Reach.ALIVE:
-                    self._welcome_back(node)
-                if silent_tries >= SILENT_TRIES:
-                    self._answering.discard(node)
-                    self._silent.add(node)
-                self._mask()
-                if silent_tries >= SILENT_TRIES and view.state is State.DEAD:
-                    return  # gossip goes on asking the dead, and says when one is back
-                if found is not Reach.SILENT or silent_tries >= SILENT_TRIES:
-                    await self._pause_asking(node)  # a silent host was waited for
-        finally:
-            del self._asking[node]
+        while self._is_doubted(node):
+            view = self.members[MemberId(node)]
+            found = await self.reach(node, *view.address)
+            if not self._is_doubted(node):
+                return  # it is back, and was welcomed: what was found is of before
+            silent_tries = silent_tries + 1 if found is Reach.SILENT else 0
+            if found is not Reach.SILENT:
+                self._answering.add(node)
+            if found is Reach.ALIVE:
+                self._welcome_back(node)
+            if silent_tries >= SILENT_TRIES:
+                self._answering.discard(node)
+                self._silent.add(node)
+            self._mask()
+            if silent_tries >= SILENT_TRIES and view.state is State.DEAD:
+                return  # gossip goes on asking the dead, and says when one is back
+            if found is not Reach.SILENT or silent_tries >= SILENT_TRIES:
+                await self._pause_asking(node)  # a silent host was waited for
 
     async def _pause_asking(self, node: NodeId) -> None:
         view = self.members[MemberId(node)]

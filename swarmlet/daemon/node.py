@@ -147,6 +147,7 @@ class Node:
             serve=self._serve_by,
             want_keys=lambda: self.agent.link.dial_now(),
             rng=rng,
+            boundary=boundary,
         )
         self._nursery: trio.Nursery | None = None
         self._images = images
@@ -280,7 +281,7 @@ class Node:
             nursery.start_soon(self._roots.run)
             await nursery.start(self.agent.run)
             if self._membership.follows_address:
-                nursery.start_soon(self._follow_address)
+                nursery.start_soon(self._boundary.keep_up, self._follow_address)
             task_status.started()
             await trio.sleep_forever()
 

@@ -180,7 +180,9 @@ class Renewer:
                 if not await self._works(pending):
                     raise _Postponed("the new certificate was not admitted yet by any manager")
             current = await trio.to_thread.run_sync(self._vault.promote_pending)
-        except (_Postponed, OSError) as exc:  # OSError: the disk takes nothing, as a full one
+        except Exception as exc:
+            # OSError: the disk takes nothing, as a full one. Any other is a bug that an answer met.
+            is_news = not isinstance(exc, _Postponed | OSError) and str(exc) != self._last_failure
             self._failures += 1
             self._last_failure = str(exc)
             ends = self._credentials().certificate.not_after
@@ -190,6 +192,7 @@ class Renewer:
                 self._failures,
                 ends - self._now(),
                 exc,
+                exc_info=is_news,
             )
             return False
         self._failures, self._last_failure = 0, ""

@@ -22,6 +22,7 @@ from swarmlet.agent.sixports import SixPorts
 from swarmlet.model import NodeId
 from swarmlet.session import Kind
 from tests.agent.test_topology import endpoint, usual
+from tests.manager.leading import NO_FILES
 
 SLOW = 3 * ATTACH_PATIENCE
 
@@ -66,7 +67,11 @@ async def slow_host(
     patch.setattr(network, "Reconciler", SlowKernel)
     patch.setattr(network, "Resolver", Names)
     host = HostNetwork(
-        address=lambda: "10.0.0.1", gateway="172.30.0.0/16", run_dir=folder, state_dir=folder
+        address=lambda: "10.0.0.1",
+        gateway="172.30.0.0/16",
+        run_dir=folder,
+        state_dir=folder,
+        boundary=NO_FILES,
     )
     patch.setattr(host.surroundings, "run", trio.sleep_forever)
     async with trio.open_nursery() as nursery:

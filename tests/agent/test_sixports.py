@@ -30,6 +30,7 @@ from overlay.topology import (
 from swarmlet.agent import sixports
 from swarmlet.agent.sixports import PORTS_MAX, SixPorts, doors
 from tests.lab.connections import is_probed
+from tests.manager.leading import NO_FILES
 
 GATEWAY = GatewayPort(address=ip_address("127.0.0.1"), mac="02:00:00:00:00:01")
 PORT = HostPort(protocol=Protocol.TCP, port=80, sandbox=SandboxId("web"), target_port=8080)
@@ -89,7 +90,7 @@ async def test_a_server_that_says_no_more_still_hears_all() -> None:
         heard.extend([piece async for piece in stream])
         done.set()
 
-    ports = SixPorts()
+    ports = SixPorts(NO_FILES)
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             (tcp,) = await nursery.start(partial(trio.serve_tcp, listen, 0, host="127.0.0.1"))
@@ -114,7 +115,7 @@ async def test_ports_share_spare_connections_and_each_keeps_its_own(
         await stream.receive_some()
 
     (tcp,) = await nursery.start(partial(trio.serve_tcp, greet, 0, host="127.0.0.1"))
-    ports, port = SixPorts(), replace(PORT, target_port=tcp.socket.getsockname()[1])
+    ports, port = SixPorts(NO_FILES), replace(PORT, target_port=tcp.socket.getsockname()[1])
     nursery.start_soon(ports.run)
     busy, other = ports.update(topology(port, replace(port, port=81)))
     with trio.fail_after(60):
@@ -146,7 +147,7 @@ async def test_clients_reach_a_server_that_knows_only_ipv4() -> None:
             data, client = await sock.recvfrom(100)
             await sock.sendto(data.upper(), client)
 
-    ports = SixPorts()
+    ports = SixPorts(NO_FILES)
     with trio.fail_after(60), trio.socket.socket(type=socket.SOCK_DGRAM) as udp:
         await udp.bind(("127.0.0.1", 0))
         async with trio.open_nursery() as nursery:
@@ -191,7 +192,7 @@ async def test_clients_reach_a_server_that_knows_only_ipv4() -> None:
 
 async def test_sockets_are_bounded_and_a_single_port_has_its_own() -> None:
     many = [replace(PORT, port=port, target_port=port) for port in range(10_000, 11_000)]
-    ports = SixPorts()
+    ports = SixPorts(NO_FILES)
     to = {one.port: one.to for one in ports.update(topology(*many, replace(PORT, port=30_000)))}
     try:
         assert (len(to), len(ports.inodes())) == (1001, PORTS_MAX + 1)
@@ -203,7 +204,7 @@ async def test_sockets_are_bounded_and_a_single_port_has_its_own() -> None:
 @asynccontextmanager
 async def relayed() -> AsyncIterator[tuple[SixPorts, int, trio.socket.SocketType]]:
     """Yield the relay, its port, and the socket of the server behind it."""
-    ports = SixPorts()
+    ports = SixPorts(NO_FILES)
     with trio.fail_after(20), trio.socket.socket(type=socket.SOCK_DGRAM) as server:
         await server.bind(("127.0.0.1", 0))
         port = replace(PORT, protocol=Protocol.UDP, target_port=server.getsockname()[1])

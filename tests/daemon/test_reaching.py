@@ -19,6 +19,7 @@ from swarmlet.swim.messages import State
 from swarmlet.swim.views import MemberView, Reachability
 from swarmlet.transport import ConnectFailed, Transport
 from tests.identity.makers import Cluster
+from tests.manager.leading import NO_FILES
 from tests.swim.group import keyring
 from tests.transport.makers import worker_of
 
@@ -46,6 +47,7 @@ class Doubter:
             serve=lambda alive, silent: setattr(self, "masked", B.id in silent),
             want_keys=Mock(),
             rng=random.Random(0),
+            boundary=NO_FILES,
         )
         self.set_keys = self.set_known = self.configure = self.join = self.doubt = Mock()
         self.wait_key_missing = trio.sleep_forever
@@ -165,3 +167,16 @@ async def test_a_host_that_refuses_the_connection_is_not_silent(
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         assert await a.node.reach(B.id, *closed.getsockname()) is Reach.REFUSED
+
+
+async def test_a_fault_in_asking_or_in_the_news_ends_neither(
+    autojump_clock: MockClock, a: Doubter, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a.takes = math.inf
+    for name in ("_suspect", "reach"):
+        with monkeypatch.context() as patch:
+            patch.setattr(a.node, name, Mock(side_effect=ValueError))
+            a.hold(State.SUSPECT)
+            await trio.sleep(1)
+    await trio.sleep(30)
+    assert a.masked

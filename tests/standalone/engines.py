@@ -25,6 +25,7 @@ async def open_engine(
     """Containers without a network need no loop that keeps one. There is an image busybox."""
     lab = Lab(folder, make_layer(folder / "layer"))
     images = ImageStore(folder / "images")
+    boundary = Boundary(folder)
     await images.open()
     await images.import_rootfs(busybox_rootfs(folder / "busybox.tar"), reference="busybox")
     try:
@@ -37,12 +38,13 @@ async def open_engine(
                     gateway="172.31.192.0/20",
                     run_dir=folder,
                     state_dir=folder,
+                    boundary=boundary,
                 ),
                 state_dir=folder,
                 host_name="h",
                 publish=publish,
                 rng=random.Random(1),
-                boundary=Boundary(folder),
+                boundary=boundary,
                 swarm=no_swarm(),
             )
             await engine.load()

@@ -368,3 +368,14 @@ async def test_a_disk_that_takes_nothing_postpones_the_renewal(machine: Machine)
     assert not await machine.renewer.renew_once()
     assert machine.renewer.status().failures == 1
     folder.unlink()
+
+
+async def test_an_answer_that_meets_a_bug_only_postpones(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def obtain() -> Credentials:
+        raise ValueError("odd content")
+
+    monkeypatch.setattr(machine.renewer, "_obtain", obtain)
+    assert [await machine.renewer.renew_once() for _ in range(2)] == [False, False]
+    assert [bool(record.exc_info) for record in caplog.records] == [True, False]

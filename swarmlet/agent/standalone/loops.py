@@ -89,11 +89,10 @@ class Loops:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             await nursery.start(self._follow_supervisor)
-            nursery.start_soon(
-                unmount_idle, self._own.volumes, self._own.supervisor, self._own.left
-            )
-            nursery.start_soon(self._own.overlays.run)
-            nursery.start_soon(self._own.amendments.run)
+            own, keep_up = self._own, self._own.boundary.keep_up
+            nursery.start_soon(keep_up, unmount_idle, own.volumes, own.supervisor, own.left)
+            nursery.start_soon(keep_up, own.overlays.run)
+            nursery.start_soon(keep_up, own.amendments.run)
             for container in list(self._own.table.values()):
                 nursery.start_soon(self._live, container)
             task_status.started()

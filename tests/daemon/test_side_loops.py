@@ -1,0 +1,209 @@
+"""A fault in a loop beside the others ends no daemon: it is logged once, and the loop goes on."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
+from operator import attrgetter
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from overlay import Reconciler, notices
+from overlay.naming import Naming
+from swarmlet.agent import copies, sixports
+from swarmlet.agent.agent import Agent
+from swarmlet.agent.encryption import Encryption
+from swarmlet.agent.standalone import loops
+from swarmlet.boundary import LOOP_PAUSE, Boundary
+from swarmlet.daemon import daemon
+from swarmlet.daemon.node import Node
+from tests.agent.test_network import SLOW, slow_host
+from tests.agent.test_sixports import PORT, topology
+
+
+@pytest.fixture
+def boundary(tmp_path: Path) -> Boundary:
+    return Boundary(tmp_path)
+
+
+@pytest.fixture
+def broken() -> AsyncMock:
+    return AsyncMock(side_effect=ValueError("odd content"))
+
+
+async def idle(*_: object, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    task_status.started()
+    await trio.sleep_forever()
+
+
+async def for_a_while(run: Callable[..., Awaitable[None]], *arguments: object) -> None:
+    with trio.move_on_after(2.5 * LOOP_PAUSE) as scope:
+        await run(*arguments)
+        await trio.sleep_forever()
+    assert scope.cancelled_caught
+
+
+def set_at(owner: object, path: str, value: object) -> None:
+    *way, name = path.split(".")
+    setattr(attrgetter(".".join(way))(owner) if way else owner, name, value)
+
+
+def tracebacks(caplog: pytest.LogCaptureFixture) -> int:
+    return sum(bool(record.exc_info) for record in caplog.records)
+
+
+async def test_a_loop_begins_again_until_it_returns(
+    autojump_clock: MockClock, boundary: Boundary, caplog: pytest.LogCaptureFixture
+) -> None:
+    loop = AsyncMock(side_effect=[KeyError(1), ExceptionGroup("", [KeyError(1)]), None])
+    await boundary.keep_up(loop)
+    assert (loop.call_count, trio.current_time(), tracebacks(caplog)) == (3, 2 * LOOP_PAUSE, 1)
+
+
+@pytest.mark.parametrize("side", ["surroundings", "_encryption", "detour", "_paths"])
+async def test_loops_of_the_network(
+    autojump_clock: MockClock,
+    side: str,
+    broken: AsyncMock,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with slow_host(tmp_path, monkeypatch) as host:
+        set_at(host, f"{side}.run", broken)
+        await trio.sleep(2.5 * LOOP_PAUSE)
+    assert broken.call_count == 3
+
+
+async def test_a_detour_that_fails_keeps_no_sandbox_from_its_network(
+    autojump_clock: MockClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with slow_host(tmp_path, monkeypatch) as host:
+        set_at(host, "detour.want", Mock(side_effect=ValueError))
+        await trio.sleep(SLOW / 2)
+        assert await host.attach("late") == host.path_of("late")
+
+
+async def test_a_network_that_cannot_be_removed(
+    autojump_clock: MockClock, broken: AsyncMock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with slow_host(tmp_path, monkeypatch) as host:
+        set_at(host, "_resolver.close_all", AsyncMock())
+        set_at(host, "_reconciler.remove_all", broken)
+        await host._remove_all()
+    assert broken.called
+
+
+async def test_new_keys_are_told_though_the_tunnel_fails(broken: AsyncMock, tmp_path: Path) -> None:
+    changed = Mock()
+    encryption = Encryption(tmp_path, tmp_path, changed)
+    encryption.want(Mock(), 1, ())
+    new_keys = AsyncMock(side_effect=lambda: set_at(encryption, "_keys", Mock()))
+    set_at(encryption, "_see_to_keys", new_keys)
+    set_at(encryption, "_see_to_device", broken)
+    with pytest.raises(ValueError, match="odd content"):
+        await encryption.run()
+    assert changed.called
+
+
+async def test_a_port_for_ipv6_keeps_its_socket(
+    autojump_clock: MockClock,
+    broken: AsyncMock,
+    boundary: Boundary,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(sixports, "_serve_streams", broken)
+    monkeypatch.setattr(sixports, "_listen", lambda _: trio.socket.socket())
+    ports = sixports.SixPorts(boundary)
+    ports.update(topology(PORT))
+    await for_a_while(ports.run)
+    assert broken.call_count == 3
+    assert len({call.args[1] for call in broken.call_args_list}) == 1
+
+
+@pytest.mark.parametrize("side", ["volumes", "overlays", "amendments"])
+async def test_loops_beside_containers(
+    autojump_clock: MockClock,
+    side: str,
+    broken: AsyncMock,
+    boundary: Boundary,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    own = Mock(boundary=boundary, table={}, overlays=Mock(run=idle), amendments=Mock(run=idle))
+    getattr(own, side).run = broken
+    monkeypatch.setattr(loops, "unmount_idle", broken if side == "volumes" else idle)
+    await for_a_while(loops.Loops.run, Mock(_own=own, _follow_supervisor=idle))
+    assert broken.call_count == 3
+
+
+async def test_storing_the_assignment(
+    autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary
+) -> None:
+    agent = Mock(_boundary=boundary, _tell_of_images=idle, link=Mock(run=idle))
+    agent.worker, agent._storing = Mock(adopt=AsyncMock(), run=idle), Mock(run=broken)
+    await for_a_while(Agent.run, agent)
+    assert broken.call_count == 3
+
+
+async def test_one_image_keeps_no_other_from_being_copied(
+    autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary
+) -> None:
+    views = [Mock(digest="a"), Mock(digest="b")]
+    with trio.move_on_after(3.5 * copies.LOOK_EVERY):
+        await copies.keep_copies(Mock(has=lambda _: False, copy=broken), lambda: views, boundary)
+    assert broken.call_count == 4
+
+
+async def test_following_the_address(
+    autojump_clock: MockClock,
+    broken: AsyncMock,
+    boundary: Boundary,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("swarmlet.daemon.node.see_to_log", AsyncMock())
+    node = Mock(_boundary=boundary, manager=None, _serve_when_possible=idle, _follow_address=broken)
+    node.renewer = node._roots = node.agent = Mock(run=idle)
+    await for_a_while(lambda: Node.run(node, must_listen=False))
+    assert broken.call_count == 3
+
+
+async def test_counting_kills_for_memory(
+    autojump_clock: MockClock,
+    broken: AsyncMock,
+    boundary: Boundary,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for name in ("make_router", "NodeRegistry", "TaskEvents"):
+        monkeypatch.setattr(daemon, name, lambda *_: Mock(run=idle))
+    monkeypatch.setattr(daemon, "watch_oom_kills", broken)
+    host = Mock(boundary=boundary)
+    host.images = host.supervisor = host.network = host.standalone = Mock(run=idle, load=idle)
+    await for_a_while(daemon.Daemon.run, host)
+    assert broken.call_count == 3
+
+
+async def test_a_notice_that_cannot_be_read_is_a_reason_to_look(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(notices, "_subscribed", lambda *_: nullcontext())
+    monkeypatch.setattr(notices, "NetlinkSocket", nullcontext)
+    monkeypatch.setattr(notices, "read_links", lambda *_: {})
+    monkeypatch.setattr(notices, "_messages", lambda _: [(notices.RTM_NEWLINK, b"")])
+    with notices.Notices(Naming()) as told:
+        assert told.read().others
+    assert tracebacks(caplog) == 1
+
+
+@pytest.mark.parametrize("failure", [OSError, ValueError])
+@pytest.mark.parametrize("is_late", [False, True])
+async def test_the_network_does_without_notices(
+    failure: type[Exception], is_late: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    told = nullcontext(Mock(wait=AsyncMock(side_effect=failure)))
+    subscribe = AsyncMock(side_effect=[told if is_late else failure])
+    monkeypatch.setattr(Reconciler, "_in_thread", subscribe)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(Reconciler(run_dir=tmp_path)._follow_notices)
