@@ -14,6 +14,7 @@ import pytest
 
 from swarmlet.agent.standalone.rootfs import _start_ticks
 from swarmlet.agent.surroundings import programs_of
+from swarmlet.runtime.audit import command as audit
 from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.usage import read_stats
 from swarmlet.setup.uninstall import is_ours, sockets_within
@@ -66,3 +67,12 @@ def test_a_card_with_such_a_name_spoils_no_figures() -> None:
         assert process.stdout is not None
         process.stdout.readline()
         assert list(read_stats(Mock(), [("c", process.pid, True)])) == ["c"]
+
+
+def test_an_audit_looks_at_it(
+    program: tuple[int, int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(audit, "mounted_of", lambda *_: [])
+    driver = Mock(read_stats=Mock(side_effect=OSError))
+    look = audit.look_at(program[0], driver, Mock(devices=(), device_rules=()), tmp_path)
+    assert "äääääää\ufffd" in look.status

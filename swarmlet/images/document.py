@@ -27,10 +27,17 @@ def read_document(data: bytes, *, what: str) -> Field:
 
 def read_json(data: bytes, *, what: str, path: str = "") -> Field:
     try:
-        return Field(json.loads(data), path, _complaint)
-    except (ValueError, RecursionError) as error:
-        reason = "it is nested too deep" if isinstance(error, RecursionError) else str(error)
-        raise BadManifest(f"{what} is not JSON: {reason}") from None
+        return Field(parse_json(data), path, _complaint)
+    except ValueError as error:
+        raise BadManifest(f"{what} is not JSON: {error}") from None
+
+
+def parse_json(data: bytes | str) -> Any:
+    """As json.loads, but it raises ValueError for all that it cannot read."""
+    try:
+        return json.loads(data)
+    except RecursionError:
+        raise ValueError("it is nested too deep") from None
 
 
 def write_document(value: dict[str, Any]) -> bytes:

@@ -12,7 +12,6 @@ asked for, every byte is verified, and what broke off goes on.
 from __future__ import annotations
 
 import base64
-import json
 import logging
 import math
 import random
@@ -32,7 +31,7 @@ from swarmlet.fields.reader import Fields
 from swarmlet.images.answers import ANSWER_BYTES_MAX, read_count, seconds_until, words_of
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.challenges import read_challenges_untrusted
-from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document
+from swarmlet.images.document import DOCUMENT_BYTES_MAX, parse_json, read_document
 from swarmlet.images.errors import (
     BadManifest,
     BlobNotFound,
@@ -290,7 +289,7 @@ class Registry:
                 data = await response.read(DOCUMENT_BYTES_MAX)
                 onward = NEXT_PAGE.search(response.headers.get("link", ""))
             try:
-                found += [str(text) for text in json.loads(data)[what] or ()]
+                found += [str(text) for text in parse_json(data)[what] or ()]
             except (ValueError, LookupError, TypeError) as error:
                 raise RegistryError(f"{self._host} answers with no list of {what}") from error
             path = onward[1].removeprefix("/v2/") if onward else ""

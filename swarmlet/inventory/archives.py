@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from swarmlet.images.document import DOCUMENT_BYTES_MAX
+from swarmlet.images.document import DOCUMENT_BYTES_MAX, parse_json
 from swarmlet.images.errors import BadArchive, BadLayer
 from swarmlet.images.tarstream import Blocks, Kind, TarReader
 from swarmlet.inventory.trees import Layer, Tree, Wanted, merge, read_layer
@@ -64,7 +63,7 @@ def _document(name: str, size: int, read: Callable[[int], bytes]) -> Any:
     if size > DOCUMENT_BYTES_MAX:
         raise BadArchive(f"{name} is too long for a document of an image")
     try:
-        return json.loads(b"".join(iter(lambda: read(size), b"")))
+        return parse_json(b"".join(iter(lambda: read(size), b"")))
     except ValueError as error:
         raise BadLayer(f"{name} of the archive cannot be read: {error}") from None
 

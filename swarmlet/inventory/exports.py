@@ -18,6 +18,7 @@ from typing import Any
 from urllib.parse import quote
 
 from swarmlet.files.fetching import NotFetched, fetch
+from swarmlet.images.document import parse_json
 from swarmlet.inventory.ecosystems import ecosystem_of, names_of
 from swarmlet.inventory.packages import Contents
 
@@ -59,7 +60,7 @@ def read_records(place: str, ecosystems: Collection[str], names: Collection[str]
             if wanted.isdisjoint(_NAME.findall(data)) and not _ESCAPED.search(data):
                 continue
             try:
-                yield json.loads(data)
+                yield parse_json(data)
             except ValueError as error:
                 raise ExportError(f"{what} is not a record of OSV's: {error}") from None
 

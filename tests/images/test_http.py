@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import ssl
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from functools import partial
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.http import HttpClient
+from swarmlet.images.reference import parse_reference
+from swarmlet.images.registry import Registry
 from swarmlet.images.searching import read_hits_untrusted
 
 REDIRECT = b"HTTP/1.1 302 Go\r\nLocation: %s\r\nContent-Length: 0\r\n\r\n"
@@ -50,3 +53,11 @@ async def test_a_failure_has_its_reason(
 def test_hits_that_are_nested_without_end() -> None:
     with pytest.raises(RegistryError, match="no list of images"):
         read_hits_untrusted(b"[" * 200_000)
+
+
+async def test_tags_that_are_nested_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    response = Mock(status=200, headers={}, read=AsyncMock(return_value=b"[" * 200_000))
+    monkeypatch.setattr(Registry, "ask", lambda *_: nullcontext(response))
+    async with Registry(parse_reference("localhost/b")) as registry:
+        with pytest.raises(RegistryError, match="no list of tags"):
+            await registry.tags()

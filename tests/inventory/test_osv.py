@@ -185,3 +185,10 @@ def test_an_ignore_file() -> None:
         "CVE-2023-1",
         "GHSA-x",
     }
+
+
+def test_a_record_that_is_nested_without_end_is_named(tmp_path: Path) -> None:
+    (tmp_path / "npm").mkdir()
+    (tmp_path / "npm" / "a.json").write_text('{"name": "a", "more": ' + "[" * 200_000)
+    with pytest.raises(ExportError, match=r"a\.json is not a record of OSV's: it is nested"):
+        list(read_records(str(tmp_path), {"npm"}, {"a"}))

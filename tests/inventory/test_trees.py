@@ -7,7 +7,7 @@ import io
 
 import pytest
 
-from swarmlet.images.errors import BadArchive
+from swarmlet.images.errors import BadArchive, BadLayer
 from swarmlet.images.tarstream import show
 from swarmlet.inventory.archives import read_images
 from swarmlet.inventory.differences import of_files, of_packages
@@ -96,3 +96,8 @@ def test_an_archive_of_docker_save() -> None:
     assert list(map(show, image.tree)) == ["/usr/lib/os-release"]
     with pytest.raises(BadArchive, match="holds no image"):
         read_images([tar_of(("a", b"1"))], is_wanted)
+
+
+def test_a_document_that_is_nested_without_end_is_named() -> None:
+    with pytest.raises(BadLayer, match=r"manifest\.json of the archive cannot be read"):
+        read_images([tar_of(("manifest.json", b"[" * 200_000))], is_wanted)

@@ -7,7 +7,6 @@ POST /swarmlet/restore   the file; X-Passphrase in base64, ?listen=&advertise= a
 from __future__ import annotations
 
 import base64
-import binascii
 
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, json_response, maybe_old
@@ -33,7 +32,7 @@ async def restore(call: Call) -> Answer:
     try:
         text = call.request.headers.get(PASSPHRASE_HEADER, "")
         phrase = base64.b64decode(text, validate=True).decode()
-    except (binascii.Error, UnicodeDecodeError):
+    except ValueError:
         raise ApiError(400, f"{PASSPHRASE_HEADER}: is not base64 of UTF-8") from None
     query = call.request.query
     node = await call.node.restore(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator, Mapping, Sequence
@@ -39,6 +38,7 @@ from swarmlet.api.sharing import write_shared
 from swarmlet.fields.reader import Fields
 from swarmlet.images.catalog import ANY_USER, SHORT_ID, ImageRecord
 from swarmlet.images.config import moment_of
+from swarmlet.images.document import parse_json
 from swarmlet.images.errors import (
     BlobNotFound,
     ImageError,
@@ -239,7 +239,7 @@ def _read_platform(call: Call, text: str) -> Platform | None:
     """*text* is `linux/arm64`, or a JSON object as in OCI indexes. Raises ApiError."""
     try:
         if text.startswith("{"):
-            fields = Fields(json.loads(text))
+            fields = Fields(parse_json(text))
             parts = [fields.text(key) for key in ("os", "architecture", "variant")]
             text = "/".join(part for part in parts if part)
         system, _, architecture = text.partition("/")

@@ -313,7 +313,7 @@ def look_at(pid: int, driver: cgroups.Driver, spec: ContainerSpec, state_dir: Pa
     mountinfo = read_mountinfo(pid)
     mounted = mounted_of(mountinfo, read_mountinfo())
     return Look(
-        status=Path(f"{here}/status").read_text(),
+        status=Path(f"{here}/status").read_text(errors="replace"),
         mountinfo=mountinfo,
         namespaces={n: os.readlink(f"{here}/ns/{n}") for n in NAMESPACES},
         host_namespaces={n: os.readlink(f"/proc/self/ns/{n}") for n in NAMESPACES},
