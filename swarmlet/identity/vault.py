@@ -31,6 +31,7 @@ import os
 import re
 import threading
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import field
 from pathlib import Path
 
@@ -93,8 +94,13 @@ class Vault:
         return self._credentials(CURRENT)
 
     def load_pending(self) -> Credentials | None:
-        """Return the credentials of a renewal that was issued and not tried yet, if any."""
-        return self._credentials(PENDING)
+        """Return the credentials of a renewal that was issued and not tried yet, if any.
+
+        Damaged ones count as none: nothing depends on them yet, and a manager issues others.
+        """
+        with suppress(DamagedIdentity):
+            return self._credentials(PENDING)
+        return None
 
     def trust(self) -> TrustBundle | None:
         """Return the roots that this node trusts, None if it never joined."""
@@ -117,9 +123,9 @@ class Vault:
 
         It is on disk before it is returned, so an answer that is lost can be asked for again.
         """
-        slot = self._slot(PENDING)
-        if slot is not None:
-            return slot.key
+        with suppress(DamagedIdentity):  # as in load_pending()
+            if (slot := self._slot(PENDING)) is not None:
+                return slot.key
         key = KeyPair.generate()
         self._write(PENDING, key.pem)
         return key

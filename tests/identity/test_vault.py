@@ -417,3 +417,13 @@ def test_full_disk_leaves_the_old_identity(vault: Vault, monkeypatch: pytest.Mon
     assert again is not None
     assert again.certificate == joined.certificate
     assert not [path for path in vault.folder.iterdir() if path.name.startswith(".")]
+
+
+def test_damaged_renewal_is_begun_again(vault: Vault) -> None:
+    joined = join(vault)
+    storage_key = vault.storage_key()
+    vault.store_pending(issue(vault.pending_key(), joined.node), CLUSTER.trust)
+    (vault.folder / PENDING).write_bytes(bytes(500))
+    assert vault.load_pending() is None
+    assert renew(vault).node == joined.node
+    assert vault.storage_key() == storage_key
