@@ -107,7 +107,7 @@ def _service(view: View, service: Service, tasks: list[Task], room: Room) -> Ste
         decisions.add(_due(view, service, service.spec.schedule, tasks))
     if len(tasks) >= TASKS_A_STEP:
         yield
-    decisions.add(_promote(view, service, tasks))
+    decisions.add((yield from _promote(view, service, tasks)))
     coming = sum(isinstance(decision, NewTask) for decision in decisions)
     decisions.add((yield from advance(view, service, tasks, room, coming=coming)))
     return decisions
@@ -427,17 +427,19 @@ def _delay(policy: RestartPolicy, tries: int) -> float:
     return policy.delay_after(tries - 1)
 
 
-def _promote(view: View, service: Service, tasks: list[Task]) -> Decisions:
+def _promote(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions]:
     """Let tasks that were only to get READY run, once their delay and predecessor are over."""
     decisions = Decisions()
     template = service.spec.task
     patience = OLD_TASK_TIMEOUT + template.drain + template.container.stop_grace
     others = [t for t in tasks if t.desired is not Desired.RUNNING and t.outcome is None]
     awaited: dict[tuple[int, NodeId], float] = {}  # until when, for the old tasks of a place
-    for old in others:
+    for old, pause in paced(others):
+        yield from pause
         if old.desired > Desired.RUNNING and view.is_up(old.node):
             awaited[old.place] = max(awaited.get(old.place, view.now), old.updated_at + patience)
-    for task in others:
+    for task, pause in paced(others):
+        yield from pause
         if task.desired is not Desired.READY:
             continue
         if task.not_before > view.now:
