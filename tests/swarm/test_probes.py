@@ -130,9 +130,12 @@ async def a_task_is_waited_for_until_it_listens_like_the_others(s: Swarm) -> Non
     late = "until [ $SLOT = 1 -o -e /go ]; do sleep 0.1; done; exec httpd -f"
     options = "--detach", "--network", "back", "--env", "SLOT={{.Task.Slot}}"
     await run("network", "create", "-d", "overlay", "back")
+    began = trio.current_time()
     await s.create("inner", *options, command=("sh", "-c", late))
+    await eventually(partial(run, "exec", "inner.1", "nc", "127.0.0.1", "80", "-e", "true"))
+    # Nothing shows that its ports were counted. That is done before it is twice as old.
+    await trio.sleep(trio.current_time() - began + 4 * COUNT_FIRST)
     await eventually(found, until=lambda count: count == 1)
-    await trio.sleep(3 * COUNT_FIRST)  # nothing shows that its ports were counted
     await run("service", "scale", "--detach", "inner=2")
     await s.wait_running("inner", 2)
     await trio.sleep(0.5)
