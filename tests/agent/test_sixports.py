@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
@@ -10,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address, ip_network
 from operator import attrgetter
+from pathlib import Path
 
 import pytest
 import trio
@@ -29,11 +31,21 @@ from overlay.topology import (
 )
 from swarmlet.agent import sixports
 from swarmlet.agent.sixports import PORTS_MAX, SixPorts, doors
+from swarmlet.boundary import Boundary
 from tests.lab.connections import is_probed
-from tests.manager.leading import NO_FILES
 
 GATEWAY = GatewayPort(address=ip_address("127.0.0.1"), mac="02:00:00:00:00:01")
 PORT = HostPort(protocol=Protocol.TCP, port=80, sandbox=SandboxId("web"), target_port=8080)
+
+
+class Strict(Boundary):
+    """Contains nothing: a port that fails and begins again has lost all of its clients."""
+
+    def explain(self, key: str, failure: BaseException) -> str:
+        raise failure
+
+
+STRICT = Strict(Path(os.devnull))
 
 
 def topology(*ports: HostPort, listeners: frozenset[Listener] = frozenset()) -> Topology:
@@ -90,7 +102,7 @@ async def test_a_server_that_says_no_more_still_hears_all() -> None:
         heard.extend([piece async for piece in stream])
         done.set()
 
-    ports = SixPorts(NO_FILES)
+    ports = SixPorts(STRICT)
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             (tcp,) = await nursery.start(partial(trio.serve_tcp, listen, 0, host="127.0.0.1"))
@@ -115,7 +127,7 @@ async def test_ports_share_spare_connections_and_each_keeps_its_own(
         await stream.receive_some()
 
     (tcp,) = await nursery.start(partial(trio.serve_tcp, greet, 0, host="127.0.0.1"))
-    ports, port = SixPorts(NO_FILES), replace(PORT, target_port=tcp.socket.getsockname()[1])
+    ports, port = SixPorts(STRICT), replace(PORT, target_port=tcp.socket.getsockname()[1])
     nursery.start_soon(ports.run)
     busy, other = ports.update(topology(port, replace(port, port=81)))
     with trio.fail_after(60):
@@ -147,7 +159,7 @@ async def test_clients_reach_a_server_that_knows_only_ipv4() -> None:
             data, client = await sock.recvfrom(100)
             await sock.sendto(data.upper(), client)
 
-    ports = SixPorts(NO_FILES)
+    ports = SixPorts(STRICT)
     with trio.fail_after(60), trio.socket.socket(type=socket.SOCK_DGRAM) as udp:
         await udp.bind(("127.0.0.1", 0))
         async with trio.open_nursery() as nursery:
@@ -192,7 +204,7 @@ async def test_clients_reach_a_server_that_knows_only_ipv4() -> None:
 
 async def test_sockets_are_bounded_and_a_single_port_has_its_own() -> None:
     many = [replace(PORT, port=port, target_port=port) for port in range(10_000, 11_000)]
-    ports = SixPorts(NO_FILES)
+    ports = SixPorts(STRICT)
     to = {one.port: one.to for one in ports.update(topology(*many, replace(PORT, port=30_000)))}
     try:
         assert (len(to), len(ports.inodes())) == (1001, PORTS_MAX + 1)
@@ -204,7 +216,7 @@ async def test_sockets_are_bounded_and_a_single_port_has_its_own() -> None:
 @asynccontextmanager
 async def relayed() -> AsyncIterator[tuple[SixPorts, int, trio.socket.SocketType]]:
     """Yield the relay, its port, and the socket of the server behind it."""
-    ports = SixPorts(NO_FILES)
+    ports = SixPorts(STRICT)
     with trio.fail_after(20), trio.socket.socket(type=socket.SOCK_DGRAM) as server:
         await server.bind(("127.0.0.1", 0))
         port = replace(PORT, protocol=Protocol.UDP, target_port=server.getsockname()[1])
