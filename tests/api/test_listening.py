@@ -68,6 +68,7 @@ async def test_a_client_may_leave_before_it_hears_that_it_needs_tls() -> None:
 async def test_who_is_refused_by_tls_may_end_its_request(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else it would tell its user of a broken pipe, and not of the reason."""
     monkeypatch.setattr("swarmlet.api.calls.http.LINGER_SECONDS", PATIENCE)
+    monkeypatch.setattr("swarmlet.api.calls.listening.HANDSHAKE_SECONDS", PATIENCE)
     async with (
         listening(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)) as port,
         await trio.open_tcp_stream("127.0.0.1", port) as client,

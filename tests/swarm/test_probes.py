@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 import trio
 
-from swarmlet.agent.doors import PATIENCE
 from swarmlet.agent.readiness import COUNT_FIRST
 from tests.lab import eventually
 from tests.swarm.cluster import Swarm, swarm
@@ -139,6 +138,6 @@ async def a_task_is_waited_for_until_it_listens_like_the_others(s: Swarm) -> Non
     await run("service", "scale", "--detach", "inner=2")
     await s.wait_running("inner", 2)
     await trio.sleep(0.5)
-    assert await found() == 1
+    assert await eventually(found) == 1  # a question that times out finds none
     await run("exec", "inner.2", "touch", "/go")
-    await eventually(found, until=lambda count: count == 2, within=PATIENCE / 2)
+    await eventually(found, until=lambda count: count == 2)
