@@ -170,7 +170,7 @@ class Boundary:
         So it must begin with a look at how things are: what it was told meanwhile is lost.
         """
         while True:
-            with self.contained(f"background work {getattr(loop, '__qualname__', 'of a loop')}"):
+            with self.contained(f"side loop {getattr(loop, '__qualname__', 'without a name')}"):
                 await loop(*arguments)
                 return
             await trio.sleep(LOOP_PAUSE)

@@ -14,6 +14,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from swarmlet.boundary import Boundary
 from tests.lab import (
     Host,
     Lab,
@@ -166,6 +167,25 @@ async def test_a_failed_command_shows_what_it_said(lab: Lab) -> None:
         await h1.run("sh", "-c", "echo no such image >&2; exit 3")
     assert (await h1.run("cat", stdin="given")).stdout == "given"
     assert (await h1.run("sh", "-c", "exit 3", check=False)).code == 3
+
+
+@pytest.mark.level4
+async def test_a_fault_that_a_daemon_has_borne_fails_the_test(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def loop() -> None:
+        scope.cancel()
+        raise KeyError("odd")
+
+    async def story() -> None:
+        async with Lab(1) as lab:
+            (told,) = caplog.records
+            lab.hosts[0].log.write_text(f"ERROR {told.name} {told.message}")
+
+    with trio.CancelScope() as scope:
+        await Boundary(tmp_path).keep_up(loop)
+    with pytest.raises(AssertionError, match=r"h1: .*side loop .*odd"):
+        await story()
 
 
 @pytest.fixture

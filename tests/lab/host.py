@@ -390,6 +390,11 @@ class Host:
         text = self.log.read_text(errors="replace") if self.log.exists() else ""
         return "\n".join(text.splitlines()[-lines:])
 
+    def borne_fault(self) -> str:
+        """The first fault in a side loop of the daemon, which goes on after one: it is a bug."""
+        _, found, rest = self.last_words(sys.maxsize).partition("swarmlet.boundary side loop ")
+        return f"{self.name}: {found}{rest[:5000]}" if found else ""
+
     def _daemon(self) -> Running:
         assert self.daemon is not None, f"{self.name}: no daemon was started"
         return self.daemon

@@ -82,11 +82,13 @@ class Lab:
             for host in self.hosts:
                 if words := host.last_words():
                     print(f"-- the end of {host.name}'s log:\n{words}", file=sys.stderr)
+        faults = [fault for host in self.hosts if (fault := host.borne_fault())]
         if self.kept and error is None:
             self.leave()
         else:
             with trio.CancelScope(shield=True):
                 await self.close()
+            assert error is not None or not faults, "\n".join(faults)
 
     async def add_host(self) -> Host:
         """One more machine, booted."""
