@@ -5,9 +5,18 @@ Sync: a write takes two syncs, so call it in a worker thread. The standard libra
 
 from __future__ import annotations
 
+import errno
 import os
 from contextlib import suppress
 from pathlib import Path
+
+#: A sector that is worn out, and what file systems say of an inode or an entry that is wrong.
+_DAMAGE = (errno.EIO, errno.EBADMSG, errno.EUCLEAN, errno.EISDIR, errno.ENOTDIR)
+
+
+def is_damage(failure: OSError) -> bool:
+    """Whether a read failed for the file itself, not for a lack of memory or descriptors."""
+    return failure.errno in _DAMAGE
 
 
 def write_atomically(path: Path, contents: bytes, *, sync: bool = True) -> None:

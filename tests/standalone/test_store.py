@@ -29,6 +29,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.model import Healthcheck, Ulimit
+from tests.damage import DAMAGES, damage
 
 RECORD = ContainerRecord(
     id="ab" * 32,
@@ -157,3 +158,11 @@ def test_ids_are_64_hexadecimal_digits() -> None:
 @pytest.mark.parametrize("text", ["", "a", "-a", ".x", "a b", "ä1", "a/b", "x" * 256])
 def test_what_is_no_name(text: str) -> None:
     assert not is_name(text)
+
+
+@pytest.mark.parametrize("how", DAMAGES)
+def test_what_a_worn_card_leaves_is_a_damaged_record(tmp_path: Path, how: str) -> None:
+    write_record(tmp_path / "record", ContainerConfig(image="busybox"))
+    damage(tmp_path / "record", how)
+    with pytest.raises(DamagedRecord, match=f"{tmp_path}/record .*put a copy back"):
+        read_record(tmp_path / "record", ContainerConfig)

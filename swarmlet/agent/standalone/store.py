@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from swarmlet.codec import BadMessage, pack, unpack_untrusted
-from swarmlet.files.durable import write_atomically
+from swarmlet.files.durable import is_damage, write_atomically
 from swarmlet.files.trees import remove_tree
 
 R = TypeVar("R")
@@ -37,12 +37,17 @@ def read_record(path: Path, cls: type[R]) -> R | None:
     """Return the record at *path*; None if there is none.
 
     Raises:
-        DamagedRecord: it is not ours, or not whole.
+        DamagedRecord: it is not ours, not whole, or the disk cannot read it.
     """
     try:
         data = path.read_bytes()
     except FileNotFoundError:
         return None
+    except OSError as exc:
+        if not is_damage(exc):
+            raise
+        text = f"{path} cannot be read ({exc.strerror}): put a copy back, or remove it"
+        raise DamagedRecord(text) from exc
     if not data.startswith(MAGIC):
         raise DamagedRecord(f"{path} is not a record of swarmlet's: put a copy back, or remove it")
     if not data.startswith(_HEAD):
