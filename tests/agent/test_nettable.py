@@ -13,6 +13,7 @@ from swarmlet.agent.standalone import nettable
 from swarmlet.agent.standalone.records import Attachment, Pool
 from swarmlet.model.specs import NetworkSpec, Subnet
 from tests.agent.test_lans import TOPOLOGY
+from tests.damage import DAMAGES, damage
 from tests.manager.test_levels import create_network
 from tests.manager.world import World
 from tests.standalone.test_networks import record
@@ -80,3 +81,18 @@ async def test_a_stopped_container_that_is_connected_again_keeps_its_aliases(
         asked = Attachment(network="yard", aliases=aliases)
         stopped = table.connected(stopped, "yard", asked, {}, is_up=False)
     assert [one.aliases for one in stopped.config.attachments] == [("one", "two")]
+
+
+@pytest.mark.parametrize("how", DAMAGES)
+async def test_networks_whose_file_is_damaged_can_be_made_again(
+    table: nettable.NetworkTable, tmp_path: Path, how: str
+) -> None:
+    await table.create("yard", subnet="10.5.0.0/24", labels={}, options={})
+    damage(tmp_path / "networks", how)
+    await table.load()
+    assert not table.table
+    assert str(tmp_path / "networks") in table.damage
+    again = await table.create("yard", subnet="10.5.0.0/24", labels={}, options={})
+    await table.load()
+    assert (table.find("yard"), table.damage) == (again, "")
+    assert (tmp_path / "networks.damaged").exists()

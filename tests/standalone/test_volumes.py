@@ -156,12 +156,21 @@ async def test_damaged_files_cost_no_data_and_the_host_can_leave_its_swarm() -> 
         words = ("--restart", "always", "--stop-signal", "KILL", "busybox", "sleep", "1000")
         await b.docker("run", "-d", "--name", "user", "-v", "fast:/fast", *words)
         await b.docker("stop", "user")
+        await b.docker("network", "create", "yard")
+        await b.docker("run", "-d", "--name", "web", "--network", "yard", "-p", "8080:80", *words)
         await b.host.stop_daemon()
         state = b.host.state_dir
+        (state / "local" / "networks").write_bytes(bytes(100))
         for path in (state / "volumes" / "fast" / RECORD, state / "node.json", state / "detour"):
             path.write_text("{}")
         await b.host.start_daemon()
         await b.host.wait_ready()
+        assert "networks are lost" in await b.out("info", "--format", "{{.Warnings}}")
+        await b.docker("run", "--rm", "busybox", "true")  # the host's network bears with "web"
+        await b.docker("network", "create", "yard")
+        await b.docker("restart", "web")
+        await b.docker("exec", "web", "ping", "-c1", "web")
+        await b.docker("rm", "-f", "web")
         assert "put a copy back" in await b.refused("start", "user")
         await b.docker("rm", "-f", "user")
         await b.docker("volume", "prune", "-f", "--filter", "all=true")

@@ -7,6 +7,7 @@ the swarm are in overlays.py.
 from __future__ import annotations
 
 import ipaddress
+import logging
 import random
 import socket
 import time
@@ -40,10 +41,12 @@ from swarmlet.agent.standalone.records import (
     NetworkConfig,
     Pool,
 )
-from swarmlet.agent.standalone.store import read_record, write_record
+from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION, card_of
 from swarmlet.model.subnets import hides, size_in
 from swarmlet.session import HostView, Kind, NetworkView
+
+logger = logging.getLogger(__name__)
 
 #: Networks of one host; each is a namespace with a bridge.
 NETWORKS_MAX = 500
@@ -76,10 +79,17 @@ class NetworkTable:
         self._changing = trio.Lock()
         self.table: Mapping[str, LocalNetwork] = {}
         self.configs: Mapping[str, NetworkConfig] = {}  # by name
+        #: Why the networks of before are lost, until there are new ones; else "".
+        self.damage = ""
 
     async def load(self) -> None:
-        """Raises DamagedRecord: containers could not be put back on their networks."""
-        found = await trio.to_thread.run_sync(read_record, self._path, LocalNetworks)
+        """With a damaged file there are none: a container finds a new one by its name."""
+        try:
+            found = await trio.to_thread.run_sync(read_record, self._path, LocalNetworks)
+        except DamagedRecord as exc:
+            logger.error("networks of this host lost reason=%s", exc)
+            self.damage = f"this host's own networks are lost, unless you make them again: {exc}"
+            found = None
         self.table = {network.id: network for network in found.networks} if found else {}
         self.configs = {config.name: config for config in found.configs} if found else {}
         self._show_configs()
@@ -94,6 +104,10 @@ class NetworkTable:
     ) -> None:
         configs = self.configs if configs is None else configs
         record = LocalNetworks(tuple(table.values()), tuple(configs.values()))
+        if self.damage:  # only now: until then, a daemon that starts may be able to read it
+            with suppress(FileNotFoundError):
+                await trio.to_thread.run_sync(self._path.replace, f"{self._path}.damaged")
+            self.damage = ""
         await trio.to_thread.run_sync(write_record, self._path, record)
         self.table, self.configs = table, configs
         self._show_configs()

@@ -196,7 +196,7 @@ async def info(call: Call) -> Answer:
     document["DiscoveredDevices"] = [{"Source": "cdi", "ID": name} for name in names]
     disk = await trio.to_thread.run_sync(disk_fault, here.state_dir)
     faults = [f"the disk of {here.state_dir} is {disk}: {advice_for(disk)}"] if disk else []
-    faults += [here.registry_fault] if here.registry_fault else []
+    faults += filter(None, (here.registry_fault, node.standalone.networks.damage))
     document["Warnings"] = [f"WARNING: {text}" for text in faults] or None
     document |= container_counts(node)
     document["Images"] = len(node.images.catalog.images)
