@@ -28,7 +28,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from swarmlet.files.durable import sync_folder
+from swarmlet.files.durable import is_damage, sync_folder
 from swarmlet.images.errors import BadManifest, BlobNotFound, DigestMismatch, NoSpace
 from swarmlet.images.files import WRITE_BYTES, start_writing
 from swarmlet.images.manifest import BLOB_BYTES_MAX
@@ -109,11 +109,18 @@ class Blobs:
         """Return a small blob, verified.
 
         Raises:
-            BlobNotFound: It is absent, or was rotten and is gone.
+            BlobNotFound: It is absent, cannot be read, or was rotten and is gone.
             BadManifest: It is longer than *bytes_max*. It stays: it may well be a layer.
         """
-        with self.open(digest) as file:
-            data = file.read(bytes_max + 1)
+        try:
+            with self.open(digest) as file:
+                data = file.read(bytes_max + 1)
+        except OSError as failure:
+            if not is_damage(failure):
+                raise
+            with self._lock:  # it is fetched again; the file stays, for the disk may come round
+                self._forget(digest)
+            raise BlobNotFound(f"{self._path(digest)} cannot be read: {failure.strerror}") from None
         if len(data) > bytes_max:
             raise BadManifest(f"{digest} is too long for a document of an image")
         if digest_of(data) != digest:

@@ -68,11 +68,14 @@ class Layers:
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         for folder in sorted(self._folder.iterdir()):
             layer, boot = _read_layer(folder)
-            settled = (folder / "settled").exists()
+            settled = os.path.exists(folder / "settled")  # which raises nothing
             if layer is None or not (settled or boot == self._boot):
                 if not folder.name.startswith(("new-", "old-")):
                     logger.warning("image layer dropped name=%s reason=unsettled", folder.name)
-                remove_tree(folder)
+                try:
+                    remove_tree(folder)
+                except OSError as exc:
+                    logger.warning("image layer not removed path=%s reason=%s", folder, exc)
                 continue
             self._layers[layer.chain_id] = layer
             if not settled:

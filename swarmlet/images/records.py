@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from swarmlet.files.durable import write_atomically
+from swarmlet.files.durable import is_damage, write_atomically
 from swarmlet.images.blobs import Blobs
 from swarmlet.images.catalog import Catalog, ImageRecord
 from swarmlet.images.config import ImageConfig, decode_config_untrusted
@@ -171,7 +171,7 @@ def read_catalog(root: Path, blobs: Blobs, host: Platform) -> Catalog:
         except ImageError as error:
             logger.warning("image dropped digest=%s reason=%s", digest, error)
         except OSError:
-            raise  # the disk's matter: what is there must not be forgotten for it
+            raise  # the host's matter: what is there must not be forgotten for it
         except Exception as error:
             logger.error("image dropped digest=%s reason=%r", digest, error, exc_info=error)
     return Catalog().with_images(images)
@@ -189,7 +189,9 @@ def _read_table(path: Path, blobs: Blobs) -> Mapping[Digest, Row]:
         return decode_table(path.read_bytes())
     except FileNotFoundError:
         return {}
-    except (BadManifest, BadReference) as error:
+    except (BadManifest, BadReference, OSError) as error:
+        if isinstance(error, OSError) and not is_damage(error):
+            raise
         # Without its names an image is still there for the tasks that pinned its digest.
         logger.error("image table lost names=all reason=%s", error)
         path.replace(path.with_name("index.json.damaged"))

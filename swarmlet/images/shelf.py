@@ -20,7 +20,7 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.files.durable import write_atomically
+from swarmlet.files.durable import is_damage, write_atomically
 from swarmlet.images.blobs import Blobs, holding
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, write_document
 from swarmlet.images.errors import BadManifest, BlobNotFound, ImageError
@@ -69,7 +69,9 @@ class Shelf:
             self._entries = dict(_read_table(self._path.read_bytes(), self._blobs))
         except FileNotFoundError:
             self._entries = {}
-        except BadManifest as error:
+        except (BadManifest, OSError) as error:
+            if isinstance(error, OSError) and not is_damage(error):
+                raise
             logger.error("registry's table lost reason=%s", error)
             self._path.replace(self._path.with_name(f"{TABLE}.damaged"))
 

@@ -23,8 +23,10 @@ from swarmlet.images.errors import (
 )
 from swarmlet.images.layers import Layer
 from swarmlet.images.reference import Digest
+from swarmlet.images.shelf import TABLE
 from swarmlet.images.store import ImageStore
 from swarmlet.images.unpack import Readable
+from tests.damage import DAMAGES, damage
 from tests.images.making import digest_of, make_image, oci_archive, stream, tar_of
 from tests.images.shelf import Shelf
 
@@ -78,12 +80,13 @@ async def test_layer_that_is_not_what_the_configuration_says(store: ImageStore) 
         store.layers(image.digest)
 
 
+@pytest.mark.parametrize("how", DAMAGES)
 async def test_damaged_table_loses_names_but_no_pinned_image(
-    store: ImageStore, tmp_path: Path
+    store: ImageStore, tmp_path: Path, how: str
 ) -> None:
     image = make_image(LONG, compress=False)
     await store.load(stream(oci_archive(image, "x:1"), len(LONG)))
-    (tmp_path / "images/index.json").write_bytes(b"\0" * 100)
+    damage(tmp_path / "images/index.json", how)
     again = ImageStore(tmp_path / "images")
     await again.open()
     assert again.is_complete(image.digest)
@@ -99,14 +102,17 @@ async def test_a_layer_that_is_asked_for_as_a_manifest_stays(store: ImageStore) 
     assert store.is_complete(image.digest)
 
 
+@pytest.mark.parametrize("how", ["rotten", "unreadable"])
 async def test_rotten_configuration_takes_its_image_along(
-    store: ImageStore, tmp_path: Path
+    store: ImageStore, tmp_path: Path, how: str
 ) -> None:
     image, other = make_image(tar_of(("a", b"1"))), make_image(tar_of(("b", b"2")))
     await store.load(stream(oci_archive(image, "x:1")))
     await store.load(stream(oci_archive(other, "y:1")))
     file = tmp_path / "images/blobs/sha256" / image.id[7:]
     file.write_bytes(image.config.replace(b"/bin/sh", b"/bin/no"))
+    if how != "rotten":
+        damage(file, how)
     again = ImageStore(tmp_path / "images")
     await again.open()
     assert [found.digest for found in again.images()] == [other.digest]
@@ -201,3 +207,20 @@ async def test_images_can_be_removed_from_a_full_disk(
     again = ImageStore(tmp_path / "images")
     await again.open()
     assert [one.references for one in again.images()] == [("y:1", "y:2")]
+
+
+@pytest.mark.parametrize("how", DAMAGES)
+async def test_damaged_table_of_the_registry_is_put_aside(
+    store: ImageStore, tmp_path: Path, how: str
+) -> None:
+    (tmp_path / "images" / TABLE).write_text("{}")
+    damage(tmp_path / "images" / TABLE, how)
+    await ImageStore(tmp_path / "images").open()
+    assert (tmp_path / "images" / f"{TABLE}.damaged").exists()
+
+
+async def test_a_layer_that_cannot_be_removed_keeps_no_store_shut(
+    store: ImageStore, tmp_path: Path
+) -> None:
+    (tmp_path / "images/layers/0123").touch()
+    await ImageStore(tmp_path / "images").open()
