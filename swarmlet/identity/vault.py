@@ -35,7 +35,7 @@ from contextlib import suppress
 from dataclasses import field
 from pathlib import Path
 
-from swarmlet.files.durable import sync_file, sync_folder, write_atomically
+from swarmlet.files.durable import is_damage, sync_file, sync_folder, write_atomically
 from swarmlet.identity.certificates import BadCertificate
 from swarmlet.identity.credentials import Credentials
 from swarmlet.identity.keys import BadKey, KeyPair
@@ -306,6 +306,10 @@ class Vault:
                 text = file.read(FILE_BYTES_MAX + 1)
         except FileNotFoundError:
             return None
+        except OSError as exc:
+            if not is_damage(exc):
+                raise
+            raise self._damaged(name, exc.strerror) from exc
         head, _, rest = text.partition(b"\n")
         contents, _, tail = rest.rpartition(b"sha256 ")
         version = head.removeprefix(f"swarmlet {_kind_of(name)} ".encode())

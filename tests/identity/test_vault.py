@@ -23,6 +23,7 @@ from swarmlet.identity import (
     new_key,
 )
 from swarmlet.identity.vault import CURRENT, PENDING, STORAGE, TRUST
+from tests.damage import DAMAGES, damage
 from tests.identity.makers import NOW, Cluster
 
 CLUSTER = Cluster()
@@ -419,11 +420,20 @@ def test_full_disk_leaves_the_old_identity(vault: Vault, monkeypatch: pytest.Mon
     assert not [path for path in vault.folder.iterdir() if path.name.startswith(".")]
 
 
-def test_damaged_renewal_is_begun_again(vault: Vault) -> None:
+@pytest.mark.parametrize("how", ["zeros", "unreadable"])
+def test_damaged_renewal_is_begun_again(vault: Vault, how: str) -> None:
     joined = join(vault)
     storage_key = vault.storage_key()
     vault.store_pending(issue(vault.pending_key(), joined.node), CLUSTER.trust)
-    (vault.folder / PENDING).write_bytes(bytes(500))
+    damage(vault.folder / PENDING, how)
     assert vault.load_pending() is None
     assert renew(vault).node == joined.node
     assert vault.storage_key() == storage_key
+
+
+@pytest.mark.parametrize("how", DAMAGES)
+def test_damaged_identity_is_named_with_what_to_do(vault: Vault, how: str) -> None:
+    join(vault)
+    damage(vault.folder / CURRENT, how)
+    with pytest.raises(DamagedIdentity, match=f"{CURRENT} cannot be read.*put back a copy"):
+        vault.load()
