@@ -232,8 +232,11 @@ class Boundary:
 
     def _read_ends(self) -> dict[str, _End]:
         try:
-            ends = {k: _End(**end) for k, end in json.loads(self._ends_file.read_text()).items()}
-        except (OSError, ValueError, TypeError, AttributeError):
+            ends = {
+                key: _End(float(end["at"]), int(end["times"]), float(end["until"]), end["reason"])
+                for key, end in json.loads(self._ends_file.read_text()).items()
+            }
+        except (OSError, ValueError, TypeError, AttributeError, KeyError):
             return {}
         now = self._clock()
         return {key: end for key, end in ends.items() if now - end.at < FORGOTTEN_AFTER}

@@ -127,3 +127,8 @@ def test_without_a_run_folder_nothing_is_marked_and_nothing_fails(tmp_path: Path
     (tmp_path / "ends.json").write_text('{"a": 1}')
     (tmp_path / "in-hand").write_bytes(os.urandom(4096))
     assert not Boundary(tmp_path).why_held("a")
+
+
+def test_an_end_with_a_wrong_field_holds_nothing_back(tmp_path: Path) -> None:
+    (tmp_path / "ends.json").write_text('{"a": {"at": null, "times": 1, "until": 9, "reason": ""}}')
+    assert not Boundary(tmp_path).why_held("a")

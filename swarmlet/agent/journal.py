@@ -18,7 +18,7 @@ from __future__ import annotations
 import logging
 import sqlite3
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -135,7 +135,7 @@ class Journal:
                 if kind in _KINDS:  # else a newer release stored it
                     context = f"item/{kind}/{id_}".encode()
                     items[ItemKey(Kind(kind), id_)] = self._seal.open_untrusted(body, context)
-        except ValueError as exc:  # it was sealed with another key
+        except (ValueError, sqlite3.DatabaseError) as exc:  # another key's, or a damaged row
             self._db.close()
             self._begin_anew(exc)
             return Assignment()
@@ -168,7 +168,9 @@ class Journal:
         if name in self._numbers:
             return self._numbers[name]
         row = self._db.execute("SELECT value FROM meta WHERE name = ?", (name,)).fetchone()
-        return int(row[0]) if row is not None else 0
+        with suppress(ValueError, TypeError):  # none, or a damaged one: as in a new journal
+            return int(row[0])
+        return 0
 
     def set_number(self, name: str, value: int) -> None:
         """A full disk is borne: the number holds until this process ends."""

@@ -205,3 +205,12 @@ def test_a_damaged_journal_is_put_aside_and_begun_anew(journal: Journal, at: int
         assert journal._path.with_name("journal.damaged").exists()
         again.store_assignment(Assignment(index=2), put("c"))
         assert names(again) == {"c"}
+
+
+@pytest.mark.parametrize(
+    "change", ["meta SET value = '1x'", "item SET id = CAST(x'ff' AS TEXT)"], ids=["number", "id"]
+)
+def test_damage_that_sqlite_does_not_see_ends_no_node(journal: Journal, change: str) -> None:
+    journal.store_assignment(Assignment(index=1), put("a"))
+    journal._db.execute(f"UPDATE {change}")
+    assert journal.load_assignment().index == 0
