@@ -5,10 +5,12 @@ a change, and is told which of them to send.
 
     build/contexts/KEY/files      the context of a folder's last build
     build/contexts/KEY/listing    what the client said of it: path, NUL, attributes, NUL, …
+    build/contexts/KEY/seal       a digest of the listing and of the boot that wrote it
     build/contexts/KEY/digests    what its files hold, so that they are read once (work.py)
     build/contexts/new-TOKEN/     the same while a build has it, or is about to
 
-Of two builds of one folder at the same time the second one is sent everything again.
+Of two builds of one folder at the same time the second one is sent everything again. So is the
+first one after a reboot: nothing here is synced, and a power cut may leave any file empty.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from pathlib import Path
 from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, parent_of
 from swarmlet.build.errors import BuildError
 from swarmlet.files.trees import remove_tree, size_of
+from swarmlet.images.files import boot_id
 
 #: Folders whose contexts are kept, those built last.
 KEPT_MAX = 8
@@ -62,15 +65,19 @@ class Contexts:
         self._forget_old()
         token, key = secrets.token_hex(16), hashlib.sha256(name.encode()).hexdigest()[:32]
         place = self._place(token)
-        try:
+        before = None
+        with suppress(OSError):
             (self._folder / key).rename(place)
-            before = _read((place / "listing").read_bytes())
-        except FileNotFoundError:
+            kept = (place / "listing").read_bytes()
+            if (place / "seal").read_bytes() == _seal_of(kept):
+                before = _read(kept)
+        if before is None:
             remove_tree(place)
             (place / "files").mkdir(parents=True)
             before = {}
         _remove_changed(place / "files", before, now)
         (place / "listing").write_bytes(listing)
+        (place / "seal").write_bytes(_seal_of(listing))
         os.utime(place)
         self._keys[token] = key
         if size > BYTES_MAX:
@@ -143,6 +150,10 @@ def _remove_kept(path: Path) -> None:
     """The listing goes first: if this is cut off, the files that are left must not pass for all."""
     (path / "listing").unlink(missing_ok=True)
     remove_tree(path)
+
+
+def _seal_of(listing: bytes) -> bytes:
+    return hashlib.sha256(boot_id().encode() + listing).digest()
 
 
 def _read(listing: bytes) -> dict[bytes, bytes]:

@@ -13,6 +13,7 @@ import pytest
 from swarmlet.build.contexts import Contexts
 from swarmlet.build.patterns import Ignored
 from swarmlet.cli.buildcontext import PIECE_BYTES, describe_files, find_files, send_folder
+from tests.damage import DAMAGES, damage
 from tests.standalone.box import box
 
 
@@ -94,7 +95,7 @@ def test_prune_keeps_builds_from_beginning_and_spares_those_that_have(
         shutil.rmtree(path)
 
     monkeypatch.setattr("swarmlet.build.contexts.remove_tree", remove)
-    assert contexts.remove_all() == len("1") + len(listed(root)[1])
+    assert contexts.remove_all() == len("1") + len(listed(root)[1]) + 32  # with the seal
     assert os.listdir(tmp_path / "kept") == [f"new-{token}"]
 
 
@@ -189,3 +190,21 @@ def test_builds_of_one_folder_begin_and_end_side_by_side(tmp_path: Path) -> None
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(build, range(400)))
     assert len(list((tmp_path / "contexts").iterdir())) == 1
+
+
+@pytest.mark.parametrize("how", DAMAGES)
+def test_with_a_damaged_listing_no_old_file_is_built(tmp_path: Path, how: str) -> None:
+    contexts, root = Contexts(tmp_path / "kept"), tmp_path / "shop"
+    write(root, "a", "b")
+    seen(contexts, root)
+    damage(next(tmp_path.glob("kept/*/listing")), how)
+    (root / "b").unlink()
+    assert seen(contexts, root) == ["a"]
+
+
+def test_after_a_reboot_all_is_sent_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    contexts, root = Contexts(tmp_path / "kept"), tmp_path / "shop"
+    write(root, "a", "b")
+    seen(contexts, root)
+    monkeypatch.setattr("swarmlet.build.contexts.boot_id", lambda: "another")
+    assert contexts.stage("shop", listed(root)[1])[1] == [0, 1]
