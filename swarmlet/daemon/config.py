@@ -149,12 +149,24 @@ class Membership:
         try:
             document = dict(json.loads(path.read_bytes()))
             if document.pop("swarmlet-node") == FORMAT:
-                return cls(**document)
+                return cls(**document)._checked()
         except FileNotFoundError:
             return None
         except (OSError, ValueError, TypeError, KeyError) as exc:
             raise BadState(f"{path} cannot be read: {exc}; put a copy back or leave") from exc
         raise BadState(f"{path} is of another release: start that one again")
+
+    def _checked(self) -> Membership:
+        """Raises TypeError, ValueError: the file has no checksum, and people edit it."""
+        if not isinstance(self.managers, list) or not isinstance(self.settings, list):
+            raise TypeError("managers and settings must be lists")
+        names = self.cluster, self.node, self.advertise, self.interface, self.data_address
+        places = self.listen, *self.managers
+        if not all(isinstance(text, str) for text in (*names, *places, *self.settings)):
+            raise TypeError("a name or an address is not a text")
+        for place in places:
+            parse_address(place)
+        return self
 
     def store(self, state_dir: Path) -> None:
         document = {"swarmlet-node": FORMAT, **asdict(self)}

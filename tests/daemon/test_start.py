@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import swarmlet.daemon
 from swarmlet.cli.daemon import DEFAULTS
-from swarmlet.daemon.__main__ import settings_of
+from swarmlet.daemon.__main__ import damage_in, settings_of
 from swarmlet.daemon.config import BadState, Membership, Settings
 from swarmlet.daemon.main import make_private
 
@@ -65,3 +68,25 @@ def test_a_damaged_membership_is_named_with_what_to_do(tmp_path, text) -> None:
     Membership.path(tmp_path).write_text(text)
     with pytest.raises(BadState, match="put a copy back or leave"):
         Membership.load(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [{"listen": 5}, {"listen": "0.0.0.0:79t7"}, {"managers": None}, {"managers": [":"]}],
+    ids=str,
+)
+def test_so_is_a_membership_with_a_wrong_field(tmp_path: Path, wrong: dict[str, Any]) -> None:
+    sound = Membership(cluster="c", node="n", listen="0.0.0.0:7947", advertise="10.0.0.1")
+    sound.store(tmp_path)
+    assert Membership.load(tmp_path) == sound
+    replace(sound, **wrong).store(tmp_path)
+    with pytest.raises(BadState, match="put a copy back or leave"):
+        Membership.load(tmp_path)
+
+
+def test_a_damaged_folder_is_named_and_a_bug_keeps_its_traceback() -> None:
+    worn = OSError(errno.EBADMSG, "Bad message", "/state/volumes")
+    said = damage_in(ExceptionGroup("", [ExceptionGroup("", [worn])]))
+    assert said.startswith("/state/volumes: Bad message; check its disk")
+    assert not damage_in(ExceptionGroup("", [worn, KeyError()]))
+    assert not damage_in(ExceptionGroup("", [OSError(errno.ENOENT, "gone", "/state/x")]))
