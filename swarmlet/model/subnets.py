@@ -49,7 +49,7 @@ def usual_gateway(subnet: IPNetwork, ip_range: str = "", reserved: Collection[st
     ends = ends_of(subnet)
     if ip_range:
         two = list(islice((one for one in ip_network(ip_range) if one not in ends), 2))
-        if len(two) == 2 and two[0] not in map(ip_address, reserved):
+        if len(two) == 2 and two[0] not in [ip_address(one) for one in reserved if one]:
             return str(two[0])
     return next((str(one) for one in subnet if one not in ends), "")
 
