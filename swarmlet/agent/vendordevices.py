@@ -5,7 +5,6 @@ Sync: call it in a worker thread.
 
 from __future__ import annotations
 
-import json
 import logging
 import mmap
 import os
@@ -17,6 +16,7 @@ from typing import Any
 from swarmlet.agent.cdi import Edits, Registry, read_document, with_libraries
 from swarmlet.agent.sonames import soname
 from swarmlet.fields.errors import SpecError
+from swarmlet.images.document import parse_json
 
 logger = logging.getLogger(__name__)
 
@@ -69,10 +69,7 @@ def _load(path: str) -> Any:
     """Raises OSError, ValueError."""
     text = Path(path).read_bytes()
     if path.endswith(".json"):
-        try:
-            return json.loads(text)
-        except RecursionError:
-            raise ValueError("it is nested too deep") from None
+        return parse_json(text)
     import yaml  # most hosts have no such file
 
     try:

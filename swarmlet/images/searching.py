@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 from urllib.parse import urlencode
 
+from swarmlet.images.document import parse_json
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY, Reference
@@ -51,8 +51,8 @@ async def search(
 
 def read_hits_untrusted(data: bytes) -> list[Hit]:
     try:
-        return [_read_hit(row) for row in json.loads(data)["results"]]
-    except (ValueError, LookupError, TypeError, RecursionError) as error:
+        return [_read_hit(row) for row in parse_json(data)["results"]]
+    except (ValueError, LookupError, TypeError) as error:
         raise RegistryError("the search was answered with no list of images") from error
 
 
