@@ -98,7 +98,8 @@ async def test_a_node_that_keeps_images_unpacked_fetches_layers_when_they_are_ne
             f"build {context}",
             f"image tag {name} localhost/other",
         ):
-            await h2.run("swarmlet", "run", "--name", "kept", name, "true")
+            # Once it has heard of the other node, and the leader of the image.
+            await eventually(partial(h2.run, "swarmlet", "run", "--name", "kept", name, "true"))
             assert not await is_whole()
             await h2.run("swarmlet", *use.split())
             assert await is_whole(), use
