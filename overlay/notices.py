@@ -22,7 +22,7 @@ import trio
 from overlay.faults import Faults
 from overlay.naming import Naming
 from overlay.netlink import FRA_PROTOCOL, IFA_ADDRESS, IFLA_MTU, PROTOCOL, read_links
-from overlay.passage import CHAIN, TABLES
+from overlay.passage import BRIDGE_CHAINS, CHAIN, TABLES
 from overlay.resources import HOST
 from overlay.rtnetlink import (
     NETFILTER,
@@ -48,7 +48,7 @@ ALL_INTERFACES = 0xFFFFFFFF
 # linux/netfilter/nfnetlink.h, nf_tables.h: the table's name is the first attribute of everything
 NFNLGRP_NFTABLES = 7
 NFNL_SUBSYS_NFTABLES = 10
-NFT_MSG_NEWTABLE, NFT_MSG_NEWCHAIN = 0, 3
+NFT_MSG_NEWTABLE, NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE = 0, 3, 6
 #: NFT_MSG_DELTABLE, DELCHAIN, DELRULE, DELSET, DELSETELEM
 DELETIONS = (2, 5, 8, 11, 14)
 TABLE, RULE_CHAIN, CHAIN_NAME = 1, 2, 3
@@ -152,9 +152,12 @@ class Notices:
             return kind in DELETIONS
         if kind == NFT_MSG_NEWTABLE:
             return True  # a firewall, perhaps the first (underlay.vxlan_rules)
-        others = {name.split()[1] for name in TABLES}
+        if table not in {name.split()[1] for name in TABLES}:
+            return False
         named = {string(found.get(RULE_CHAIN)), string(found.get(CHAIN_NAME))}
-        return table in others and CHAIN in named and kind in (NFT_MSG_NEWCHAIN, *DELETIONS)
+        if named.intersection(BRIDGE_CHAINS):  # a network of Docker's comes or goes
+            return kind in (NFT_MSG_NEWRULE, *DELETIONS)
+        return CHAIN in named and kind in (NFT_MSG_NEWCHAIN, *DELETIONS)
 
 
 def _subscribed(protocol: int, groups: int) -> socket.socket:

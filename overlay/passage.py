@@ -4,7 +4,8 @@ Docker sets the policy of `ip filter FORWARD` to drop, for IPv6 as well, and a p
 drops no other can save: published ports would hang, and containers have no way out. The chain
 DOCKER-USER, which Docker makes for the rules of others and never empties, comes first there; ours
 let our interfaces pass, as `iptables -I DOCKER-USER -i swl-+ -j ACCEPT` does. What passes is for
-our own table to say.
+our own table to say. But packets between our interfaces and Docker's bridges go on to Docker's
+rules, or our containers would reach every port of its containers, on internal networks too.
 
 Any other firewall is the administrator's, and no hole is made in it: `swarmlet doctor` names it.
 What iptables-legacy keeps is not in nftables, and neither seen nor opened.
@@ -16,53 +17,77 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import Iterable
 
 from overlay.nftables import Nft, NftError
 
 CHAIN = "DOCKER-USER"
 TABLES = "ip filter", "ip6 filter"
-CHAINS = tuple(f"{table} {CHAIN}" for table in TABLES)
+#: Where Docker names its bridges: the first two up to version 28, the others since.
+BRIDGE_CHAINS = (
+    "DOCKER-ISOLATION-STAGE-1",
+    "DOCKER-ISOLATION-STAGE-2",
+    "DOCKER-BRIDGE",
+    "DOCKER-INTERNAL",
+)
 
 
 def is_open(nft: Nft, links: str) -> bool | None:
     """Whether interfaces that are called *links* may pass; None where there is no such chain."""
-    found = [handles for chain in CHAINS if (handles := _handles(nft, chain, links)) is not None]
-    return all(len(handles) == len(_rules(links)) for handles in found) if found else None
+    verdicts = [
+        list(found.values()) == _rules(links, _bridges(nft, table))
+        for table in TABLES
+        if (found := _ours(nft, table, links)) is not None
+    ]
+    return all(verdicts) if verdicts else None
 
 
 def open_to(nft: Nft, links: str) -> None:
-    for chain in CHAINS:
-        handles = _handles(nft, chain, links)
-        if handles is not None:
-            rules = "".join(f"insert rule {chain} {rule}\n" for rule in _rules(links))
-            nft(rules + _removal(chain, handles))
+    for table in TABLES:
+        if (found := _ours(nft, table, links)) is not None:
+            rules = reversed(_rules(links, _bridges(nft, table)))
+            insertion = "".join(f"insert rule {table} {CHAIN} {rule}\n" for rule in rules)
+            nft(insertion + _removal(table, found))
 
 
 def close_to(nft: Nft, links: str) -> bool:
     """Take the rules away; False if there were none."""
-    removals = (_removal(chain, _handles(nft, chain, links) or ()) for chain in CHAINS)
-    commands = "".join(removals)
+    commands = "".join(_removal(table, _ours(nft, table, links) or {}) for table in TABLES)
     if commands:
         nft(commands)
     return bool(commands)
 
 
-def _rules(links: str) -> tuple[str, ...]:
-    # With a counter, so that iptables takes them for its own.
-    return tuple(f'{side} "{links}" counter accept' for side in ("iifname", "oifname"))
+def _rules(links: str, bridges: list[str]) -> list[str]:
+    """With a counter, so that iptables takes them for its own."""
+    pairs = (pair for bridge in bridges for pair in ((links, bridge), (bridge, links)))
+    return [
+        *(f'iifname "{a}" oifname "{b}" counter return comment "{links}"' for a, b in pairs),
+        *(f'{side} "{links}" counter accept' for side in ("oifname", "iifname")),
+    ]
 
 
-def _removal(chain: str, handles: Iterable[int]) -> str:
-    return "".join(f"delete rule {chain} handle {number}\n" for number in handles)
+def _ours(nft: Nft, table: str, links: str) -> dict[int, str] | None:
+    """Return our rules by their handles, in their order; None where there is no such chain."""
+    if (listing := _listing(nft, table, CHAIN)) is None:
+        return None
+    found = re.findall(r"^\s*(.+) # handle (\d+)$", listing, re.MULTILINE)
+    passing, comment = _rules(links, []), f' comment "{links}"'
+    return {int(n): rule for rule, n in found if rule in passing or rule.endswith(comment)}
 
 
-def _handles(nft: Nft, chain: str, links: str) -> list[int] | None:
+def _bridges(nft: Nft, table: str) -> list[str]:
+    listings = "".join(_listing(nft, table, chain) or "" for chain in BRIDGE_CHAINS)
+    return sorted(set(re.findall(r'oifname "([\w.-]+)"', listings, re.ASCII)))
+
+
+def _removal(table: str, rules: dict[int, str]) -> str:
+    return "".join(f"delete rule {table} {CHAIN} handle {number}\n" for number in rules)
+
+
+def _listing(nft: Nft, table: str, chain: str) -> str | None:
     try:
-        listing = nft(f"list chain {chain}\n", handles=True)
+        return nft(f"list chain {table} {chain}\n", handles=True)
     except NftError as exc:
         if exc.errno == errno.ENOENT:
             return None
         raise
-    rules = "|".join(re.escape(rule) for rule in _rules(links))
-    return [int(number) for number in re.findall(rf"(?:{rules}) # handle (\d+)", listing)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -118,3 +119,45 @@ async def test_the_way_is_opened_when_the_kernel_tells_that_it_was_shut(tmp_path
                     lambda: run_in(host.namespace, "sh", "-c", TABLES),
                     until=lambda rules: rules.count("swl") == 4,
                 )
+
+
+@pytest.mark.parametrize(
+    ("chain", "rule"),
+    [
+        ("DOCKER-ISOLATION-STAGE-1", 'oifname "br-1" ip saddr != 172.19.0.0/16 counter drop'),
+        ("DOCKER-ISOLATION-STAGE-2", 'oifname "br-1" counter drop'),
+        ("DOCKER-BRIDGE", 'oifname "br-1" counter'),
+        ("DOCKER-INTERNAL", 'iifname != "br-1" oifname "br-1" counter drop'),
+    ],
+)
+async def test_what_goes_to_and_from_dockers_bridges_is_left_to_docker(
+    tmp_path: Path, chain: str, rule: str
+) -> None:
+    admins = 'iifname "br-1" oifname "swl-*" counter return'
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        nft = partial(run_in, host.namespace, "nft")
+
+        async def comes_to(*rules: str) -> None:
+            wanted = [*rules, *(f'{side}ifname "swl-*" counter accept' for side in "oi")]
+            await eventually(
+                lambda: nft("-s", "list chain ip filter DOCKER-USER").splitlines()[2:-2],
+                until=lambda found: [*map(str.strip, found)] == [*wanted, admins, "counter return"],
+            )
+
+        nft(DOCKER)
+        nft(f"add chain ip filter {chain}; insert rule ip filter DOCKER-USER {admins}")
+        host.reconciler = Reconciler(
+            run_dir=host.run_dir, host=host.namespace, heal_seconds=math.inf
+        )
+        async with reconciling(host):
+            await host.reconciler.converge(topology_of(lab, host, [Task("web", 0, (INGRESS,), 11)]))
+            await rest(host)
+            nft(f"add rule ip filter {chain} {rule}")
+            await comes_to(
+                'iifname "swl-*" oifname "br-1" counter return comment "swl-*"',
+                'iifname "br-1" oifname "swl-*" counter return comment "swl-*"',
+            )
+            await rest(host)
+            nft(f"flush chain ip filter {chain}")
+            await comes_to()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import signal
+from functools import partial
 from ipaddress import ip_network
 from itertools import combinations
 from pathlib import Path
@@ -158,6 +159,7 @@ async def story(s: Swarm) -> None:
         assert await docker.fetch(f"{host.address}:{MESH}") in tasks
 
     await the_rest_is_closed_to(early, tasks[h1.name])
+    await the_rest_is_closed_at(early, tasks[h1.name])
     await subnets_are_apart(early)
     # A port stays with Docker's container.
     taken = await h1.run("docker", "run", f"--publish={DOCKERS}:80", IMAGE, "true", check=False)
@@ -178,8 +180,27 @@ async def the_rest_is_closed_to(docker: Docker, task: str) -> None:
     way_out = await host.run("docker", "exec", task, "ip", "route", "get", host.address)
     address = way_out.stdout.partition(" src ")[2].split()[0]
     await host.run("curl", "--silent", "--fail", f"http://{address}/")
-    asking = f"timeout 1 wget -qO- http://{address}/ || echo closed"
-    assert (await docker("exec", "theirs", "sh", "-c", asking)).stdout == "closed\n"
+    assert (await docker("exec", "theirs", *knock(address))).stdout == "closed\n"
+
+
+async def the_rest_is_closed_at(docker: Docker, task: str) -> None:
+    """Nor do they let a task through to a port that Docker has not published."""
+    host = docker.host
+    await docker("network", "create", "--internal", "inner")
+    await eventually(lambda: rules_of(host), until=lambda rules: '"swl-*" oifname "br-' in rules)
+    for network in ("bridge", "inner"):
+        serving = "run", "--detach", "--stop-signal=KILL", f"--network={network}", IMAGE
+        name = (await docker(*serving, *SERVE_NAME)).stdout.strip()
+        (found,) = json.loads((await docker("inspect", name)).stdout)
+        address = found["NetworkSettings"]["Networks"][network]["IPAddress"]
+        await eventually(partial(host.run, "curl", "--silent", "--fail", f"http://{address}/"))
+        assert (await host.run("docker", "exec", task, *knock(address))).stdout == "closed\n"
+    # Docker's own iptables must still be able to read the chain.
+    assert "-o docker0" in (await host.run("iptables", "-S", "DOCKER-USER")).stdout
+
+
+def knock(address: str) -> tuple[str, ...]:
+    return "sh", "-c", f"timeout 1 wget -qO- http://{address}/ || echo closed"
 
 
 async def subnets_are_apart(docker: Docker) -> None:
