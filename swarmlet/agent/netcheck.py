@@ -33,7 +33,7 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.model import detour_port, tunnel_port
 from swarmlet.quickclass import dataclass
 from swarmlet.session import Kind, NodeView
-from swarmlet.waiting import leaf_of
+from swarmlet.swim.streams import is_refusal
 
 #: Seconds for one answer, and how often it is asked for: a busy host may lose one.
 PATIENCE, TRIES = 1.0, 3
@@ -86,6 +86,7 @@ class NetCheck:
             n for n in topology.networks if n.vni and (not only or only in (n.name, n.id))
         ]
         self._only = only
+        self._turns = trio.CapacityLimiter(AT_ONCE)
         self._ways = 0
         self._faults: list[Fault] = []
         self._silent: dict[str, str] = {}  # hosts that do not answer at all, and how
@@ -94,24 +95,29 @@ class NetCheck:
         await self._check_kernel()
         hosts = [partial(self._check_host, vtep, node) for vtep, node in self._nodes.items()]
         await self._at_once(hosts)
-        for network in self._networks:
-            before = self._ways, len(self._faults)
-            await self._check_network(network)
+        ways, of_hosts = self._ways, self._faults
+        for _ in range(2):
+            self._ways, self._faults = ways, []
+            await self._check_networks()
             now = self._host.topology
-            if len(self._faults) > before[1] and now is not None and now is not self._topology:
-                # The container that asked, or one that was asked, may have ended meanwhile.
-                self._topology, self._ways = now, before[0]
-                del self._faults[before[1] :]
-                await self._check_network(network)
-        if not self._only:
-            await self._at_once(self._port_checks())
-        return Checked(self._ways, tuple(self._faults))
+            if not self._faults or now is None or now is self._topology:
+                break
+            # The container that asked, or one that was asked, may have ended meanwhile.
+            self._topology = now
+        in_order = sorted(self._faults, key=lambda f: (not f.network, f.network, f.to))
+        return Checked(self._ways, (*of_hosts, *in_order))
+
+    async def _check_networks(self) -> None:
+        """Side by side: a broken hop that they share costs its seconds once."""
+        async with trio.open_nursery() as nursery:
+            for network in self._networks:
+                nursery.start_soon(self._check_network, network)
+            if not self._only:
+                await self._at_once(self._port_checks())
 
     async def _at_once(self, works: Iterable[Callable[[], Awaitable[object]]]) -> None:
-        free = trio.CapacityLimiter(AT_ONCE)
-
         async def do(work: Callable[[], Awaitable[object]]) -> None:
-            async with free:
+            async with self._turns:
                 await work()
 
         async with trio.open_nursery() as nursery:
@@ -336,8 +342,7 @@ async def _connect(address: str, port: int) -> str:
             try:
                 stream = await trio.open_tcp_stream(address, port)
             except OSError as exc:
-                refused = isinstance(leaf_of(exc.__cause__ or exc), ConnectionRefusedError)
-                failure = REFUSED if refused else SILENT
+                failure = REFUSED if is_refusal(exc) else SILENT
                 continue
             await trio.aclose_forcefully(stream)
             return ""

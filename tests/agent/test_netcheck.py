@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import socket
 from dataclasses import replace
+from itertools import groupby
 from pathlib import Path
 
 import pytest
+import trio
 
 from swarmlet.agent import netcheck
-from tests.agent.test_topology import SHOP, built, usual
+from tests.agent.test_topology import INGRESS, SHOP, built, usual
 
 
 class Host:
@@ -94,3 +96,27 @@ async def test_a_port_that_refuses_is_told_from_one_that_is_silent():
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         assert await netcheck._connect(*closed.getsockname()) == netcheck.REFUSED
+
+
+async def test_a_broken_hop_is_waited_for_once_for_all_networks_and_ports(
+    monkeypatch, autojump_clock
+):
+    async def ping(*_, **__):
+        await trio.sleep(3)
+        return False
+
+    async def connect(_, port):
+        if port == 7947:
+            return ""
+        await trio.sleep(3)
+        return netcheck.SILENT
+
+    async def resolves(*_):
+        return True
+
+    monkeypatch.setattr(netcheck, "_ping", ping)
+    monkeypatch.setattr(netcheck, "_resolves", resolves)
+    monkeypatch.setattr(netcheck, "_connect", connect)
+    faults = (await netcheck.check(Host())).faults
+    assert [name for name, _ in groupby(fault.network for fault in faults)] == [INGRESS, SHOP, ""]
+    assert trio.current_time() == 3
