@@ -5,11 +5,14 @@ it meanwhile. So load balancers wait until the ports that its service publishes 
 one that its image exposes. Where neither names a port, they wait until the task listens on as many
 as the service's other tasks do: the number alone, since ports may be chosen by chance or change
 with an update. Some programs never listen, or not on all of them: patience has an end.
+
+UDP ports say less. Telephone exchanges open theirs for each call, and web servers publish one for
+QUIC without using it. So one of them is enough, and only where no TCP port says as much.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
 from swarmlet.model import PortConfig, Protocol
 from swarmlet.numerals import is_number
@@ -23,11 +26,12 @@ PATIENCE_WITH_SOME = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Doors:
-    """The TCP ports of a task that connections come to."""
+    """The ports of a task that connections come to: of TCP, but for *datagrams*."""
 
     published: frozenset[int] = frozenset()
     exposed: frozenset[int] = frozenset()  # by the image, which says less
     usual: int = 0  # on how many the service's other tasks listen
+    datagrams: frozenset[int] = frozenset()
 
     @property
     def awaited(self) -> frozenset[int]:
@@ -43,6 +47,11 @@ class Doors:
             return True
         return seconds >= (PATIENCE if self.published and not some else PATIENCE_WITH_SOME)
 
+    def take_datagrams(self, listening: Collection[int], seconds: float) -> bool:
+        """The same, by the UDP ports that it is *listening* on."""
+        is_missed = self.datagrams and self.datagrams.isdisjoint(listening)
+        return not is_missed or seconds >= PATIENCE_WITH_SOME
+
     def missed(self, listening: Collection[int]) -> str:
         """What was waited for in vain, in words for the user; "" if nothing."""
         if ports := sorted(self.published.difference(listening)):
@@ -52,11 +61,17 @@ class Doors:
         return ""
 
 
-def doors_of(published: Iterable[PortConfig], exposed: Iterable[str], usual: int = 0) -> Doors:
+def doors_of(published: Sequence[PortConfig], exposed: Iterable[str], usual: int = 0) -> Doors:
     """Return the ports to wait for; *exposed* is as images have it: "80/tcp"."""
-    declared = (port.partition("/") for port in exposed)
-    return Doors(
-        frozenset(port.target for port in published if port.protocol is Protocol.TCP),
-        frozenset(int(p) for p, _, kind in declared if is_number(p) and kind in ("", "tcp")),
-        usual,
+    declared = [port.partition("/") for port in exposed]
+    tcp, udp = (
+        frozenset(port.target for port in published if port.protocol is protocol)
+        for protocol in (Protocol.TCP, Protocol.UDP)
     )
+    exposed_tcp, exposed_udp = (
+        frozenset(int(port) for port, _, kind in declared if is_number(port) and kind in kinds)
+        for kinds in (("", "tcp"), ("udp",))
+    )
+    if tcp or (exposed_tcp and not udp):
+        return Doors(tcp, exposed_tcp, usual)
+    return Doors(tcp, exposed_tcp, usual, udp or exposed_udp)

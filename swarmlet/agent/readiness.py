@@ -16,6 +16,7 @@ import trio
 
 from overlay.netns import run_in_netns
 from overlay.sockets import read_connected, read_listeners
+from overlay.topology import Protocol
 from swarmlet.agent.doors import PATIENCE, Doors
 from swarmlet.agent.entry import Entry
 from swarmlet.agent.health import Health, HealthLog
@@ -31,6 +32,7 @@ LOOK_FIRST, LOOK_LAST = 0.01, 0.25
 #: Seconds until a task's ports are counted again, at least. Else the pause is as long as the task
 #: has run, and so many times that if it listens: a look takes 2 ms, and tasks may be a thousand.
 COUNT_FIRST, COUNT_RARER = 0.5, 3
+_NONE: frozenset[int] = frozenset()
 
 
 def await_readiness(
@@ -45,7 +47,7 @@ def await_readiness(
         # As Docker counts: a task with a health check runs once it has passed.
         entry.health = HealthLog(Health.STARTING)
         return TaskState.STARTING, "started, and its health check has not passed yet"
-    if doors is not None and (doors.awaited or doors.usual):
+    if doors is not None and (doors.awaited or doors.usual or doors.datagrams):
         entry.awaits = doors
     return TaskState.RUNNING, "started"
 
@@ -89,8 +91,9 @@ async def _wait_open(
     """Open the task to connections once its program listens for them."""
     pause = LOOK_FIRST
     while (doors := entry.awaits) is not None:
-        listening: frozenset[int] = await _look(container, _listening, frozenset())
-        if doors.are_open(listening, container.seconds_up):
+        listening, bound = await _look(container, _ports, (_NONE, _NONE))
+        age = container.seconds_up
+        if doors.are_open(listening, age) and doors.take_datagrams(bound, age):
             entry.awaits = None
             if not doors.awaited:
                 entry.listens = len(listening)  # with its readiness: the next task may start then
@@ -147,14 +150,19 @@ async def _look(container: ContainerState, look: Callable[[], T], ended: T) -> T
         return ended
 
 
-def _listening() -> frozenset[int]:
-    """The TCP ports at which others reach a program."""
+def _ports() -> tuple[frozenset[int], frozenset[int]]:
+    """The ports of TCP and of UDP at which others reach a program."""
     found = (one.listener for one in read_listeners())
-    return frozenset(
-        one.port
-        for one in found
-        if one.protocol.value == "tcp" and not (one.address and one.address.is_loopback)
+    outer = [one for one in found if not (one.address and one.address.is_loopback)]
+    tcp, udp = (
+        frozenset(one.port for one in outer if one.protocol is protocol)
+        for protocol in (Protocol.TCP, Protocol.UDP)
     )
+    return tcp, udp
+
+
+def _listening() -> frozenset[int]:
+    return _ports()[0]
 
 
 def _is_used() -> bool:

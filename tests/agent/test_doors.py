@@ -9,6 +9,7 @@ from swarmlet.model import PortConfig, Protocol
 
 WEB, ADMIN = PortConfig(target=80, published=8080), PortConfig(target=81, published=8081)
 LOGS = PortConfig(target=514, published=514, protocol=Protocol.UDP)
+CALLS = [PortConfig(target=n, published=n, protocol=Protocol.UDP) for n in (10000, 10001)]
 
 
 @pytest.mark.parametrize(
@@ -48,3 +49,22 @@ def test_where_no_port_is_named_the_other_tasks_are_the_measure(
     assert doors.are_open(listening, seconds)
     assert not seconds or not doors.are_open(listening, seconds - 0.1)
     assert bool(doors.missed(listening)) == bool(seconds)
+
+
+@pytest.mark.parametrize(
+    ("published", "exposed", "listening", "seconds"),
+    [
+        ([LOGS], [], {514}, 0.0),
+        ([LOGS], ["601/tcp", "515/udp"], {515}, PATIENCE_WITH_SOME),
+        ([LOGS, *CALLS], [], {514}, 0.0),
+        ([], ["514/udp"], {41873}, PATIENCE_WITH_SOME),
+        ([WEB, LOGS], [], set(), 0.0),
+        ([], ["443/tcp", "443/udp"], set(), 0.0),
+    ],
+)
+def test_one_udp_port_is_waited_for_where_no_tcp_port_says_as_much(
+    published: list[PortConfig], exposed: list[str], listening: set[int], seconds: float
+) -> None:
+    doors = doors_of(published, exposed)
+    assert doors.take_datagrams(listening, seconds)
+    assert not seconds or not doors.take_datagrams(listening, seconds - 0.1)

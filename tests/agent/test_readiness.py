@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from swarmlet.agent import readiness
-from swarmlet.agent.doors import PATIENCE
+from swarmlet.agent.doors import PATIENCE, PATIENCE_WITH_SOME, doors_of
 from swarmlet.agent.entry import Entry
-from swarmlet.agent.readiness import count_ports, wait_unused
-from swarmlet.model import TaskId
+from swarmlet.agent.readiness import await_readiness, count_ports, wait_unused
+from swarmlet.model import ContainerTemplate, TaskId
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status
 
@@ -95,3 +96,22 @@ async def test_the_ports_of_one_task_are_counted_at_a_time(
             for entry in entries:
                 nursery.start_soon(count_ports, supervisor, entry, lambda _: None, turn)
     assert [entry.listens for entry in entries] == [1] * 5
+
+
+async def test_a_server_of_udp_is_open_once_it_has_its_port(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.bind(("0.0.0.0", 0))
+        doors = doors_of([], [f"{server.getsockname()[1]}/udp"])
+
+        async def look(container: Aging, look: Callable[[], object], ended: object) -> object:
+            return look() if container.seconds_up >= 2 else ended
+
+        monkeypatch.setattr(readiness, "_look", look)
+        entry, container = Entry(TaskId("syslog1"), None), cast("Any", Aging())
+        await_readiness(entry, ContainerTemplate(image="syslog"), None, doors)
+        assert entry.observation().opening
+        await readiness._wait_open(entry, container, lambda *_: None)
+    assert 2 <= trio.current_time() < PATIENCE_WITH_SOME
+    assert not entry.observation().opening
