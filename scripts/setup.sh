@@ -181,10 +181,17 @@ lowest_environment() {
   printf '%s' "$wanted" > $stamp
 }
 
+# default_python: the distribution's, where it will do. Users run that one, and it is built with a profile:
+# the tests take a fifth less processor time than with pyenv's.
+default_python() {
+  /usr/bin/python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null &&
+    echo /usr/bin/python3 || echo python3
+}
+
 # virtual_environment [PYTHON]: a venv with this package in it, remade when pyproject.toml changed.
 # The default interpreter's is .venv; another one's is build/venv-NAME.
 virtual_environment() {
-  local python=${1:-python3} stamp
+  local python=${1:-$(default_python)} stamp
   "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
     die "$python is not Python 3.11 or newer: install one, or name it with --python"
   venv=$root/.venv
