@@ -1,8 +1,4 @@
-"""`swarmlet cp | export | commit`: files of containers.
-
-What comes out of a container is a stranger's archive: it is unpacked below the place that was
-named and nowhere else, whatever names and links are in it.
-"""
+"""`swarmlet cp | export | commit`: files of containers."""
 
 from __future__ import annotations
 
@@ -11,27 +7,22 @@ import json
 import os
 import stat
 import sys
-import threading
-from contextlib import contextmanager, suppress
-from posixpath import basename, dirname, join
+from contextlib import suppress
+from posixpath import basename, dirname
 
-from swarmlet.cli.app import App, Failure, Misuse, emit, progress
+from swarmlet.cli.app import App, Failure, Misuse, emit
 from swarmlet.cli.archives import write_archive
 from swarmlet.cli.declare import Choice, argument, command, option, pass_app
 from swarmlet.cli.output import human_size
+from swarmlet.cli.unpacking import fed, reading, unpack
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import tarfile
-    from collections.abc import Callable, Iterator
     from typing import IO, Any
 
 
 STAT_HEADER = "x-docker-container-path-stat"
-FILE = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
-FOLDER = FILE | os.O_DIRECTORY
-#: Seconds for a thread to notice that nobody reads what it writes.
-FEED_PATIENCE = 1.0
 #: Go's os.FileMode.
 IS_FOLDER, IS_LINK = 1 << 31, 1 << 27
 
@@ -108,7 +99,7 @@ def _copy_out(
         return sum(sys.stdout.buffer.write(piece) for piece in pieces)
     folder, name = _where_to(target)
     pieces = app.client.stream("GET", f"/containers/{container}/archive", query={"path": path})
-    with _reading(pieces) as file:
+    with reading(pieces) as file:
         return unpack(file, folder, name or own_name, keep_owners=keep_owners)
 
 
@@ -124,146 +115,6 @@ def _where_to(target: str) -> tuple[str, str]:
     if not os.path.isdir(parent):
         raise Failure(f"invalid output path: directory {parent!r} does not exist")
     return parent, os.path.basename(plain) + ("" if plain == target else "/")
-
-
-def unpack(file: IO[bytes], folder: str, name: str, *, keep_owners: bool) -> int:
-    """Unpack an archive in *folder*, its first name changed to *name*. Raises Failure."""
-    import tarfile
-
-    size = 0
-    keep_owners = keep_owners and os.geteuid() == 0
-    root = os.path.realpath(folder)
-    folders: list[tuple[str, tarfile.TarInfo]] = []
-    try:
-        with tarfile.open(fileobj=file, mode="r|*") as tar:
-            for member in tar:
-                member.name = _renamed(member.name, name)
-                if member.islnk():
-                    member.linkname = _renamed(member.linkname, name)
-                if not keep_owners:
-                    member.mode &= ~(stat.S_ISUID | stat.S_ISGID)  # they meant another owner
-                path = _checked(root, member)
-                if member.ischr() or member.isblk():
-                    progress(f"swarmlet: left out {path}: it is a device node")
-                    continue
-                _place(tar, member, root, path)
-                if keep_owners and not member.islnk():
-                    os.lchown(path, member.uid, member.gid)
-                if member.isdir():
-                    folders.append((path, member))
-                elif member.isfile():
-                    # Last: a change of owner takes these bits away.
-                    _dress(os.open(path, FILE), member)
-                size += member.size
-            for path, member in reversed(folders):
-                with suppress(OSError):
-                    _dress(os.open(path, FOLDER), member)
-    except tarfile.TarError as exc:
-        raise Failure(f"the archive cannot be read: {exc}") from None
-    except OSError as exc:
-        raise Failure(f"{exc.filename or folder}: {exc.strerror}") from None
-    return size
-
-
-def _make_room(path: str) -> None:
-    """Remove what a copy may replace; of this side's folders, devices and sockets it may none."""
-    with suppress(FileNotFoundError):
-        mode = os.lstat(path).st_mode
-        if stat.S_ISREG(mode) or stat.S_ISLNK(mode) or stat.S_ISFIFO(mode):
-            os.unlink(path)
-
-
-def _place(tar: tarfile.TarFile, member: tarfile.TarInfo, root: str, path: str) -> None:
-    if member.isdir():
-        if not os.path.isdir(path):
-            os.mkdir(path, 0o700)
-        return
-    _make_room(path)
-    if member.issym():
-        os.symlink(member.linkname, path)
-    elif member.islnk():
-        os.link(_inside(root, member.linkname), path, follow_symlinks=False)
-    elif member.isfifo():
-        os.mkfifo(path, member.mode & 0o777)
-    else:
-        reader = tar.extractfile(member)
-        assert reader is not None
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
-        with os.fdopen(os.open(path, flags, 0o600), "wb") as out:
-            while data := reader.read(1 << 20):
-                out.write(data)
-
-
-def _dress(file: int, member: tarfile.TarInfo) -> None:
-    """By descriptor, which is closed: a later entry may have made a link of the name."""
-    try:
-        os.fchmod(file, member.mode & 0o7777)
-        os.utime(file, (member.mtime, member.mtime))
-    finally:
-        os.close(file)
-
-
-def _renamed(path: str, name: str) -> str:
-    """Put *name* in the place of the archive's first name, which is empty for a root (`/bin`)."""
-    if not name:
-        return path.lstrip("/")
-    _, slash, rest = path.partition("/")
-    return f"{name}{slash}{rest}"
-
-
-def _checked(root: str, member: tarfile.TarInfo) -> str:
-    path = _inside(root, member.name)
-    if member.name.endswith("/") and not member.isdir():
-        raise Failure(f"{path}: there is no such folder")
-    os.makedirs(os.path.dirname(path), exist_ok=True)
-    return path
-
-
-def _inside(root: str, name: str) -> str:
-    """Where *name* is below *root*, no link on the way followed out of it. Raises Failure."""
-    plain = os.path.normpath(join(root, name))
-    path = join(os.path.realpath(os.path.dirname(plain)), os.path.basename(plain))
-    if plain == root:
-        return root
-    if os.path.commonpath((root, path)) != root or ".." in name.split("/"):
-        raise Failure(f"the archive names {name!r}, which leads out of {root}")
-    return path
-
-
-@contextmanager
-def _reading(pieces: Iterator[bytes]) -> Iterator[IO[bytes]]:
-    """The pieces as a file."""
-    with _fed(lambda out: out.writelines(pieces)) as file:
-        yield file
-        while file.read(1 << 16):
-            pass  # padding behind the archive's end
-
-
-@contextmanager
-def _fed(write: Callable[[IO[bytes]], object]) -> Iterator[IO[bytes]]:
-    """Give a file of what *write* writes meanwhile, in a thread.
-
-    Raises what *write* did: that explains whatever else went wrong.
-    """
-    reader, writer = os.pipe()
-    failures: list[Exception] = []
-
-    def feed() -> None:
-        try:
-            with suppress(BrokenPipeError), os.fdopen(writer, "wb") as out:
-                write(out)
-        except Exception as exc:
-            failures.append(exc)
-
-    thread = threading.Thread(target=feed, daemon=True)
-    thread.start()
-    try:
-        with os.fdopen(reader, "rb") as file:
-            yield file
-    finally:
-        thread.join(FEED_PATIENCE)
-        if failures:
-            raise failures[0]
 
 
 # In.
@@ -288,7 +139,7 @@ def _copy_in(
         raise Failure(f"{source} is a socket: a copy would connect to nothing")
     folder, name = _where_into(app, container, path, source, follow)
     sizes: list[int] = []
-    with _fed(lambda out: sizes.append(pack(out, source, name, follow=follow))) as file:
+    with fed(lambda out: sizes.append(pack(out, source, name, follow=follow))) as file:
         _put(app, container, folder, file, query)
     return sum(sizes)
 

@@ -16,7 +16,8 @@ from hypothesis import strategies as st
 from swarmlet.api.client import Unreachable
 from swarmlet.cli.app import Failure
 from swarmlet.cli.archives import write_archive
-from swarmlet.cli.copying import _reading, pack, split_place, unpack
+from swarmlet.cli.copying import pack, split_place
+from swarmlet.cli.unpacking import reading, unpack
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 
 NAMES = st.sampled_from(
@@ -201,5 +202,5 @@ def test_an_archive_that_breaks_off_says_why(tmp_path: Path) -> None:
         yield archive(("top", tarfile.DIRTYPE, "")).getvalue()[:600]
         raise Unreachable("the answer broke off")
 
-    with pytest.raises(Unreachable, match="broke off"), _reading(pieces()) as file:
+    with pytest.raises(Unreachable, match="broke off"), reading(pieces()) as file:
         unpack(file, str(tmp_path), "top", keep_owners=False)

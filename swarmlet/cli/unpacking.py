@@ -1,0 +1,167 @@
+"""Archives that the command line writes into a folder of its user.
+
+What comes out of a container or a build is a stranger's archive: it is unpacked below the place
+that was named and nowhere else, whatever names and links are in it. Not by tarfile's own
+extraction: Debian 12's Python has none of its filters.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import threading
+from contextlib import contextmanager, suppress
+from posixpath import join
+
+from swarmlet.cli.app import Failure, progress
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    import tarfile
+    from collections.abc import Callable, Iterable, Iterator
+    from typing import IO
+
+FILE = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
+FOLDER = FILE | os.O_DIRECTORY
+#: Seconds for a thread to notice that nobody reads what it writes.
+FEED_PATIENCE = 1.0
+
+
+def unpack(file: IO[bytes], folder: str, name: str, *, keep_owners: bool) -> int:
+    """Unpack an archive in *folder*, its first name changed to *name*. Raises Failure."""
+    import tarfile
+
+    size = 0
+    keep_owners = keep_owners and os.geteuid() == 0
+    root = os.path.realpath(folder)
+    folders: list[tuple[str, tarfile.TarInfo]] = []
+    try:
+        with tarfile.open(fileobj=file, mode="r|*") as tar:
+            for member in tar:
+                member.name = _renamed(member.name, name)
+                if member.islnk():
+                    member.linkname = _renamed(member.linkname, name)
+                if not keep_owners:
+                    member.mode &= ~(stat.S_ISUID | stat.S_ISGID)  # they meant another owner
+                path = _checked(root, member)
+                if member.ischr() or member.isblk():
+                    progress(f"swarmlet: left out {path}: it is a device node")
+                    continue
+                _place(tar, member, root, path)
+                if keep_owners and not member.islnk():
+                    os.lchown(path, member.uid, member.gid)
+                if member.isdir():
+                    folders.append((path, member))
+                elif member.isfile():
+                    # Last: a change of owner takes these bits away.
+                    _dress(os.open(path, FILE), member)
+                size += member.size
+            for path, member in reversed(folders):
+                with suppress(OSError):
+                    _dress(os.open(path, FOLDER), member)
+    except tarfile.TarError as exc:
+        raise Failure(f"the archive cannot be read: {exc}") from None
+    except OSError as exc:
+        raise Failure(f"{exc.filename or folder}: {exc.strerror}") from None
+    return size
+
+
+def _make_room(path: str) -> None:
+    """Remove what a copy may replace; of this side's folders, devices and sockets it may none."""
+    with suppress(FileNotFoundError):
+        mode = os.lstat(path).st_mode
+        if stat.S_ISREG(mode) or stat.S_ISLNK(mode) or stat.S_ISFIFO(mode):
+            os.unlink(path)
+
+
+def _place(tar: tarfile.TarFile, member: tarfile.TarInfo, root: str, path: str) -> None:
+    if member.isdir():
+        if not os.path.isdir(path):
+            os.mkdir(path, 0o700)
+        return
+    _make_room(path)
+    if member.issym():
+        os.symlink(member.linkname, path)
+    elif member.islnk():
+        os.link(_inside(root, member.linkname), path, follow_symlinks=False)
+    elif member.isfifo():
+        os.mkfifo(path, member.mode & 0o777)
+    else:
+        reader = tar.extractfile(member)
+        assert reader is not None
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
+        with os.fdopen(os.open(path, flags, 0o600), "wb") as out:
+            while data := reader.read(1 << 20):
+                out.write(data)
+
+
+def _dress(file: int, member: tarfile.TarInfo) -> None:
+    """By descriptor, which is closed: a later entry may have made a link of the name."""
+    try:
+        os.fchmod(file, member.mode & 0o7777)
+        os.utime(file, (member.mtime, member.mtime))
+    finally:
+        os.close(file)
+
+
+def _renamed(path: str, name: str) -> str:
+    """Put *name* in the place of the archive's first name, which is empty for a root (`/bin`)."""
+    if not name:
+        return path.lstrip("/")
+    _, slash, rest = path.partition("/")
+    return f"{name}{slash}{rest}"
+
+
+def _checked(root: str, member: tarfile.TarInfo) -> str:
+    path = _inside(root, member.name)
+    if member.name.endswith("/") and not member.isdir():
+        raise Failure(f"{path}: there is no such folder")
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    return path
+
+
+def _inside(root: str, name: str) -> str:
+    """Where *name* is below *root*, no link on the way followed out of it. Raises Failure."""
+    plain = os.path.normpath(join(root, name))
+    path = join(os.path.realpath(os.path.dirname(plain)), os.path.basename(plain))
+    if plain == root:
+        return root
+    if os.path.commonpath((root, path)) != root or ".." in name.split("/"):
+        raise Failure(f"the archive names {name!r}, which leads out of {root}")
+    return path
+
+
+@contextmanager
+def reading(pieces: Iterable[bytes]) -> Iterator[IO[bytes]]:
+    """The pieces as a file."""
+    with fed(lambda out: out.writelines(pieces)) as file:
+        yield file
+        while file.read(1 << 16):
+            pass  # padding behind the archive's end
+
+
+@contextmanager
+def fed(write: Callable[[IO[bytes]], object]) -> Iterator[IO[bytes]]:
+    """Give a file of what *write* writes meanwhile, in a thread.
+
+    Raises what *write* did: that explains whatever else went wrong.
+    """
+    reader, writer = os.pipe()
+    failures: list[Exception] = []
+
+    def feed() -> None:
+        try:
+            with suppress(BrokenPipeError), os.fdopen(writer, "wb") as out:
+                write(out)
+        except Exception as exc:
+            failures.append(exc)
+
+    thread = threading.Thread(target=feed, daemon=True)
+    thread.start()
+    try:
+        with os.fdopen(reader, "rb") as file:
+            yield file
+    finally:
+        thread.join(FEED_PATIENCE)
+        if failures:
+            raise failures[0]
