@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import tarfile
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -239,9 +238,10 @@ async def test_a_daemon_that_ends_at_once_is_reported_with_its_last_words(lab: L
 @pytest.mark.level4
 async def test_the_image_serves_who_answers_and_who_asks(lab: Lab, tmp_path: Path) -> None:
     h1, h2 = lab.hosts
-    with tarfile.open(write_rootfs(tmp_path / "image.tar")) as tar:
-        tar.extractall(tmp_path / "root", filter="fully_trusted")
-    chroot = ("chroot", str(tmp_path / "root"))
+    root = tmp_path / "root"
+    root.mkdir()
+    await trio.run_process(["tar", "-xf", write_rootfs(tmp_path / "image.tar"), "-C", root])
+    chroot = ("chroot", str(root))
     await h1.popen(*chroot, "httpd", "-f", "-p", "80", "-h", "/www")
     url = f"http://{h1.address}/"
     said = await eventually(lambda: lab.client("curl", "--silent", url))

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import os
-import tarfile
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
-from typing import IO, Any, cast
+from typing import Any
 
 from swarmlet.cli.app import App, Failure, Misuse
 from swarmlet.cli.archives import write_archive
+from swarmlet.cli.unpacking import reading, unpack
 
 KINDS = ("image", "docker", "oci", "tar", "local")
 
@@ -76,41 +75,10 @@ def _remove_nameless(app: App, image: str) -> None:
         app.client.delete(f"/images/{image}")
 
 
-class _Pieces:
-    """What comes piece by piece, as a file."""
-
-    def __init__(self, pieces: Iterable[bytes]) -> None:
-        self._pieces = iter(pieces)
-        self._rest = b""
-
-    def read(self, size: int) -> bytes:
-        while len(self._rest) < size and (piece := next(self._pieces, b"")):
-            self._rest += piece
-        found, self._rest = self._rest[:size], self._rest[size:]
-        return found
-
-
 def _unpack(pieces: Iterable[bytes], folder: str) -> None:
-    """Unpack what this user may have: files are theirs, and nothing leads out of *folder*."""
-    file = cast(IO[bytes], _Pieces(pieces))
     try:
         os.makedirs(folder, exist_ok=True)
-        with tarfile.open(fileobj=file, mode="r|") as tar:
-            for entry in tar:
-                if entry.isdev():
-                    continue
-                entry.uid, entry.gid, entry.uname, entry.gname = os.getuid(), os.getgid(), "", ""
-                if not entry.isdir():
-                    _make_room(folder, entry.name)
-                tar.extract(entry, folder, filter="tar")
-    except (OSError, tarfile.TarError) as exc:
-        raise Failure(f"{folder}: {getattr(exc, 'strerror', None) or exc}") from None
-
-
-def _make_room(folder: str, name: str) -> None:
-    """Remove what an earlier build left as *name*: tarfile would follow a link there."""
-    above, own = os.path.split(name.lstrip("/"))
-    root, parent = os.path.realpath(folder), os.path.realpath(os.path.join(folder, above))
-    if os.path.commonpath([root, parent]) == root:
-        with suppress(OSError):  # if it is in the way, the extraction says so
-            os.unlink(os.path.join(parent, own))
+    except OSError as exc:
+        raise Failure(f"{folder}: {exc.strerror}") from None
+    with reading(pieces) as file:
+        unpack(file, folder, "", keep_owners=False)

@@ -38,6 +38,6 @@ def test_a_file_takes_the_place_of_a_link(tmp_path: Path, outside: Path) -> None
 
 @pytest.mark.parametrize("name", ["link/file", "../outside/file"])
 def test_nothing_outside_is_replaced(tmp_path: Path, outside: Path, name: str) -> None:
-    with pytest.raises(Failure, match="outside the destination"):
+    with pytest.raises(Failure, match="which leads out of"):
         _unpack([tar_of(symlink("link", str(outside)), (name, b"new"))], str(tmp_path / "out"))
     assert (outside / "file").read_text() == "mine"

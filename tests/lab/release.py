@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import compileall
-import io
 import shutil
 import subprocess
-import tarfile
 from pathlib import Path
 
 from tests.lab.host import Host
@@ -23,8 +21,8 @@ def export(commit: str, folder: Path) -> None:
     if done.returncode:
         said = done.stderr.decode(errors="replace").strip()
         raise LabError(f"git cannot export {commit}: {said}")
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as tar:
-        tar.extractall(folder, filter="data")
+    folder.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "-xC", str(folder)], input=done.stdout, check=True)
 
 
 def install(host: Host, source: Path = ROOT) -> None:
