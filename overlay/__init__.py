@@ -123,8 +123,9 @@ When a host leaves: stop run(), then `await reconciler.remove_all()`.
 """
 
 from overlay.names import NameView, views
-from overlay.reconciler import NotConverged, Reconciler, Statistics
+from overlay.reconciler import Reconciler, Statistics
 from overlay.resolver import Resolver, ResolverStatistics
+from overlay.steps import NotConverged
 
 __all__ = [
     "NameView",

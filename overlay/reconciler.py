@@ -35,9 +35,10 @@ from overlay.naming import Naming
 from overlay.netns import run_in_netns
 from overlay.nftables import has_legacy_tables, has_others
 from overlay.notices import Notices
-from overlay.plan import Create, Operation, doubtful, plan, touched
-from overlay.resources import HOST, Namespace, Resource, Ruleset, Sysctl
+from overlay.plan import Operation, doubtful, plan
+from overlay.resources import HOST, Resource
 from overlay.shortcuts import can_cut_short
+from overlay.steps import NotConverged, apply_blindly, describe, look_and_mend
 from overlay.topology import (
     IPV6_EXTRA_BYTES,
     MTU_BYTES_MIN,
@@ -60,51 +61,12 @@ NOTICE_SECONDS = 0.5
 #: in the background, and its VNI is free only then). Without refusals the first look finds work,
 #: the second perhaps what went with a link that was made again, the third nothing.
 ATTEMPT_PAUSES = (0.0, 0.05, 0.2, 0.5, 1.0)
-#: Operations that an error or a log line names.
-NAMED_MAX = 3
 #: /proc/self is the process: in a thread that wandered off, too.
 OWN_NAMESPACE = Path("/proc/self/ns/net")
 #: What Linux gives an Ethernet interface, until the real one is found.
 UNDERLAY_MTU_BYTES = 1500
 #: The kernel accepts no more for the links that we make (ETH_MAX_MTU); loopback has 65,536.
 LINK_MTU_BYTES_MAX = 65_535
-
-
-class NotConverged(Exception):
-    """The kernel is not as wanted: what differs still, and what it said.
-
-    What is not named here is as wanted: one broken sandbox keeps no other from its network.
-    """
-
-    def __init__(self, operations: list[Operation], failures: list[Failure]) -> None:
-        self.operations = tuple(operations)
-        self.failures = tuple(failures)
-        reasons = [f"{_describe(f.operation)}: {f.reason}" for f in failures[:NAMED_MAX]]
-        waiting = [_describe(operation) for operation in operations[:NAMED_MAX]]
-        super().__init__(
-            f"{len(operations)} differences remain in the network ({'; '.join(reasons or waiting)})"
-        )
-
-    @property
-    def namespaces(self) -> frozenset[str]:
-        """Where something differs: ids of sandboxes, HOST, or an overlay's namespace."""
-        return frozenset(operation.resource.namespace for operation in self.operations)
-
-    @property
-    def misconfigured(self) -> dict[str, str]:
-        """Namespaces for which a sysctl is wanted with a value that cannot be set, and which."""
-        invalid = (failure.operation.resource for failure in self.failures if failure.is_invalid)
-        return {
-            one.namespace: f"the kernel does not take {one.value} for net/{one.name}"
-            for one in invalid
-            if isinstance(one, Sysctl)
-        }
-
-    @property
-    def lacks_ports(self) -> bool:
-        """Whether the host's own rules differ, which are what leads published ports anywhere."""
-        resources = (operation.resource for operation in self.operations)
-        return any(isinstance(r, Ruleset) and r.namespace == HOST for r in resources)
 
 
 @dataclass(frozen=True, slots=True)
@@ -406,7 +368,7 @@ class Reconciler:
         if operations and wish.topology is None:
             self._counts["healed"] += len(operations)
             logger.warning(
-                "network healed operations=%d first=%s", len(operations), _describe(operations[0])
+                "network healed operations=%d first=%s", len(operations), describe(operations[0])
             )
         return None
 
@@ -484,7 +446,7 @@ class Reconciler:
         if not operations:
             return [], unsure
         started = trio.current_time()
-        refused = await self._in_kernel(partial(_apply, operations, self._leeway))
+        refused = await self._in_kernel(partial(apply_blindly, operations, self._leeway))
         self._counts["passes"] += 1
         self._last_pass_seconds = trio.current_time() - started
         return operations, unsure | refused | doubtful(operations)
@@ -521,7 +483,7 @@ class Reconciler:
             may_pass = any(f.operation.resource.namespace not in hopeless for f in failures)
             await trio.sleep(pause if may_pass else 0)
             started = trio.current_time()
-            step = partial(_step, wanted, scope, self._leeway)
+            step = partial(look_and_mend, wanted, scope, self._leeway)
             operations, failures = await self._in_kernel(step)
             self._counts["passes"] += 1
             self._last_pass_seconds = trio.current_time() - started
@@ -557,44 +519,3 @@ async def _wait_granted(wish: _Wish) -> None:
     await wish.done.wait()
     if wish.error is not None:
         raise wish.error
-
-
-def _step(
-    wanted: frozenset[Resource], scope: frozenset[str] | None, leeway: Leeway, kernel: Pass
-) -> tuple[list[Operation], list[Failure]]:
-    """Look, and do what differs; what differed is returned, and what was refused.
-
-    In a namespace that cannot be read nothing is changed; it can still be removed.
-    """
-    found = kernel.read(wanted, scope)
-    if skipped := kernel.unread:
-        wanted, found = (
-            frozenset(r for r in some if isinstance(r, Namespace) or r.namespace not in skipped)
-            for some in (wanted, found)
-        )
-    operations = plan(wanted, found)
-    if operations and leeway.notes:
-        leeway.begin(operations)
-        operations = plan(wanted, leeway.excuse(wanted, found))
-    if not kernel.unread:
-        return operations, kernel.apply(operations)
-    gone = {operation.resource for operation in operations}
-    unread = [
-        Failure(Create(namespace), reason)
-        for name, reason in kernel.unread.items()
-        if (namespace := Namespace(name)) not in gone
-    ]
-    return operations + [f.operation for f in unread], kernel.apply(operations) + unread
-
-
-def _apply(operations: list[Operation], leeway: Leeway, kernel: Pass) -> frozenset[str]:
-    """Do *operations*, and return the namespaces in which that may have gone wrong."""
-    leeway.begin(operations)
-    failures = kernel.apply(operations)
-    return frozenset(kernel.doubted).union(*(touched(f.operation.resource) for f in failures))
-
-
-def _describe(operation: Operation) -> str:
-    resource = operation.resource
-    name = " ".join(str(part) for part in resource.key if part != HOST)
-    return f"{type(operation).__name__.lower()} {name}"
