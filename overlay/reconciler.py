@@ -56,6 +56,8 @@ HEAL_SECONDS = 30.0
 #: Seconds from one look for which the kernel has given notice to the next: a firewall is loaded in
 #: many steps, and some program may change it for ever.
 NOTICE_SECONDS = 0.5
+#: Seconds until notices are asked for again, after the kernel would not give them.
+NOTICES_AGAIN_SECONDS = 30.0
 #: Looks at the kernel for one wish, and seconds before each of them if the kernel refused
 #: something at the one before: it may still be busy with what is gone (a namespace is taken apart
 #: in the background, and its VNI is free only then). Without refusals the first look finds work,
@@ -168,24 +170,35 @@ class Reconciler:
     ) -> None:
         """Look at the whole kernel soon after another program has changed what is ours there."""
         subscribe = partial(run_in_netns, self._host, partial(Notices, self._naming))
-        try:
-            with await self._in_thread(subscribe) as notices:
-                self._notices = notices
+        has_started, said = False, ""
+        while True:
+            try:
+                with await self._in_thread(subscribe) as notices:
+                    self._notices = notices
+                    if has_started:
+                        self._next_wish().everything = True  # for what was not told meanwhile
+                    else:
+                        has_started = True
+                        task_status.started()
+                    await self._heed(notices)
+            except Exception as exc:
+                if (reason := self._memory.faults.reason_of(exc, "notices")) != said:
+                    logger.warning("no notices of the network reason=%s", said := reason)
+            finally:
+                self._notices = None
+            if not has_started:
+                has_started = True
                 task_status.started()
-                while True:
-                    await notices.wait()
-                    async with self._changing:
-                        told = notices.read()
-                    if told.rules or told.others:
-                        self._next_wish().everything = True
-                        await trio.sleep(NOTICE_SECONDS)
-        except Exception as exc:
-            reason = self._memory.faults.reason_of(exc, "notices")
-            logger.warning("no notices of the network reason=%s", reason)
-            if self._notices is None:  # else it has started already
-                task_status.started()
-        finally:
-            self._notices = None
+            await trio.sleep(NOTICES_AGAIN_SECONDS)
+
+    async def _heed(self, notices: Notices) -> None:
+        while True:
+            await notices.wait()
+            async with self._changing:
+                told = notices.read()
+            if told.rules or told.others:
+                self._next_wish().everything = True
+                await trio.sleep(NOTICE_SECONDS)
 
     async def _expect_firewall(self) -> None:
         """Look for a first firewall of iptables-legacy, of which the kernel gives no notice."""
@@ -193,7 +206,7 @@ class Reconciler:
             await trio.sleep(NOTICE_SECONDS)
             if self._designer.tracks_vxlan or self._topology is None:
                 continue
-            with suppress(OSError):
+            with suppress(OSError, RuntimeError):  # the latter: no thread is to be had
                 # A daemon is in the namespace already: threads would cost it 0.4 % of a core.
                 if self._host == OWN_NAMESPACE:
                     is_there = has_legacy_tables()
@@ -227,11 +240,16 @@ class Reconciler:
             return
         if not wish.error and (wish.again or not wish.operations):
             return  # nothing was changed here, or all is well again: _follow_notices() sees to it
-        told = self._notices.read()
-        if wish.error:
-            return  # it is tried again in any case
-        if not (told.others or (told.rules and not await self._in_kernel(Pass.has_own_rules))):
-            return
+        try:
+            told = self._notices.read()
+            if wish.error:
+                return  # it is tried again in any case
+            if not (told.others or (told.rules and not await self._in_kernel(Pass.has_own_rules))):
+                return
+        except Exception as exc:
+            self._memory.faults.reason_of(exc, "notices")  # anything may have been told
+            if wish.error:
+                return
         if self._unsure is not None:
             self._unsure |= {HOST}
         if self._wish is None:

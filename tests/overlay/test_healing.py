@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 import trio
 
 from overlay import NotConverged, netns
+from overlay.notices import Notices, Told
 from overlay.reconciler import ATTEMPT_PAUSES, NOTICE_SECONDS
 from overlay.topology import Topology
 from tests.lab import eventually
@@ -267,3 +269,29 @@ async def test_nothing_is_left_of_a_host_that_leaves(tmp_path: Path) -> None:
         assert sorted(host.run_dir.rglob("*")) == files
         await host.reconciler.remove_all()
         assert picture(host) == before
+
+
+@pytest.mark.parametrize("failure", [OSError(errno.ENOMEM, "no memory"), RuntimeError("no thread")])
+async def test_notices_that_cannot_be_read_end_nothing_and_come_again(
+    lab: Lab, host: Host, monkeypatch: pytest.MonkeyPatch, failure: Exception
+) -> None:
+    monkeypatch.setattr("overlay.reconciler.NOTICES_AGAIN_SECONDS", 0.0)
+    readers = set()
+
+    def refuse(notices: Notices) -> Told:
+        readers.add(trio.lowlevel.current_task())
+        raise failure
+
+    async with reconciling(host):
+        await host.reconciler.converge(wanted(lab, host))
+        await rest_until_told(host)
+        before = picture(host)
+        with monkeypatch.context() as patch:
+            patch.setattr(Notices, "read", refuse)
+            run_in(host.namespace, "nft", "flush", "ruleset")
+            await host.reconciler.heal()
+            # The loop that makes changes, and the one that waits for notices.
+            await eventually(lambda: len(readers), until=lambda count: count == 2)
+        await rest(host)
+        run_in(host.namespace, "nft", "flush", "ruleset")
+        await eventually(lambda: picture(host), until=lambda now: now == before)
