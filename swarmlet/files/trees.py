@@ -59,6 +59,16 @@ def remove_tree(path: str | os.PathLike[str]) -> None:
         _let_go(removed)
 
 
+def remove_all(path: str | os.PathLike[str]) -> None:
+    """Remove a file, a link, or a folder with all in it, if it is there. Raises OSError."""
+    try:
+        os.unlink(path)
+    except FileNotFoundError:
+        pass
+    except IsADirectoryError:
+        remove_tree(path)
+
+
 def _is_removed(path: str | os.PathLike[str], folder: int | None = None) -> bool:
     """Remove the folder *path* if it is empty."""
     try:

@@ -29,7 +29,7 @@ from overlay import passage
 from overlay.naming import MARK_BASE, MARK_MASK
 from overlay.nftables import Nft, open_nft
 from overlay.savedsettings import SavedSettings
-from swarmlet.files.trees import remove_tree
+from swarmlet.files.trees import remove_all
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from swarmlet.runtime.state import read_state
@@ -152,10 +152,7 @@ def remove_folder(
     for path in entries_in(folder.resolve(), names):
         if not any(is_within(mount, (f"{path}/",)) for mount in mounts):
             with contextlib.suppress(OSError):  # what stays is named below
-                if path.is_dir() and not path.is_symlink():
-                    remove_tree(path)
-                else:
-                    path.unlink()
+                remove_all(path)
     if left := entries_in(folder, names):
         return [str(path) for path in left]
     if others := names_in(folder):

@@ -73,11 +73,11 @@ from swarmlet.agent.standalone.rootfs import (
     Stored,
     Subject,
 )
-from swarmlet.agent.standalone.store import remove_all
 from swarmlet.agent.standalone.table import Table
 from swarmlet.agent.standalone.volumefill import fill_volume, refusing_to_be_filled, settle
 from swarmlet.agent.standalone.volumes import Volumes, check_name
 from swarmlet.fields.paths import plain_path
+from swarmlet.files.trees import remove_all
 from swarmlet.images.errors import BlobNotFound, ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore

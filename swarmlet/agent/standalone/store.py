@@ -11,7 +11,6 @@ from typing import TypeVar
 
 from swarmlet.codec import BadMessage, pack, unpack_untrusted
 from swarmlet.files.durable import is_damage, write_atomically
-from swarmlet.files.trees import remove_tree
 
 R = TypeVar("R")
 
@@ -59,11 +58,3 @@ def read_record(path: Path, cls: type[R]) -> R | None:
         return unpack_untrusted(cls, data[len(_HEAD) :])
     except BadMessage as exc:
         raise DamagedRecord(f"{path} is damaged ({exc}): put a copy back, or remove it") from exc
-
-
-def remove_all(path: Path) -> None:
-    """Remove a file or a folder with all in it, whatever a container made of it. Raises OSError."""
-    if path.is_symlink() or not path.is_dir():
-        path.unlink(missing_ok=True)
-    else:
-        remove_tree(path)

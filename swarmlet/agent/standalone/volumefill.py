@@ -29,7 +29,7 @@ from swarmlet.agent.standalone.rootfs import (
     open_in,
     set_mode,
 )
-from swarmlet.agent.standalone.store import remove_all
+from swarmlet.files.trees import remove_all
 from swarmlet.images.files import sync_file_system
 from swarmlet.images.placing import keeps_xattr
 from swarmlet.runtime.subpath import part_of

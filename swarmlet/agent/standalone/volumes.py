@@ -29,12 +29,11 @@ from swarmlet.agent.standalone.records import VolumeRecord
 from swarmlet.agent.standalone.store import (
     DamagedRecord,
     read_record,
-    remove_all,
     write_record,
 )
 from swarmlet.agent.volumeoptions import FileSystem, read_options, read_size
 from swarmlet.files.durable import sync_folder
-from swarmlet.files.trees import size_of
+from swarmlet.files.trees import remove_all, size_of
 from swarmlet.runtime import quota
 
 RECORD, DATA = "volume", "_data"
