@@ -20,6 +20,7 @@ from swarmlet.agent.imaging import Images
 from swarmlet.agent.journal import Journal
 from swarmlet.agent.link import Link, ReachNode
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.remains import by_task
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.storing import Storing
@@ -43,6 +44,9 @@ from swarmlet.session import (
 from swarmlet.transport import FrameStream, Peer
 
 logger = logging.getLogger(__name__)
+
+#: Seconds for which running tasks wait for a manager's word, if the journal is lost.
+UNTOLD_PATIENCE = 60.0
 
 
 class Agent:
@@ -80,6 +84,10 @@ class Agent:
         self._welcomed = welcomed
         self._other_managers = other_managers
         self._receiver = Receiver(journal.load_assignment())
+        self._supervisor = supervisor
+        self._is_told = trio.Event()  # what is to run here, now or before this start
+        if self._receiver.current.remembered:
+            self._is_told.set()
         self._receiving = trio.Lock()
         self._storing = Storing(journal, self._receiver.current)
         self.images = Images(images, node, dial_sync, distance)
@@ -122,9 +130,10 @@ class Agent:
         async with trio.open_nursery() as nursery:
             self.network.join(self._node, self._address, self.link.poke)
             self._spread(self.assignment)
-            await self.worker.adopt(self.assignment)
-            self.network.open()
-            await nursery.start(self.worker.run)
+            if self._is_told.is_set() or not self._has_running_tasks():
+                await nursery.start(self._work)
+            else:
+                nursery.start_soon(self._work_when_told)
             nursery.start_soon(self.link.run)
             nursery.start_soon(self._boundary.keep_up, self._storing.run)
             nursery.start_soon(self._tell_of_images)
@@ -135,6 +144,26 @@ class Agent:
                 self._boundary,
             )
             task_status.started()
+
+    async def _work(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        await self.worker.adopt(self.assignment)
+        self.network.open()
+        await self.worker.run(task_status=task_status)
+
+    async def _work_when_told(self) -> None:
+        """Leave containers and network as they are until a manager says what is to run here.
+
+        The journal is lost, and by an empty assignment all would end. Not for ever: names are not
+        answered meanwhile, nor can any container start, and the managers replace a silent node's.
+        """
+        logger.warning("tasks run on until a manager tells of them seconds=%d", UNTOLD_PATIENCE)
+        with trio.move_on_after(UNTOLD_PATIENCE):
+            await self._is_told.wait()
+        await self._work()
+
+    def _has_running_tasks(self) -> bool:
+        of_tasks = by_task(self._supervisor.containers.values()).values()
+        return any(state.status.running for states in of_tasks for state in states)
 
     @property
     def needed_images(self) -> frozenset[str]:
@@ -180,6 +209,7 @@ class Agent:
                 self.worker.assign(current)
             else:
                 self.network.renumber(current)
+            self._is_told.set()
             return piece.index
 
     def _spread(self, assignment: Assignment) -> None:

@@ -10,7 +10,8 @@ nothing changes.
 Bodies are sealed with the node's storage key, bound to their table and id.
 
 A file that power cuts or a worn card have damaged is put aside, and the node begins with an empty
-one: a manager tells it all of this again, and a person may be a day's drive away.
+one: a manager tells it all of this again, and a person may be a day's drive away. If the damage
+shows while the file is in use, the new one gets all that the old one had.
 """
 
 from __future__ import annotations
@@ -18,17 +19,21 @@ from __future__ import annotations
 import logging
 import sqlite3
 import threading
+from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Protocol
 
 from swarmlet.agent.assignment import Assignment, Difference, load
-from swarmlet.files.durable import sync_file, sync_folder
+from swarmlet.files.durable import is_damage, sync_file, sync_folder
+from swarmlet.files.trees import remove_all
 from swarmlet.session import ItemKey, Kind
 
 logger = logging.getLogger(__name__)
 
 FORMAT = 1
+#: What is beyond is no newer release's, but a damaged number.
+FORMAT_MAX = 100
 _TABLES = f"""
     BEGIN;
     CREATE TABLE meta (name TEXT PRIMARY KEY, value BLOB) WITHOUT ROWID;
@@ -38,7 +43,11 @@ _TABLES = f"""
 """
 #: sqlite checkpoints its WAL at so many pages (4 KiB): the file stays small on an SD card.
 WAL_PAGES_MAX = 64
-
+#: What sqlite says when the disk refuses, and of all that is no fault of the file's contents.
+_REFUSALS = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR)
+_OF_THE_HOST = (*_REFUSALS, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_NOMEM)
+#: Numbers that are part of the assignment.
+_POSITION = ("epoch", "index")
 
 _KINDS = {kind.value for kind in Kind}
 
@@ -65,15 +74,18 @@ class Journal:
         """Raises OSError: the disk, or a newer release's file."""
         self._path = path
         self._seal = seal
+        # What a new file is to get if this one turns out damaged.
         self._numbers: dict[str, int] = {}
+        self._assignment = Assignment()
+        self._damage: Exception | None = None  # until that is done
         #: One transaction at a time: assignments are stored in a thread, numbers where they arise.
         self._alone = threading.Lock()
         self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
             self._db = self._open()
-        except sqlite3.OperationalError as exc:
-            raise OSError(f"{path} cannot be opened: {exc}; see to the disk") from exc
-        except sqlite3.DatabaseError as exc:
+        except (sqlite3.DatabaseError, ValueError) as exc:
+            if not (_is_of_contents(exc) or any(map(_is_unreadable, files_of(path)[:2]))):
+                raise OSError(f"{path} cannot be opened: {exc}; see to the disk") from exc
             self._begin_anew(exc)
 
     def _open(self) -> sqlite3.Connection:
@@ -92,13 +104,18 @@ class Journal:
             if found != "ok":
                 raise sqlite3.DatabaseError(found)
             (version,) = db.execute("PRAGMA user_version").fetchone()
-            if version not in (0, FORMAT):
+            if not 0 <= version <= FORMAT_MAX:
+                raise sqlite3.DatabaseError(f"there is no format {version}")
+            if version > FORMAT:
                 raise NewerJournal(
                     f"{self._path} has format {version}, this release reads {FORMAT}: "
-                    "start the newer release again"
+                    "start the newer release again, or remove the file if there was none"
                 )
             if version == 0:
                 db.executescript(_TABLES)
+            for name, value in db.execute("SELECT name, value FROM meta").fetchall():
+                if isinstance(name, str) and name not in _POSITION:
+                    self._numbers[name] = _number(value)
         except BaseException:
             db.close()
             raise
@@ -115,12 +132,22 @@ class Journal:
         sync_folder(self._path.parent)
 
     def _begin_anew(self, reason: Exception) -> None:
-        """Put the damaged file aside, in the place of an earlier one."""
-        kept = self._path.with_name(f"{self._path.name}.damaged")
-        logger.error("journal damaged, started a new one kept=%s reason=%s", kept, reason)
-        self._path.replace(kept)
-        self._path.with_name(f"{self._path.name}-wal").unlink(missing_ok=True)
-        self._db = self._open()
+        """Put the damaged file aside, in the place of an earlier one. Raises OSError."""
+        path, wal, kept = files_of(self._path)
+        if path.exists():  # else an earlier try came so far
+            remove_all(kept)
+            path.replace(kept)
+            logger.error("journal damaged, started a new one kept=%s reason=%s", kept, reason)
+        remove_all(wal)
+        try:
+            self._db = self._open()
+            with _Transaction(self._db):
+                for name, value in list(self._numbers.items()):
+                    self._set(name, value)
+                self._put(self._assignment, Difference(self._assignment.items, frozenset()))
+        except (sqlite3.DatabaseError, JournalRefused) as exc:
+            remove_all(path)
+            raise OSError(f"{path} cannot be made: {exc}; see to the disk") from exc
 
     def close(self) -> None:
         self._db.close()
@@ -135,11 +162,13 @@ class Journal:
                 if kind in _KINDS:  # else a newer release stored it
                     context = f"item/{kind}/{id_}".encode()
                     items[ItemKey(Kind(kind), id_)] = self._seal.open_untrusted(body, context)
-        except (ValueError, sqlite3.DatabaseError) as exc:  # another key's, or a damaged row
+            epoch, index = map(self.number, _POSITION)
+        except (ValueError, TypeError, sqlite3.DatabaseError) as exc:  # another key's, or damaged
             self._db.close()
             self._begin_anew(exc)
             return Assignment()
-        return load(self.number("epoch"), self.number("index"), items)
+        self._assignment = load(epoch, index, items)
+        return self._assignment
 
     def store_assignment(self, assignment: Assignment, difference: Difference) -> None:
         """Make the disk agree with *assignment*, which *difference* led to.
@@ -147,37 +176,37 @@ class Journal:
         Raises:
             JournalRefused: there is no room.
         """
-        with self._transaction():
-            self._db.executemany(
-                "INSERT OR REPLACE INTO item VALUES (?, ?, ?)",
-                (
-                    (key.kind.value, key.id, self._sealed(f"item/{key.kind.value}/{key.id}", body))
-                    for key, body in difference.puts.items()
-                ),
-            )
-            self._db.executemany(
-                "DELETE FROM item WHERE kind = ? AND id = ?",
-                ((key.kind.value, key.id) for key in difference.removes),
-            )
-            self._set("epoch", assignment.epoch)
-            self._set("index", assignment.index)
+        self._assignment = assignment
+        self._write(lambda: self._put(assignment, difference))
+
+    def _put(self, assignment: Assignment, difference: Difference) -> None:
+        self._db.executemany(
+            "INSERT OR REPLACE INTO item VALUES (?, ?, ?)",
+            (
+                (key.kind.value, key.id, self._sealed(f"item/{key.kind.value}/{key.id}", body))
+                for key, body in difference.puts.items()
+            ),
+        )
+        self._db.executemany(
+            "DELETE FROM item WHERE kind = ? AND id = ?",
+            ((key.kind.value, key.id) for key in difference.removes),
+        )
+        self._set("epoch", assignment.epoch)
+        self._set("index", assignment.index)
 
     # Small things.
 
     def number(self, name: str) -> int:
-        if name in self._numbers:
-            return self._numbers[name]
+        if name not in _POSITION:
+            return self._numbers.get(name, 0)
         row = self._db.execute("SELECT value FROM meta WHERE name = ?", (name,)).fetchone()
-        with suppress(ValueError, TypeError):  # none, or a damaged one: as in a new journal
-            return int(row[0])
-        return 0
+        return _number(row[0]) if row else 0
 
     def set_number(self, name: str, value: int) -> None:
         """A full disk is borne: the number holds until this process ends."""
         self._numbers[name] = value
         try:
-            with self._transaction():
-                self._set(name, value)
+            self._write(lambda: self._set(name, value))
         except JournalRefused as exc:
             logger.warning("number not stored name=%s value=%d reason=%s", name, value, exc)
 
@@ -190,39 +219,69 @@ class Journal:
     def _set(self, name: str, value: int) -> None:
         self._db.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (name, str(value)))
 
-    def _transaction(self) -> _Transaction:
-        return _Transaction(self._db, self._alone)
+    def _write(self, change: Callable[[], None]) -> None:
+        """Make *change* in one transaction; a damaged file is written anew, with the change."""
+        with self._alone:
+            if self._damage is None:
+                try:
+                    with _Transaction(self._db):
+                        return change()
+                except sqlite3.DatabaseError as exc:
+                    if not _is_of_contents(exc):
+                        raise
+                    self._damage = exc
+            self._db.close()
+            try:
+                self._begin_anew(self._damage)
+            except OSError as exc:
+                raise JournalRefused(str(exc)) from exc
+            self._damage = None
 
     def _sealed(self, context: str, body: bytes) -> bytes:
         return self._seal.seal(body, context.encode())
 
 
+def files_of(journal: Path) -> tuple[Path, Path, Path]:
+    """The *journal* itself, sqlite's log of it, and where a damaged one is kept."""
+    return journal, Path(f"{journal}-wal"), Path(f"{journal}.damaged")
+
+
+def _number(stored: str) -> int:
+    with suppress(ValueError, TypeError):  # a damaged one is as in a new journal
+        return int(stored)
+    return 0
+
+
+def _is_of_contents(failure: Exception) -> bool:
+    """Whether sqlite has failed for what is in the file."""
+    code = getattr(failure, "sqlite_errorcode", 0) & 0xFF
+    return code not in _OF_THE_HOST and not isinstance(failure, sqlite3.ProgrammingError)
+
+
+def _is_unreadable(path: Path) -> bool:
+    """sqlite does not tell a worn sector from a lack of room or of descriptors."""
+    try:
+        path.read_bytes()
+    except OSError as exc:
+        return is_damage(exc)
+    return False
+
+
 class _Transaction:
     """All of it or nothing, fsynced at the end."""
 
-    def __init__(self, db: sqlite3.Connection, alone: threading.Lock) -> None:
+    def __init__(self, db: sqlite3.Connection) -> None:
         self._db = db
-        self._alone = alone
 
     def __enter__(self) -> None:
-        self._alone.acquire()
         try:
             self._db.execute("BEGIN IMMEDIATE")
-        except BaseException as exc:
-            self._alone.release()
-            if isinstance(exc, sqlite3.OperationalError):
-                self._refuse(exc)
-            raise
+        except sqlite3.OperationalError as exc:
+            self._refuse(exc)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, *_: object
     ) -> None:
-        try:
-            self._end(kind, error)
-        finally:
-            self._alone.release()
-
-    def _end(self, kind: type[BaseException] | None, error: BaseException | None) -> None:
         try:
             if kind is None:
                 self._db.execute("COMMIT")
@@ -240,7 +299,7 @@ class _Transaction:
 
     @staticmethod
     def _refuse(error: sqlite3.OperationalError) -> None:
-        """Raise JournalRefused if it is the disk that fails; else it is a bug of ours."""
-        if error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR):
+        """Raise JournalRefused if it is the disk that fails; else *error* itself."""
+        if error.sqlite_errorcode & 0xFF in _REFUSALS:
             raise JournalRefused(f"{error}: make room on the state folder's disk") from error
         raise error

@@ -18,7 +18,9 @@ import trio.testing
 from swarmlet.agent.assignment import Assignment, Difference
 from swarmlet.agent.journal import Journal, JournalRefused
 from swarmlet.agent.storing import LATER_SECONDS, RETRY_SECONDS, Storing, merge
+from swarmlet.identity.sealing import Seal
 from swarmlet.session import ItemKey, Kind
+from tests.seeds import some_of
 
 BIG = b"x" * 100_000
 
@@ -214,3 +216,73 @@ def test_damage_that_sqlite_does_not_see_ends_no_node(journal: Journal, change: 
     journal.store_assignment(Assignment(index=1), put("a"))
     journal._db.execute(f"UPDATE {change}")
     assert journal.load_assignment().index == 0
+
+
+def sealed(path: Path) -> contextlib.closing[Journal]:
+    return contextlib.closing(Journal(path, Seal(bytes(32))))
+
+
+def works(path: Path) -> None:
+    """What a node does with its journal when it starts."""
+    with sealed(path) as journal:
+        journal.number("floor")
+        known = journal.load_assignment()
+        boot = journal.next_boot()
+        difference = put("new", body=b"new")
+        assignment = Assignment(1, 2, {**known.items, **difference.puts})
+        journal.store_assignment(assignment, difference)
+    with sealed(path) as journal:
+        assert key("new") in journal.load_assignment().items
+        assert journal.number("boot") == boot
+
+
+def test_no_wrong_byte_in_the_journal_keeps_a_node_from_its_work(tmp_path: Path) -> None:
+    path = tmp_path / "journal"
+    with sealed(path) as journal:
+        journal.next_boot()
+        journal.store_assignment(Assignment(1, 1), put("a", "b", body=b"body"))
+    whole = path.read_bytes()
+    places = [at for at, byte in enumerate(whole) if byte or at < 100]
+    # Always: the versions for writing and reading, that of the schema, and ours.
+    for at in {18, 19, 47, 60, *(places[n] for n in some_of(len(places), 20))}:
+        print("byte", at)
+        path.write_bytes(whole[:at] + bytes([whole[at] ^ 0x84]) + whole[at + 1 :])
+        works(path)
+
+
+@pytest.mark.parametrize("name", ["journal", "journal-wal"])
+def test_a_journal_that_cannot_be_read_is_put_aside(tmp_path: Path, name: str) -> None:
+    for _ in range(2):
+        works(tmp_path / "journal")
+        (tmp_path / name).unlink(missing_ok=True)
+        (tmp_path / name / "found").mkdir(parents=True)
+    works(tmp_path / "journal")
+    assert (tmp_path / "journal.damaged").exists()
+
+
+def test_a_sound_journal_stays_when_descriptors_are_short(journal: Journal) -> None:
+    journal.close()
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+    try:
+        with pytest.raises(OSError, match="cannot be opened"):
+            Journal(journal._path, Plain())
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    assert not journal._path.with_name("journal.damaged").exists()
+
+
+def test_a_journal_that_rots_in_use_is_written_anew_with_all(journal: Journal) -> None:
+    journal.set_number("boot", 7)
+    journal.store_assignment(Assignment(1, 1, put("a").puts), put("a"))
+    journal._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+    with open(journal._path, "r+b") as file:
+        file.seek(4096)
+        file.write(b"\xff" * 8192)
+    journal._db.execute("PRAGMA shrink_memory")
+    journal.set_number("floor", 8)
+    journal.store_assignment(Assignment(1, 2, put("a", "b").puts), put("b"))
+    journal.close()
+    with contextlib.closing(Journal(journal._path, Plain())) as again:
+        assert again.load_assignment().items == put("a", "b").puts
+        assert [again.number(name) for name in ("boot", "floor", "index")] == [7, 8, 2]

@@ -142,8 +142,10 @@ async def test_containers_survive_their_daemon_and_are_adopted() -> None:
         await s.ask_until(s.first, {task["ID"][:12]})
         pids = h2.main_pids()  # the server has another process for each request
         assert pids
-        for number in (signal.SIGKILL, signal.SIGTERM):
+        for number in (signal.SIGKILL, signal.SIGTERM, signal.SIGINT):
             await h2.stop_daemon(number)
+            if number == signal.SIGINT:  # and it finds its journal damaged
+                (h2.state_dir / "agent.db").write_bytes(b"rot" * 4096)
             assert h2.main_pids() == pids
             assert await s.ask(s.first) == task["ID"][:12], "it serves without its daemon"
             await h2.start_daemon()
@@ -154,6 +156,8 @@ async def test_containers_survive_their_daemon_and_are_adopted() -> None:
                 until=lambda tasks: [_identity(t) for t in tasks] == [_identity(task)],
             )
             assert h2.main_pids() == pids
+        assert (h2.state_dir / "agent.db.damaged").exists()
+        await eventually(lambda: s.ask(s.first), until=lambda who: who == task["ID"][:12])
         await s.first.run("swarmlet", "service", "rm", "web")
         await eventually(h2.container_pids, until=lambda left: not left)
 
