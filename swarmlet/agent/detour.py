@@ -9,7 +9,6 @@ import logging
 import math
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
-from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -28,6 +27,7 @@ from swarmlet.agent.detours import (
 )
 from swarmlet.agent.encryption import LOOK, can_encrypt, is_made, make_tunnel, new_key_pair
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
+from swarmlet.files.trees import remove_all
 from swarmlet.model import NodeId, detour_port
 from swarmlet.quickclass import dataclass
 from swarmlet.session import NodeView
@@ -156,7 +156,7 @@ class Detour:
     async def forget(self) -> None:
         """This host has left its cluster."""
         self._end = self._stored = self._tunnel = None
-        await trio.to_thread.run_sync(partial(self._file.unlink, missing_ok=True))
+        await trio.to_thread.run_sync(remove_all, self._file)
         await self._see_to_device()
 
     async def run(self) -> None:

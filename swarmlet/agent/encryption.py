@@ -12,7 +12,6 @@ import socket
 import time
 from base64 import b64encode
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 import trio
@@ -25,6 +24,7 @@ from overlay.tunnel import MISSING, PROGRAM, Peer, Tunnel
 from swarmlet.agent.errands import ErrandFailed, run_errand
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.tunnelkeys import Listed, TunnelKey, TunnelKeys, advance, devices
+from swarmlet.files.trees import remove_all
 from swarmlet.quickclass import dataclass
 from swarmlet.waiting import Bell
 
@@ -81,7 +81,7 @@ class Encryption:
     async def forget(self) -> None:
         """This host has left its cluster: its keys mean nothing any more."""
         self._keys, self._wanted, self._made, self._epoch = None, None, None, 0
-        await trio.to_thread.run_sync(partial(self._file.unlink, missing_ok=True))
+        await trio.to_thread.run_sync(remove_all, self._file)
 
     async def run(self) -> None:
         while True:

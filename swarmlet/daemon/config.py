@@ -7,7 +7,6 @@ import contextlib
 import fcntl
 import ipaddress
 import json
-import os
 import socket
 import struct
 from collections.abc import Iterable, Iterator
@@ -16,6 +15,7 @@ from pathlib import Path
 
 from swarmlet.agent.cards import is_own
 from swarmlet.files.durable import write_atomically
+from swarmlet.files.trees import remove_all
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 from swarmlet.streams.addresses import format_address
@@ -176,8 +176,7 @@ class Membership:
 
     @classmethod
     def forget(cls, state_dir: Path) -> None:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(cls.path(state_dir))
+        remove_all(cls.path(state_dir))
 
 
 def was_in_cluster(state_dir: Path) -> bool:

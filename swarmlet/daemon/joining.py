@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-import shutil
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
@@ -18,7 +17,7 @@ import trio
 
 from swarmlet import VERSION
 from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.journal import Journal
+from swarmlet.agent.journal import Journal, files_of
 from swarmlet.api.backend import JoinRequest
 from swarmlet.daemon.config import (
     JOURNAL,
@@ -29,6 +28,7 @@ from swarmlet.daemon.config import (
     data_address_of,
     parse_address,
 )
+from swarmlet.files.trees import remove_all
 from swarmlet.identity import (
     Credentials,
     Issued,
@@ -156,10 +156,10 @@ async def forget_cluster(settings: Settings, vault: Vault) -> None:
     def forget() -> None:
         state = settings.state_dir
         Membership.forget(state)
-        for name in (JOURNAL, f"{JOURNAL}-wal", f"{JOURNAL}.damaged"):
-            with suppress(FileNotFoundError):
-                (state / name).unlink()
-        shutil.rmtree(state / RAFT_FOLDER, ignore_errors=True)
+        for path in files_of(state / JOURNAL):
+            remove_all(path)
+        with suppress(OSError):
+            remove_all(state / RAFT_FOLDER)
         vault.erase()
 
     await trio.to_thread.run_sync(forget)

@@ -36,6 +36,7 @@ from dataclasses import field
 from pathlib import Path
 
 from swarmlet.files.durable import is_damage, sync_file, sync_folder, write_atomically
+from swarmlet.files.trees import remove_all
 from swarmlet.identity.certificates import BadCertificate
 from swarmlet.identity.credentials import Credentials
 from swarmlet.identity.keys import BadKey, KeyPair
@@ -332,7 +333,7 @@ class Vault:
     def _remove(self, names: Iterable[str]) -> None:
         there = [name for name in names if (self.folder / name).exists()]
         for name in there:
-            os.unlink(self.folder / name)
+            remove_all(self.folder / name)
         if there:
             self._sync_folder()
 

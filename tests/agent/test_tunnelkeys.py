@@ -189,8 +189,10 @@ def test_keys_go_on_changing_in_a_swarm_that_was_restored_from_an_old_backup():
     assert len(step(keys, 3, 100.0, new_key).keys) == 2
 
 
-async def test_damaged_keys_are_replaced(host, autojump_clock):
-    (host.folder / KEYS_FILE).write_bytes(bytes(100))
+@pytest.mark.parametrize("name", [KEYS_FILE, f"{KEYS_FILE}/in-a-folder"])
+async def test_damaged_keys_are_replaced(host, autojump_clock, name):
+    (host.folder / name).parent.mkdir(exist_ok=True)
+    (host.folder / name).write_bytes(bytes(100))
     async with host.daemon(epoch=1) as daemon:
         assert (host.told, daemon.fault) == (["0"], "")
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarmlet.agent.standalone.volumes import RECORD
+from swarmlet.identity.vault import TRUST
 from tests.lab import eventually
 from tests.standalone.box import Box, box
 
@@ -161,8 +162,11 @@ async def test_damaged_files_cost_no_data_and_the_host_can_leave_its_swarm() -> 
         await b.host.stop_daemon()
         state = b.host.state_dir
         (state / "local" / "networks").write_bytes(bytes(100))
-        for path in (state / "volumes" / "fast" / RECORD, state / "node.json", state / "detour"):
-            path.write_text("{}")
+        (state / "volumes" / "fast" / RECORD).write_text("{}")
+        of_swarm = ("node.json", "detour", "wireguard", "agent.db", "identity/" + TRUST)
+        for name in of_swarm:  # as a repair of the file system may leave them
+            (state / name).unlink(missing_ok=True)
+            (state / name / "found").mkdir(parents=True)
         await b.host.start_daemon()
         await b.host.wait_ready()
         assert "networks are lost" in await b.out("info", "--format", "{{.Warnings}}")
@@ -176,4 +180,4 @@ async def test_damaged_files_cost_no_data_and_the_host_can_leave_its_swarm() -> 
         await b.docker("volume", "prune", "-f", "--filter", "all=true")
         assert await b.out("volume", "ls", "-q") == "fast"
         await b.swarmlet("leave", "--force")
-        assert not (state / "detour").exists()
+        assert not [name for name in of_swarm if (state / name).exists()]

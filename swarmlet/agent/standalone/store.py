@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from swarmlet.codec import BadMessage, pack, unpack_untrusted
 from swarmlet.files.durable import is_damage, write_atomically
+from swarmlet.files.trees import remove_all
 
 R = TypeVar("R")
 
@@ -29,7 +30,12 @@ def write_record(path: Path, record: object, *, sync: bool = True) -> None:
     Without *sync* a power cut may take it back: for what would not survive one anyway.
     """
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    write_atomically(path, _HEAD + pack(record), sync=sync)
+    contents = _HEAD + pack(record)
+    try:
+        write_atomically(path, contents, sync=sync)
+    except IsADirectoryError:  # damage, which is written over as any other
+        remove_all(path)
+        write_atomically(path, contents, sync=sync)
 
 
 def read_record(path: Path, cls: type[R]) -> R | None:
