@@ -234,6 +234,7 @@ PURE = {
     "swarmlet/manager/candidates.py",
     "swarmlet/manager/allocator.py",
     "swarmlet/manager/assignments.py",
+    "swarmlet/manager/readers.py",
     "swarmlet/manager/roster.py",
     "swarmlet/manager/liveness.py",
     "swarmlet/manager/membership.py",

@@ -23,6 +23,7 @@ from swarmlet.manager.decisions import TASKS_A_STEP, Attempt, straight
 from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.gossippreset import preset_of
 from swarmlet.manager.memo import Memo
+from swarmlet.manager.readers import Readers
 from swarmlet.manager.rootrotation import trust_view
 from swarmlet.manager.roster import Roster, Tasks
 from swarmlet.manager.rowviews import (
@@ -135,7 +136,7 @@ class Assignments:
         self._state = view.state
         self._holders = holders
         self._rings: dict[str, list[NodeId]] = {}  # the nodes that have an image, in order
-        self._readers: dict[tuple[str, str], NodeId] = {}  # by image and processor
+        self._readers: Readers = Readers(view, before._readers if before is not None else None)
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
         self._made: Memo = Memo(before._made if before is not None else None)
@@ -146,6 +147,7 @@ class Assignments:
         tables = (Table.SERVICE, Table.REVISION, Table.SECRET, Table.CONFIG)
         self._sources = (
             holders,
+            self._readers.answers,
             self._log_driver,
             *(view.state.tables.get(table) for table in tables),
         )
@@ -477,30 +479,11 @@ class Assignments:
             return {}
         if nodes:
             view = ImageView(digest=digest, nodes=self._places_of(digest, node))
-        elif (reader := self._reader_of(digest, node)) != node:
+        elif (reader := self._readers.of(digest, node)) != node:
             view = ImageView(digest=digest, reader=reader)
         else:
             return {}
         return {ItemKey(Kind.IMAGE, digest): pack(view)}
-
-    def _reader_of(self, digest: str, node: NodeId) -> NodeId:
-        """The node that reads an image from its registry for all others with such a processor.
-
-        It is the one that got the first task of it, so that others who come later change nothing.
-        """
-        if not self._readers:
-            for task in sorted(self._state.tasks.values(), key=lambda t: (t.created_at, t.id)):
-                template = self._state.template_of(task)
-                if template is None or task.outcome is not None or not self._view.is_up(task.node):
-                    continue
-                for container in template.containers:
-                    image = container.image.partition("@")[2]
-                    self._readers.setdefault((image, self._kind_of(task.node)), task.node)
-        return self._readers.get((digest, self._kind_of(node)), node)
-
-    def _kind_of(self, node: NodeId) -> str:
-        row = self._state.nodes.get(node)
-        return row.facts.architecture if row is not None else ""
 
     def _places_of(self, digest: str, node: NodeId) -> tuple[NodeId, ...]:
         """Where *node* can fetch an image from.

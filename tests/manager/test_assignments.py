@@ -13,6 +13,7 @@ from swarmlet.model import (
     Desired,
     EndpointSpec,
     NodeId,
+    NodeState,
     Outcome,
     PortConfig,
     PublishMode,
@@ -278,3 +279,32 @@ def test_all_nodes_learn_on_how_many_ports_the_tasks_of_a_service_listen() -> No
     assert after(old, 1) == 1
     assert after(new, 3) == 3
     assert after(new, 0) == 0
+
+
+@pytest.mark.parametrize("what", ["its task ends", "its task is to stop", "its node is down"])
+def test_nobody_is_left_waiting_for_a_reader_that_reads_no_more(what: str) -> None:
+    world = World(3)
+    world.add_service(service_spec("web", replicas=3, image=f"busybox:1@{DIGEST}"))
+    world.tick(8)
+    holders: dict[str, frozenset[NodeId]] = {}  # the same object, as the leader's is
+    first, second, third = sorted(world.state.tasks.values(), key=lambda t: (t.created_at, t.id))
+
+    def readers(assignments: Assignments) -> list[str]:
+        bodies = (
+            assignments.of(task.node).own.get(ItemKey(Kind.IMAGE, DIGEST))
+            for task in (second, third)
+        )
+        return [unpack_untrusted(ImageView, body).reader if body else "itself" for body in bodies]
+
+    assignments = None
+    for _ in range(2):
+        assignments = Assignments(world.view, holders, before=assignments)
+        assert readers(assignments) == [first.node, first.node]
+    if what == "its task ends":
+        outcome = Outcome(state=TaskState.FAILED, at=world.now, error="no room")
+        world.write(dataclasses.replace(first, outcome=outcome))
+    elif what == "its task is to stop":
+        world.write(dataclasses.replace(first, desired=Desired.SHUTDOWN))
+    else:
+        world.write(dataclasses.replace(world.state.nodes[first.node], state=NodeState.DOWN))
+    assert readers(Assignments(world.view, holders, before=assignments)) == ["itself", second.node]
