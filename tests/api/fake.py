@@ -8,7 +8,8 @@ placed. The nodes reach each other through memory streams served by the real HTT
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from ipaddress import ip_network
 from pathlib import Path
@@ -56,6 +57,7 @@ from swarmlet.runtime.logs import read_logs
 from swarmlet.runtime.others.programs import Programs
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
+from swarmlet.runtime.table import Subscription
 from swarmlet.session import NodeView
 from tests.api.fakecluster import H1, H2, H3, NAMES, NOW, FakeCluster
 from tests.api.gossipstate import FakeGossipState
@@ -99,6 +101,7 @@ class FakeSupervisor:
         self.added = 0
         self.killed: list[tuple[str, str]] = []
         self.ended: dict[str, trio.Event] = {}
+        self._subscriptions: list[Subscription] = []
 
     def users_refused(self, runtime: str) -> str:
         return ""
@@ -134,6 +137,13 @@ class FakeSupervisor:
     async def remove(self, id_: str, *, force: bool) -> None:
         await trio.lowlevel.checkpoint()
         self.containers.pop(id_, None)
+        for subscription in self._subscriptions:
+            subscription._note(id_)
+
+    @asynccontextmanager
+    async def subscribe(self) -> AsyncIterator[Subscription]:
+        self._subscriptions.append(Subscription(self.state_of))
+        yield self._subscriptions[-1]
 
     def write(self, id_: str, line: str, *, at: float, stream: str = "stdout") -> None:
         log = JsonFileLog(str(self._folder / id_ / "log.json"), 1 << 20, 2)

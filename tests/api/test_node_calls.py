@@ -14,7 +14,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 import trio.lowlevel
-from trio.testing import MockClock
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarmlet.agent.standalone.records import PublishedPort
 from swarmlet.api.backend import NO_NODE
@@ -30,6 +30,7 @@ from tests.api.fake import H1, H2, H3
 from tests.api.serving import Api
 from tests.api.test_services import SPEC
 from tests.images.making import make_image, oci_archive
+from tests.lab import eventually
 
 
 def rootfs() -> bytes:
@@ -511,19 +512,49 @@ async def test_what_docker_has_is_not_supported_and_what_it_has_not_is_not_found
         assert (await api.call(method, path)).status == status, path
 
 
-@pytest.mark.parametrize("condition", ["not-running", "next-exit", "removed"])
-async def test_wait_answers_its_head_at_once_and_its_body_at_the_end(
-    running: Api, condition: str
+@pytest.mark.parametrize(
+    ("condition", "steps", "needed"),
+    [
+        ("not-running", "wait end rm", "end"),
+        ("not-running", "end wait rm", "wait"),
+        ("next-exit", "wait end rm", "end"),
+        ("next-exit", "end wait rm", "rm"),
+        ("removed", "wait end rm", "rm"),
+        ("removed", "end wait rm", "rm"),
+        # The container outlasts that, for its log; but its client must not wait for ever.
+        ("removed", "wait force rm", "force"),
+        ("removed", "force wait rm", "wait"),
+    ],
+)
+async def test_wait_for_a_task_answers_its_head_at_once_and_its_body_by_the_condition(
+    running: Api, condition: str, steps: str, needed: str
 ) -> None:
-    """Also for `removed`: a task's container outlasts `rm -f`, for its log."""
     supervisor = running.fake.nodes[H1].supervisor
     (id_,) = supervisor.containers
     upstream = Upstream(running.connect())
-    head = await upstream.request("POST", f"/containers/{id_}/wait?condition={condition}")
-    assert head.status == 200
-    supervisor.end(id_, 3)
-    with trio.fail_after(60):
-        assert await upstream.receive() == b'{"StatusCode":3}\n'
+    bodies = []
+
+    async def receive() -> None:
+        bodies.append(await upstream.receive())
+
+    async with trio.open_nursery() as nursery:
+        for step in steps.split():
+            assert not bodies
+            if step == "wait":
+                head = await upstream.request("POST", f"/containers/{id_}/wait?{condition=!s}")
+                assert head.status == 200
+                nursery.start_soon(receive)
+            elif step != "end":
+                query = "?force=1" if step == "force" else ""
+                nursery.start_soon(running.call, "DELETE", f"/containers/{id_}{query}")
+            await wait_all_tasks_blocked()
+            if step in ("end", "force"):
+                supervisor.end(id_, 3)
+                await wait_all_tasks_blocked()
+            if step == needed:
+                break
+        await eventually(lambda: bodies)
+    assert bodies == [b'{"StatusCode":3}\n']
     await upstream.aclose()
 
 

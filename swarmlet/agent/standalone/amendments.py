@@ -84,6 +84,7 @@ class Amendments:
         self._table: Mapping[str, Amendment] = {}
         # Also of removed containers, until the next rename: their last events have the name.
         self._names: Mapping[str, str] = {}
+        self._removed: set[str] = set()
 
     async def load(self) -> None:
         try:
@@ -97,6 +98,13 @@ class Amendments:
     def name_of(self, container: str) -> str:
         """The name that a user gave the *container* of a task; "" if none did."""
         return self._names.get(container, "")
+
+    def note_removed(self, container: str) -> None:
+        """A user has removed the *container* of a task, which stays for its log all the same."""
+        self._removed = {*filter(self._supervisor.state_of, self._removed), container}
+
+    def is_removed(self, container: str) -> bool:
+        return container in self._removed
 
     def names(self) -> dict[str, str]:
         """Those of the containers that there are, by their ids."""

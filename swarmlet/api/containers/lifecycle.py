@@ -207,17 +207,25 @@ async def wait_container(call: Call) -> Answer:
     waiting = (
         call.node.standalone.waiter(found.standalone, condition)
         if found.standalone is not None
-        else None
+        else partial(_wait_for_task, call, found, condition)
     )
 
     async def produce(send: Send) -> None:
-        if waiting is not None:
-            code = await waiting()
-        else:
-            code = (await call.node.supervisor.wait(found.id)).code
-        await send(b'{"StatusCode":%d}\n' % code)
+        await send(b'{"StatusCode":%d}\n' % await waiting())
 
     return Streamed(200, produce, (("Content-Type", "application/json"),))
+
+
+async def _wait_for_task(call: Call, found: Found, condition: str) -> int:
+    """A task's container runs once: after that run only its removal ends a wait for the next."""
+    supervisor, ended = call.node.supervisor, found.record.ended
+    code = ended.code if ended is not None else (await supervisor.wait(found.id)).code
+    needs_removal = condition == "removed" or (condition == "next-exit" and ended is not None)
+    if needs_removal and not call.node.standalone.amendments.is_removed(found.id):
+        async with supervisor.subscribe() as changes:
+            while supervisor.state_of(found.id) is not None:
+                await anext(changes)
+    return code
 
 
 async def remove_link(call: Call) -> Answer:
@@ -240,6 +248,7 @@ async def remove_container(call: Call) -> Answer:
     elif force and found.runs and call.node.status.in_swarm:
         # Its service starts another one in its place, and keeps its log for a while.
         call.node.note_end_by_hand(found.id)
+        call.node.standalone.amendments.note_removed(found.id)
         await call.node.supervisor.kill(found.id, "SIGKILL")
         await call.node.supervisor.wait(found.id)
     else:
