@@ -425,7 +425,7 @@ def _write_endpoint(
         prefix = length_of(own, attachment.swarm.subnet, *attachment.swarm.more_subnets)
     elif attachment.address:  # of the swarm's networks the agent knows the length of the prefix
         own, _, length = attachment.address.partition("/")
-        prefix, mac = int(length), attachment.mac
+        prefix, mac = int(length or 0), attachment.mac  # none: its network of this host is lost
     elif attachment.network == DEFAULT_NETWORK and container.is_up:
         own, gateway, prefix = container.address, str(around.gateway[1]), around.gateway.prefixlen
         mac = mac_on_bridge(container, attachment)
@@ -456,7 +456,7 @@ def _write_endpoint(
         "IPPrefixLen": prefix,
         "IPv6Gateway": gateway_ipv6,
         "GlobalIPv6Address": own_ipv6,
-        "GlobalIPv6PrefixLen": int(length_ipv6) if own_ipv6 else 0,
+        "GlobalIPv6PrefixLen": int(length_ipv6 or 0) if own_ipv6 else 0,
         "DNSNames": list(names_of(container.record, attachment))
         if network or attachment.swarm
         else None,
