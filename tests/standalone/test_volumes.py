@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -159,8 +160,15 @@ async def test_damaged_files_cost_no_data_and_the_host_can_leave_its_swarm() -> 
         await b.docker("stop", "user")
         await b.docker("network", "create", "yard")
         await b.docker("run", "-d", "--name", "web", "--network", "yard", "-p", "8080:80", *words)
+        talk = ("busybox", "sh", "-c", "echo said; exec sleep 1000")
+        rotten = await b.out("run", "-d", "--name", "rotten", *words[:4], *talk)
+        unnamed = await b.out("create", "busybox", "true")
+        await eventually(lambda: b.out("logs", "rotten"))
         await b.host.stop_daemon()
         state = b.host.state_dir
+        records = [state / "local" / "containers" / id_ / "record" for id_ in (rotten, unnamed)]
+        for path in records:
+            path.write_bytes(b"rot")
         (state / "local" / "networks").write_bytes(bytes(100))
         (state / "volumes" / "fast" / RECORD).write_text("{}")
         of_swarm = ("node.json", "detour", "wireguard", "agent.db", "identity/" + TRUST)
@@ -169,7 +177,19 @@ async def test_damaged_files_cost_no_data_and_the_host_can_leave_its_swarm() -> 
             (state / name / "found").mkdir(parents=True)
         await b.host.start_daemon()
         await b.host.wait_ready()
-        assert "networks are lost" in await b.out("info", "--format", "{{.Warnings}}")
+        warnings = await b.out("info", "--format", "{{.Warnings}}")
+        assert "networks are lost" in warnings
+        assert "container rotten" in warnings
+        await b.docker("system", "df", "-v")
+        listed = await b.out("ps", "-as", "--no-trunc", "--format", "{{.Names}} {{.Status}}")
+        assert len(re.findall(r"^(rotten|damaged-).* Exited .*put a copy back", listed, re.M)) == 2
+        assert "put a copy back" in await b.out("inspect", "-f", "{{.State.Error}}", "rotten")
+        assert await b.out("logs", "rotten") == "said"
+        for words_ in (("start", "rotten"), ("rename", unnamed, "new"), ("export", "rotten")):
+            assert "put a copy back" in await b.refused(*words_)
+        for call in ("diff", "commit", "top", "stop", "kill", "wait", "stats --no-stream", "logs"):
+            done = await b.docker(*call.split(), unnamed, check=False)
+            assert "a bug" not in done.stderr, call
         await b.docker("run", "--rm", "busybox", "true")  # the host's network bears with "web"
         await b.docker("network", "create", "yard")
         await b.docker("restart", "web")
@@ -177,6 +197,11 @@ async def test_damaged_files_cost_no_data_and_the_host_can_leave_its_swarm() -> 
         await b.docker("rm", "-f", "web")
         assert "put a copy back" in await b.refused("start", "user")
         await b.docker("rm", "-f", "user")
+        await b.docker("container", "prune", "-f")
+        await b.docker("image", "prune", "-f")
+        assert [path.read_bytes() for path in records] == [b"rot", b"rot"]
+        await b.docker("rm", "rotten", unnamed[:12])
+        assert not any(path.parent.exists() for path in records)
         await b.docker("volume", "prune", "-f", "--filter", "all=true")
         assert await b.out("volume", "ls", "-q") == "fast"
         await b.swarmlet("leave", "--force")

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import trio
 
 from swarmlet.agent.health import HealthLog
-from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.lifecycle import FOLLOWING, Stage, Streak
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.runtime.sessions import Session
@@ -85,6 +85,7 @@ class Container:
     oom_kills_told: int = 0  # of this run
     error: str = ""
     fault: str = ""  # what went wrong here while it was handled, or why it is held back
+    damage: str = ""  # why its record cannot be read: *record* stands in, and is never stored
     health: HealthLog = field(default_factory=HealthLog)
     attachers: list[Attacher] = field(default_factory=list)
     #: Secrets of a build's step, as files and as variables: in memory alone.
@@ -166,6 +167,11 @@ class Container:
         return state.seconds_up if state is not None else 0.0
 
     # Changing it.
+
+    def require_record(self) -> None:
+        """Raises Conflict if that is damaged."""
+        if self.damage:
+            raise Conflict(f"what container {self.name} is, is not known: {self.damage}")
 
     def move(self, stage: Stage) -> None:
         """Go on to *stage*. The caller has the lock."""

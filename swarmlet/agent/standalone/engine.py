@@ -344,6 +344,7 @@ class Engine(Holdings):
 
         A container at rest is not started while a call writes, and only one call writes at a time.
         """
+        container.require_record()
         layers = await self.starter.layers(container.record.image)
         async with self.image_mounts.in_place(container.record.config.mounts) as points:
             async with self.loops.hold(container, at_rest=writes):

@@ -36,11 +36,18 @@ from swarmlet.agent.standalone.lifecycle import (
 )
 from swarmlet.agent.standalone.links import renamed
 from swarmlet.agent.standalone.mounting import needs_mounts, unmount_idle
-from swarmlet.agent.standalone.records import ContainerRecord, Ended, MountPoint
+from swarmlet.agent.standalone.records import (
+    NO_NETWORK,
+    ContainerConfig,
+    ContainerRecord,
+    Ended,
+    MountPoint,
+)
 from swarmlet.agent.standalone.startfailures import start_failure
 from swarmlet.agent.standalone.store import DamagedRecord
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import Status
+from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
 from swarmlet.waiting import wait_any
 
@@ -50,6 +57,8 @@ logger = logging.getLogger(__name__)
 STARTS_MAX = 4
 #: Seconds until what could not be stopped is tried again.
 LOOK_AGAIN = 10.0
+#: Of a container whose record is damaged: a digest that no image has.
+NO_IMAGE = "sha256:" + "0" * 64
 
 
 class Loops:
@@ -68,7 +77,8 @@ class Loops:
         await trio.to_thread.run_sync(self._own.image_mounts.recover)
         await self._own.networks.load()
         await self._own.amendments.load()
-        for record in await trio.to_thread.run_sync(self._read_all):
+        records, damaged = await trio.to_thread.run_sync(self._read_all)
+        for record in records:
             if record.config.of_build:  # its build ended with the daemon before
                 record = record.changed(removing=True)
             container = self._own.table[record.id] = self._own.new(record, Stage.FOUND)
@@ -78,6 +88,8 @@ class Loops:
                 if has_check(record):
                     container.health = HealthLog(Health.STARTING)
                 logger.info("local container adopted id=%s name=%s", record.id, record.name)
+        for id_, damage in damaged.items():
+            await self._stand_in(id_, damage)
         for state in list(self._own.supervisor.containers.values()):
             if MARK in state.spec.annotations and state.id not in self._own.table:
                 logger.warning("container without a record removed id=%s", state.id)
@@ -126,22 +138,51 @@ class Loops:
             self._own.tell(container, "oom")
         container.oom_kills_told = kills
 
-    def _read_all(self) -> list[ContainerRecord]:
+    def _read_all(self) -> tuple[list[ContainerRecord], dict[str, str]]:
+        """The records, and what is wrong with the others, by the ids of their containers."""
         if not self._own.folder.is_dir():
-            return []
-        found = []
+            return [], {}
+        found, damaged = [], {}
         for place in sorted(self._own.folder.iterdir()):
             try:
                 record = recordfiles.find(place)
             except DamagedRecord as exc:
                 logger.error("container not read reason=%s", exc)
+                if place.is_dir() and is_container_id(place.name):
+                    damaged[place.name] = str(exc)
                 continue
             if record is None:
                 # The record is removed last, or was never written: no container has what is left.
                 self._own.starter.remove_remains(place)
             else:
                 found.append(record)
-        return found
+        return found, damaged
+
+    async def _stand_in(self, id_: str, damage: str) -> None:
+        """List a container whose record is damaged, for its user to see, and to remove.
+
+        Its process is ended, for nobody knows its networks and ports. Its files and its log stay.
+        """
+        state = self._own.supervisor.state_of(id_)
+        if state is not None and state.status.alive:
+            with suppress(RuntimeFailure, OSError):
+                await self._own.supervisor.kill(id_, "SIGKILL")
+        name = state.spec.annotations.get(MARK, "") if state is not None else ""
+        if not name or name in self._own.names_taken():
+            name = f"damaged-{id_[:12]}"
+        now = time.time()
+        record = ContainerRecord(
+            id=id_,
+            name=name,
+            created_at=state.created_at if state is not None else now,
+            config=ContainerConfig(image="unknown", command=("unknown",), network=NO_NETWORK),
+            image=NO_IMAGE,
+            image_id=NO_IMAGE,
+            started_at=now,
+            ended=Ended(code=FAILED, at=now),
+        )
+        container = self._own.table[id_] = self._own.new(record, Stage.RESTING)
+        container.damage = f"{damage}; `swarmlet rm {name}` removes the container"
 
     # Who may change a container.
 
@@ -150,8 +191,10 @@ class Loops:
         """Hold the container's lock, in order to change it, with its latest state noted.
 
         With *at_rest*, wait until no call writes to the files of the resting container. Raises
-        NoSuch: it is gone, or is being removed, which waits for no other call.
+        NoSuch: it is gone, or is being removed, which waits for no other call. Raises Conflict: its
+        record is damaged.
         """
+        container.require_record()
         async with container.held(at_rest=at_rest):
             if not container.is_condemned:
                 await self.settle(container)

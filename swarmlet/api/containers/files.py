@@ -116,6 +116,8 @@ async def export_container(call: Call) -> Answer:
     from swarmlet.agent.standalone import archives
 
     container = find_container(call.node, call.params["id"])
+    if container.standalone is not None:
+        container.standalone.require_record()  # while a refusal can still be told
 
     async def produce(send: Send) -> None:
         async with _files(call, container) as subject:

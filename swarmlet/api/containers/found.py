@@ -188,7 +188,7 @@ def _by_hand(node: LocalNode, container: Container) -> Found:
         address=node.standalone.bridge_address_of(container.id) if container.is_up else "",
         health=_shown(container.health, container.phase),
         error=container.error,
-        fault=container.fault,
+        fault=container.fault or container.damage,
         standalone=container,
     )
 

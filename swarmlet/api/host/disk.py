@@ -124,7 +124,9 @@ async def prune_containers(call: Call) -> Answer:
     for container in list(engine.containers.values()):
         record = container.record
         idle = container.phase.value in ("created", "exited") and not record.config.of_build
-        if not idle or not may_prune(filters, record.config.labels, record.created_at):
+        # One whose record is damaged may be wanted, and whole again with a copy of that.
+        is_spare = idle and not container.damage
+        if not is_spare or not may_prune(filters, record.config.labels, record.created_at):
             continue
         own, _ = await engine.size_of(container)
         try:

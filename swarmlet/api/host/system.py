@@ -197,6 +197,8 @@ async def info(call: Call) -> Answer:
     disk = await trio.to_thread.run_sync(disk_fault, here.state_dir)
     faults = [f"the disk of {here.state_dir} is {disk}: {advice_for(disk)}"] if disk else []
     faults += filter(None, (here.registry_fault, node.standalone.networks.damage))
+    containers = node.standalone.containers.values()
+    faults += (f"container {one.name} cannot run: {one.damage}" for one in containers if one.damage)
     document["Warnings"] = [f"WARNING: {text}" for text in faults] or None
     document |= container_counts(node)
     document["Images"] = len(node.images.catalog.images)
