@@ -26,8 +26,8 @@ from pathlib import Path
 
 from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, parent_of
 from swarmlet.build.errors import BuildError
+from swarmlet.files.boots import boot_id
 from swarmlet.files.trees import remove_tree, size_of
-from swarmlet.images.files import boot_id
 
 #: Folders whose contexts are kept, those built last.
 KEPT_MAX = 8

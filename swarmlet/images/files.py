@@ -37,8 +37,3 @@ def start_writing(file: int, offset: int, count: int) -> None:
     _libc.sync_file_range(
         file, ctypes.c_int64(offset), ctypes.c_int64(count), SYNC_FILE_RANGE_WRITE
     )
-
-
-def boot_id() -> str:
-    """Return the name of this boot of the kernel."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()

@@ -188,8 +188,3 @@ def read_exit(folder: str) -> tuple[int | None, float] | None:
         value = json.loads(Path(folder, EXIT_FILE).read_bytes())
         return value["wait_status"], float(value["at"])
     return None
-
-
-def read_boot_id() -> str:
-    """Return the kernel's id of this boot: pids mean nothing in another."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()

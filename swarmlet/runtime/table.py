@@ -30,6 +30,7 @@ from typing import Any, NoReturn
 
 import trio
 
+from swarmlet.files.boots import boot_id
 from swarmlet.runtime import cgroups, hostside, journal
 from swarmlet.runtime.client import Answer, Client, connect, greet
 from swarmlet.runtime.deposit import Deposit
@@ -44,7 +45,6 @@ from swarmlet.runtime.state import (
     ContainerState,
     ExitStatus,
     Status,
-    read_boot_id,
     read_exit,
     read_state,
     write_state,
@@ -151,7 +151,7 @@ class ContainerTable:
         self.deposit = Deposit()
         self._connected = trio.Event()
         self.left_over = Bell()  # something could not be removed
-        self.boot_id = read_boot_id()
+        self.boot_id = boot_id()
 
     # Life.
 
