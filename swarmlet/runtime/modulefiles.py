@@ -11,12 +11,13 @@ import stat
 import sys
 from contextlib import suppress
 
+from swarmlet.files.sums import sum_of, sum_of_file
 from swarmlet.runtime.launcher import LaunchError
 from swarmlet.runtime.subpath import part_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
 #: What a module begins with, and what a component does.
 MODULE, COMPONENT = b"\0asm", b"\0asm\x0d\0\1\0"
@@ -77,6 +78,25 @@ def _read(path: str) -> bytes:
         if size > MODULE_BYTES_MAX:
             raise LaunchError(errno.EFBIG, "a module may not have more than 1 GiB", path)
         return file.read(size)  # it asks for that much memory, however little there is to read
+
+
+def kept_whole(stem: str) -> Iterator[str]:
+    """Yield the files that keep_as() has made for *stem*, but for those that have rotted."""
+    folder, name = os.path.split(f"{stem}-")
+    names: list[str] = []
+    with suppress(OSError):
+        names = [one for one in os.listdir(folder) if one.startswith(name)]
+    for path in (f"{folder}/{one}" for one in names):
+        with suppress(OSError):
+            if path == f"{stem}-{sum_of_file(path)}":
+                yield path
+
+
+def keep_as(stem: str, compiled: bytes) -> str:
+    """Keep it, and return where. The name has its sum: an engine runs whatever code it is given."""
+    path = f"{stem}-{sum_of(compiled)}"
+    keep(path, compiled)
+    return path
 
 
 def keep(path: str, compiled: bytes) -> None:

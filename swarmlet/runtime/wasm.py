@@ -33,7 +33,8 @@ from swarmlet.runtime.modulefiles import (
     NOBODY,
     RUN,
     find,
-    keep,
+    keep_as,
+    kept_whole,
     look,
     refusal,
     refusal_of_compiler,
@@ -85,15 +86,14 @@ def prepare(kernel: Linux, folder: str, layers: Sequence[str], paths: Sequence[s
         return None
     if data.startswith(COMPONENT) or ACCEPT.encode() in data:
         _import_server()
-    kept = f"{folder}/{hashlib.sha256(data).hexdigest()}"
-    # The engine refuses what another release of it, or another processor's, has made.
-    with suppress(OSError, wasmtime.WasmtimeError):
-        code = Code(data, kept)
-        os.utime(kept)
-        return code
-    compiled = compile_apart(kernel, data)
-    keep(kept, compiled)
-    return Code(data, kept)
+    stem = f"{folder}/{hashlib.sha256(data).hexdigest()}"
+    for kept in kept_whole(stem):
+        # The engine refuses what another release of it, or another processor's, has made.
+        with suppress(OSError, wasmtime.WasmtimeError):
+            code = Code(data, kept)
+            os.utime(kept)
+            return code
+    return Code(data, keep_as(stem, compile_apart(kernel, data)))
 
 
 def _import_server() -> None:

@@ -27,7 +27,9 @@ import struct
 import subprocess
 from contextlib import suppress
 
+from swarmlet.files.boots import boot_id
 from swarmlet.files.memory import memory_file
+from swarmlet.files.sums import SUMS, is_whole, note_sums
 from swarmlet.runtime import channels, syscalls
 from swarmlet.runtime.launcher import EXIT_FAILED, LaunchError, Linux, other_machine
 from swarmlet.runtime.modulefiles import (
@@ -40,7 +42,8 @@ from swarmlet.runtime.modulefiles import (
     PORT,
     RUN,
     find,
-    keep,
+    keep_as,
+    kept_whole,
     look,
     oldest_beside,
     package,
@@ -58,6 +61,8 @@ FIRST, PLAIN_LOG, NO_SOCKETS = 25, 30, 47
 COPIES_MAX = 2
 #: In a copy: the program, its loader, a file with its release, and an empty folder to mount on.
 PROGRAM, LOADER, RELEASE, WORK = "wasmtime", "loader", "release", "work"
+#: Also there: the boot in which its sums were last compared.
+CHECKED = ".checked"
 #: What the C library loads to look up names, and does not list.
 LOADED_LATE = ("libnss_files.so.2", "libnss_dns.so.2", "libresolv.so.2")
 #: `libm.so.6 => /lib/x86_64-linux-gnu/libm.so.6 (0x00007f5c0bd20000)`, as the loader lists them.
@@ -216,11 +221,11 @@ def prepare(
         return engine
     # The program refuses code for features that this processor lacks, and disks move between hosts.
     made_by = os.path.basename(copy).encode() + _features()
-    kept = f"{folder}/{hashlib.sha256(made_by + data).hexdigest()}"
-    if _is_compiled(kept):
+    stem = f"{folder}/{hashlib.sha256(made_by + data).hexdigest()}"
+    if kept := next(kept_whole(stem), ""):
         os.utime(kept)
     else:
-        keep(kept, compile_apart(kernel, engine, data))
+        kept = keep_as(stem, compile_apart(kernel, engine, data))
     engine.compiled = _show(kernel, kept)
     engine.digest = hashlib.sha256(data).digest()
     return engine
@@ -240,13 +245,6 @@ def _show(kernel: Linux, path: str) -> int:
     return tree
 
 
-def _is_compiled(path: str) -> bool:
-    """Whether *path* has a compiled module: a power cut may leave an empty file."""
-    with suppress(FileNotFoundError), open(path, "rb") as file:
-        return file.read(4) == b"\x7fELF"
-    return False
-
-
 def copy_of(program: str, folder: str) -> str:
     """Return the folder in *folder* that has a copy of *program* and all that it needs.
 
@@ -257,24 +255,36 @@ def copy_of(program: str, folder: str) -> str:
     libraries = 0
     with suppress(FileNotFoundError):
         libraries = os.stat("/etc/ld.so.cache").st_mtime_ns
-    known = f"{program} {facts.st_ino} {facts.st_size} {facts.st_mtime_ns} {libraries}"
+    # With SUMS, so that a copy of an earlier release, which has none, stays for its containers.
+    known = f"{SUMS} {program} {facts.st_ino} {facts.st_size} {facts.st_mtime_ns} {libraries}"
     copy = f"{folder}/{hashlib.sha256(known.encode()).hexdigest()[:32]}"
-    if os.path.isdir(copy):
+    if _was_checked(copy):
         return copy
     os.makedirs(folder, 0o700, exist_ok=True)
     lock = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not os.path.isdir(copy):
+        if not (_was_checked(copy) or is_whole(copy)):
             new = f"{folder}/new"
             shutil.rmtree(new, ignore_errors=True)
             _copy(program, new)
+            note_sums(new)
+            shutil.rmtree(copy, ignore_errors=True)
             os.rename(new, copy)
             for old in oldest_beside(copy, COPIES_MAX):
                 shutil.rmtree(old, ignore_errors=True)
+        with suppress(OSError), open(f"{copy}/{CHECKED}", "wb") as file:  # else the next does again
+            file.write(boot_id().encode())
     finally:
         os.close(lock)
     return copy
+
+
+def _was_checked(copy: str) -> bool:
+    """Whether it was found whole in this boot: it is too large to be read for each container."""
+    with suppress(OSError), open(f"{copy}/{CHECKED}", "rb") as file:
+        return file.read() == boot_id().encode()
+    return False
 
 
 def _copy(program: str, folder: str) -> None:

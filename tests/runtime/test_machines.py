@@ -168,6 +168,21 @@ def test_what_a_machine_boots_is_on_the_disk_before_it_has_its_name(
     assert synced == [str(tmp_path / name) for name in ("new/kernel", "new/initrd", "new", "")]
 
 
+@pytest.mark.parametrize("name", [boot.KERNEL, boot.INITRD])
+def test_what_a_machine_boots_is_made_again_when_it_has_rotted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setattr(boot, "find_kernel", lambda _: (Path(__file__), []))
+    monkeypatch.setattr(boot, "listed", lambda: boot.Listing({}, []))
+    monkeypatch.setattr(boot, "contents", lambda *_: [])
+    path = boot.made(tmp_path)[0] / name
+    whole = path.read_bytes()
+    path.write_bytes(whole[:-1] + b"?")
+    assert (boot.made(tmp_path)[0] / name).read_bytes() == whole
+    monkeypatch.delattr(boot, "contents")  # a whole one is not made again
+    boot.made(tmp_path)
+
+
 def test_ports_that_others_can_reach(tmp_path: Path) -> None:
     lines = [
         "0: 00000000:0050 00000000:0000 0A",

@@ -66,6 +66,28 @@ def test_what_was_just_made_stays_though_the_clock_was_set_back(
     assert set(copies.iterdir()) == {copies / "newer", Path(copy)}
 
 
+def test_a_copy_of_the_program_that_has_rotted_is_made_again_after_a_reboot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copies = []
+
+    def copy(_: str, folder: str) -> None:
+        copies.append(folder)
+        os.mkdir(folder)
+        Path(folder, wasmprogram.PROGRAM).write_bytes(b"whole")
+
+    def program_in(boot: str) -> Path:
+        monkeypatch.setattr(wasmprogram, "boot_id", lambda: boot)
+        return Path(wasmprogram.copy_of(__file__, str(tmp_path)), wasmprogram.PROGRAM)
+
+    monkeypatch.setattr(wasmprogram, "_copy", copy)
+    program_in("first")
+    program_in("second").write_bytes(b"wholf")
+    program_in("second")
+    assert len(copies) == 1, "it is large: not every start reads it"
+    assert program_in("third").read_bytes() == b"whole"
+
+
 def test_a_small_module_is_read_with_little_memory(tmp_path: Path) -> None:
     """A host with less than a gigabyte refuses to promise one."""
     (tmp_path / "a.wasm").write_bytes(HELLO)

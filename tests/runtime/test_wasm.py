@@ -40,6 +40,9 @@ async def test_a_module_runs_in_its_container(lab: Lab) -> None:
         compiled.write_bytes(b"old")
         assert await run(supervisor, lab.spec("/hello.wasm")) == (3, "hello\n")
         assert compiled.stat().st_size > 1000
+        # So is what has rotted, though the engine would take it.
+        compiled.write_bytes(compiled.read_bytes().replace(b"hello", b"jello"))
+        assert await run(supervisor, lab.spec("/hello.wasm")) == (3, "hello\n")
 
         await supervisor.create("c", lab.spec("loop.wasm"), start=True)
         await wait_for_output(supervisor, "c", "hello")

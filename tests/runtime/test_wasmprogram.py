@@ -62,6 +62,11 @@ async def test_the_program_runs_modules_where_the_package_is_missing(
         compiled.write_bytes(b"")
         assert await run(supervisor, lab.spec("/hello.wasm")) == (3, "hello\n")
         assert compiled.stat().st_size > 1000
+        # So is what has rotted.
+        whole = compiled.read_bytes()
+        compiled.write_bytes(whole[:500] + bytes([whole[500] ^ 1]) + whole[501:])
+        assert await run(supervisor, lab.spec("/hello.wasm")) == (3, "hello\n")
+        assert compiled.read_bytes() == whole
         code, said = await run(supervisor, lab.spec("/trap.wasm"))
         assert (code, "unreachable" in said) == (134, True)
         assert await run(supervisor, lab.spec("/command.wasm")) == (1, "")

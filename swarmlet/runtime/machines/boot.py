@@ -27,6 +27,7 @@ from typing import Any, NamedTuple
 from swarmlet.fields.errors import SpecError
 from swarmlet.files import trees
 from swarmlet.files.durable import sync_file, sync_folder
+from swarmlet.files.sums import is_whole, note_sums
 
 KERNEL, INITRD = "kernel", "initrd"
 #: Modules of the kernel, if they are not in it already.
@@ -80,16 +81,16 @@ def made(state: Path) -> tuple[Path, str]:
     digest = hashlib.sha256(json.dumps(times).encode()).hexdigest()[:16]
     folder = state / digest
     with _making:
-        if not folder.exists():
+        if not is_whole(folder):
             state.mkdir(0o755, parents=True, exist_ok=True)
             for old in state.iterdir():  # running machines have theirs in memory
                 if old.name != "kernel":
-                    trees.remove_tree(old)
+                    trees.remove_all(old)
             new = state / "new"
             new.mkdir(0o755)
             shutil.copy(kernel, new / KERNEL)
             (new / INITRD).write_bytes(archive(contents(listing, modules)))
-            # A folder with this name counts as whole, also after a power cut.
+            note_sums(new)
             for name in (KERNEL, INITRD):
                 sync_file(new / name)
             sync_folder(new)
