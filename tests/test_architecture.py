@@ -55,7 +55,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "swarmlet.codec",
     },
     "swarmlet.transport": {"swarmlet.wire", "swarmlet.identity", "swarmlet.codec"}
-    | {"swarmlet.streams"},
+    | {"swarmlet.streams", "swarmlet.waiting"},
     "swarmlet.store": {"raft", "swarmlet.state", "swarmlet.model", "swarmlet.codec"},
 }
 VOCABULARY = {

@@ -49,6 +49,7 @@ from swarmlet.transport.protocols import (
 )
 from swarmlet.transport.turns import Turns
 from swarmlet.transport.verdict import encode_verdict, printable
+from swarmlet.waiting import leaf_of
 
 logger = logging.getLogger(__name__)
 
@@ -212,10 +213,10 @@ class Transport:
             ):
                 await self._handle(handlers[peer.protocol], peer, stream)
         except* BROKEN as failures:
-            logger.debug("connection lost reason=%s", _first(failures))
+            logger.debug("connection lost reason=%s", leaf_of(failures))
         except* Exception as failures:
             # Once for each kind: a caller that connects again and again must not fill the log.
-            kind = type(_first(failures)).__name__
+            kind = type(leaf_of(failures)).__name__
             if self._complaints.news("*", f"fault {kind}", trio.current_time()) is not None:
                 logger.error("connection failed", exc_info=failures)
         finally:
@@ -341,10 +342,10 @@ class Transport:
             self._complain(
                 source_of(peer.address[0]),
                 f"{peer.protocol} message",
-                f"sent what is not a message: {_first(failures)}",
+                f"sent what is not a message: {leaf_of(failures)}",
             )
         except* (EndOfStream, *BROKEN) as failures:
-            logger.debug("connection ended peer=%s reason=%s", peer, _first(failures))
+            logger.debug("connection ended peer=%s reason=%s", peer, leaf_of(failures))
         await close(stream)
 
     @contextmanager
@@ -511,11 +512,3 @@ def _counted(counter: Counter[str], key: str) -> Iterator[None]:
 def _peer_address(tcp: trio.SocketStream) -> tuple[str, int]:
     host, port, *_ = tcp.socket.getpeername()
     return host, port
-
-
-def _first(failures: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Return one of the errors in *failures*, however deep nurseries have wrapped it."""
-    error: BaseException = failures
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error

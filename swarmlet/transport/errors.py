@@ -13,6 +13,7 @@ import trio
 
 from swarmlet.streams.addresses import format_address
 from swarmlet.streams.tls import tls_error_of
+from swarmlet.waiting import leaf_of
 
 
 class EndOfStream(EOFError):
@@ -60,7 +61,9 @@ _NOT_TLS = frozenset(
 def explain_tcp(address: tuple[str, int], error: OSError | UnicodeError) -> Unreachable:
     """Return what the caller should know of a connection that TCP did not make."""
     where = format_address(address)
-    cause = _first_cause(error) if isinstance(error, OSError) else error
+    # trio.open_tcp_stream tries every address of a name and raises one error over all.
+    first = leaf_of(error.__cause__ or error)
+    cause = first if isinstance(error, OSError) and isinstance(first, OSError) else error
     if isinstance(cause, socket.gaierror | UnicodeError):
         text = f"the name {address[0]} has no address: check its spelling, or give the IP address"
     elif isinstance(cause, ConnectionRefusedError):
@@ -73,14 +76,6 @@ def explain_tcp(address: tuple[str, int], error: OSError | UnicodeError) -> Unre
     else:
         text = f"cannot connect to {where}: {cause}"
     return Unreachable(text)
-
-
-def _first_cause(error: OSError) -> OSError:
-    """trio.open_tcp_stream tries every address of a name and raises one error over all."""
-    cause = error.__cause__
-    if isinstance(cause, BaseExceptionGroup):
-        cause = cause.exceptions[0]
-    return cause if isinstance(cause, OSError) else error
 
 
 def explain_tls(address: tuple[str, int], error: BaseException) -> ConnectFailed:

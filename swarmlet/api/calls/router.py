@@ -287,7 +287,7 @@ def _guarded(
             ends, others = group.split(lambda e: isinstance(e, ENDS))
             if others is None:
                 raise
-            first = next(_leaves(others))
+            first = leaf_of(others)
             if not isinstance(first, Exception):
                 raise
             error = as_api_error(first, request)
@@ -300,14 +300,6 @@ def _guarded(
             raise as_api_error(exc, request) from exc
 
     return guarded
-
-
-def _leaves(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:
-    for exc in group.exceptions:
-        if isinstance(exc, BaseExceptionGroup):
-            yield from _leaves(exc)
-        else:
-            yield exc
 
 
 def _besides(
