@@ -88,7 +88,7 @@ MAY_IMPORT |= {
     | {"swarmlet.docker"}
     | {"swarmlet.treesizes", "swarmlet.waiting"},
     "swarmlet.grpc": {"swarmlet.streams", "swarmlet.waiting"},
-    "swarmlet.inventory": {"swarmlet", "swarmlet.files", "swarmlet.images"},
+    "swarmlet.inventory": {"swarmlet", "swarmlet.fields", "swarmlet.files", "swarmlet.images"},
     "swarmlet.api": VOCABULARY
     | {"swarmlet.manager", "swarmlet.agent", "swarmlet.images", "swarmlet.runtime"}
     | {"swarmlet.build", "swarmlet.grpc"}

@@ -16,7 +16,7 @@ from typing import Any
 from swarmlet.agent.cdi import Edits, Registry, read_document, with_libraries
 from swarmlet.agent.sonames import soname
 from swarmlet.fields.errors import SpecError
-from swarmlet.images.document import parse_json
+from swarmlet.fields.jsontext import parse_json
 
 logger = logging.getLogger(__name__)
 

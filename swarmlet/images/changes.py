@@ -8,7 +8,6 @@ in a build its arguments.
 
 from __future__ import annotations
 
-import json
 import posixpath
 import re
 import signal
@@ -16,6 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeAlias
 
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import ENTRIES_MAX
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.images.errors import BadChange
@@ -220,8 +220,8 @@ def json_list(rest: str) -> tuple[str, ...] | None:
     if not rest.startswith("["):
         return None
     try:
-        listed = json.loads(rest)
-    except (ValueError, RecursionError):
+        listed = parse_json(rest)
+    except ValueError:
         return None
     if not isinstance(listed, list) or not all(isinstance(item, str) for item in listed):
         return None

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Field
 from swarmlet.images.errors import BadManifest
 
@@ -30,14 +31,6 @@ def read_json(data: bytes, *, what: str, path: str = "") -> Field:
         return Field(parse_json(data), path, _complaint)
     except ValueError as error:
         raise BadManifest(f"{what} is not JSON: {error}") from None
-
-
-def parse_json(data: bytes | str) -> Any:
-    """As json.loads, but it raises ValueError for all that it cannot read."""
-    try:
-        return json.loads(data)
-    except RecursionError:
-        raise ValueError("it is nested too deep") from None
 
 
 def write_document(value: dict[str, Any]) -> bytes:

@@ -27,11 +27,12 @@ from urllib.parse import urlencode
 import trio
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
 from swarmlet.images.answers import ANSWER_BYTES_MAX, read_count, seconds_until, words_of
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.challenges import read_challenges_untrusted
-from swarmlet.images.document import DOCUMENT_BYTES_MAX, parse_json, read_document
+from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document
 from swarmlet.images.errors import (
     BadManifest,
     BlobNotFound,

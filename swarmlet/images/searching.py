@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import urlencode
 
-from swarmlet.images.document import parse_json
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY, Reference

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from swarmlet.images.document import DOCUMENT_BYTES_MAX, parse_json
+from swarmlet.fields.jsontext import parse_json
+from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import BadArchive, BadLayer
 from swarmlet.images.tarstream import Blocks, Kind, TarReader
 from swarmlet.inventory.trees import Layer, Tree, Wanted, merge, read_layer

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.files.fetching import NotFetched, fetch
-from swarmlet.images.document import parse_json
 from swarmlet.inventory.ecosystems import ecosystem_of, names_of
 from swarmlet.inventory.packages import Contents
 

@@ -8,11 +8,11 @@ an unknown field is refused, since a rule under a misspelt name would be no rule
 from __future__ import annotations
 
 import errno
-import json
 import re
 from collections.abc import Callable, Mapping
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Field, shown
 
 TYPE_CHECKING = False
@@ -62,8 +62,8 @@ def read_profile(text: str, path: str = "seccomp") -> Mapping[str, Any]:
     Raises SpecError with the path, from *path* on, of the first thing that is invalid.
     """
     try:
-        document = Field(json.loads(text), path)
-    except (ValueError, RecursionError) as failure:
+        document = Field(parse_json(text), path)
+    except ValueError as failure:
         raise SpecError(path, f"the profile is not JSON: {failure}") from None
     profile = _object(document, PROFILE)
     _number_of(profile, "defaultErrno")

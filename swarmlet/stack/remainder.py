@@ -25,6 +25,7 @@ from typing import Any
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
 from swarmlet.model import NAMESPACE
 from swarmlet.model.specs import IMAGE_USER
@@ -124,8 +125,8 @@ def _checksum(value: Any) -> str:
 def stack_behind(text: str, namespace: str) -> str | None:
     """The stack that the note *text* is about, if *namespace* is its name for Kubernetes."""
     try:
-        stack = json.loads(text)["stack"]
-    except (ValueError, TypeError, KeyError, RecursionError):
+        stack = parse_json(text)["stack"]
+    except (ValueError, TypeError, KeyError):
         return None
     return stack if isinstance(stack, str) and dns_label(stack) == namespace else None
 
@@ -135,7 +136,7 @@ def read_remainder(spot: Spot, namespace: str) -> Remainder | None:
     if not spot:
         return None
     try:
-        said = json.loads(spot.text())
+        said = parse_json(spot.text())
         if said["stack"] != namespace:
             spot.remark(f"is left out: it is about the stack {said['stack']}")
             return None

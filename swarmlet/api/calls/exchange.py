@@ -24,6 +24,7 @@ import trio
 from swarmlet.docker.doubts import write_doubt
 from swarmlet.docker.times import parse_timestamp
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.model import NodeId, Role
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
@@ -171,9 +172,9 @@ class Body:
         if not text.strip():
             return {}
         try:
-            return json.loads(text, parse_constant=_refuse_constant)
-        except (ValueError, RecursionError) as exc:
-            reason = str(exc)[:200] or "nested too deep"
+            return parse_json(text, parse_constant=_refuse_constant)
+        except ValueError as exc:
+            reason = str(exc)[:200]
             raise ApiError(400, f"the body of the request is not JSON: {reason}") from None
 
 

@@ -5,12 +5,12 @@ Pure. Values of one filter are alternatives, different filters must all hold.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterable, Mapping
 from typing import TypeAlias
 
 from swarmlet.api.calls.exchange import ApiError, Query
+from swarmlet.fields.jsontext import parse_json
 
 Filters: TypeAlias = Mapping[str, tuple[str, ...]]
 
@@ -24,8 +24,8 @@ def parse_filters(query: Query, known: Iterable[str], *, strict: bool = True) ->
     if text in ("", "null"):  # Go's word for a map that was never filled
         return {}
     try:
-        document = json.loads(text)
-    except (ValueError, RecursionError):
+        document = parse_json(text)
+    except ValueError:
         raise ApiError(400, "filters: not JSON") from None
     if not isinstance(document, dict):
         raise ApiError(400, 'filters: not an object such as {"name": ["web"]}')

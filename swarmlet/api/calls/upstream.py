@@ -5,7 +5,6 @@ What comes back is data from a peer: any way of breaking HTTP ends in Broken.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -14,6 +13,7 @@ import h11
 import trio
 
 from swarmlet.api.calls.exchange import Body, Headers, RawStream, values_of
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.h11stream import FAULTS, ClientStream, read_headers, write_headers
 from swarmlet.quickclass import dataclass
 
@@ -179,8 +179,8 @@ async def fetch(stream: trio.abc.Stream, target: str, *, bytes_max: int) -> tupl
     finally:
         await upstream.aclose()
     try:
-        return head.status, json.loads(text)
-    except (ValueError, RecursionError) as exc:
+        return head.status, parse_json(text)
+    except ValueError as exc:
         raise Broken(f"not JSON: {exc}") from exc
 
 

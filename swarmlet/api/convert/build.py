@@ -20,6 +20,7 @@ from swarmlet.api.convert.options import ULIMITS
 from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.build.request import BuildRequest, CachePlace, read_cache_place
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
 from swarmlet.images.catalog import read_new_name
 from swarmlet.images.errors import BadReference
@@ -160,8 +161,8 @@ def read_outputs(query: Query) -> list[tuple[str, dict[str, str]]]:
 
 def _json(query: Query, name: str, empty: Any) -> Any:
     try:
-        value = json.loads(query.text(name) or "null") or empty
-    except (ValueError, RecursionError):
+        value = parse_json(query.text(name) or "null") or empty
+    except ValueError:
         raise ApiError(400, f"{name}: is not JSON") from None
     if not isinstance(value, type(empty)):
         raise ApiError(400, f"{name}: must be {'a list' if empty == [] else 'an object'}")
@@ -173,7 +174,7 @@ def read_logins(header: str) -> dict[str, str]:
     if header == "null":
         return {}
     try:
-        found = json.loads(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)) or b"{}")
+        found = parse_json(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)) or b"{}")
         return {
             str(address): base64.urlsafe_b64encode(json.dumps(login).encode()).decode()
             for address, login in (found or {}).items()

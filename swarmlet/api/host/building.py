@@ -31,6 +31,7 @@ from swarmlet.api.host.buildcalls import known_failure, read_docker_build, tell_
 from swarmlet.api.host.images import TAR_STREAM
 from swarmlet.api.host.progress import JSON_STREAM, drain, json_line
 from swarmlet.api.host.prunefilters import parse_until, read_prune_filters, tell_prune
+from swarmlet.fields.jsontext import parse_json
 
 if TYPE_CHECKING:
     from swarmlet.build.events import Event
@@ -156,8 +157,8 @@ async def _read_line(call: Call) -> tuple[Any, bytes]:
             raise ApiError(400, "the body must begin with a line that says what to build")
     line, _, rest = data.partition(b"\n")
     try:
-        return json.loads(line), rest
-    except (ValueError, RecursionError):
+        return parse_json(line), rest
+    except ValueError:
         raise ApiError(400, "the first line of the body is not JSON") from None
 
 

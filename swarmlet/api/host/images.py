@@ -35,10 +35,10 @@ from swarmlet.api.host.imagefilters import IMAGE_FILTERS, choose
 from swarmlet.api.host.progress import progress
 from swarmlet.api.host.turns import in_turns
 from swarmlet.api.sharing import write_shared
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
 from swarmlet.images.catalog import ANY_USER, SHORT_ID, ImageRecord
 from swarmlet.images.config import moment_of
-from swarmlet.images.document import parse_json
 from swarmlet.images.errors import (
     BlobNotFound,
     ImageError,

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import csv
-import json
 import re
 from collections.abc import Iterator, Mapping
 
 from swarmlet.agent.standalone.records import is_group
 from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.build.request import BuildRequest, CachePlace, read_cache_place
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.images.manifest import Platform, read_platforms
 from swarmlet.model import Ulimit
 
@@ -83,9 +83,9 @@ KNOWN = frozenset(
 def _read_caches(options: Mapping[str, str]) -> Iterator[CachePlace]:
     """A folder that has no cache yet comes without its digest."""
     try:
-        found = json.loads(options.get("cache-imports") or "[]")
+        found = parse_json(options.get("cache-imports") or "[]")
         places = [{"type": one["Type"], **(one.get("Attrs") or {})} for one in found]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except (ValueError, LookupError, TypeError):
         raise BuildError("cache-imports is not a list of caches") from None
     # Older clients name the caches of registries here, some in both options.
     named = [place.get("ref") for place in places]
