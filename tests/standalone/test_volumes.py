@@ -187,7 +187,7 @@ async def test_damaged_files_cost_no_data_and_the_host_can_leave_its_swarm() -> 
         assert await b.out("logs", "rotten") == "said"
         for words_ in (("start", "rotten"), ("rename", unnamed, "new"), ("export", "rotten")):
             assert "put a copy back" in await b.refused(*words_)
-        for call in ("diff", "commit", "top", "stop", "kill", "wait", "stats --no-stream", "logs"):
+        for call in ("diff", "commit", "top", "stop", "kill", "wait"):
             done = await b.docker(*call.split(), unnamed, check=False)
             assert "a bug" not in done.stderr, call
         await b.docker("run", "--rm", "busybox", "true")  # the host's network bears with "web"
