@@ -32,7 +32,7 @@ from swarmlet.session import ItemKey, Kind
 logger = logging.getLogger(__name__)
 
 FORMAT = 1
-#: What is beyond is no newer release's, but a damaged number.
+#: A higher number is damage, and does not come from a newer release.
 FORMAT_MAX = 100
 _TABLES = f"""
     BEGIN;
@@ -43,7 +43,7 @@ _TABLES = f"""
 """
 #: sqlite checkpoints its WAL at so many pages (4 KiB): the file stays small on an SD card.
 WAL_PAGES_MAX = 64
-#: What sqlite says when the disk refuses, and of all that is no fault of the file's contents.
+#: What sqlite says when the disk refuses, and of every fault that is the host's, not the file's.
 _REFUSALS = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR)
 _OF_THE_HOST = (*_REFUSALS, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_NOMEM)
 #: Numbers that are part of the assignment.
@@ -220,7 +220,7 @@ class Journal:
         self._db.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (name, str(value)))
 
     def _write(self, change: Callable[[], None]) -> None:
-        """Make *change* in one transaction; a damaged file is written anew, with the change."""
+        """Make *change* in one transaction; a damaged file is written again, with the change."""
         with self._alone:
             if self._damage is None:
                 try:
