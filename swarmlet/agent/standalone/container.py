@@ -171,7 +171,7 @@ class Container:
     def require_record(self) -> None:
         """Raises Conflict if that is damaged."""
         if self.damage:
-            raise Conflict(f"what container {self.name} is, is not known: {self.damage}")
+            raise Conflict(f"container {self.name} cannot be used: {self.damage}")
 
     def move(self, stage: Stage) -> None:
         """Go on to *stage*. The caller has the lock."""

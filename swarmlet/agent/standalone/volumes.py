@@ -173,7 +173,7 @@ class Volumes:
             record = read_record(self.folder / name / RECORD, VolumeRecord)
         except DamagedRecord as damage:
             # Its empty folder must not stand in for a server's files.
-            raise BadVolume(f"what volume {name} is, is not known: {damage}") from damage
+            raise BadVolume(f"volume {name} cannot be used: {damage}") from damage
         return None if record is None else read_options(record.options)
 
     def damage(self, name: str) -> str:
