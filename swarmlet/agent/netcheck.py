@@ -33,7 +33,7 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.model import detour_port, tunnel_port
 from swarmlet.quickclass import dataclass
 from swarmlet.session import Kind, NodeView
-from swarmlet.swim.streams import is_refusal
+from swarmlet.waiting import leaf_of
 
 #: Seconds for one answer, and how often it is asked for: a busy host may lose one.
 PATIENCE, TRIES = 1.0, 3
@@ -342,7 +342,8 @@ async def _connect(address: str, port: int) -> str:
             try:
                 stream = await trio.open_tcp_stream(address, port)
             except OSError as exc:
-                failure = REFUSED if is_refusal(exc) else SILENT
+                refused = isinstance(leaf_of(exc.__cause__ or exc), ConnectionRefusedError)
+                failure = REFUSED if refused else SILENT
                 continue
             await trio.aclose_forcefully(stream)
             return ""
