@@ -99,7 +99,7 @@ MAY_IMPORT |= {
     | {"swarmlet.fields", "swarmlet.grpc", "swarmlet.streams"},
     "swarmlet.functions": {"swarmlet", "swarmlet.api", "swarmlet.api.client", "swarmlet.docker"}
     | {"swarmlet.waiting"}
-    | {"swarmlet.cli.parsing", "swarmlet.fields", "swarmlet.images"},
+    | {"swarmlet.cli.parsing", "swarmlet.fields", "swarmlet.files", "swarmlet.images"},
     "swarmlet.ingress": {"swarmlet.api", "swarmlet.api.client", "swarmlet.fields"}
     | {"swarmlet.waiting"}
     | {"swarmlet.files", "swarmlet.model", "swarmlet.streams"}

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.files.keys import load_pair
+from swarmlet.files.keys import default_context, load_pair
 from swarmlet.files.textfiles import certificates, decode
 from tests.images.registries import make_certificate
 
@@ -54,3 +54,20 @@ def test_each_certificate_of_a_file_counts(encoding: str, tmp_path: Path) -> Non
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=certificates(data))
     assert context.get_ca_certs(binary_form=True) == [der]
+
+
+def test_a_ca_that_was_made_by_hand_is_trusted_by_every_python(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    usual = ssl.create_default_context
+
+    def of_3_13(*, cafile: str | None) -> ssl.SSLContext:
+        context = usual(cafile=cafile)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", of_3_13)
+    context = default_context(str(make_certificate(tmp_path).certificate))
+    assert len(context.get_ca_certs()) == 1
+    assert context.verify_mode == ssl.CERT_REQUIRED
+    assert not context.verify_flags & ssl.VERIFY_X509_STRICT

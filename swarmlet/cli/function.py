@@ -235,12 +235,16 @@ class _Gateway:
         import http.client
         from urllib.parse import urlsplit
 
+        from swarmlet.files.keys import default_context
+
         try:
             parts = urlsplit(self.url)
-            secured = parts.scheme == "https"
-            kind = http.client.HTTPSConnection if secured else http.client.HTTPConnection
-            port = parts.port or (443 if secured else 80)
-            connection = kind(parts.hostname or "", port, timeout=ANSWER_SECONDS)
+            host = parts.hostname or ""
+            connection = http.client.HTTPConnection(host, parts.port or 80, timeout=ANSWER_SECONDS)
+            if parts.scheme == "https":
+                connection = http.client.HTTPSConnection(
+                    host, parts.port or 443, timeout=ANSWER_SECONDS, context=default_context()
+                )
             connection.request(
                 method, parts.path + target, body, {**self._headers, **(headers or {})}
             )

@@ -8,6 +8,8 @@ from http.client import HTTPException
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
+from swarmlet.files.keys import default_context
+
 PIECE_BYTES = 1 << 16
 
 
@@ -21,7 +23,8 @@ def fetch(url: str, write: Callable[[bytes], object], *, seconds: float) -> Mess
     *seconds* is how long the server may be silent.
     """
     try:
-        with urlopen(Request(url, headers={"User-Agent": "swarmlet"}), timeout=seconds) as answer:
+        request = Request(url, headers={"User-Agent": "swarmlet"})
+        with urlopen(request, timeout=seconds, context=default_context()) as answer:
             while piece := answer.read(PIECE_BYTES):
                 write(piece)
             if answer.length:  # reading in pieces ends without a word when the connection does

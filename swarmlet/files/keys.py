@@ -10,6 +10,14 @@ from swarmlet.files.memory import memory_file
 from swarmlet.files.textfiles import certificates
 
 
+def default_context(cafile: str | None = None) -> ssl.SSLContext:
+    """Return TLS for a client that trusts the CAs in *cafile*, else the host's. Raises OSError."""
+    context = ssl.create_default_context(cafile=cafile)  # noqa: TID251
+    # Since Python 3.13 this is on, and refuses the CAs that `openssl req -x509` makes.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
+
+
 def load_pair(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
     """Show *certificate* to others from now on. Raises OSError, of which ssl.SSLError is one."""
     shown = certificates(certificate.read_bytes())

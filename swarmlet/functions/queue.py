@@ -17,7 +17,6 @@ from __future__ import annotations
 import base64
 import logging
 import secrets
-import ssl
 import time
 from collections import Counter
 from collections.abc import Mapping
@@ -31,6 +30,7 @@ from swarmlet.api.calls.exchange import Body, Headers, values_of
 from swarmlet.api.calls.upstream import Broken
 from swarmlet.api.client import ClientError, Refused
 from swarmlet.fields.errors import SpecError
+from swarmlet.files.keys import default_context
 from swarmlet.functions.calls import Calls
 from swarmlet.functions.errors import CallFailed, why_failed
 from swarmlet.functions.retrying import Retrying
@@ -257,7 +257,7 @@ class Queue:
             "x-function-name": call.function,
             "x-function-status": str(status),
         }
-        client = HttpClient(lambda _: ssl.create_default_context(), advice="correct it there")
+        client = HttpClient(lambda _: default_context(), advice="correct it there")
         try:
             for number in range(CALLBACK_TRIES):
                 try:

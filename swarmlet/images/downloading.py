@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from urllib.parse import urlsplit
 
+from swarmlet.files.keys import default_context
 from swarmlet.images.errors import ImageNotFound, RegistryError, WithoutTls
 from swarmlet.images.http import HttpClient, split_url
 from swarmlet.images.proxies import login_in
@@ -18,7 +18,7 @@ async def open_url(url: str) -> AsyncIterator[AsyncGenerator[bytes, None]]:
     origin, target = split_url(url)
     login = login_in(urlsplit(url))
     client = HttpClient(
-        lambda _: ssl.create_default_context(),
+        lambda _: default_context(),
         advice="add the certificate of its CA to this host's, or fetch the file and import that",
     )
     headers = {"authorization": login} if login else {}

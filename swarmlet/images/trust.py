@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from swarmlet.files.keys import load_pair
+from swarmlet.files.keys import default_context, load_pair
 from swarmlet.files.textfiles import certificates
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.http import Origin
@@ -38,9 +38,7 @@ class Trust:
         return self._contexts[name]
 
     def _make(self, name: str) -> ssl.SSLContext:
-        context = ssl.create_default_context()
-        # Since Python 3.13 this is on, and refuses the CAs that `openssl req -x509` makes.
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        context = default_context()
         for folder in _folders(self._policy.certificates, {name, self._host}):
             for file in sorted(folder.glob("*.crt")):
                 with _named(file):

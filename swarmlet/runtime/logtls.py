@@ -10,6 +10,8 @@ import socket
 import ssl
 from collections.abc import Mapping
 
+from swarmlet.files.keys import default_context
+
 
 class SecureSocket(ssl.SSLSocket):
     """Raises BlockingIOError where it has to wait, as a socket without TLS does."""
@@ -54,7 +56,7 @@ class Security:
             except OSError as failure:  # ssl would not say which file it is
                 text = f"the log driver cannot read {options[name]}: {failure.strerror}"
                 raise OSError(failure.errno, text) from None
-        self._context = ssl.create_default_context(cafile=options.get("ca"))
+        self._context = default_context(options.get("ca"))
         self._context.sslsocket_class = SecureSocket
         if "unverified" in options:
             self._context.check_hostname = False

@@ -211,8 +211,6 @@ def test_folder_of_a_host_is_found_however_it_is_written(tmp_path: Path, folder:
     known = len(ssl.create_default_context().get_ca_certs())
     context = trust(tmp_path / "certs.d")
     assert len(context.get_ca_certs()) == known + 1
-    # Python 3.13 would refuse the CAs that `openssl req -x509` makes.
-    assert not context.verify_flags & ssl.VERIFY_X509_STRICT
 
 
 def test_the_registrys_ca_counts_for_its_token_service(tmp_path: Path) -> None:
