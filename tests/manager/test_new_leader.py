@@ -136,7 +136,7 @@ async def test_exec_finds_a_container_whose_node_reports_a_moment_later(
             leadership.observations.report(task.node, [Report(task.id, seen)], complete=True, now=0)
 
         nursery.start_soon(report)
-        call = Call(Mock(headers={}), Mock(control=control_of(leadership)), {}, Mock())
+        call = Call(Mock(headers={}), Mock(control=control_of(leadership)), {}, Mock(), Mock())
         assert await look_for(call, "web.1") == {"Node": task.node, "Container": "abc"}
         assert trio.current_time() == 1, "the other node is not waited for"
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from functools import partial
+from urllib.parse import quote
 
 import pytest
 import trio
 
+from swarmlet.api.containers.projects import ONE_OFF, PROJECT
 from swarmlet.api.containers.streams import WATCHER_SECONDS
 from swarmlet.docker.multiplexing import FrameReader
 from tests.lab import eventually
@@ -27,6 +29,12 @@ async def attach(b: Box, name: str, query: str) -> trio.SocketStream:
     while not head.endswith(b"\r\n\r\n"):
         head += await client.receive_some(1)
     assert head.startswith(b"HTTP/1.1 101")
+    return client
+
+
+async def ask_as_compose(b: Box, call: str) -> trio.SocketStream:
+    client = await trio.open_unix_socket(b.host.socket)
+    await client.send_all(f"{call} HTTP/1.1\r\nHost: d\r\nUser-Agent: compose/v5\r\n\r\n".encode())
     return client
 
 
@@ -84,3 +92,20 @@ async def test_clients_that_wait_for_a_start() -> None:
         await b.docker("start", "two")
         await b.docker("wait", "two")
         assert await b.out("logs", "two") == "hello"
+
+        # Compose hears of the end although it asks for events later than for the start.
+        labels = ("-l", f"{PROJECT}=shop", "-l", f"{ONE_OFF}=False")
+        await b.docker("create", "--name", "job", *labels, "busybox", "true")
+        async with (
+            await attach(b, "job", "") as client,
+            await ask_as_compose(b, "POST /containers/job/start"),
+        ):
+            with trio.move_on_after(1):
+                await client.receive_some()  # nothing, at the container's end
+                await b.docker("wait", "job")
+            filters = quote(f'{{"label": ["{PROJECT}=shop"]}}')
+            async with await ask_as_compose(b, f"GET /events?filters={filters}") as events:
+                heard = b""
+                with trio.fail_after(60):
+                    while b'"die"' not in heard:
+                        heard += await events.receive_some()

@@ -12,6 +12,7 @@ from swarmlet.api.backend import Control, LocalNode
 from swarmlet.api.calls.exchange import REQUEST_HEADER, Answer, Request
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.exectable import ExecTable
+from swarmlet.api.containers.projects import Projects
 from swarmlet.manager.errors import Unavailable
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import RuntimeFailure
@@ -34,6 +35,7 @@ class Call:
     node: LocalNode
     params: Mapping[str, str]
     execs: ExecTable
+    projects: Projects
     masked: bool = False
     known: View | None = None  # without a leader: what this manager knew
 

@@ -42,6 +42,7 @@ from swarmlet.api.calls.proxy import forward
 from swarmlet.api.calls.rights import Forward, Refuse, Right, Serve, decide
 from swarmlet.api.calls.upstream import FORWARDED
 from swarmlet.api.containers.exectable import ExecTable
+from swarmlet.api.containers.projects import Projects
 from swarmlet.images.errors import (
     AmbiguousImage,
     BadArchive,
@@ -114,6 +115,7 @@ class Router:
         """Each of *late* gives further routes, with the first call that none before it is for."""
         self._node = node
         self._execs = ExecTable()
+        self._projects = Projects()
         self._routes = _compiled(routes)
         self._late = list(late)
 
@@ -130,7 +132,7 @@ class Router:
         if request.version != ARCHIVES_VERSION or not ARCHIVES.fullmatch(request.path):
             check_version(request.version)
         route, params = self.find(request.method, request.path)
-        call = Call(request, self._node, params, self._execs)
+        call = Call(request, self._node, params, self._execs, self._projects)
         return await answer_as(call, route.right, route.handler)
 
     def find(self, method: str, path: str) -> tuple[Route, dict[str, str]]:

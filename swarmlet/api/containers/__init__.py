@@ -7,7 +7,8 @@ Whose container is it
 What can be asked
     queries.py    list, inspect, logs (their query: logoptions.py); usage.py top, stats
     logbundle.py  the logs of many tasks on one stream, for the leader
-    lifecycle.py      create, start, stop, change, remove
+    lifecycle.py  create, start, stop, change, remove; projects.py holds Compose's starts until
+                  it listens
     files.py      cp, diff, export, commit
     attach.py     the streams of a container's own process; execs.py of a further one: both are
                   carried over an upgraded connection by streams.py

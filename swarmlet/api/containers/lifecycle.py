@@ -111,6 +111,9 @@ async def start_container(call: Call) -> Answer:
     if found.standalone is None and found.status == "running":
         return Response(304)
     container = _by_hand(call, "start", "scale its service")
+    if container.attachers:
+        agent = call.request.headers.get("user-agent", "")
+        await call.projects.wait_for_listener(agent, found.config.labels)
     return Response(204 if await call.node.standalone.start(container) else 304)
 
 

@@ -331,7 +331,10 @@ async def events(call: Call) -> Answer:
             # No event is lost between the two: what is not past yet is in the stream.
             for event in happened.past(since, until) if asks_for_past else ():
                 await show(event)
-            with trio.move_on_after(max(0.0, until - time.time())):
+            with (
+                call.projects.listening(filters.get("label", ())),
+                trio.move_on_after(max(0.0, until - time.time())),
+            ):
                 async for event in stream:
                     await show(event)
 
