@@ -118,6 +118,20 @@ firewall_programs() {
   rm -rf "$scratch"
 }
 
+# ssh_programs: OpenSSH with the libraries that only its server needs, into build/ssh. Installed, it would listen on this machine.
+ssh_programs() {
+  [ ! -d build/ssh ] || return 0
+  local scratch file libraries; scratch=$(mktemp -d)
+  say "unpacking OpenSSH"
+  libraries=$(apt-cache depends openssh-server libwrap0 |
+    sed -nE 's/^ *Depends: (lib(wrap|nsl|wtmpdb)[0-9]+)$/\1/p' | sort -u)
+  (cd "$scratch" && quietly apt-get -q download openssh-server openssh-client $libraries &&
+    for file in *.deb; do dpkg -x "$file" tree || exit; done &&
+    { [ ! -d tree/lib ] || cp -a tree/lib tree/usr/; }) &&
+    mv "$scratch/tree" build/ssh || say "no OpenSSH to be had: its test is skipped"
+  rm -rf "$scratch"
+}
+
 # clients_environment: what others wrote for Docker's API, for tests/clients; remade when its lists changed.
 clients_environment() {
   local folder=tests/clients place=build/clients
