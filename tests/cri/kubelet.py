@@ -51,11 +51,11 @@ class Client:
 class Streams:
     """A connection that was upgraded to SPDY, as `kubectl exec` has one."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, *more: str) -> None:
         where = urlsplit(url)
         self._socket = socket.create_connection((where.hostname, where.port), SECONDS)
         lines = f"POST {where.path} HTTP/1.1", "Host: x", "Connection: Upgrade", "Upgrade: SPDY/3.1"
-        self._socket.sendall("\r\n".join([*lines, "Content-Length: 0", "", ""]).encode())
+        self._socket.sendall("\r\n".join([*lines, *more, "Content-Length: 0", "", ""]).encode())
         head = b""
         while not head.endswith(b"\r\n\r\n"):
             head += self._socket.recv(1)
@@ -76,7 +76,9 @@ class Streams:
 
     def read(self, until: Callable[[], bool]) -> None:
         while not until():
-            for event in self._session.feed(self._socket.recv(65536)):
+            data = self._socket.recv(65536)
+            assert data, f"the connection has ended: {self.data}"
+            for event in self._session.feed(data):
                 if isinstance(event, Data):
                     name = self._names[event.stream]
                     self.data[name] += event.data

@@ -9,6 +9,7 @@ import pytest
 
 from swarmlet.runtime.host import probe
 from tests.runtime.bundles import IDS, Bench, document
+from tests.runtime.test_containers import FEW_CALLS
 
 pytestmark = pytest.mark.level4
 
@@ -69,3 +70,22 @@ def test_no_process_runs_before_the_container_has_its_root(bench: Bench) -> None
         assert bench.state("c")["status"] == "creating"
         assert "that is creating" in bench.call("exec", "c", "true", code=255).stderr
     assert bench.state("c")["status"] == "created"
+
+
+@pytest.mark.parametrize("no_new_privileges", [False, True])
+def test_a_filter_for_older_programs_judges_them_and_not_the_runtime(
+    bench: Bench, no_new_privileges: bool
+) -> None:
+    """It knows none of the calls that we make: as `close_range`, or those to wait for the start."""
+    made = document("id", "-u", user={"uid": 7, "gid": 7}, noNewPrivileges=no_new_privileges)
+    made["linux"]["seccomp"] = {
+        "defaultAction": "SCMP_ACT_ERRNO",
+        "syscalls": [{"names": FEW_CALLS.split(), "action": "SCMP_ACT_ALLOW"}],
+    }
+    made["hooks"] = {"startContainer": [{"path": "/bin/id", "args": ["id", "-g"]}]}
+    folder = str(bench.bundle(made))
+    assert bench.call("run", "-b", folder, "c").stdout == "7\n7\n"
+    bench.call("create", "-b", folder, "c")
+    assert bench.call("exec", "c", "id", "-u").stdout == "7\n"
+    assert "not permitted" in bench.call("exec", "c", "mkdir", "/dev/shm/x", code=1).stderr
+    bench.call("delete", "--force", "c")
