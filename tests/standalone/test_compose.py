@@ -11,9 +11,11 @@ import trio
 
 from swarmlet.cli.compose import PROGRAM, find_program
 from tests.lab import eventually
+from tests.seeds import IS_LONG
 from tests.standalone.box import box
 
 BUILD = Path(__file__).parents[2] / "build"
+SCRIPT = Path(__file__).parents[1] / "clients/compose.sh"
 #: By scripts/test: Debian's, and the newest.
 PROGRAMS = [
     found for name in ("plugins", "clients/bin") if (found := find_program(str(BUILD / name), ""))
@@ -120,3 +122,6 @@ async def test_a_project_lives_from_up_to_down(tmp_path: Path, program: str) -> 
         assert await b.names("--all") == []
         assert await b.out("volume", "ls", "-q") == ""
         assert await b.out("network", "ls", "-q", "-f", "name=shop") == ""
+
+        words = ("sh", str(SCRIPT), program, "long" if IS_LONG else "")
+        await b.host.run(*words, env=home, within=600 if IS_LONG else 300)
