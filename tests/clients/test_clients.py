@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.clients.groups import PATIENCE
+from tests.seeds import IS_LONG
 from tests.standalone.box import box
 from tests.swarm.test_private_registry import configure_registry
 
@@ -40,6 +41,8 @@ COMMANDS = {
     "terraform": ("sh", HERE / "terraform.sh", CLIENTS / "forge"),
     "ansible": (PROGRAMS / "ansible-playbook", HERE / "playbook.yml"),
 }
+if IS_LONG:  # each call of a module takes more than a second
+    COMMANDS["all_of_ansible"] = (PROGRAMS / "ansible-playbook", HERE / "modules.yml")
 
 
 @pytest.mark.parametrize("client", COMMANDS)
@@ -63,10 +66,14 @@ async def test_client(client: str) -> None:
             "ANSIBLE_PYTHON_INTERPRETER": PROGRAMS / "python",
             "LC_ALL": "C.UTF-8",
         }
-        if client == "docker_py" and shutil.which("docker-registry"):
+        if client == "all_of_ansible":
+            (b.lab.folder / ".docker").mkdir()
+            (b.lab.folder / ".docker/cli-plugins").symlink_to(ROOT / "build/plugins")
+        if client in ("docker_py", "all_of_ansible") and shutil.which("docker-registry"):
             variables["REGISTRY"] = address = "127.0.0.1:5001"
             settings = configure_registry(address, Path(b.lab.folder) / "registry")
             await b.host.popen("docker-registry", "serve", settings)
         words = [*(f"{name}={value}" for name, value in variables.items()), *COMMANDS[client]]
-        done = await b.host.run("env", *map(str, words), check=False, within=300)
+        within = 1800 if client == "all_of_ansible" else 300
+        done = await b.host.run("env", *map(str, words), check=False, within=within)
         assert done.code == 0, f"{done.stdout}\n{done.stderr}"
