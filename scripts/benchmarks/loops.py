@@ -19,6 +19,7 @@ from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments, Plan
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import Attempt, Decision, Decisions, Steps, straight
+from swarmlet.manager.roster import roster_of
 from swarmlet.manager.sessions import TOLD_A_STEP
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -165,7 +166,8 @@ class Scene:
         made: list[Assignments] = []
 
         def steps() -> Iterator[None]:
-            assignments = Assignments(self.view, HOLDERS, before=before)
+            roster = yield from roster_of(self.view, before.roster if before else None)
+            assignments = Assignments(self.view, HOLDERS, before=before, roster=roster)
             made.append(assignments)
             yield from assignments.prepare()
             for number, node in enumerate(self.view.state.nodes, 1):

@@ -19,13 +19,13 @@ from typing import TypeAlias
 
 from swarmlet.codec import pack
 from swarmlet.manager.copies import find_keepers
-from swarmlet.manager.decisions import TASKS_A_STEP, Attempt, straight
+from swarmlet.manager.decisions import Attempt, Steps, at_once, straight
 from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.gossippreset import preset_of
 from swarmlet.manager.memo import Memo
 from swarmlet.manager.readers import Readers
 from swarmlet.manager.rootrotation import trust_view
-from swarmlet.manager.roster import Roster, Tasks
+from swarmlet.manager.roster import Roster, Tasks, roster_of
 from swarmlet.manager.rowviews import (
     container_endpoint_view,
     network_view,
@@ -112,6 +112,8 @@ NOTHING = Plan({}, {})
 JOB_TASKS_KEPT = 10
 #: Nodes that a node is told of as sources of an image.
 SOURCES_MAX = 5
+#: To pack one takes longer than a look at a task.
+ENDPOINTS_A_STEP = 400
 
 
 class Assignments:
@@ -128,8 +130,12 @@ class Assignments:
         attempt: Attempt = straight,
         before: Assignments | None = None,
         leaving: Mapping[TaskId, bool] = MappingProxyType({}),
+        roster: Roster | None = None,
     ) -> None:
-        """*leaving*: tasks that are to stop; False: its node is not told yet (draining.py)."""
+        """*leaving*: tasks that are to stop; False: its node is not told yet (draining.py).
+
+        Without the *roster* of the view that is made here, with no pause for others.
+        """
         self._attempt = attempt
         self._leaving = leaving
         self._view = view
@@ -140,7 +146,7 @@ class Assignments:
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
         self._made: Memo = Memo(before._made if before is not None else None)
-        self._roster: Roster = Roster(view, before._roster if before is not None else None)
+        self.roster: Roster = roster or at_once(roster_of(view, before.roster if before else None))
         cluster = view.state.cluster
         self._log_driver = cluster.spec.log_driver if cluster is not None else None
         #: What the items of tasks are made from, beside the tasks.
@@ -154,7 +160,7 @@ class Assignments:
         #: By the ids of the old and the new part; the old one is kept, so that its id stays taken.
         self._part_news: dict[tuple[int, int], tuple[Items, News]] = {}
         self._on_network: dict[NetworkId, dict[str, Tasks]] = defaultdict(dict)
-        for (network, letter), tasks in self._roster.on_network.items():
+        for (network, letter), tasks in self.roster.on_network.items():
             self._on_network[network][letter] = tasks
         self._groups: dict[tuple[NetworkId, str], _Group] = {}
         self._containers: dict[NetworkId, list[ContainerEndpoint]] = {}  # run by hand
@@ -168,13 +174,13 @@ class Assignments:
             if (task := self._state.tasks.get(id_)) is not None:
                 self._leaving_on.setdefault(task.node, []).extend((task, is_drained))
 
-    def prepare(self) -> Iterator[None]:
+    def prepare(self) -> Steps[None]:
         """Work out what nodes share, in steps: else the first node waits for all."""
         self._part("", self._common)
         for network in dict.fromkeys((*self._on_network, *self._containers)):
-            count = TASKS_A_STEP
+            count = ENDPOINTS_A_STEP
             for letter, tasks in self._on_network.get(network, {}).items():
-                if (count := count + len(tasks)) > TASKS_A_STEP:
+                if (count := count + len(tasks)) > ENDPOINTS_A_STEP:
                     count = len(tasks)
                     yield
                 self._group(network, letter)
@@ -182,7 +188,7 @@ class Assignments:
 
     def of(self, node: NodeId) -> Plan:
         """Everything that *node* needs."""
-        tasks = self._roster.on_node.get(node)
+        tasks = self.roster.on_node.get(node)
         source = *self._sources, tasks, *self._leaving_on.get(node, ())
         own, of_tasks = self._made.find_whole(node, source, partial(self._own, tasks or {}, node))
         networks = self._ingress.union(of_tasks, self._attached.get(node, ()))
@@ -348,7 +354,7 @@ class Assignments:
         groups = [self._group(id_, letter) for letter in self._on_network.get(id_, ())]
         containers = self._containers.get(id_, ())
         services = self._state.tables.get(Table.SERVICE)
-        source = network, services, self._roster.listens, *groups, *containers
+        source = network, services, self.roster.listens, *groups, *containers
         return self._made.find_whole(id_, source, partial(self._network_items, network, groups))
 
     def _group(self, network: NetworkId, letter: str) -> _Group:
@@ -387,7 +393,7 @@ class Assignments:
         for service in self._state.services.values():
             if service.id in services or service.is_on(network):
                 key = ItemKey(Kind.SERVICE, service.id)
-                listens = self._roster.listens.get(service.id, 0)
+                listens = self.roster.listens.get(service.id, 0)
                 found = partial(service_view, service, listens)
                 is_whole &= self._add(made, items, service, key, found, listens)
         return items, is_whole

@@ -23,7 +23,7 @@ from swarmlet.manager.assignments import Assignments, managers_of
 from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.draining import Draining
 from swarmlet.manager.hosts import usable_host
-from swarmlet.manager.leadership import Leadership
+from swarmlet.manager.leadership import Leadership, in_turns
 from swarmlet.manager.liveness import (
     TICK_SECONDS,
     Action,
@@ -42,6 +42,7 @@ from swarmlet.manager.liveness import (
     Suspected,
     Tick,
 )
+from swarmlet.manager.roster import roster_of
 from swarmlet.manager.sessions import TOLD_A_STEP, Session
 from swarmlet.model import (
     ENDS_KEPT,
@@ -394,17 +395,12 @@ class Dispatcher:
             view, attempts = leadership.view, Attempts(leadership.boundary)
             followed, draining = self._followed.rung, self._draining
             try:
+                before, holders = self._assignments, leadership.observations.holders
+                roster = await in_turns(roster_of(view, before.roster if before else None))
                 positions = [session.position for session in self._sessions.values()]
-                draining.step(view, positions, trio.current_time())
-                assignments = Assignments(
-                    view,
-                    leadership.observations.holders,
-                    attempts,
-                    before=self._assignments,
-                    leaving=draining.leaving,
-                )
-                for _ in assignments.prepare():
-                    await trio.lowlevel.checkpoint()
+                draining.step(view, roster.stopping.values(), positions, trio.current_time())
+                assignments = Assignments(view, holders, attempts, before, draining.leaving, roster)
+                await in_turns(assignments.prepare())
                 self._assignments = assignments
             except Exception as exc:  # outside of any one object: the nodes go on as they were told
                 leadership.boundary.explain("assignments", exc)

@@ -9,11 +9,12 @@ hangs is waited for once, and then not again until it has caught up.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
+from functools import cache, partial
 
 from swarmlet.manager.view import View
-from swarmlet.model import Desired, Task, TaskId
+from swarmlet.model import Task, TaskId
 
 #: Seconds that a task runs on at most, for load balancers that do not say that they have followed.
 HELD_SECONDS_MAX = 15.0
@@ -55,9 +56,12 @@ class Draining:
         held = (self._deadlines[id_] for id_, is_free in self.leaving.items() if not is_free)
         return min(held, default=math.inf)
 
-    def step(self, view: View, agents: Collection[Position], now: float) -> None:
-        """Look at the tasks that are to stop, and at how far the *agents* are."""
-        tasks = [task for task in view.state.tasks.values() if _is_drained(view, task)]
+    def step(
+        self, view: View, stopping: Iterable[Task], agents: Collection[Position], now: float
+    ) -> None:
+        """Look at the tasks that are *stopping* (roster.py), and at how far the *agents* are."""
+        tasks = [task for task in stopping if _is_drained(view, task)]
+        verdict = cache(partial(_verdict, agents))  # many tasks are stopped by one change
         known, self._deadlines = self._deadlines, {}
         all_report = all(agent.applied for agent in agents)
         leaving = {}
@@ -66,27 +70,32 @@ class Draining:
             if self.leaving.get(task.id):
                 leaving[task.id] = True
             elif all_report and deadline != _LET_GO:
-                late = _late(agents, task.version, is_overdue=now >= deadline)
-                if not late or any(agent.has_passed(agent.overdue) for agent in late):
-                    leaving[task.id] = not late
+                is_free = verdict(task.version, is_overdue=now >= deadline)
+                if is_free is not None:
+                    leaving[task.id] = is_free
             self._deadlines[task.id] = deadline if task.id in leaving else _LET_GO
         self.leaving = leaving
 
 
-def _late(agents: Collection[Position], index: int, *, is_overdue: bool) -> list[Position]:
-    """Return the *agents* that have not followed *index*, and note on them if it *is_overdue*."""
-    late = [agent for agent in agents if not agent.has_passed(index)]
-    if is_overdue:
-        for agent in late:
-            agent.overdue = max(agent.overdue, index)
-    return late
+def _verdict(agents: Collection[Position], index: int, *, is_overdue: bool) -> bool | None:
+    """Whether all *agents* have followed *index*; None if those that have not are not waited for.
+
+    If it *is_overdue*, that is noted on them.
+    """
+    verdict: bool | None = True
+    for agent in agents:
+        if not agent.has_passed(index):
+            if is_overdue:
+                agent.overdue = max(agent.overdue, index)
+            elif agent.has_passed(agent.overdue):
+                return False
+            verdict = None
+    return verdict
 
 
 def _is_drained(view: View, task: Task) -> bool:
-    """Whether *task* is to stop, and load balancers sent to it until now."""
-    if task.desired <= Desired.RUNNING or task.outcome is not None or not task.endpoints:
-        return False
-    if task.service not in view.state.services:
-        return False  # no client is to reach it any more
+    """Whether load balancers sent to *task* until now."""
+    if not task.endpoints or task.service not in view.state.services:
+        return False  # no client is to reach it
     seen = view.observations.get(task.id)
     return seen is not None and seen.ready

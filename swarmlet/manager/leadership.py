@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar
 
 import trio
 
@@ -37,6 +37,8 @@ from swarmlet.state import STEP_BYTES_MAX, Draft
 from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown, Store
 from swarmlet.waiting import wait_any
 
+T = TypeVar("T")
+
 logger = logging.getLogger(__name__)
 
 #: Seconds that a wake-up waits for more of its kind.
@@ -54,15 +56,14 @@ REPORTS_PATIENCE = 10.0
 Role: TypeAlias = Callable[[View, Attempt], Decisions | Steps[Decisions]]
 
 
-async def _in_turns(work: Decisions | Steps[Decisions]) -> Decisions:
-    if isinstance(work, Decisions):
-        return work
+async def in_turns(work: Steps[T]) -> T:
+    """Return what *work* returns; others have their turn between its steps."""
     while True:
         try:
             next(work)
         except StopIteration as end:
-            decisions: Decisions = end.value
-            return decisions
+            result: T = end.value
+            return result
         await trio.lowlevel.checkpoint()
 
 
@@ -193,7 +194,8 @@ class Leadership:
         async with self.writing:
             view, attempts = self.view, Attempts(self.boundary)
             try:
-                decisions = await _in_turns(role(view, attempts))
+                work = role(view, attempts)
+                decisions = work if isinstance(work, Decisions) else await in_turns(work)
             except Exception as exc:  # outside of any one object: the other roles go on
                 self.boundary.explain(role.__name__, exc)
                 return Decisions()

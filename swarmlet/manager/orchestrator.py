@@ -144,7 +144,7 @@ def _replicated(view: View, service: Service, tasks: list[Task], replicas: int) 
     for task in tasks:
         if task.desired < Desired.REMOVE:
             slots.setdefault(task.slot, []).append(task)
-    for slot, pause in paced(_surplus(view, slots, replicas)):
+    for slot, pause in paced((yield from _surplus(view, slots, replicas))):
         yield from pause
         decisions.extend(_retire(slots.pop(slot), Desired.REMOVE))
     number = 0
@@ -177,14 +177,15 @@ def _rests(nodes: Mapping[NodeId, Node], service: Service, tasks: list[Task]) ->
     )
 
 
-def _surplus(view: View, slots: dict[int, list[Task]], replicas: int) -> list[int]:
+def _surplus(view: View, slots: dict[int, list[Task]], replicas: int) -> Steps[list[int]]:
     """The slots to give up: first those that do not run, then the fullest nodes' highest."""
     count = len(slots) - replicas
     if count <= 0:
         return []
     idle: dict[NodeId, list[int]] = {}
     serving: dict[NodeId, list[int]] = {}
-    for slot in sorted(slots):
+    for slot, pause in paced(sorted(slots)):
+        yield from pause
         task = next(filter(is_wanted, slots[slot]), None)
         group = serving if task is not None and view.is_ready(task) else idle
         group.setdefault(task.node if task is not None else NodeId(""), []).append(slot)
@@ -194,6 +195,8 @@ def _surplus(view: View, slots: dict[int, list[Task]], replicas: int) -> list[in
         heap = [(-load[node], -mine[-1], node) for node, mine in group.items()]
         heapify(heap)
         while heap and len(victims) < count:
+            if len(victims) % TASKS_A_STEP == TASKS_A_STEP - 1:
+                yield
             node = heap[0][-1]
             victims.append(group[node].pop())
             load[node] -= 1

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Generic, TypeAlias, TypeVar
 
+from swarmlet.manager.decisions import Steps, paced
 from swarmlet.manager.view import View
 from swarmlet.model import Desired, NetworkId, NodeId, ServiceId, Task, TaskId
 from swarmlet.state import ClusterState
@@ -46,22 +47,25 @@ class _Groups(Generic[K]):
         return self.all[key]
 
 
+def roster_of(view: View, before: Roster | None = None) -> Steps[Roster]:
+    """Make the roster of *view*; *before* stays as it is."""
+    roster = Roster(before if before and before._view.led_from == view.led_from else None)
+    yield from roster._follow(view)
+    return roster
+
+
 class Roster:
-    def __init__(self, view: View, before: Roster | None = None) -> None:
-        if before is not None and before._view.led_from != view.led_from:
-            before = None
-        self._view: View = view
+    def __init__(self, before: Roster | None) -> None:
+        self._view: View = before._view if before else View(state=ClusterState())
         self._on_node: _Groups[NodeId] = _Groups(before._on_node if before else None)
         self._on_network: _Groups[tuple[NetworkId, str]] = _Groups(
             before._on_network if before else None
         )
         self._told: Counter[_Told] = before._told.copy() if before else Counter()
-        self._follow(before._view if before else View(state=ClusterState()))
-        listens = self._listens()
+        #: Those that are to stop and have not ended.
+        self.stopping: dict[TaskId, Task] = dict(before.stopping) if before else {}
         #: On how many ports a new task of each service can be expected to listen, if on any.
-        self.listens: Mapping[ServiceId, int] = (
-            before.listens if before and before.listens == listens else listens
-        )
+        self.listens: Mapping[ServiceId, int] = before.listens if before else {}
 
     @property
     def on_node(self) -> Mapping[NodeId, Tasks]:
@@ -76,11 +80,11 @@ class Roster:
         """
         return self._on_network.all
 
-    def _follow(self, old: View) -> None:
-        """Come from the view *old* to this one."""
-        view = self._view
+    def _follow(self, view: View) -> Steps[None]:
+        old, self._view = self._view, view
         were, tasks = old.state.tasks, view.state.tasks
-        for id_ in dict.fromkeys(self._stirred(old)):
+        for id_, pause in paced(dict.fromkeys(self._stirred(old))):
+            yield from pause
             was, task = were.get(id_), tasks.get(id_)
             if was is not None and (told := _told_by(old, was)):
                 self._told[told] -= 1
@@ -92,6 +96,8 @@ class Roster:
                 for key in _groups_of(task):
                     self._on_network.put(key, task)
         self._told = +self._told
+        if (listens := self._listens()) != self.listens:
+            self.listens = listens
 
     def _stirred(self, old: View) -> list[TaskId]:
         """The tasks of which the row, the observation or the node is another one than in *old*."""
@@ -106,10 +112,13 @@ class Roster:
     def _replace(self, was: Task | None, task: Task | None) -> None:
         if was is not None and was.node:
             self._on_node.drop(was.node, was)
+            self.stopping.pop(was.id, None)
             for key in _groups_of(was):
                 self._on_network.drop(key, was)
         if task is not None and task.node:
             self._on_node.put(task.node, task)
+            if task.desired > Desired.RUNNING and task.outcome is None:
+                self.stopping[task.id] = task
             for key in _groups_of(task):
                 self._on_network.put(key, task)
 

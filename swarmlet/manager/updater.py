@@ -83,9 +83,12 @@ def advance(
     too_many = len(failures) > config.max_failure_ratio * len(places)
     if too_many and config.failure_action is not FailureAction.CONTINUE:
         return _on_failure(service, config, failures[0])
-    staying = [p.old[0] for p in places if not p.new and _may_stay(view, service, p.old)]
-    if staying:
-        return Decisions([Adopt(task, service) for task in staying])
+    for place, pause in paced(places):
+        yield from pause
+        if not place.new and _may_stay(view, service, place.old):
+            decisions.append(Adopt(place.old[0], service))
+    if decisions:
+        return decisions
     crowded_out = yield from _crowded_out(view, service, tasks, places, room)
     busy = coming
     dirty: list[_PlaceUnderUpdate] = []
@@ -126,8 +129,12 @@ def advance(
         dirty = yield from _with_room(view, dirty, next(iter(crowded_out.values())), order, room)
     # First places that serve no client, as the tasks of an update that this one takes the place of:
     # else both together would take more out of service than either may.
-    dirty.sort(key=lambda place: any(view.is_ready(task) for task in place.old))
-    for place, pause in paced(dirty[: max(0, parallelism - busy)]):
+    idle: list[_PlaceUnderUpdate] = []
+    serving: list[_PlaceUnderUpdate] = []
+    for place, pause in paced(dirty):
+        yield from pause
+        (serving if any(map(view.is_ready, place.old)) else idle).append(place)
+    for place, pause in paced((idle + serving)[: max(0, parallelism - busy)]):
         yield from pause
         decisions.add(_replace(service, place, order))
     return decisions
@@ -260,7 +267,7 @@ def _places(
         # An update waits for no node that is away, perhaps for months, and takes no task from a
         # paused one, which would get no other. Those are replaced later (orchestrator.py).
         tasks = [task for task in tasks if _takes_tasks(view, task.node or task.only_node)]
-    failed = _failures(view, service, tasks, config)
+    failed = yield from _failures(view, service, tasks, config)
     by_place = {key: _PlaceUnderUpdate([], [], reason) for key, reason in failed.items()}
     for task, pause in paced(tasks):
         yield from pause
@@ -314,7 +321,7 @@ def _is_good(view: View, place: _PlaceUnderUpdate, config: UpdateConfig) -> bool
 
 def _failures(
     view: View, service: Service, tasks: list[Task], config: UpdateConfig
-) -> dict[tuple[int, NodeId], str]:
+) -> Steps[dict[tuple[int, NodeId], str]]:
     """The places where a task of this update failed, with the last reason.
 
     What failed before a paused update went on is forgotten. So is, as in Docker, what fails after
@@ -324,9 +331,11 @@ def _failures(
     failed: dict[tuple[int, NodeId], str] = {}
     mine = [t for t in tasks if is_current(service, t) and t.created_at >= service.spec_version_at]
     newest: dict[tuple[int, NodeId], float] = {}
-    for task in mine:
+    for task, pause in paced(mine):
+        yield from pause
         newest[task.place] = max(task.created_at, newest.get(task.place, 0.0))
-    for task in mine:
+    for task, pause in paced(mine):
+        yield from pause
         held = view.held.get(task.id, 0.0)
         is_inherited = task.outcome is not None and task.version < view.led_from
         if is_inherited and task.created_at < newest[task.place]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import copy
 import dataclasses
 import sys
-from functools import cache
+from functools import cache, partial
 from unittest.mock import Mock
 
 import pytest
@@ -16,7 +16,9 @@ import trio
 
 from swarmlet.manager import leadership, orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments
-from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, straight
+from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, at_once, straight
+from swarmlet.manager.draining import Draining, Position
+from swarmlet.manager.roster import roster_of
 from swarmlet.model import (
     EndpointSpec,
     NodeId,
@@ -136,6 +138,10 @@ def telling(replicas: int):
     return Assignments(running(replicas).view, {}).prepare()
 
 
+def listing(replicas: int):
+    return roster_of(running(replicas).view)
+
+
 @pytest.mark.parametrize(
     "loop",
     [
@@ -147,12 +153,35 @@ def telling(replicas: int):
         placing,
         reaping,
         telling,
+        listing,
     ],
 )
 def test_ten_times_the_tasks_are_ten_times_the_work_in_several_steps(loop) -> None:
     few, many = calls_in(loop(MANY // 10)), calls_in(loop(MANY))
     assert 5 * sum(few) < sum(many) < 12 * sum(few)
     assert max(many) < 0.7 * sum(many)
+
+
+@pytest.mark.parametrize("loop", [giving_up, listing])
+def test_a_step_does_not_grow_with_the_tasks(loop) -> None:
+    assert max(calls_in(loop(MANY))) < 1.5 * max(calls_in(loop(TASKS_A_STEP)))
+
+
+def test_draining_costs_the_tasks_that_stop_and_the_nodes_but_not_each_pair() -> None:
+    def calls(world: World, agents: list[Position]) -> int:
+        for task in world.state.tasks:
+            world.observe(task, TaskState.RUNNING, ready=True)
+        view, draining = world.view, Draining()
+        stopping = at_once(roster_of(view)).stopping
+        count = sum(calls_in(map(partial(draining.step, view, stopping.values(), agents), [0])))
+        assert draining.leaving == dict.fromkeys(stopping, True)
+        return count
+
+    nodes = [Position(told=10**6, changed=1, applied=1)] * 100
+    assert calls(running(MANY), nodes) < MANY / 10
+    world = updated(MANY, mode=service_spec(replicas=0).mode)
+    world._enact(orchestrator.reconcile(world.view))
+    assert MANY < calls(world, nodes) < 10 * MANY
 
 
 @pytest.mark.parametrize("spread", [(), ("node.hostname",)])
@@ -238,5 +267,5 @@ async def test_others_have_their_turn_between_the_steps_of_a_role() -> None:
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(other)
-        await leadership._in_turns(steps())
+        await leadership.in_turns(steps())
     assert happened[-1] == "step"

@@ -6,7 +6,9 @@ import math
 
 from swarmlet.codec import unpack_untrusted
 from swarmlet.manager.assignments import Assignments
+from swarmlet.manager.decisions import at_once
 from swarmlet.manager.draining import HELD_SECONDS_MAX, Draining, Position
+from swarmlet.manager.roster import roster_of
 from swarmlet.model import Desired, Task
 from swarmlet.session import ItemKey, Kind, TaskAssignment
 from tests.manager.world import World, on_network, service_spec
@@ -27,6 +29,10 @@ def leaving() -> tuple[World, Task]:
     return world, task
 
 
+def step(draining: Draining, world: World, agents: list[Position], now: float) -> None:
+    draining.step(world.view, at_once(roster_of(world.view)).stopping.values(), agents, now)
+
+
 def told(world: World, task: Task, draining: Draining) -> TaskAssignment:
     plan = Assignments(world.view, {}, leaving=draining.leaving).of(task.node)
     return unpack_untrusted(TaskAssignment, plan.own[ItemKey(Kind.TASK, task.id)])
@@ -38,16 +44,16 @@ def test_it_waits_for_the_slowest_load_balancer() -> None:
     quick = Position(told=version, changed=version, applied=version)
     slow = Position(told=version, changed=version, applied=version - 1)
     unconcerned = Position(told=version + 5, changed=1, applied=1)
-    draining.step(world.view, [quick, slow, unconcerned], 0.0)
+    step(draining, world, [quick, slow, unconcerned], 0.0)
     assert draining.is_waiting
     assert told(world, task, draining).desired is Desired.RUNNING
     slow.applied = version
-    draining.step(world.view, [quick, slow, unconcerned], 1.0)
+    step(draining, world, [quick, slow, unconcerned], 1.0)
     assert not draining.is_waiting
     assert told(world, task, draining).desired is Desired.REMOVE
     assert told(world, task, draining).drained
     unconcerned.changed = version + 5
-    draining.step(world.view, [quick, slow, unconcerned], 1.1)
+    step(draining, world, [quick, slow, unconcerned], 1.1)
     assert told(world, task, draining).desired is Desired.REMOVE, "later news do not take it back"
 
 
@@ -55,13 +61,13 @@ def test_it_does_not_wait_for_one_that_hangs_or_never_says() -> None:
     world, task = leaving()
     draining, version = Draining(), task.version
     hangs = Position(told=version, changed=version, applied=1)
-    draining.step(world.view, [hangs], 0.0)
+    step(draining, world, [hangs], 0.0)
     assert told(world, task, draining).desired is Desired.RUNNING
-    draining.step(world.view, [hangs], HELD_SECONDS_MAX)
+    step(draining, world, [hangs], HELD_SECONDS_MAX)
     assert told(world, task, draining).desired is Desired.REMOVE
     assert not told(world, task, draining).drained, "so its node waits for a moment"
     older = Position(told=version, changed=version)
-    draining.step(world.view, [older], 0.0)
+    step(draining, world, [older], 0.0)
     assert told(world, task, draining).desired is Desired.REMOVE
 
 
@@ -69,22 +75,22 @@ def test_one_that_hangs_is_waited_for_once_until_it_has_caught_up() -> None:
     world, task = leaving()
     first, version = Draining(), task.version
     hangs = Position(told=version, changed=version, applied=1)
-    first.step(world.view, [hangs], 5.0)
+    step(first, world, [hangs], 5.0)
     assert first.deadline == 5.0 + HELD_SECONDS_MAX
-    first.step(world.view, [hangs], first.deadline)
+    step(first, world, [hangs], first.deadline)
     assert first.deadline == math.inf
 
     second, slow = Draining(), Position(told=version, changed=version, applied=1)
-    second.step(world.view, [hangs, slow], 20.0)
+    step(second, world, [hangs, slow], 20.0)
     assert second.is_waiting, "others are still waited for"
     slow.applied = version
-    second.step(world.view, [hangs, slow], 20.1)
+    step(second, world, [hangs, slow], 20.1)
     assert told(world, task, second).desired is Desired.REMOVE
     assert not told(world, task, second).drained
 
     hangs.overdue, hangs.applied = version - 1, version - 1  # it has caught up, and lags again
-    second.step(world.view, [hangs, slow], 20.2)
+    step(second, world, [hangs, slow], 20.2)
     assert told(world, task, second).desired is Desired.REMOVE, "a stop is not taken back"
     third = Draining()
-    third.step(world.view, [hangs, slow], 30.0)
+    step(third, world, [hangs, slow], 30.0)
     assert third.is_waiting

@@ -6,11 +6,16 @@ import dataclasses
 
 import pytest
 
-from swarmlet.manager.roster import Roster
+from swarmlet.manager.decisions import at_once
+from swarmlet.manager.roster import roster_of
 from swarmlet.manager.view import View
 from swarmlet.model import Desired, ReplicatedJob, TaskState
 from tests.manager.test_simulation import act
 from tests.manager.world import World, service_spec
+
+
+def made(view, before=None):
+    return at_once(roster_of(view, before))
 
 
 def stirred(world: World) -> View:
@@ -35,16 +40,17 @@ def test_a_group_is_the_one_of_before_just_if_nothing_in_it_has_changed(seed: in
     world.add_network("shop")
     world.add_network("ingress", ingress=True)
     old = world.view
-    before = Roster(old)
+    before = made(old)
     for number in range(60):
         act(world, number)
         world.tick(world.rng.randint(0, 3))
         view = stirred(world)
-        roster, anew = Roster(view, before), Roster(view)
+        roster, anew = made(view, before), made(view)
         assert roster.on_node == anew.on_node
         assert roster.on_network == anew.on_network
+        assert roster.stopping == anew.stopping
         assert roster.listens == anew.listens
-        assert before.on_node == Roster(old).on_node, "it is still in use"
+        assert before.on_node == made(old).on_node, "it is still in use"
         for key, tasks in roster.on_network.items():
             were = before.on_network.get(key, {})
             is_same = tasks.keys() == were.keys() and all(
@@ -62,7 +68,7 @@ def test_the_tasks_of_a_job_are_no_measure() -> None:
     world.tick(8)
     (task,) = world.running()
     world.observe(task.id, TaskState.RUNNING, ready=True, listens=1)
-    assert not Roster(world.view).listens
+    assert not made(world.view).listens
 
 
 def test_a_task_that_was_given_up_with_its_node_is_no_measure() -> None:
@@ -72,7 +78,7 @@ def test_a_task_that_was_given_up_with_its_node_is_no_measure() -> None:
     (lost,) = world.running()
     world.lose(lost.node)
     world.observe(lost.id, TaskState.RUNNING, ready=True, listens=1)
-    before = Roster(world.view)
+    before = made(world.view)
     assert before.listens == {service: 1}, "its replacement is waited for"
     world.write(dataclasses.replace(lost, desired=Desired.SHUTDOWN))
-    assert not Roster(world.view, before).listens
+    assert not made(world.view, before).listens
