@@ -167,6 +167,9 @@ class Network:
     def detach(self, sandbox: str) -> None:
         self.attached.discard(sandbox)
 
+    async def wait_attached(self, sandbox: str) -> None:
+        await trio.lowlevel.checkpoint()
+
 
 async def live(
     worker: Worker, assignment: Assignment, *, task_status: trio.TaskStatus[None]

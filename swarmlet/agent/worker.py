@@ -19,6 +19,7 @@ from swarmlet.agent import container as containers
 from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
+from swarmlet.agent.endings import Endings
 from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of, exit_of, newer
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import HealthLog
@@ -61,7 +62,7 @@ from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
 from swarmlet.session import Kind, TaskAssignment
-from swarmlet.waiting import Bell, FairTurns, leaf_of, wait_any
+from swarmlet.waiting import Bell, leaf_of, wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -71,11 +72,6 @@ RETRY_ALONE = 10.0
 
 #: Seconds until what failed on a container that runs on is tried again, and until its health is.
 LOOK_AGAIN, CHECK_AGAIN = 10.0, 300.0
-
-#: Tasks that are being ended at one time: hundreds would keep all other work of the daemon waiting.
-ENDING_AT_ONCE = 24
-#: Seconds after which one of them that is slow to stop, or to be cleared away, lets the next begin.
-STOPPING_TURN, TIDYING_TURN = 0.05, 1.0
 
 #: What a container may fail with; everything else is a bug, which the boundary explains.
 WORLD = (RuntimeFailure, SpecError, UnusableTemplate, NetworkFailed, ImageError, OSError)
@@ -113,8 +109,7 @@ class Worker:
         )
         self._entries: dict[TaskId, Entry] = {}
         self._cleared = Bell()
-        # Apart, so that ends are reported close together: each report costs a new assignment.
-        self._ending, self._tidying = FairTurns(ENDING_AT_ONCE), FairTurns(ENDING_AT_ONCE)
+        self._endings = Endings(network)
         self._assignment = Assignment()
         self._nursery: trio.Nursery | None = None
         self._counting = trio.Lock()
@@ -464,8 +459,7 @@ class Worker:
             with trio.move_on_after(task.template.drain):
                 await wait_unused(container)
         await self._stop_container(entry, task)
-        note = partial(self._note_exit, entry, entry.container)
-        await self._ending.begin(task.service, note, TIDYING_TURN)
+        await self._endings.note(task.service, partial(self._note_exit, entry, entry.container))
 
     async def _stop_container(self, entry: Entry, task: TaskAssignment) -> None:
         own = task.template.container
@@ -476,7 +470,7 @@ class Worker:
             except NoSuchContainer:
                 logger.warning("container vanished id=%s", entry.container)
 
-        await self._ending.begin(task.service, stop, STOPPING_TURN)
+        await self._endings.stop(task.service, stop)
 
     async def _restart(self, entry: Entry, at: float, attempt: int) -> None:
         if entry.container:
@@ -502,14 +496,17 @@ class Worker:
         if state is TaskState.SHUTDOWN:
             recall_failure(entry)
         words = {TaskState.COMPLETE: "finished", TaskState.SHUTDOWN: "shutdown"}
-        self._reach(entry, state, words.get(state, state.name.lower()))
-        await self._companions.end(entry)
-        self._network.detach(entry.id)
-        self._volumes.leave(entry.id)
+
+        async def report() -> None:
+            self._reach(entry, state, words.get(state, state.name.lower()))
+            await self._companions.end(entry)
+            self._volumes.leave(entry.id)
+
+        service = entry.task.service if entry.task else ""
+        await self._endings.part(service, entry.id, report)
         task, is_well = entry.task, state is TaskState.COMPLETE
         if entry.container and not (is_well and task and keeps_files(task.template.restart)):
-            keep_log = partial(self._remains.keep_log, entry.container)
-            await self._tidying.begin(task.service if task else "", keep_log, TIDYING_TURN)
+            await self._endings.tidy(service, partial(self._remains.keep_log, entry.container))
             await self._companions.keep_logs(entry)
         logger.info("task ended id=%s state=%s error=%s", entry.id, state.name, entry.error)
 
@@ -562,8 +559,7 @@ class Worker:
         if entry.progress.phase is Phase.RUNNING:
             await trio.sleep(DRAIN_SECONDS)
             try:
-                stop = partial(self._supervisor.stop, entry.container)
-                await self._ending.begin("", stop, STOPPING_TURN)
+                await self._endings.stop("", partial(self._supervisor.stop, entry.container))
             except* Exception as failures:
                 reason = self._why(entry.key, failures)
                 logger.warning("container not stopped id=%s reason=%s", entry.container, reason)
@@ -571,7 +567,7 @@ class Worker:
         await self._companions.clear(entry)
         if entry.container:
             remove = partial(self._supervisor.remove, entry.container, force=True)
-            await self._tidying.begin("", remove, TIDYING_TURN)
+            await self._endings.tidy("", remove)
             entry.container = ""
         for end in entry.ends:
             await self._remains.remove(end.container)

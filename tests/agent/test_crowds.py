@@ -9,10 +9,11 @@ import trio
 
 from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.endings import ENDING_AT_ONCE, PARTING_AT_ONCE, PARTING_TURN, STOPPING_TURN
 from swarmlet.agent.following import Following
-from swarmlet.agent.worker import ENDING_AT_ONCE, STOPPING_TURN, Worker
+from swarmlet.agent.worker import Worker
 from swarmlet.model import Desired, TaskId
-from swarmlet.waiting import FairTurns
+from swarmlet.waiting import Bell, FairTurns
 from tests.agent.test_worker_faults import Host, assigned, until
 
 IDS = [TaskId(f"t{number}") for number in range(3 * ENDING_AT_ONCE)]
@@ -50,6 +51,28 @@ async def test_tasks_that_are_slow_to_stop_delay_the_others_only_a_little(
         await until(lambda: len(signalled) == len(IDS))
     turns = [round((at - signalled[0]) / STOPPING_TURN) for at in signalled]
     assert turns == sorted([0, 1, 2] * ENDING_AT_ONCE)
+
+
+async def test_one_pass_of_the_network_takes_only_a_few_sandboxes_away(
+    tmp_path, autojump_clock, monkeypatch
+) -> None:
+    host, passes = Host(tmp_path), Bell()
+    ids = [TaskId(f"t{number}") for number in range(2 * PARTING_AT_ONCE + 1)]
+    monkeypatch.setattr(host.network, "wait_attached", lambda _: passes.wait())
+
+    async def gone(after: float) -> int:
+        await trio.sleep(after)
+        ended = {id_ for id_ in ids if host.told[id_][-1].state.is_terminal}
+        assert ended == set(ids) - host.network.attached
+        return len(ended)
+
+    async with host.daemon(assigned(*ids)) as worker:
+        await until(lambda: len(host.runtime.starts) == len(ids))
+        worker.assign(assigned(*ids, desired=Desired.SHUTDOWN))
+        assert await gone(after=1) == PARTING_AT_ONCE
+        passes.ring()
+        assert await gone(after=1) == 2 * PARTING_AT_ONCE
+        assert await gone(after=PARTING_TURN) == len(ids), "though the network hangs"
 
 
 async def test_a_node_that_leaves_waits_while_one_task_after_the_other_ends(

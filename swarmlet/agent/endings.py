@@ -1,0 +1,57 @@
+"""Tasks that end take turns: hundreds at once would keep all other work of the daemon waiting.
+
+A shell. Each service is a group in the lines, and a slow task keeps its turn only so long.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeAlias
+
+import trio
+
+from swarmlet.agent.network import HostNetwork, NetworkFailed
+from swarmlet.waiting import FairTurns
+
+#: Tasks at one step of their end. A start takes a hundred rounds of the loop, and in each of
+#: them every one of these has its turn.
+ENDING_AT_ONCE = 8
+#: Sandboxes that one pass of the network takes away. A new container waits for two passes.
+PARTING_AT_ONCE = 32
+#: Seconds after which one that is slow to stop, to lose its network, or to be cleared away lets
+#: the next begin.
+STOPPING_TURN, PARTING_TURN, TIDYING_TURN = 0.05, 15.0, 1.0
+
+Work: TypeAlias = Callable[[], Awaitable[object]]
+
+
+class Endings:
+    def __init__(self, network: HostNetwork) -> None:
+        self._network = network
+        # Apart, so that ends are reported close together: each report costs a new assignment.
+        self._stopping, self._tidying = FairTurns(ENDING_AT_ONCE), FairTurns(ENDING_AT_ONCE)
+        self._parting = FairTurns(PARTING_AT_ONCE)
+
+    async def stop(self, service: str, work: Work) -> None:
+        await self._stopping.begin(service, work, STOPPING_TURN)
+
+    async def note(self, service: str, work: Work) -> None:
+        await self._stopping.begin(service, work, TIDYING_TURN)
+
+    async def part(self, service: str, task: str, report: Work) -> None:
+        """Take the network of *task* away.
+
+        Its *report* is within the turn: upon that the leader takes the task's endpoints away.
+        """
+
+        async def work() -> None:
+            await report()
+            self._network.detach(task)
+            with trio.move_on_after(PARTING_TURN), suppress(NetworkFailed):
+                await self._network.wait_attached(task)  # until it is as wished: gone
+
+        await self._parting.begin(service, work, PARTING_TURN)
+
+    async def tidy(self, service: str, work: Work) -> None:
+        await self._tidying.begin(service, work, TIDYING_TURN)
