@@ -6,6 +6,7 @@ import gzip
 import time
 from collections.abc import AsyncIterator, Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -16,15 +17,17 @@ from swarmlet.api.calls.exchange import Answer, Peer, RawStream, Upgraded
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import Router
 from swarmlet.api.calls.upstream import Upstream
-from swarmlet.api.cluster import logs
+from swarmlet.api.cluster import logs, nodelogs
 from swarmlet.api.cluster.merging import PARTS_AT_ONCE, Merge, Source
 from swarmlet.api.containers import logbundle
 from swarmlet.api.containers.logbundle import HEAD, WINDOW_BYTES, Bundle, Kind
+from swarmlet.api.containers.logoptions import LogOptions
 from swarmlet.api.server import ROUTES
 from swarmlet.docker.times import timestamp
 from swarmlet.model import NodeId, Role, ServiceId, Task, TaskId
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logfile import JsonFileLog
+from swarmlet.runtime.logs import READ_BYTES
 from tests.api.fake import H1, H2, H3, NOW
 from tests.api.serving import Api
 from tests.api.test_logs import ALL, follow, lines, lines_until
@@ -99,6 +102,29 @@ async def test_the_leader_holds_a_share_of_each_log_and_few_of_its_lines(
     assert [line.split()[1] for line in lines(reply.text)] == written
     assert max(pieces) < 8192 + WINDOW_BYTES
     assert max(held) < 10
+
+
+@pytest.mark.parametrize(("piece_bytes", "asked_ahead"), [(READ_BYTES, 0), (2 * READ_BYTES, 1)])
+async def test_a_second_piece_is_asked_for_only_where_there_is_room_for_it(
+    piece_bytes: int, asked_ahead: int
+) -> None:
+    link, piece = nodelogs._Link(), bytes(WINDOW_BYTES)
+    sent = link._bundle = Mock()
+
+    def asked() -> int:
+        return sum(call.args[0] is Kind.TAKEN for call in sent.send.call_args_list)
+
+    async def read() -> None:
+        async for _ in link.read("task", LogOptions(piece_bytes=piece_bytes)):
+            assert asked() == asked_ahead
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(read)
+        await trio.testing.wait_all_tasks_blocked()
+        link._note(Kind.DATA, 1, piece)
+        await trio.testing.wait_all_tasks_blocked()
+        assert asked() == 1
+        link._note(Kind.END, 1, b"")
 
 
 async def test_the_merge_makes_the_lines_of_few_sources_in_one_round() -> None:

@@ -72,8 +72,8 @@ TASK_SECONDS = 0.1
 NODE_SECONDS_MAX = 30.0
 #: Sent at once: a send for each line would take a hundred times as long as reading it.
 SEND_BYTES = 64 * 1024
-#: Of their files, what a piece of each source is together. One waits here, one is on its way.
-PIECES_BYTES = 6 << 20
+#: Of their files, what the pieces that wait here are together. Each costs as much as 100 lines.
+PIECES_BYTES = 12 << 20
 #: A piece is made into lines by so many parts, or by more of that size: lines take much more room.
 PARTS, PART_BYTES_MAX = 8, 8192
 #: Sources at once: the history of a large service is long, and each holds a piece and open files.
@@ -261,7 +261,8 @@ class ServiceLogs:
             source.place = LogPlace(options.tail)
         source.place.resume()
         sources = max(self._crowds.total(), len(self._merge))
-        piece_bytes = max(PIECE_BYTES_MIN, PIECES_BYTES // sources)
+        pieces = 2 * sources if options.follow else sources  # that wait here (nodelogs.py)
+        piece_bytes = max(PIECE_BYTES_MIN, PIECES_BYTES // pieces)
         part_bytes = min(piece_bytes // PARTS, PART_BYTES_MAX)
         runs = _Runs(options, source.place)
         try:

@@ -20,6 +20,7 @@ from swarmlet.api.containers.logbundle import RECEIVE_BYTES, WINDOW_BYTES, Bundl
 from swarmlet.api.containers.logoptions import LogOptions, write_query
 from swarmlet.manager.errors import ControlError, NotFound
 from swarmlet.model import NodeId
+from swarmlet.runtime.logs import READ_BYTES
 
 #: For the next piece of a log that is not followed. Its node may answer while its disk hangs, and
 #: the lines of all others wait meanwhile.
@@ -34,6 +35,10 @@ class _Coming:
         self.untaken = 0  # as the node counts
         self.end: tuple[int, str] | None = None
         self.asleep = trio.lowlevel.ParkingLot()
+
+    def take(self) -> bytes:
+        data, self.data = self.data, b""
+        return data
 
 
 class _Link:
@@ -50,11 +55,18 @@ class _Link:
         """Raises NotFound, Broken."""
         number, coming = next(self._numbers), _Coming()
         self._open[number] = coming
+        # For a second piece, which comes while the first is merged. Else one large is cheaper,
+        # but a follower's lines do not wait long for each other.
+        has_room = options.follow or options.piece_bytes >= 2 * READ_BYTES
         self._bundle.send(Kind.OPEN, number, f"{id_}?{write_query(options)}".encode())
         try:
             while coming.data or not (coming.end or self.problem):
                 if coming.data:
-                    yield self._take(number, coming)
+                    if has_room:
+                        self._ask_on(number, coming)
+                    yield coming.take()
+                    if not coming.data:
+                        self._ask_on(number, coming)
                 else:
                     with trio.fail_after(math.inf if options.follow else STALLED_SECONDS):
                         await coming.asleep.park()
@@ -70,12 +82,10 @@ class _Link:
         if why:
             raise Broken(why)
 
-    def _take(self, number: int, coming: _Coming) -> bytes:
-        data, coming.data = coming.data, b""
+    def _ask_on(self, number: int, coming: _Coming) -> None:
         if coming.untaken >= WINDOW_BYTES:  # single lines of a follower are not worth a message
             self._bundle.send(Kind.TAKEN, number, coming.untaken.to_bytes(4, "big"))
             coming.untaken = 0
-        return data
 
     async def carry(self, stream: trio.abc.Stream, patience: float) -> None:
         """Until *stream* ends, or the node has said nothing at all for *patience* seconds."""
