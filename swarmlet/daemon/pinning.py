@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from functools import cache
 from typing import TYPE_CHECKING
 
 from swarmlet.fields.errors import SpecError
@@ -159,9 +160,10 @@ class ImagePinner:
         if leadership is None:
             return
         holders = leadership.observations.holders
+        parse = cache(parse_reference)  # hundreds of services have a few images
         for service in leadership.store.state.services.values():
             tagged, _, digest = service.spec.task.container.image.partition("@")
-            if digest in holders and parse_reference(tagged).familiar == name:
+            if digest in holders and parse(tagged).familiar == name:
                 at = service.image_at or service.spec_version_at or service.created_at
                 yield at, digest
 

@@ -214,6 +214,11 @@ class Assignments:
         return {ingress.id} if ingress is not None else set()
 
     @cached_property
+    def _images(self) -> Mapping[str, str]:
+        source = tuple(map(self._state.tables.get, (Table.SERVICE, Table.REVISION)))
+        return self._made.find("images", source, lambda: (_images_of(self._state), True))
+
+    @cached_property
     def _keepers(self) -> Mapping[NodeId, list[str]]:
         """The images that nodes shall have for others."""
         tables = (Table.CLUSTER, Table.NODE, Table.SERVICE, Table.REVISION)
@@ -221,17 +226,16 @@ class Assignments:
         return self._made.find(
             "keepers",
             source,
-            lambda: (find_keepers(self._state, _images_of(self._state), self._holders), True),
+            lambda: (find_keepers(self._state, self._images, self._holders), True),
         )
 
     def _copy_items(self, digests: list[str], node: NodeId) -> Items:
-        names = _images_of(self._state)
         return {
             ItemKey(Kind.IMAGE, f"copy of {digest}"): pack(
                 ImageView(
                     digest=digest,
                     nodes=self._places_of(digest, node),
-                    name=names[digest],
+                    name=self._images[digest],
                     is_copy=True,
                 )
             )
@@ -334,7 +338,7 @@ class Assignments:
             gossip_knobs=cluster.spec.gossip_knobs,
             data_path_port=cluster.data_path_port,
             heartbeat=cluster.spec.heartbeat,
-            images=tuple(sorted(_images_of(self._state))),
+            images=tuple(sorted(self._images)),
             trust=trust_view(cluster),
         )
         nodes = self._made.find_whole(("nodes",), (self._state.nodes,), self._node_items)

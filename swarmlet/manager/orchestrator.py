@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterable, Mapping
+from functools import partial
 from heapq import heapify, heappop, heapreplace
 
 from swarmlet.manager.decisions import (
@@ -75,12 +76,13 @@ def reconcile_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     groups = by_service(view.state.tasks.values())
-    looked_at, room = 0, Room(view)
+    looked_at, room, nodes = 0, Room(view), view.state.nodes
     for service in view.state.services.values():
         tasks = groups.pop(service.id, [])
         before = len(decisions)
-        steps = _service(view, service, tasks, room)
-        decisions.add((yield from attempt_steps(attempt, service, steps)))
+        if not attempt(service, partial(_is_settled, nodes, service, tasks)):
+            steps = _service(view, service, tasks, room)
+            decisions.add((yield from attempt_steps(attempt, service, steps)))
         looked_at += len(tasks) + len(decisions) - before
         if looked_at >= TASKS_A_STEP:
             looked_at = 0
@@ -88,6 +90,25 @@ def reconcile_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
     for orphans in groups.values():  # the service was removed
         decisions.extend(_retire(orphans, Desired.REMOVE))
     return decisions
+
+
+def _is_settled(nodes: Mapping[NodeId, Node], service: Service, tasks: list[Task]) -> bool:
+    """Whether a service plainly needs nothing: then _service(), which costs more, is not asked.
+
+    Every change of one service has all others looked at several times.
+    """
+    mode, update = service.spec.mode, service.update
+    if len(tasks) >= TASKS_A_STEP or not isinstance(mode, Replicated) or service.spec.schedule:
+        return False
+    slots, filled = set(), []
+    for task in tasks:
+        slots.add(task.slot)
+        if task.outcome is None:
+            if task.desired is not Desired.RUNNING or not _stays(nodes, service, task):
+                return False
+            filled.append(task.slot)
+    is_updated = update is not None and update.phase in UNDER_WAY
+    return not is_updated and mode.replicas == len(slots) == len(filled) == len(set(filled))
 
 
 def _service(view: View, service: Service, tasks: list[Task], room: Room) -> Steps[Decisions]:
@@ -165,14 +186,16 @@ def _rests(nodes: Mapping[NodeId, Node], service: Service, tasks: list[Task]) ->
     That is so of almost all places at almost every look.
     """
     live = [task for task in tasks if task.outcome is None]
-    if len(live) != 1 or live[0].desired > Desired.RUNNING:
-        return False
-    node = nodes.get(live[0].node)
+    return len(live) == 1 and live[0].desired <= Desired.RUNNING and _stays(nodes, service, live[0])
+
+
+def _stays(nodes: Mapping[NodeId, Node], service: Service, task: Task) -> bool:
+    node = nodes.get(task.node)
     return (
         node is not None
         and node.state is NodeState.READY
         and node.spec.availability is not Availability.DRAIN
-        and live[0].spec_version == service.spec_version
+        and task.spec_version == service.spec_version
         and not service.spec.task.placement.constraints
     )
 

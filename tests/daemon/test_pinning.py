@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
 from trio.testing import MockClock
 
+from swarmlet.daemon import pinning
 from swarmlet.daemon.pinning import ImagePinner, NoSuchImage
 from swarmlet.daemon.sharing import NodeSharing
 from swarmlet.images.errors import ImageNotFound, RegistryDenied, RegistryError, RegistryUnavailable
 from swarmlet.images.manifest import Descriptor
-from swarmlet.images.reference import Digest, Reference
+from swarmlet.images.reference import Digest, Reference, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import REPORTS_PATIENCE, Leadership
@@ -210,3 +212,15 @@ async def test_a_node_that_never_reports_is_waited_for_once(
         with pytest.raises(NoSuchImage):
             await pinner.pin(NAME, "")
         assert trio.current_time() == REPORTS_PATIENCE
+
+
+async def test_a_name_that_many_services_have_is_read_once(tmp_path: Path, monkeypatch) -> None:
+    world = World(1)
+    for number in range(20):
+        world.add_service(service_spec(f"s{number}", image=f"{NAME}@{NEW}"))
+    leadership = lead(world)
+    leadership.observations.hold_images(NodeId("n1"), [HeldImage(NEW)])
+    parse = Mock(wraps=parse_reference)
+    monkeypatch.setattr(pinning, "parse_reference", parse)
+    assert ImagePinner(ImageStore(tmp_path), lambda: leadership).known(NAME) == {NEW}
+    assert parse.call_count < 5

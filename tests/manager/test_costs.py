@@ -253,6 +253,31 @@ def test_a_change_of_one_service_packs_no_task_of_another(monkeypatch) -> None:
     assert [call.args[1].service for call in made.call_args_list] == [small, small]
 
 
+def test_a_service_that_needs_nothing_costs_a_look_few_calls() -> None:
+    def calls(count: int) -> int:
+        world = World(1, start_ticks=0)
+        for number in range(count):
+            world.add_service(service_spec(f"s{number}", 1))
+        world.tick()
+        return sum(calls_in(reconciled(world)))
+
+    assert calls(110) - calls(10) < 100 * 8
+
+
+def test_a_report_of_a_task_costs_no_look_at_the_image_of_each_service() -> None:
+    def calls(count: int) -> int:
+        world = World(1, start_ticks=0)
+        for number in range(count):
+            world.add_service(service_spec(f"s{number}", 1))
+        world.tick()
+        before = Assignments(world.view, {})
+        list(before.prepare())
+        world.observe(next(iter(world.state.tasks)), TaskState.RUNNING, ready=False)
+        return sum(calls_in(Assignments(world.view, {}, before=before).prepare()))
+
+    assert calls(110) - calls(10) < 100
+
+
 async def test_others_have_their_turn_between_the_steps_of_a_role() -> None:
     happened = []
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import dataclasses
 import itertools
 
+import pytest
+
 from swarmlet.codec import pack
-from swarmlet.manager import reaper
+from swarmlet.manager import orchestrator, reaper
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import TASKS_A_STEP, straight
 from swarmlet.manager.orchestrator import reconcile_in_steps
@@ -28,6 +30,7 @@ from swarmlet.model import (
     TaskState,
 )
 from swarmlet.state import CHANGE_BYTES_MAX, Draft
+from tests.manager.test_simulation import act
 from tests.manager.world import World, service_spec, with_task
 
 
@@ -380,3 +383,18 @@ def test_the_last_words_of_many_tasks_fit_into_the_log() -> None:
     assert max(len(pack(change)) for change in changes) < CHANGE_BYTES_MAX
     assert all(world.commit(change) for change in changes)
     assert all(task.outcome for task in world.state.tasks.values())
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_service_that_is_passed_over_as_settled_needs_nothing(seed: int, monkeypatch) -> None:
+    world = World(4, seed=seed)
+    world.add_network("shop")
+    world.add_network("ingress", ingress=True)
+    for number in range(60):
+        act(world, number)
+        quick = orchestrator.reconcile(world.view)
+        with monkeypatch.context() as patch:
+            patch.setattr(orchestrator, "_is_settled", lambda *_: False)
+            thorough = orchestrator.reconcile(world.view)
+        assert (quick, quick.wake_at) == (thorough, thorough.wake_at)
+        world.tick(world.rng.randint(0, 6))

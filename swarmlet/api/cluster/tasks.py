@@ -41,10 +41,11 @@ async def list_tasks(call: Call) -> Answer:
             raise ApiError(400, f"filters.desired-state: {state[:60]!r} is not one of {known}")
     view = call.view
     filters = _resolve(filters, view.state)
+    services = filters.get("service")
     candidates = [
         task
         for task in (*view.state.tasks.values(), *view.unmade_tasks())
-        if matches_exactly(filters, "service", task.service)
+        if services is None or task.service in services
     ]
     listed = recent(view, list(rows_of(view, candidates, masked=call.masked)))
     rows = [row for row in listed if _matches(row.task, filters, view.state)]
