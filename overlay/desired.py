@@ -29,7 +29,7 @@ from functools import partial
 from ipaddress import IPv4Address, ip_network
 from typing import TypeAlias
 
-from overlay import naming, wiring
+from overlay import naming, shutin, wiring
 from overlay.drafts import Drafts
 from overlay.naming import Naming
 from overlay.resources import (
@@ -66,6 +66,7 @@ from overlay.topology import (
     WIREGUARD_OVERHEAD_BYTES,
     Attachment,
     IPAddress,
+    IPNetwork,
     Network,
     NetworkId,
     Sandbox,
@@ -431,6 +432,8 @@ class _Builder:
                     # leaves the packet with the socket of the first connection. Without it each
                     # packet costs a look at the routes.
                     yield Sysctl(namespace, "ipv4/tcp_early_demux", "0")
+        if way_in := self._only_way_in(sandbox):
+            yield shutin.route_to_clients(namespace, MAIN_TABLE, *way_in)
         if gateway := sandbox.gateway:
             yield from wiring.way_out(sandbox, gateway, self._underlay_mtu_bytes)
             # A host route only: other tasks on the bridge are not on the link for it, since the
@@ -464,6 +467,14 @@ class _Builder:
                     yield Route(
                         namespace, MAIN_TABLE, ip_network(by), direct, gateway.interface, source
                     )
+
+    def _only_way_in(self, sandbox: Sandbox) -> tuple[str, IPNetwork] | None:
+        """Its interface on the ingress network and the subnet there, if it has no way out."""
+        ingress = self._topology.ingress
+        if ingress is None or sandbox.gateway or self._way_by_lan(sandbox, 4):
+            return None
+        there = (a for a in sandbox.attachments if a.network == ingress.network)
+        return next(((a.interface, self._networks[a.network].subnet) for a in there), None)
 
     def _first_for_multicast(self, sandbox: Sandbox) -> Network | None:
         networks = (self._networks[attachment.network] for attachment in sandbox.attachments)
@@ -517,6 +528,8 @@ class _Builder:
         own = entry_chains(
             self._topology, sandbox, self._ingress_mtu_bytes, keeps_apart=self._keeps_apart
         )
+        if way_in := self._only_way_in(sandbox):
+            own.append(shutin.answers_only(*way_in))
         own += gateway_resolver_chains(self._topology, sandbox)
         own += lan_chains(self._topology, sandbox, 4)
         yield Ruleset(str(sandbox.id), self._names.table, (*common, *own))

@@ -166,6 +166,7 @@ PURE = {
     "overlay/retirement.py",
     "overlay/names.py",
     "overlay/publishing.py",
+    "overlay/shutin.py",
     "overlay/dns.py",
     "overlay/rulesets.py",
     "overlay/virtual.py",

@@ -7,6 +7,7 @@ import struct
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -170,6 +171,18 @@ async def test_loopback_of_the_host_is_not_reached_by_tasks(cluster: Lab) -> Non
         )
         send_udp(desk, GATEWAY, b"the host by its gateway address")
         assert await listener.first() == b"the host by its gateway address"
+
+
+async def test_a_task_without_a_way_out_answers_at_its_published_port(cluster: Lab) -> None:
+    """It is on internal networks alone. What it begins itself still goes nowhere."""
+    for host in cluster.hosts:
+        topology = wanted(cluster, host)
+        shut_in = tuple(replace(sandbox, gateway=None) for sandbox in topology.sandboxes)
+        await host.reconciler.converge(replace(topology, sandboxes=shut_in))
+    for number, ask in product((1, 2, 3), (ask_tcp, ask_udp)):
+        assert (await ask(cluster.client, OUTSIDE[number], 8080)).endswith(f" {OUTSIDE[100]}")
+    with pytest.raises(OSError, match="Network is unreachable"):
+        await ask_tcp(place(cluster, WEB[0]), OUTSIDE[1], 8080)
 
 
 async def test_the_host_has_no_services_on_the_ingress_network(cluster: Lab) -> None:
