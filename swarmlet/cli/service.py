@@ -127,6 +127,19 @@ def _id_of_file(app: App, kind: str, name: str) -> str:
     return str(app.client.get(f"/{kind.lower()}s/{name}")["ID"])
 
 
+def _ids_of_networks(app: App, references: tuple[str, ...]) -> tuple[str, ...]:
+    """A service has its networks by their ids; users give names, or the beginning of an id."""
+    if not references:
+        return ()
+    ids = {n["Name"]: n["Id"] for n in app.client.get("/networks") if n["Scope"] == "swarm"}
+
+    def id_of(reference: str) -> str:
+        begun = [id_ for id_ in ids.values() if id_.startswith(reference)]
+        return str(ids.get(reference) or (begun[0] if len(begun) == 1 else reference))
+
+    return tuple(map(id_of, references))
+
+
 def _auth_header(spec: dict[str, Any], options: dict[str, Any]) -> dict[str, str]:
     if not options["with_registry_auth"]:
         return {}
@@ -204,6 +217,7 @@ def update(app: App, service_: str, detach: bool, quiet: bool, **options: Any) -
         _refuse_others_beside_rollback(options)
         _update(app, current, spec, rollback=True)
     else:
+        options["network_rm"] = _ids_of_networks(app, options["network_rm"])
         _change_spec(spec, options)
         add_file_ids(spec, lambda kind, name: _id_of_file(app, kind, name))
         _update(app, current, spec, _resolution(options), headers=_auth_header(spec, options))

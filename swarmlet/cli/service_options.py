@@ -328,6 +328,7 @@ def listed_options(function: F) -> F:
 #: What --…-rm takes where it is not plain.
 REMOVED_BY = {
     "--mount": "Remove a mount, by its target.",
+    "--network": "Disconnect from a network, by its name or id.",
     "--publish": "Remove a port, by its number in the container, such as 80 or 53/udp.",
 }
 

@@ -273,6 +273,17 @@ def test_flags_of_update_change_only_what_they_name(shell: Shell) -> None:
     assert spec.task.log_driver.name == "json-file"
 
 
+def test_a_service_leaves_a_network_by_its_name_or_short_id(shell: Shell) -> None:
+    ids = [shell.type(f"swarmlet network create -d overlay net-{n}")[1].strip() for n in "abc"]
+    networks = "--network net-a --network net-b --network net-c"
+    assert shell.type(f"swarmlet service create -d --name web {networks} busybox")[0] == 0
+    change = f"--network-rm net-a --network-rm {ids[1][:12]}"
+    again = "--network-rm net-c --network-add name=net-c,alias=front"
+    assert shell.type(f"swarmlet service update -d {change} {again} web") == (0, "web\n", "")
+    (service,) = shell.fake.cluster.state.services.values()
+    assert [(n.target, n.aliases) for n in service.spec.task.networks] == [(ids[2], ("front",))]
+
+
 def test_tables_of_flags_are_sound() -> None:
     for table in (SCALARS, LISTED):
         names = [option.name for option in table]
