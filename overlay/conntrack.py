@@ -1,7 +1,7 @@
 """The kernel's table of connections: where flows were sent, and how to end them.
 
 Sync; works in the namespace that its socket was opened in. Only flows whose destination was
-translated are ended, and datagrams at a port that has just been published: no others.
+translated are ended, and those that should be, at a port or virtual IP that is new: no others.
 """
 
 from __future__ import annotations
@@ -46,6 +46,8 @@ def forget(
     with NetlinkSocket(NETFILTER) as sock:
         for version in versions:
             end_flows(sock, survivors.is_over, FAMILIES[version])
+            if served := {one.packed for one in survivors.served if one.version == version}:
+                _end_untranslated(sock, served, FAMILIES[version])
         for version, own in hosts.items():
             head = _NFGENMSG.pack(FAMILIES[version], 0, 0)
             # A busy host has far more of TCP, which are not worth taking apart.
@@ -64,12 +66,29 @@ def end_flows(
     Raises:
         NetlinkError: the kernel has no table of connections, or would not give it.
     """
-    # The kernel filters by status since 5.15; before, it ignores that, and _flow() does.
-    status = (IPS_DST_NAT).to_bytes(4, "big")
     head = _NFGENMSG.pack(family, 0, 0)
-    wanted = head + attribute(CTA_STATUS, status) + attribute(CTA_STATUS_MASK, status)
-    entries = sock.dump(CT_GET, wanted)
-    return _end(sock, head, _over(entries, is_over, family))
+    return _end(sock, head, _over(_dump(sock, head, IPS_DST_NAT), is_over, family))
+
+
+def _dump(sock: NetlinkSocket, head: bytes, status: int) -> Iterable[bytes]:
+    """Return the entries that have IPS_DST_NAT as *status* has; before Linux 5.15, all."""
+    wanted = attribute(CTA_STATUS, status.to_bytes(4, "big"))
+    mask = attribute(CTA_STATUS_MASK, IPS_DST_NAT.to_bytes(4, "big"))
+    return sock.dump(CT_GET, head + wanted + mask)
+
+
+def _end_untranslated(sock: NetlinkSocket, addresses: Set[bytes], family: int) -> None:
+    """Forget the flows that really go to one of the packed *addresses*."""
+    head = _NFGENMSG.pack(family, 0, 0)
+    kind = CTA_IP_V4_SRC if family == socket.AF_INET else CTA_IP_V6_SRC
+    # Answers would come from there. Most entries of a busy server are not worth taking apart.
+    is_near = re.compile(b"|".join(re.escape(attribute(kind, one)) for one in addresses)).search
+
+    def is_there(body: bytes) -> bool:
+        answered = attributes(_parts(body)[CTA_TUPLE_REPLY])
+        return attributes(answered[CTA_TUPLE_IP])[kind] in addresses
+
+    _end(sock, head, filter(is_there, filter(is_near, _dump(sock, head, 0))))
 
 
 def _over(

@@ -2,8 +2,8 @@
 
 Tables and maps say where the next connection goes. But the kernel also remembers: a flow keeps
 its backend as long as packets come, which for UDP may be for ever (a log sender never changes its
-port); one that came while its port was closed is never translated; and an ARP cache keeps a MAC
-for half a minute after its owner is another.
+port); one that came before its port or virtual IP was there is never translated; and an ARP cache
+keeps a MAC for half a minute after its owner is another.
 """
 
 from __future__ import annotations
@@ -68,6 +68,8 @@ class Survivors:
     left: frozenset[IPAddress] = frozenset()
     #: Ports of UDP that the host has just begun to take somewhere.
     opened: frozenset[int] = frozenset()
+    #: Virtual IPs that have just begun to lead somewhere. What is not translated there ends.
+    served: frozenset[IPAddress] = frozenset()
 
     def is_astray(self, flow: Datagrams) -> bool:
         """Whether *flow* began before a port was opened, and may keep a client away from it."""
@@ -116,17 +118,23 @@ def survivors(
     subnets = _subnets(new) | (_subnets(old) if old else frozenset())
     known, live, concerned = _known(new), _live(new), subnets
     left: frozenset[IPAddress] = frozenset()
+    served = _open_virtual_ips(new)
     if old:
-        left = _live(old) - live
-        changed = (_known(old) - known) | left
-        changed |= _open_virtual_ips(new) - _open_virtual_ips(old)
+        # A host that was away hears in one change that an address was given up and given again.
+        replaced = {address for addresses in moved.values() for address in addresses}
+        left = _live(old) - (live - replaced)
+        joined = _joined(old, new)
+        served -= _open_virtual_ips(old) - {
+            v.address for v in new.virtual_ips if v.network in joined
+        }
+        changed = (_known(old) - known) | left | served
         concerned = frozenset(s for s in subnets if any(address in s for address in changed))
         if _open_ports(new) - _open_ports(old):
             concerned |= {new.gateway}  # the host's own clients were refused until now
     opened = _opened(old, new)
     for earlier in owed:
         subnets, concerned = subnets | earlier.subnets, concerned | earlier.concerned
-        left, opened = left | earlier.left, opened | earlier.opened
+        left, opened, served = left | earlier.left, opened | earlier.opened, served | earlier.served
         for network, addresses in earlier.moved.items():
             moved.setdefault(network, set()).update(addresses)
     if not (moved or concerned or opened):
@@ -140,7 +148,20 @@ def survivors(
         concerned=concerned,
         left=left,
         opened=opened,
+        served=served,
     )
+
+
+def _joined(old: Topology, new: Topology) -> set[NetworkId]:
+    """The networks that a running sandbox was connected to: it has an address before its rules."""
+    had = {sandbox.id: sandbox for sandbox in old.sandboxes}
+    return {
+        attachment.network
+        for sandbox in new.sandboxes
+        if (before := had.get(sandbox.id, sandbox)) is not sandbox
+        for attachment in sandbox.attachments
+        if attachment not in before.attachments
+    }
 
 
 def _opened(old: Topology | None, new: Topology) -> frozenset[int]:

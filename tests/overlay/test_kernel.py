@@ -164,6 +164,19 @@ async def test_hosts_thought_dead_get_no_connections_until_they_are_not(cluster:
     }
 
 
+async def test_who_sent_to_a_virtual_ip_before_it_was_there_is_served(cluster: Lab) -> None:
+    """A service is removed and made again, while its client goes on from the same port."""
+    host = cluster.hosts[0]
+    await host.reconciler.converge(wanted(cluster, host, virtual_ips=()))
+    made = socket_in(place(cluster, WEB[0]), socket.SOCK_DGRAM)
+    with trio.socket.from_stdlib_socket(made) as client:
+        await client.sendto(b"?", (str(VIP), 80))
+        await host.reconciler.converge(wanted(cluster, host))
+        await client.sendto(b"?", (str(VIP), 80))
+        with trio.fail_after(PATIENCE):
+            assert (await client.recv(100)).startswith(b"web")
+
+
 async def test_what_a_silent_host_has_not_answered_another_one_does(cluster: Lab) -> None:
     """With the client's next try: it need not give up first, nor take another port."""
     host, other = cluster.hosts[0], cluster.hosts[1]

@@ -90,6 +90,29 @@ def test_an_address_with_another_mac_has_moved() -> None:
     assert keep.concerned == frozenset()
 
 
+def test_datagrams_leave_an_address_that_is_another_tasks_within_one_change() -> None:
+    """Its host was away meanwhile. That task may be of another service."""
+    old = with_backends(HERE, THIRD)
+    other = tuple(
+        replace(e, mac="02:00:00:00:00:99") if e.address == THIRD else e for e in old.endpoints
+    )
+    keep = survivors(old, replace(old, endpoints=other))
+    assert keep is not None
+    assert keep.concerned == {SUBNETS[INGRESS]}
+    assert keep.is_over(datagrams(THIRD))
+    assert not keep.is_over(datagrams(HERE))
+
+
+def test_virtual_ips_are_new_to_a_sandbox_that_is_connected_while_it_runs() -> None:
+    new = with_backends(HERE)
+    apart = tuple(replace(sandbox, attachments=()) for sandbox in new.sandboxes)
+    keep = survivors(replace(new, sandboxes=apart), new)
+    assert keep is not None
+    assert keep.served == {VIP}
+    assert keep.concerned == {SUBNETS[INGRESS]}
+    assert survivors(replace(new, sandboxes=()), new) is None, "a new one has sent nothing yet"
+
+
 def test_an_address_that_is_new_here_may_have_been_anothers() -> None:
     """While no daemon ran, or before it could be seen by this one: ARP would go on asking there."""
     new = with_backends(HERE, SECOND)
