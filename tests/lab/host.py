@@ -422,6 +422,7 @@ class Host:
 
     async def renumber(self, new: str) -> None:
         """Another address from the DHCP server, while everything runs."""
+        self.baseline |= {line.replace(f" {self.address} ", f" {new} ") for line in self.baseline}
         self.address = new
         await self._set_address()
 

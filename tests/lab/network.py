@@ -109,7 +109,8 @@ class Network:
         await read_line(self._holder, "ready")
         await self._ip(
             "link set lo up",
-            "link add br0 type bridge stp_state 0 forward_delay 0",
+            # Else it takes a port's MAC, and loses that when the port's host reboots.
+            f"link add br0 address {mac(self.lab, CLIENT)} type bridge stp_state 0 forward_delay 0",
             f"address add {self.gateway or address(self.lab, CLIENT)}/24 dev br0",
             "link set br0 up",
         )
