@@ -125,7 +125,7 @@ class BadDays:
         self.judge()
         for host in reversed(self.swarm.hosts):
             await host.run("swarmlet", "leave", "--force")
-            left = await eventually(partial(_left, host), until=_nothing, within=PATIENCE)
+            left = await eventually(partial(left_on, host), until=_nothing, within=PATIENCE)
             assert not left
 
 
@@ -308,7 +308,7 @@ async def _containers(host: Host) -> list[str]:
     return (await host.run("swarmlet", "ps", "-aq")).stdout.split()
 
 
-async def _left(host: Host) -> list[str]:
+async def left_on(host: Host) -> list[str]:
     """What a host without a swarm has that it did not have when it booted, but for its daemon."""
     return [line for line in await residue(host) if not _is_daemons_own(line, host)]
 

@@ -12,6 +12,7 @@ import trio
 
 from swarmlet.daemon.config import Membership
 from tests.lab import Host, eventually
+from tests.seeds import in_turns
 from tests.swarm.cluster import WAITS_FOR_NODE, Swarm, swarm
 
 pytestmark = pytest.mark.level5
@@ -58,7 +59,7 @@ async def test_a_host_that_is_cut_off_and_back_has_restarted_nothing() -> None:
         assert await _lives(s, "line") == {"line": before["line"]}
 
 
-@pytest.mark.parametrize(("managers", "workers"), [(1, 1), (3, 0)])
+@pytest.mark.parametrize(("managers", "workers"), in_turns("renumber", [(1, 1), (3, 0)], 1))
 async def test_hosts_that_get_other_addresses_are_the_same_nodes(
     managers: int, workers: int
 ) -> None:

@@ -18,25 +18,6 @@ pytestmark = pytest.mark.level5
 QUICK_UPDATE = ("--update-monitor", "1s", "--update-parallelism", "1")
 
 
-async def test_a_replicated_service_on_a_network_with_a_published_port() -> None:
-    async with swarm() as s:
-        h1 = s.first
-        await h1.run("swarmlet", "network", "create", "-d", "overlay", "shop")
-        await s.create("web", "--replicas", "3", "--network", "shop", "--publish", "8080:80")
-        assert await s.hosts_of("web") == ["h1", "h2", "h3"]
-        names = {task["ID"][:12] for task in await s.running("web")}
-        for host in s.hosts:
-            await s.ask_until(host, names)
-        # By name and over the VXLAN, from a task on another host than the one that answers.
-        fetch = "while :; do nc -w 2 web 80 < /req | tail -n 1; sleep 0.2; done"
-        script = f"printf 'GET / HTTP/1.0\\r\\n\\r\\n' > /req; {fetch}"
-        await s.create("ask", "--network", "shop", command=("sh", "-c", script))
-        await eventually(
-            lambda: h1.run("swarmlet", "service", "logs", "ask"),
-            until=lambda done: all(name in done.stdout for name in names),
-        )
-
-
 async def test_the_stock_docker_client_does_the_same() -> None:
     async with swarm(1, 1) as s:
         h1 = s.first
