@@ -14,6 +14,7 @@ from trio.testing import MockClock
 
 from overlay import Reconciler, notices
 from overlay.naming import Naming
+from overlay.reconciler import NOTICES_AGAIN_SECONDS
 from swarmlet.agent import copies, sixports
 from swarmlet.agent.agent import Agent
 from swarmlet.agent.encryption import Encryption
@@ -142,8 +143,8 @@ async def test_loops_beside_containers(
 async def test_storing_the_assignment(
     autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary
 ) -> None:
-    agent = Mock(_boundary=boundary, _tell_of_images=idle, link=Mock(run=idle))
-    agent.worker, agent._storing = Mock(adopt=AsyncMock(), run=idle), Mock(run=broken)
+    agent = Mock(_boundary=boundary, _tell_of_images=idle, _work=idle, link=Mock(run=idle))
+    agent._storing = Mock(run=broken)
     await for_a_while(Agent.run, agent)
     assert broken.call_count == 3
 
@@ -200,10 +201,17 @@ async def test_a_notice_that_cannot_be_read_is_a_reason_to_look(
 @pytest.mark.parametrize("failure", [OSError, ValueError])
 @pytest.mark.parametrize("is_late", [False, True])
 async def test_the_network_does_without_notices(
-    failure: type[Exception], is_late: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    autojump_clock: MockClock,
+    failure: type[Exception],
+    is_late: bool,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     told = nullcontext(Mock(wait=AsyncMock(side_effect=failure)))
-    subscribe = AsyncMock(side_effect=[told if is_late else failure])
+    subscribe = AsyncMock(side_effect=3 * [told if is_late else failure])
     monkeypatch.setattr(Reconciler, "_in_thread", subscribe)
     async with trio.open_nursery() as nursery:
         await nursery.start(Reconciler(run_dir=tmp_path)._follow_notices)
+        await trio.sleep(2.5 * NOTICES_AGAIN_SECONDS)
+        nursery.cancel_scope.cancel()
+    assert subscribe.call_count == 3

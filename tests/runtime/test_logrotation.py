@@ -136,7 +136,7 @@ async def test_a_follower_needs_no_thread_to_learn_that_no_more_was_written(
 
     def read_noted(reader: _Reader) -> list[bytes]:
         found.append(read_some(reader))
-        return found[-1]
+        return [*found[-1]]  # which its caller empties
 
     monkeypatch.setattr(_Reader, "read_some", read_noted)
     with contextlib.closing(writer.log):
