@@ -7,6 +7,7 @@ another meaning, is in container_flags.py and service_options.py. Docker's names
 from __future__ import annotations
 
 from swarmlet.cli.declare import Between, Choice, Parsed
+from swarmlet.cli.entries import path_key
 from swarmlet.cli.parsing import (
     parse_duration,
     parse_mount,
@@ -96,7 +97,7 @@ SHARED = (
            str, "HostConfig.LogConfig.Type", "TaskTemplate.LogDriver.Name"),
     Shared(GENERAL, "--log-opt", "Option of the logging driver, such as max-size=1m.",
            PAIR, "HostConfig.LogConfig.Config", "TaskTemplate.LogDriver.Options",
-           key=itself, is_map=True),
+           key=itself, rm_key=before_equals, is_map=True),
 
     Shared(NETWORK, "-h --hostname", "Host name of the container.", str, "Hostname", "Hostname"),
     Shared(NETWORK, "--dns", "Set a DNS server.",
@@ -110,7 +111,7 @@ SHARED = (
            "Attach a file system, as type=bind|volume|tmpfs,source=/a,target=/b. "
            "Containers also have type=image.",
            Parsed(parse_mount, "value"), "HostConfig.Mounts", "Mounts",
-           key=lambda mount: mount["Target"], rm_key=str),
+           key=lambda mount: path_key(mount["Target"]), rm_key=path_key),
     Shared(STORAGE, "--read-only", "Mount the container's root file system read-only.",
            str, "HostConfig.ReadonlyRootfs", "ReadOnly", is_switch=True),
     Shared(STORAGE, "--shm-size", "Size of /dev/shm, such as 256m (default 64m).",

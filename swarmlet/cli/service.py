@@ -128,14 +128,19 @@ def _id_of_file(app: App, kind: str, name: str) -> str:
 
 
 def _ids_of_networks(app: App, references: tuple[str, ...]) -> tuple[str, ...]:
-    """A service has its networks by their ids; users give names, or the beginning of an id."""
+    """A service has its networks by their ids; users give names, or the beginning of an id.
+
+    Raises Refused for one that is not there.
+    """
     if not references:
         return ()
     ids = {n["Name"]: n["Id"] for n in app.client.get("/networks") if n["Scope"] == "swarm"}
 
     def id_of(reference: str) -> str:
-        begun = [id_ for id_ in ids.values() if id_.startswith(reference)]
-        return str(ids.get(reference) or (begun[0] if len(begun) == 1 else reference))
+        if not reference or reference in ids:  # before one of this host with the same name
+            return str(ids.get(reference, reference))
+        found = app.client.get(f"/networks/{reference}")
+        return str(found["Id" if found["Scope"] == "swarm" else "Name"])  # `host` goes by name
 
     return tuple(map(id_of, references))
 
@@ -218,16 +223,19 @@ def update(app: App, service_: str, detach: bool, quiet: bool, **options: Any) -
         _update(app, current, spec, rollback=True)
     else:
         options["network_rm"] = _ids_of_networks(app, options["network_rm"])
-        _change_spec(spec, options)
+        missed = _change_spec(spec, options)
         add_file_ids(spec, lambda kind, name: _id_of_file(app, kind, name))
         _update(app, current, spec, _resolution(options), headers=_auth_header(spec, options))
+        for flag in missed:  # no error, as with Docker: a script may run twice
+            progress(f"WARNING: {flag} removed nothing: service {spec['Name']} has no such entry")
     print(service_, flush=True)
     if not detach:
         wanted = options["rollback"]
         _watch(app, {current["ID"]: spec["Name"]}, quiet=quiet, wants_rollback=wanted)
 
 
-def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> None:
+def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> list[str]:
+    """Return the --…-rm that name nothing."""
     if options["image"] is not None:
         put(spec, f"{CONTAINER}.Image", options["image"])
     if options["args"] is not None:
@@ -241,13 +249,14 @@ def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> None:
             raise Failure(f"--max-concurrent: service {spec['Name']} is not a replicated job")
         spec["Mode"]["ReplicatedJob"]["MaxConcurrent"] = options["max_concurrent"]
     apply_scalars(spec, options)
-    apply_list_changes(spec, options)
+    missed = apply_list_changes(spec, options)
     apply_capabilities(spec, options["cap_add"], options["cap_drop"])
     apply_health(spec, options["health_cmd"], options["no_healthcheck"])
     apply_security(spec, options["security_opt"])
     finish(spec)
     if options["force"]:
         put(spec, "TaskTemplate.ForceUpdate", (find(spec, "TaskTemplate.ForceUpdate") or 0) + 1)
+    return missed
 
 
 def _refuse_others_beside_rollback(options: dict[str, Any]) -> None:

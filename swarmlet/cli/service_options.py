@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 
+from swarmlet.cli import entries
 from swarmlet.cli.app import Misuse
 from swarmlet.cli.declare import Between, Choice, Parsed, option
 from swarmlet.cli.flags import COUNT, DURATION, SHARED, SIZE, before_equals, find, itself, put
@@ -30,7 +31,6 @@ from swarmlet.cli.parsing import (
     parse_swap,
 )
 from swarmlet.files.textfiles import decode
-from swarmlet.numerals import is_number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -122,7 +122,10 @@ class Scalar(_Named):
 
 
 class Listed(_Named):
-    """*rm_key* is the key that --…-rm names; by default what *parse* and *key* make of it."""
+    """*rm_key* is the key that --…-rm names; by default what *parse* and *key* make of it.
+
+    Where a key cannot say it, *without* returns the list without what is named.
+    """
 
     def __init__(
         self,
@@ -134,6 +137,7 @@ class Listed(_Named):
         short: str = "",
         rm_key: Callable[[str], Any] | None = None,
         *,
+        without: Callable[[list[Any], str], list[Any]] | None = None,
         is_map: bool = False,
         group: str | None = None,
     ) -> None:
@@ -141,6 +145,7 @@ class Listed(_Named):
         self.parse = parse
         self.key = key
         self.rm_key = rm_key
+        self.without = without
         self.is_map = is_map
 
 
@@ -257,27 +262,28 @@ LISTED: tuple[Listed, ...] = (
            before_equals, "Set an environment variable, such as MODE=test.", "-e", before_equals),
     Listed("--group", f"{CONTAINER}.Groups", _one(str), itself,
            "Add a group that the process belongs to."),
-    Listed("--secret", SECRETS, _one(lambda text: parse_file(text, "Secret")),
-           lambda secret: secret["SecretName"],
-           "Make a secret available in /run/secrets, as NAME or source=NAME,target=FILE.", "", str),
-    Listed("--config", CONFIGS, _one(lambda text: parse_file(text, "Config")),
-           lambda config: config["ConfigName"],
-           "Make a config available as a file, as NAME or source=NAME,target=/PATH.", "", str),
+    Listed("--secret", SECRETS, _one(lambda text: parse_file(text, "Secret")), entries.file_key,
+           "Make a secret available in /run/secrets, as NAME or source=NAME,target=FILE.",
+           without=entries.without_file),
+    Listed("--config", CONFIGS, _one(lambda text: parse_file(text, "Config")), entries.file_key,
+           "Make a config available as a file, as NAME or source=NAME,target=/PATH.",
+           without=entries.without_file),
     Listed("--host", f"{CONTAINER}.Hosts", _one(parse_host), itself,
-           "Add a name to /etc/hosts, such as db:10.0.0.9."),
-    Listed("--constraint", f"{PLACEMENT}.Constraints", _one(str), itself,
+           "Add a name to /etc/hosts, such as db:10.0.0.9.", without=entries.without_host),
+    Listed("--constraint", f"{PLACEMENT}.Constraints", _one(str), entries.constraint_key,
            "Run only on nodes that match, such as node.role==worker."),
-    Listed("--device", "Swarmlet.Devices", _one(device_text),
-           lambda device: device.partition(":")[0],
+    Listed("--device", "Swarmlet.Devices", _one(device_text), entries.device_key,
            "Give it a device of its node, as /dev/ttyUSB0[:/dev/name][:rwm], nvidia.com/gpu=all, "
            "or gpu:2 for two that no other task has."),
     Listed("--placement-pref", f"{PLACEMENT}.Preferences", _one(parse_spread),
            lambda preference: preference["Spread"]["SpreadDescriptor"],
-           "Spread tasks over the values of a label, such as spread=node.labels.zone."),
+           "Spread tasks over the values of a label, such as spread=node.labels.zone.", "",
+           entries.spread_key),
     Listed("--network", "TaskTemplate.Networks", _one(parse_network), lambda net: net["Target"],
            "Connect to a network, as NAME or name=NAME,alias=ALIAS."),
-    Listed("--publish", PORTS, parse_publish, lambda port: (port["TargetPort"], port["Protocol"]),
-           "Publish a port, as 8080:80 or published=8080,target=80,mode=host,ip=….", "-p"),
+    Listed("--publish", PORTS, parse_publish, entries.port_key,
+           "Publish a port, as 8080:80 or published=8080,target=80,mode=host,ip=….", "-p",
+           without=entries.without_ports),
 )
 # fmt: on
 
@@ -327,6 +333,7 @@ def listed_options(function: F) -> F:
 
 #: What --…-rm takes where it is not plain.
 REMOVED_BY = {
+    "--host": "Remove a name from /etc/hosts, such as db, or db:10.0.0.9 for one address.",
     "--mount": "Remove a mount, by its target.",
     "--network": "Disconnect from a network, by its name or id.",
     "--publish": "Remove a port, by its number in the container, such as 80 or 53/udp.",
@@ -363,13 +370,19 @@ def apply_lists(spec: dict[str, Any], options: Mapping[str, Any]) -> None:
         _change(spec, listed, _flat(options.get(listed.name)), ())
 
 
-def apply_list_changes(spec: dict[str, Any], options: Mapping[str, Any]) -> None:
-    """What update's --…-rm and --…-add give, in this order."""
+def apply_list_changes(spec: dict[str, Any], options: Mapping[str, Any]) -> list[str]:
+    """What update's --…-rm and --…-add give, in this order. Return the --…-rm that name nothing."""
     if options.get("log_driver"):  # another driver does not know the options of the one before
         put(spec, LOG_OPTIONS, {})
+    if bound := find(spec, "Swarmlet.Ports"):  # a port that is added says its address anew
+        anew = set(map(entries.port_key, _flat(options.get("publish_add"))))
+        bound[:] = [one for one in bound if (one["Target"], one["Protocol"]) not in anew]
+    missed = []
     for listed in LISTED:
         added = _flat(options.get(f"{listed.name}_add"))
-        _change(spec, listed, added, options.get(f"{listed.name}_rm") or ())
+        texts = _change(spec, listed, added, options.get(f"{listed.name}_rm") or ())
+        missed += [f"{listed.flag}-rm {text}" for text in texts]
+    return missed
 
 
 def other_options(function: F) -> F:
@@ -521,33 +534,27 @@ def _flat(groups: Any) -> list[Any]:
 
 def _change(
     spec: dict[str, Any], listed: Listed, added: list[Any], removed: tuple[str, ...]
-) -> None:
+) -> list[str]:
+    """Return those of *removed* that name nothing."""
     if not added and not removed:
-        return
-    current = find(spec, listed.path)
-    gone = [_removed_keys(listed, text) for text in removed]
-    keys = {key for group in gone for key in group}
+        return []
+    current = find(spec, listed.path) or []  # of a map, its keys are the entries
+    missed = [text for text in removed if _without(listed, list(current), text) == list(current)]
+    kept = list(current)
+    for text in removed:
+        kept = _without(listed, kept, text)
     if listed.is_map:
-        kept = {k: v for k, v in (current or {}).items() if k not in keys}
-        put(spec, listed.path, kept | dict(added))
-        return
-    keys |= {listed.key(item) for item in added}
-    kept_items = [item for item in current or [] if not _is_gone(listed, item, keys)]
-    put(spec, listed.path, kept_items + added)
+        put(spec, listed.path, {key: current[key] for key in kept} | dict(added))
+    else:
+        put(spec, listed.path, entries.with_added(kept, added, listed.key))
+    return missed
 
 
-def _is_gone(listed: Listed, item: Any, keys: set[Any]) -> bool:
-    if listed.path == PORTS:  # --publish-rm may name the target alone
-        return listed.key(item) in keys or (item["TargetPort"], "") in keys
-    return listed.key(item) in keys
-
-
-def _removed_keys(listed: Listed, text: str) -> list[Any]:
-    if listed.rm_key is not None:
-        return [listed.rm_key(text)]
-    if listed.path == PORTS and is_number(text):
-        return [(int(text), "")]
+def _without(listed: Listed, items: list[Any], text: str) -> list[Any]:
     try:
-        return [listed.key(item) for item in listed.parse(text)]
+        if listed.without is not None:
+            return listed.without(items, text)
+        keys = [listed.rm_key(text)] if listed.rm_key else list(map(listed.key, listed.parse(text)))
     except ValueError as exc:
         raise Misuse(f"{listed.flag}-rm: {exc}") from None
+    return [item for item in items if listed.key(item) not in keys]

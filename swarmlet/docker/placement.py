@@ -15,6 +15,15 @@ def plain_constraint(text: str) -> str:
     return KEY.sub(lambda found: found[0].lower(), text)
 
 
+def tight_constraint(text: str) -> str:
+    """One spelling for all that mean the same: `node.role==worker` for `Node.Role == Worker`."""
+    conditions = (re.split("(==|!=)", one, maxsplit=1) for one in text.split("||"))
+    return "||".join(
+        plain_constraint(key.strip()) + "".join(part.strip().lower() for part in rest)
+        for key, *rest in conditions
+    )
+
+
 def spread_faults(descriptors: Iterable[str]) -> list[str]:
     """Say of each preference that has no effect why. Docker takes those in silence."""
     return [

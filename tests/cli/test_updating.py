@@ -1,0 +1,111 @@
+"""The flags of `service update` on specs as a daemon shows them, not as they were typed."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarmlet.cli.entries import without_host
+from swarmlet.cli.flags import find
+from swarmlet.cli.service_options import CONFIGS, CONTAINER, LISTED, PORTS, SECRETS
+from tests.cli.world import Shell, open_shell
+
+#: For each list: an entry as it is added, and other words by which it is removed.
+ENTRIES = {
+    "--config": ("source=look,target=/etc/look", "look"),
+    "--constraint": ("'Node.Role == worker'", "'NODE.role==Worker '"),
+    "--container-label": ("a=1", "a"),
+    "--device": ("/dev/null", "/dev/null:/dev/nil"),
+    "--dns": ("10.0.0.1", "10.0.0.1"),
+    "--dns-option": ("ndots:2", "ndots:2"),
+    "--dns-search": ("plant", "plant"),
+    "--env": ("A=1", "A"),
+    "--group": ("5", "5"),
+    "--host": ("db:10.0.0.9", "db"),
+    "--label": ("a=1", "a"),
+    "--log-opt": ("max-size=1m", "max-size"),
+    "--mount": ("type=tmpfs,target=/data/", "/data"),
+    "--network": ("shop", "shop"),
+    "--placement-pref": ("spread=node.labels.zone", "spread=node.labels.zone"),
+    "--publish": ("80-81:90-91/udp", "90-91/udp"),
+    "--secret": ("token", "{token}"),
+    "--sysctl": ("net.core.somaxconn=9", "net.core.somaxconn"),
+    "--ulimit": ("nofile=10:20", "nofile"),
+}
+
+
+@pytest.fixture
+def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
+    with open_shell(tmp_path, monkeypatch) as opened:
+        (tmp_path / "file").write_text("x")
+        yield opened
+
+
+def say(shell: Shell, words: str) -> str:
+    code, out, err = shell.type(f"swarmlet {words}")
+    assert (code, err) == (0, ""), words
+    return out.strip()
+
+
+def stored(shell: Shell) -> Any:
+    return json.loads(say(shell, "service inspect web"))[0]["Spec"]
+
+
+def create(shell: Shell, flags: str = "") -> Any:
+    say(shell, f"service create -d --name web {flags} busybox")
+    return stored(shell)
+
+
+def update(shell: Shell, flags: str) -> Any:
+    say(shell, f"service update -d {flags} web")
+    return stored(shell)
+
+
+def test_every_list_loses_what_is_named_and_says_when_that_is_not_there(shell: Shell) -> None:
+    token = say(shell, "secret create token file")
+    say(shell, "config create look file")
+    say(shell, "network create -d overlay shop")
+    spec = create(shell, " ".join(f"{one.flag} {ENTRIES[one.flag][0]}" for one in LISTED))
+    assert [one.flag for one in LISTED if not find(spec, one.path)] == []
+    removal = " ".join(f"{flag}-rm {key}" for flag, (_, key) in ENTRIES.items()).format(token=token)
+    spec = update(shell, removal)
+    assert [one.flag for one in LISTED if find(spec, one.path)] == []
+    code, _, err = shell.type(f"swarmlet service update -d {removal} web")
+    assert (code, err.count("removed nothing")) == (0, len(LISTED))
+    code, _, err = shell.type("swarmlet service update -d --network-rm shpo web")
+    assert (code, "shpo not found" in err) == (1, True)
+
+
+def test_adding_what_is_there_changes_nothing(shell: Shell) -> None:
+    first = "--env{0} A=1 --dns{0} 10.0.0.1 --placement-pref{0} spread=node.labels.zone"
+    second = "--env B=2 --dns 10.0.0.2 --placement-pref spread=node.labels.rack"
+    before = create(shell, f"{first.format('')} {second}")
+    assert update(shell, first.format("-add")) == before
+
+
+def test_a_file_at_another_place_is_one_more(shell: Shell) -> None:
+    say(shell, "secret create token file")
+    say(shell, "config create look file")
+    create(shell, "--secret token --config look")
+    again = "source=token,target=/run/secrets/token,mode=0400"
+    spec = update(shell, f"--secret-add {again} --config-add source=look,target=/etc/look")
+    assert [one["File"]["Mode"] for one in find(spec, SECRETS)] == [0o400]
+    assert [one["File"]["Name"] for one in find(spec, CONFIGS)] == ["look", "/etc/look"]
+
+
+def test_only_what_is_named_goes(shell: Shell) -> None:
+    ports = "-p 80:80 -p published=81,target=80,mode=host -p 10.0.0.1:82:82 -p 10.0.0.1:83:83"
+    others = "--device gpu=0:0 --device gpu=0:1 --host db:10.0.0.8 --host db:10.0.0.9"
+    create(shell, f"{ports} {others}")
+    ports = "--publish-rm target=80,mode=host --publish-rm 82 --publish-add 82:82"
+    spec = update(shell, f"{ports} --device-rm gpu=0:1 --host-rm db=10.0.0.9")
+    assert [port["PublishedPort"] for port in find(spec, PORTS)] == [80, 83, 82]
+    assert [port["Published"] for port in find(spec, "Swarmlet.Ports")] == [83]
+    assert find(spec, "Swarmlet.Devices") == ["gpu=0:0"]
+    assert find(spec, f"{CONTAINER}.Hosts") == ["10.0.0.8 db"]
+    assert "Swarmlet" not in update(shell, "--publish-add 83:83 --device-rm gpu=0:0")
+    assert without_host(["10.0.0.9 db store"], "db") == ["10.0.0.9 store"]
