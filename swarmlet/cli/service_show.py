@@ -138,10 +138,21 @@ def show_tasks(
         for_each(names, lambda name: ids.append(app.client.get(path_of(name))["ID"]))
     finally:
         if ids:
-            query = {**(filters_query(filters) or {}), kind: ids}
-            tasks = app.client.get("/tasks", filters=query)
+            tasks = tasks_of(app, kind, ids, filters)
             rows = task_rows(app, tasks, no_trunc=no_trunc, no_resolve=no_resolve)
             show(rows, PS_COLUMNS, format_, quiet=quiet)
+
+
+def tasks_of(app: App, kind: str, ids: list[str], filters: Any) -> list[Any]:
+    """The tasks of the services or nodes with these *ids* that match the *filters* of flags."""
+    query = filters_query(filters) or {}
+    if "self" in query.get("node", ()):
+        from swarmlet.cli.node import own_or
+
+        query["node"] = [own_or(app, name) for name in query["node"]]
+    # Several values of one filter widen it, so one of this *kind* is not joined with the ids.
+    tasks = app.client.get("/tasks", filters={kind: ids, **query})
+    return [task for task in tasks if task.get(f"{kind.capitalize()}ID") in ids]
 
 
 def task_rows(

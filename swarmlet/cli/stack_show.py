@@ -19,7 +19,7 @@ from swarmlet.cli.base import (
 from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.output import show
 from swarmlet.cli.service_logs import log_options, show_logs
-from swarmlet.cli.service_show import LS_COLUMNS, PS_COLUMNS, service_row, task_rows
+from swarmlet.cli.service_show import LS_COLUMNS, PS_COLUMNS, service_row, task_rows, tasks_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ def ps(
     swarmlet stack ps shop
     """
     ids = [service["ID"] for service in _services(app, stack)]
-    tasks = app.client.get("/tasks", filters={**(filters_query(filters) or {}), "service": ids})
+    tasks = tasks_of(app, "service", ids, filters)
     rows = task_rows(app, tasks, no_trunc=no_trunc, no_resolve=no_resolve)
     show(rows, PS_COLUMNS, format_, quiet=quiet)
 

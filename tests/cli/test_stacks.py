@@ -401,3 +401,17 @@ def test_commands_fetch_only_the_contents_and_services_that_they_need(
         assert {spec["Name"] for spec in fetched} == {"shop_web"}
     monkeypatch.setattr("swarmlet.cli.service_show.FILTER_IDS_MAX", 1)
     assert shell.type("swarmlet node ps h1")[1].count("_web.1") == 3
+
+
+def test_filters_narrow_the_tasks_of_what_is_named(shell: Shell) -> None:
+    deploy(shell, "services: {web: {image: a, deploy: {mode: global}}, db: {image: a}}")
+    shell.type("swarmlet service create -d --name other a")
+
+    def tasks(words: str) -> list[str]:
+        code, out, err = shell.type(f"swarmlet {words} --format '{{{{.Name}}}}'")
+        assert (code, err) == (0, "")
+        return out.split()
+
+    assert tasks("stack ps -f service=shop_db -f service=other shop") == ["shop_db.1"]
+    assert tasks("service ps -f node=self shop_web") == tasks("service ps -f node=h1 shop_web")
+    assert tasks("node ps -f node=h2 h1 h2") == tasks("node ps h2") != []
