@@ -197,13 +197,18 @@ def update(app: App, containers: tuple[str, ...], restart: Any, **options: Any) 
     swarmlet container update --memory 256m --restart always web
     """
     body = read_fields(options, LIMITS).get("HostConfig", {})
+    for name in ("NetworkIn", "NetworkOut"):
+        if body.get(name) == 0:  # no limit, as for a service; the API takes 0 for "not said"
+            body[name] = -1
     if restart is not None:
         body["RestartPolicy"] = restart
     if not body:
         raise Misuse("you must provide one or more flags when using this command")
 
     def act(name: str) -> None:
-        app.client.post(f"/containers/{name}/update", body)
+        answer = app.client.post(f"/containers/{name}/update", body)
+        for warning in answer.get("Warnings") or ():
+            progress(f"WARNING: {warning}")
         emit(name)
 
     for_each(containers, act)

@@ -12,6 +12,7 @@ from swarmlet.cli.service_options import (
     CONTAINER,
     REFUSED,
     REFUSED_CHANGES,
+    SCALARS,
     add_file_ids,
     apply_capabilities,
     apply_health,
@@ -103,7 +104,7 @@ def create(
     apply_scalars(spec, _with_update_defaults(options))
     apply_lists(spec, options)
     apply_capabilities(spec, options["cap_add"], options["cap_drop"])
-    apply_health(spec, options["health_cmd"], options["no_healthcheck"])
+    apply_health(spec, options)
     apply_security(spec, options["security_opt"])
     finish(spec)
     add_file_ids(spec, lambda kind, name: _id_of_file(app, kind, name))
@@ -251,7 +252,7 @@ def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> list[str]:
     apply_scalars(spec, options)
     missed = apply_list_changes(spec, options)
     apply_capabilities(spec, options["cap_add"], options["cap_drop"])
-    apply_health(spec, options["health_cmd"], options["no_healthcheck"])
+    apply_health(spec, options)
     apply_security(spec, options["security_opt"])
     finish(spec)
     if options["force"]:
@@ -260,7 +261,10 @@ def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> list[str]:
 
 
 def _refuse_others_beside_rollback(options: dict[str, Any]) -> None:
-    given = [k for k, v in options.items() if v not in (None, (), False) and k != "rollback"]
+    # 0 is a value like any other, and so is the False of --no-tty.
+    valued = {"replicas", "max_concurrent", *(scalar.name for scalar in SCALARS)}
+    unsaid = {name: (None,) if name in valued else (None, (), False) for name in options}
+    given = [k for k, v in options.items() if v not in unsaid[k] and k != "rollback"]
     if given:
         flag = given[0].replace("_", "-")
         raise Misuse(f"--rollback restores the previous spec as it was; leave out --{flag}")

@@ -374,9 +374,9 @@ def apply_list_changes(spec: dict[str, Any], options: Mapping[str, Any]) -> list
     """What update's --…-rm and --…-add give, in this order. Return the --…-rm that name nothing."""
     if options.get("log_driver"):  # another driver does not know the options of the one before
         put(spec, LOG_OPTIONS, {})
-    if bound := find(spec, "Swarmlet.Ports"):  # a port that is added says its address anew
-        anew = set(map(entries.port_key, _flat(options.get("publish_add"))))
-        bound[:] = [one for one in bound if (one["Target"], one["Protocol"]) not in anew]
+    if bound := find(spec, "Swarmlet.Ports"):  # a port that is added brings its own address
+        renewed = set(map(entries.port_key, _flat(options.get("publish_add"))))
+        bound[:] = [one for one in bound if (one["Target"], one["Protocol"]) not in renewed]
     missed = []
     for listed in LISTED:
         added = _flat(options.get(f"{listed.name}_add"))
@@ -418,13 +418,18 @@ def _capabilities(names: Iterable[str]) -> set[str]:
     return {n if n in (ALL, RESET) or n.startswith("CAP_") else f"CAP_{n}" for n in found}
 
 
-def apply_health(spec: dict[str, Any], command: str | None, none: bool) -> None:
-    if none and command:
-        raise Misuse("--no-healthcheck and --health-cmd exclude each other")
-    if none:
-        put(spec, f"{CONTAINER}.Healthcheck", {"Test": ["NONE"]})
+def apply_health(spec: dict[str, Any], options: Mapping[str, Any]) -> None:
+    check, command = f"{CONTAINER}.Healthcheck", options["health_cmd"]
+    given = [k for k, v in options.items() if k.startswith("health_") and v not in (None, "")]
+    if options["no_healthcheck"]:
+        if given:
+            flag = given[0].replace("_", "-")
+            raise Misuse(f"--no-healthcheck and --{flag} exclude each other")
+        put(spec, check, {"Test": ["NONE"]})
     elif command is not None:
-        put(spec, f"{CONTAINER}.Healthcheck.Test", _shell_test(command))
+        put(spec, f"{check}.Test", _shell_test(command))
+    elif given and find(spec, f"{check}.Test") == ["NONE"]:
+        put(spec, f"{check}.Test", [])  # as with Docker, the image's check runs again
 
 
 def apply_security(spec: dict[str, Any], given: tuple[str, ...]) -> None:
@@ -492,6 +497,11 @@ def finish(spec: dict[str, Any]) -> None:
             raise Misuse("--ready-interval, --ready-timeout and --ready-retries need --ready-cmd")
         if not ready["Test"]:
             del spec["Swarmlet"]["ReadyCheck"]
+    # The daemon takes either without its first field for the wish to have none.
+    if (schedule := find(spec, "Swarmlet.Schedule")) and "Cron" not in schedule:
+        raise Misuse("the flags --schedule-… need --schedule")
+    if (scale := find(spec, "Swarmlet.Autoscale")) and "Max" not in scale:
+        raise Misuse("--autoscale-min, --autoscale-cpu and --autoscale-memory need --autoscale-max")
     _split_ports(spec)
 
 

@@ -9,9 +9,12 @@ from typing import Any
 
 import pytest
 
+from swarmlet.api.client import Client
+from swarmlet.api.convert.limits import LIFTED, read_limits
 from swarmlet.cli.entries import without_host
 from swarmlet.cli.flags import find
 from swarmlet.cli.service_options import CONFIGS, CONTAINER, LISTED, PORTS, SECRETS
+from swarmlet.fields.reader import Fields
 from tests.cli.world import Shell, open_shell
 
 #: For each list: an entry as it is added, and other words by which it is removed.
@@ -109,3 +112,41 @@ def test_only_what_is_named_goes(shell: Shell) -> None:
     assert find(spec, f"{CONTAINER}.Hosts") == ["10.0.0.8 db"]
     assert "Swarmlet" not in update(shell, "--publish-add 83:83 --device-rm gpu=0:0")
     assert without_host(["10.0.0.9 db store"], "db") == ["10.0.0.9 store"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "said"),
+    [
+        ("--rollback --replicas 0", "leave out --replicas"),
+        ("--rollback --no-tty", "leave out --tty"),
+        ("--no-healthcheck --health-retries 3", "--health-retries exclude"),
+        ("--schedule-suspended", "need --schedule"),
+        ("--autoscale-cpu 0.5", "need --autoscale-max"),
+    ],
+)
+def test_a_flag_that_would_have_no_effect_is_refused(shell: Shell, flags: str, said: str) -> None:
+    create(shell)
+    update(shell, "--force")
+    code, _, err = shell.type(f"swarmlet service update -d {flags} web")
+    assert (code, said in err) == (2, True)
+
+
+def test_a_setting_of_the_health_check_turns_it_on_again(shell: Shell) -> None:
+    create(shell, "--no-healthcheck")
+    assert find(update(shell, "--force"), f"{CONTAINER}.Healthcheck") == {"Test": ["NONE"]}
+    assert find(update(shell, "--health-retries 2"), f"{CONTAINER}.Healthcheck") == {"Retries": 2}
+
+
+def test_update_of_a_container_lifts_a_rate_with_0_and_shows_warnings(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sent = []
+
+    def post(client: Client, path: str, body: Any) -> Any:
+        sent.append(body)
+        return {"Warnings": ["Weight discarded"]}
+
+    monkeypatch.setattr(Client, "post", post)
+    answer = shell.type("swarmlet container update --limit-network-in 0 --blkio-weight 10 web")
+    assert answer == (0, "web\n", "WARNING: Weight discarded\n")
+    assert read_limits(Fields(sent[0])).network_in == LIFTED
