@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 
 from swarmlet.cli.app import Failure, Misuse
 from swarmlet.cli.container_flags import CREATE
+from swarmlet.cli.entries import last_of_each
 from swarmlet.cli.flags import PAIR, put
 from swarmlet.cli.parsing import (
     complete_env,
@@ -107,6 +108,8 @@ def _host_config(
     for mount in host.get("Mounts", ()):
         if mount["Type"] == "bind":
             mount["Source"] = _absolute(mount.get("Source", ""))
+    if limits := host.get("Ulimits"):  # set one after the other, a lower one would bar a higher
+        host["Ulimits"] = last_of_each(limits, lambda limit: limit["Name"])
     for field, texts in (("CapAdd", options["cap_add"]), ("CapDrop", options["cap_drop"])):
         if texts:
             host[field] = sorted(_capability(text) for text in texts)

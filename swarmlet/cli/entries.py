@@ -30,6 +30,10 @@ def with_added(entries: list[Any], added: list[Any], key: Callable[[Any], Any]) 
     return kept + [entry for entry in added if key(entry) in new]
 
 
+def last_of_each(entries: list[Any], key: Callable[[Any], Any]) -> list[Any]:
+    return list({key(entry): entry for entry in entries}.values())
+
+
 def path_key(path: str) -> str:
     from swarmlet.fields.paths import plain_path
 

@@ -548,6 +548,8 @@ def _change(
     """Return those of *removed* that name nothing."""
     if not added and not removed:
         return []
+    if listed.flag in ("--env", "--ulimit"):  # a name has one value; as with Docker, the last
+        added = entries.last_of_each(added, listed.key)
     current = find(spec, listed.path) or []  # of a map, its keys are the entries
     missed = [text for text in removed if _without(listed, list(current), text) == list(current)]
     kept = list(current)

@@ -11,8 +11,11 @@ import pytest
 
 from swarmlet.api.client import Client
 from swarmlet.api.convert.limits import LIFTED, read_limits
+from swarmlet.cli.container_options import create_body
 from swarmlet.cli.entries import without_host
+from swarmlet.cli.entry import read_plain
 from swarmlet.cli.flags import find
+from swarmlet.cli.run import run
 from swarmlet.cli.service_options import CONFIGS, CONTAINER, LISTED, PORTS, SECRETS
 from swarmlet.fields.reader import Fields
 from tests.cli.world import Shell, open_shell
@@ -88,6 +91,18 @@ def test_adding_what_is_there_changes_nothing(shell: Shell) -> None:
     second = "--env B=2 --dns 10.0.0.2 --placement-pref spread=node.labels.rack"
     before = create(shell, f"{first.format('')} {second}")
     assert update(shell, first.format("-add")) == before
+
+
+def test_of_two_values_for_one_name_the_last_counts(shell: Shell) -> None:
+    limits, last = (
+        "--ulimit nofile=30 --ulimit nofile=40",
+        [{"Name": "nofile", "Soft": 40, "Hard": 40}],
+    )
+    container = find(create(shell, f"-e A=1 -e A=2 {limits}"), CONTAINER)
+    assert (container["Env"], container["Ulimits"]) == (["A=2"], last)
+    options = read_plain([*limits.split(), "busybox"], run)
+    assert options is not None
+    assert create_body(options, "busybox", ())["HostConfig"]["Ulimits"] == last
 
 
 def test_a_file_at_another_place_is_one_more(shell: Shell) -> None:
