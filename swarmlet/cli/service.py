@@ -129,19 +129,14 @@ def _id_of_file(app: App, kind: str, name: str) -> str:
 
 
 def _ids_of_networks(app: App, references: tuple[str, ...]) -> tuple[str, ...]:
-    """A service has its networks by their ids; users give names, or the beginning of an id.
-
-    Raises Refused for one that is not there.
-    """
+    """A service has its networks by their ids; users give names, or the beginning of an id."""
     if not references:
         return ()
     ids = {n["Name"]: n["Id"] for n in app.client.get("/networks") if n["Scope"] == "swarm"}
 
     def id_of(reference: str) -> str:
-        if not reference or reference in ids:  # before one of this host with the same name
-            return str(ids.get(reference, reference))
-        found = app.client.get(f"/networks/{reference}")
-        return str(found["Id" if found["Scope"] == "swarm" else "Name"])  # `host` goes by name
+        begun = [id_ for id_ in ids.values() if reference and id_.startswith(reference)]
+        return str(ids.get(reference) or (begun[0] if len(begun) == 1 else reference))
 
     return tuple(map(id_of, references))
 

@@ -374,14 +374,14 @@ def apply_list_changes(spec: dict[str, Any], options: Mapping[str, Any]) -> list
     """What update's --…-rm and --…-add give, in this order. Return the --…-rm that name nothing."""
     if options.get("log_driver"):  # another driver does not know the options of the one before
         put(spec, LOG_OPTIONS, {})
-    if bound := find(spec, "Swarmlet.Ports"):  # a port that is added brings its own address
-        renewed = set(map(entries.port_key, _flat(options.get("publish_add"))))
-        bound[:] = [one for one in bound if (one["Target"], one["Protocol"]) not in renewed]
     missed = []
     for listed in LISTED:
-        added = _flat(options.get(f"{listed.name}_add"))
-        texts = _change(spec, listed, added, options.get(f"{listed.name}_rm") or ())
+        texts = _change(spec, listed, [], options.get(f"{listed.name}_rm") or ())
         missed += [f"{listed.flag}-rm {text}" for text in texts]
+    # Only a port that is removed loses its address: to add it again must not open it to all.
+    _split_ports(spec)
+    for listed in LISTED:
+        _change(spec, listed, _flat(options.get(f"{listed.name}_add")), ())
     return missed
 
 
@@ -422,9 +422,8 @@ def apply_health(spec: dict[str, Any], options: Mapping[str, Any]) -> None:
     check, command = f"{CONTAINER}.Healthcheck", options["health_cmd"]
     given = [k for k, v in options.items() if k.startswith("health_") and v not in (None, "")]
     if options["no_healthcheck"]:
-        if given:
-            flag = given[0].replace("_", "-")
-            raise Misuse(f"--no-healthcheck and --{flag} exclude each other")
+        if command:
+            raise Misuse("--no-healthcheck and --health-cmd exclude each other")
         put(spec, check, {"Test": ["NONE"]})
     elif command is not None:
         put(spec, f"{check}.Test", _shell_test(command))
@@ -520,7 +519,11 @@ def _split_ports(spec: dict[str, Any]) -> None:
     """Move IP and Interface, which are swarmlet's own, to where the API takes them."""
     ports = find(spec, PORTS) or []
     bound = find(spec, "Swarmlet.Ports") or []
-    kept = {(port["TargetPort"], port.get("PublishedPort", 0), port["Protocol"]) for port in ports}
+    kept = {
+        (port["TargetPort"], port.get("PublishedPort", 0), port["Protocol"])
+        for port in ports
+        if not (port.get("IP") or port.get("Interface"))
+    }
     bindings = [b for b in bound if (b["Target"], b["Published"], b["Protocol"]) in kept]
     for port in ports:
         address, interface = port.pop("IP", ""), port.pop("Interface", "")

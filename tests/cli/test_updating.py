@@ -83,7 +83,7 @@ def test_every_list_loses_what_is_named_and_says_when_that_is_not_there(shell: S
     code, _, err = shell.type(f"swarmlet service update -d {removal} web")
     assert (code, err.count("removed nothing")) == (0, len(LISTED))
     code, _, err = shell.type("swarmlet service update -d --network-rm shpo web")
-    assert (code, "shpo not found" in err) == (1, True)
+    assert (code, "--network-rm shpo removed nothing" in err) == (0, True)
 
 
 def test_adding_what_is_there_changes_nothing(shell: Shell) -> None:
@@ -125,7 +125,11 @@ def test_only_what_is_named_goes(shell: Shell) -> None:
     assert [port["Published"] for port in find(spec, "Swarmlet.Ports")] == [83]
     assert find(spec, "Swarmlet.Devices") == ["gpu=0:0"]
     assert find(spec, f"{CONTAINER}.Hosts") == ["10.0.0.8 db"]
-    assert "Swarmlet" not in update(shell, "--publish-add 83:83 --device-rm gpu=0:0")
+    assert update(shell, "--publish-add 83:83") == spec, "it keeps its address"
+    moved = update(shell, "--publish-add published=83,target=83,ip=10.0.0.7")
+    assert [port["IP"] for port in find(moved, "Swarmlet.Ports")] == ["10.0.0.7"]
+    again = "--publish-rm 83 --publish-add 83:83 --device-rm gpu=0:0"
+    assert "Swarmlet" not in update(shell, again)
     assert without_host(["10.0.0.9 db store"], "db") == ["10.0.0.9 store"]
 
 
@@ -134,7 +138,6 @@ def test_only_what_is_named_goes(shell: Shell) -> None:
     [
         ("--rollback --replicas 0", "leave out --replicas"),
         ("--rollback --no-tty", "leave out --tty"),
-        ("--no-healthcheck --health-retries 3", "--health-retries exclude"),
         ("--schedule-suspended", "need --schedule"),
         ("--autoscale-cpu 0.5", "need --autoscale-max"),
     ],
