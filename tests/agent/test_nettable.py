@@ -10,6 +10,7 @@ import pytest
 
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.standalone import nettable
+from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.records import Attachment, Pool
 from swarmlet.model.specs import NetworkSpec, Subnet
 from tests.agent.test_lans import TOPOLOGY
@@ -96,3 +97,15 @@ async def test_networks_whose_file_is_damaged_can_be_made_again(
     await table.load()
     assert (table.find("yard"), table.damage) == (again, "")
     assert (tmp_path / "networks.damaged").exists()
+
+
+@pytest.mark.parametrize("reference", ["shop", "k3x", "k3x9a1b2c3d4", "k3x9a1b2c3d4e5f6g7h8i9j0k"])
+async def test_an_overlay_is_left_by_its_name_or_any_beginning_of_its_id(
+    table: nettable.NetworkTable, reference: str
+) -> None:
+    shop = Attachment(network="k3x9a1b2c3d4e5f6g7h8i9j0k", name="shop")
+    yard = Attachment(network="k3y9a1b2c3d4e5f6g7h8i9j0k", name="yard")
+    one = record(shop, yard)
+    assert table.disconnected(one, reference).config.attachments == (yard,)
+    with pytest.raises(NoSuch):
+        table.disconnected(one, "k3")

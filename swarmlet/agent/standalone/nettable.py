@@ -513,11 +513,16 @@ class NetworkTable:
         """The network of that name or id, or one that was there and *record* still names."""
         if reference in BUILT_IN:
             return reference
-        for a in record.config.attachments:
-            names = a.name, a.network, a.network[: nets.SHORT_ID]
-            if a.network not in self.table and reference in names:
-                return a.network
-        return self.find(reference).id
+        others = [a for a in record.config.attachments if a.network not in self.table]
+        if named := [a.network for a in others if reference in (a.name, a.network)]:
+            return named[0]
+        try:
+            return self.find(reference).id
+        except NoSuch:
+            begun = [a.network for a in others if reference and a.network.startswith(reference)]
+            if len(begun) != 1 or begun[0] in BUILT_IN:
+                raise
+            return begun[0]
 
     def name_of(self, network: str) -> str:
         found = self.table.get(network)
