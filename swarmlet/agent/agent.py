@@ -88,6 +88,8 @@ class Agent:
         self._is_told = trio.Event()  # what is to run here, now or before this start
         if self._receiver.current.remembered:
             self._is_told.set()
+        #: Once it knows its tasks: before, the network would take their sandboxes away.
+        self.opens_network_later = False
         self._receiving = trio.Lock()
         self._storing = Storing(journal, self._receiver.current)
         self.images = Images(images, node, dial_sync, distance)
@@ -133,6 +135,7 @@ class Agent:
             if self._is_told.is_set() or not self._has_running_tasks():
                 await nursery.start(self._work)
             else:
+                self.opens_network_later = True
                 nursery.start_soon(self._work_when_told)
             nursery.start_soon(self.link.run)
             nursery.start_soon(self._boundary.keep_up, self._storing.run)
@@ -147,6 +150,8 @@ class Agent:
 
     async def _work(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         await self.worker.adopt(self.assignment)
+        for task, seen in self.worker.observations.items():
+            self.link.report(task, seen)  # if a session is open already, it began without them
         self.network.open()
         await self.worker.run(task_status=task_status)
 

@@ -463,7 +463,7 @@ async def test_a_record_that_rotted_is_named_and_the_others_live_on(tmp_path: Pa
         record.write_bytes(record.read_bytes()[:20])
         await b.host.start_daemon()
         await b.host.wait_ready()
-        assert await b.names("-a") == ["good"]
+        assert await b.names("-a") == [f"damaged-{id_[:12]}", "good"]
         assert "is damaged" in b.host.log.read_text()
         assert record.exists()
 

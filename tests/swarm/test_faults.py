@@ -158,6 +158,7 @@ async def test_containers_survive_their_daemon_and_are_adopted() -> None:
             )
             assert h2.main_pids() == pids
         assert (h2.state_dir / "agent.db.damaged").exists()
+        await trio.sleep(2)  # it was told of its task late: the answer must come after that
         await eventually(lambda: s.ask(s.first), until=lambda who: who == task["ID"][:12])
         await s.first.run("swarmlet", "service", "rm", "web")
         await eventually(h2.container_pids, until=lambda left: not left)
