@@ -254,7 +254,10 @@ async def test_manifests_of_kubernetes_run_on_the_swarm() -> None:
             shared = re.match(r"one(\d+ )*1\b", logged.stdout)
             assert shared, f"it shares the network and the processes: {logged.stdout}"
         end = "until killall sleep; do usleep 100000; done"  # its shell may not have come so far
-        await s.first.run("swarmlet", "exec", "default_web.1.look", "sh", "-c", end)
+        ended = await s.first.run(
+            "swarmlet", "exec", "default_web.1.look", "sh", "-c", end, check=False
+        )
+        assert ended.code in (0, 137), "the shell may be killed with the container it ends"
         shown = ["swarmlet", "service", "ps", "default_web"]
         said = "container look: non-zero exit (143); it is started again"
         await eventually(lambda: s.first.run(*shown), until=lambda found: said in found.stdout)
