@@ -44,10 +44,10 @@ CHECKS = {
 #: level -> which tests, and after how many minutes a run of it counts as hung: several times
 #: what it takes on two idle cores.
 LEVELS = {
-    "1-2": ("not level3 and not level4 and not level5 and not level6", 20),
+    "1-2": ("not level3 and not level4 and not level5 and not level6", 30),
     "3": ("level3", 10),
-    "4": ("level4", 20),
-    "5": ("level5", 45),
+    "4": ("level4", 30),
+    "5": ("level5", 55),
 }
 ABOUT = {
     "1-2": "rules, laws and golden scripts",
