@@ -218,20 +218,24 @@ def update(app: App, service_: str, detach: bool, quiet: bool, **options: Any) -
         _refuse_others_beside_rollback(options)
         _update(app, current, spec, rollback=True)
     else:
-        options["network_rm"] = _ids_of_networks(app, options["network_rm"])
+        names = options["network_rm"]
+        options["network_rm"] = _ids_of_networks(app, names)
+        typed = dict(zip(options["network_rm"], names, strict=True))
+        options["log_driver"] = options["log_driver"] or None  # as with Docker, "" is no change
         missed = _change_spec(spec, options)
         add_file_ids(spec, lambda kind, name: _id_of_file(app, kind, name))
         _update(app, current, spec, _resolution(options), headers=_auth_header(spec, options))
-        for flag in missed:  # no error, as with Docker: a script may run twice
-            progress(f"WARNING: {flag} removed nothing: service {spec['Name']} has no such entry")
+        for flag, value in missed:  # no error, as with Docker: a script may run twice
+            said = f"{flag} {typed.get(value, value)}"
+            progress(f"WARNING: {said} removed nothing: service {spec['Name']} has no such entry")
     print(service_, flush=True)
     if not detach:
         wanted = options["rollback"]
         _watch(app, {current["ID"]: spec["Name"]}, quiet=quiet, wants_rollback=wanted)
 
 
-def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> list[str]:
-    """Return the --…-rm that name nothing."""
+def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return each --…-rm that names nothing, with its value."""
     if options["image"] is not None:
         put(spec, f"{CONTAINER}.Image", options["image"])
     if options["args"] is not None:

@@ -188,8 +188,8 @@ SCALARS: tuple[Scalar, ...] = (
            "Memory limit of a task, such as 64m or 2g."),
     Scalar("--memory-swap", f"{RESOURCES}.SwapBytes", Parsed(parse_swap, "size"),
            "Swap of a task in addition to memory; -1 for no limit (default: as much)."),
-    Scalar("--limit-pids", f"{RESOURCES}.Limits.Pids", COUNT,
-           "Maximum number of processes and threads of a task; 0 for no limit."),
+    Scalar("--limit-pids", f"{RESOURCES}.Limits.Pids", Between(-1),
+           "Maximum number of processes and threads of a task; 0 or -1 for no limit."),
     Scalar("--limit-network-in", "Swarmlet.NetworkIn", BANDWIDTH,
            "Maximum rate of received traffic on each interface, such as 10mbit; 0 for no limit."),
     Scalar("--limit-network-out", "Swarmlet.NetworkOut", BANDWIDTH,
@@ -370,14 +370,17 @@ def apply_lists(spec: dict[str, Any], options: Mapping[str, Any]) -> None:
         _change(spec, listed, _flat(options.get(listed.name)), ())
 
 
-def apply_list_changes(spec: dict[str, Any], options: Mapping[str, Any]) -> list[str]:
-    """What update's --…-rm and --…-add give, in this order. Return the --…-rm that name nothing."""
+def apply_list_changes(spec: dict[str, Any], options: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """What update's --…-rm and --…-add give, in this order.
+
+    Return each --…-rm that names nothing, with its value.
+    """
     if options.get("log_driver"):  # another driver does not know the options of the one before
         put(spec, LOG_OPTIONS, {})
     missed = []
     for listed in LISTED:
         texts = _change(spec, listed, [], options.get(f"{listed.name}_rm") or ())
-        missed += [f"{listed.flag}-rm {text}" for text in texts]
+        missed += [(f"{listed.flag}-rm", text) for text in texts]
     # Only a port that is removed loses its address: to add it again must not open it to all.
     _split_ports(spec)
     for listed in LISTED:
@@ -497,7 +500,8 @@ def finish(spec: dict[str, Any]) -> None:
         if not ready["Test"]:
             del spec["Swarmlet"]["ReadyCheck"]
     # The daemon takes either without its first field for the wish to have none.
-    if (schedule := find(spec, "Swarmlet.Schedule")) and "Cron" not in schedule:
+    schedule = find(spec, "Swarmlet.Schedule")
+    if schedule and "Cron" not in schedule and schedule != {"Suspended": False}:
         raise Misuse("the flags --schedule-… need --schedule")
     if (scale := find(spec, "Swarmlet.Autoscale")) and "Max" not in scale:
         raise Misuse("--autoscale-min, --autoscale-cpu and --autoscale-memory need --autoscale-max")

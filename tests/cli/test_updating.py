@@ -82,6 +82,7 @@ def test_every_list_loses_what_is_named_and_says_when_that_is_not_there(shell: S
     assert [one.flag for one in LISTED if find(spec, one.path)] == []
     code, _, err = shell.type(f"swarmlet service update -d {removal} web")
     assert (code, err.count("removed nothing")) == (0, len(LISTED))
+    assert "--network-rm shop removed nothing" in err, "as it was typed"
     code, _, err = shell.type("swarmlet service update -d --network-rm shpo web")
     assert (code, "--network-rm shpo removed nothing" in err) == (0, True)
 
@@ -91,6 +92,11 @@ def test_adding_what_is_there_changes_nothing(shell: Shell) -> None:
     second = "--env B=2 --dns 10.0.0.2 --placement-pref spread=node.labels.rack"
     before = create(shell, f"{first.format('')} {second}")
     assert update(shell, first.format("-add")) == before
+
+
+def test_a_flag_that_asks_for_what_holds_anyway_changes_nothing(shell: Shell) -> None:
+    before = create(shell, "--log-driver local --log-opt max-file=2")
+    assert update(shell, "--no-schedule-suspended --limit-pids -1 --log-driver ''") == before
 
 
 def test_of_two_values_for_one_name_the_last_counts(shell: Shell) -> None:
