@@ -50,7 +50,6 @@ Match User carol
 #: The default exchange of keys takes longer than most commands.
 CLIENT = f"""
 IdentityFile {FAR}/user
-GlobalKnownHostsFile {FAR}/known
 BatchMode yes
 KexAlgorithms curve25519-sha256
 """
@@ -66,7 +65,7 @@ async def furnish(host: Host) -> None:
         await host.run("mount", "--bind", f"{FAR}/{name}", f"/etc/{name}")
     for name in ("host", "user"):
         await host.run(f"{OPENSSH}/bin/ssh-keygen", "-ted25519", "-N", "", "-f", f"{FAR}/{name}")
-    (far / "known").write_text(f"{host.address} {(far / 'host.pub').read_text()}")
+    (far / "root/.ssh/known_hosts").write_text(f"{host.address} {(far / 'host.pub').read_text()}")
     (far / "root/.ssh/config").write_text(CLIENT)
     # Since 9.8 the server is several programs.
     parts = {"SshdSessionPath": "sshd-session", "SshdAuthPath": "sshd-auth"}
@@ -113,6 +112,10 @@ async def test_clients_come_by_ssh() -> None:
         }
         words = ("sh", f"{HERE}/ssh.sh", b.host.address, str(CLIENTS))
         await b.host.run(*words, env=variables, within=300)
+        # paramiko looks for its settings in $HOME, and OpenSSH in the account's home.
+        python = (f"{CLIENTS}/bin/python", f"{HERE}/docker_py_ssh.py")
+        more = {"HOME": f"{FAR}/root", "PYTHONPATH": str(ROOT)}
+        await b.host.run(*python, env=variables | more, within=300)
         if IS_LONG:
             await b.host.run("sh", f"{HERE}/docker_cli.sh", "docker", env=variables, within=600)
         # Also of the clients that were killed while they waited.
