@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 import select
 import shutil
@@ -26,6 +25,7 @@ from overlay.modules import has_module
 from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
 from overlay.topology import Network, NetworkId, Topology
 from overlay.tunnel import DISCARD_PORT, MISSING, Device, Peer, Tunnel, _create
+from swarmlet.runtime.syscalls import pidfd_open, pidfd_send_signal
 from tests.overlay.lab import (
     PATIENCE,
     Host,
@@ -94,8 +94,8 @@ class Member:
         if found.returncode:
             run_in(namespace, "ip", "link", "del", link)
         else:
-            with open(os.pidfd_open(int(found.stdout))) as program:
-                signal.pidfd_send_signal(program.fileno(), signal.SIGKILL)
+            with open(pidfd_open(int(found.stdout))) as program:
+                pidfd_send_signal(program.fileno(), signal.SIGKILL)
                 # Its device and its port go with its last thread.
                 assert select.select([program], [], [], PATIENCE)[0]
 
