@@ -123,6 +123,7 @@ def read_plain(words: Sequence[str], command: Command) -> dict[str, Any] | None:
             continue
         if not equals:
             value = "" if word.startswith("--") else word[2:]  # -p80
+            value = value.removeprefix("=") or value  # -p=80
             if not value and not left:
                 return None
             value = value or left.pop(0)

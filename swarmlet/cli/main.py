@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import difflib
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,6 +17,7 @@ from swarmlet import VERSION
 from swarmlet.cli import declare, helping
 from swarmlet.cli.app import App, Misuse, complain, emit, guard, misused
 from swarmlet.cli.table import COMMANDS, GROUPS, SHORT, UPDATE, load, own_name
+from swarmlet.docker.switches import NO, YES
 
 if TYPE_CHECKING:
     ParamType = click.ParamType[Any]  # not subscriptable when it runs before click 8.4
@@ -25,7 +26,7 @@ else:
 
 
 class Command(click.Command):
-    """Takes `--flag=true` and `--flag=false` as Docker does, and names its arguments' end."""
+    """Takes `--flag=false` and `-t=0` as Docker does, and names its arguments' end."""
 
     def __init__(self, name: str, declared: declare.Command) -> None:
         super().__init__(
@@ -41,12 +42,8 @@ class Command(click.Command):
         self.declared = declared
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        options = [p for p in self.params if isinstance(p, click.Option)]
-        negated = {o: p.secondary_opts[:1] for p in options if p.is_flag for o in p.opts}
-        valued = {o for p in options if not p.is_flag and not p.count for o in p.opts}
-        args = _spell_out(args, negated, valued, to_the_end=ctx.allow_interspersed_args)
         try:
-            return super().parse_args(ctx, args)
+            return super().parse_args(ctx, _spell_out(args, self.declared))
         except click.UsageError as exc:
             exc.ctx = exc.ctx or ctx  # click leaves it out when a flag has no value
             raise
@@ -137,31 +134,34 @@ class Parsed(ParamType):
             self.fail(str(exc), param, ctx)
 
 
-def _spell_out(
-    args: list[str], negated: Mapping[str, list[str]], valued: set[str], *, to_the_end: bool
-) -> list[str]:
-    """Rewrite `--flag=true` and `--flag=false` into what click knows.
-
-    Without *to_the_end* options end at the first argument: what follows is a command's own.
-    """
-    result: list[str] = []
-    position = 0
-    while position < len(args):
-        arg = args[position]
-        name, separator, value = arg.partition("=")
-        if arg == "--" or (not arg.startswith("-") and not to_the_end):
-            break
-        position += 1
-        if separator and name in negated and value.lower() in ("true", "1"):
-            result.append(name)
-        elif separator and name in negated and value.lower() in ("false", "0"):
-            result += negated[name]
-        else:
-            result.append(arg)
-            if name in valued and not separator and position < len(args):
-                result.append(args[position])
-                position += 1
-    return result + args[position:]
+def _spell_out(args: list[str], command: declare.Command) -> list[str]:
+    """Rewrite `--flag=false`, `-it=false` and `-t=0` into what click knows."""
+    known = {flag: option for option in command.options for flag in option.flags}
+    said: list[tuple[declare.Option | None, Sequence[str]]] = []
+    left = list(args)
+    # With options_first, what follows the first argument is another program's.
+    while left and left[0] != "--" and (left[0].startswith("-") or not command.options_first):
+        word = left.pop(0)
+        is_short = not word.startswith("--")
+        name = word[:2] if is_short else word.partition("=")[0]
+        option, rest = known.get(name), word[len(name) :]
+        words: Sequence[str] = [word]
+        if option is None:
+            pass
+        elif not option.is_switch:
+            if not rest and left:
+                words = [word, left.pop(0)]
+            elif is_short and rest != "=":
+                words = [name + rest.removeprefix("=")]
+        elif rest.startswith("=") and rest[1:].lower() in YES:
+            words = [name]
+        elif rest.startswith("=") and rest[1:].lower() in NO:
+            said = [one for one in said if one[0] is not option]  # the last word counts
+            words = option.off[:1]
+        elif f"-{rest[:1]}" in known:
+            words, left = [name], [f"-{rest}", *left]
+        said.append((option, words))
+    return [word for _, words in said for word in words] + left
 
 
 class Updates(Command):

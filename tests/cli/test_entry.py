@@ -42,7 +42,7 @@ def draw_line(rng: random.Random, command: declare.Command) -> list[str]:
             words.append(text + rng.choice(["", "", "", "=true", "=false"]))
             continue
         value = rng.choice(VALUES)
-        joined = [f"{text}={value}" if text.startswith("--") else f"{text}{value}"]
+        joined = [text + ("=" if text.startswith("--") else rng.choice(["", "="])) + value]
         words += rng.choice([[text, value], joined])
     return words + rng.choices(["box", "-it", "--", "--rm", "sh"], k=rng.randint(0, 3))
 
@@ -68,6 +68,30 @@ def test_common_lines_need_no_click() -> None:
     assert (options["detach"], options["memory"], options["env"]) == (False, 64 << 20, ("A=1",))
     assert (options["image"], options["command"]) == ("box", ("sh", "-c", "--", "x"))
     assert read_plain(["-it", "box", "sh"], exec_) is not None
+
+
+@pytest.mark.parametrize(
+    ("line", "same"),
+    [
+        ("-m=64m -e=A=1 -u=5 -w=/x box", "-m 64m -e A=1 -u 5 -w /x box"),
+        ("-itp=80 box", "-i -t -p 80 box"),
+        ("-it=false --rm=T --init=F box", "-i --rm box"),
+        ("--privileged -d --privileged=false --detach=0 box", "box"),
+        ("--rm=false --rm box", "--rm box"),
+        ("-ip 80 --rm=true box", "-i -p 80 --rm box"),
+        ("--sig-proxy=f box", "--no-sig-proxy box"),
+    ],
+)
+def test_flags_are_spelled_as_for_dockers_client(line: str, same: str) -> None:
+    wanted = read_plain(same.split(), run)
+    assert read_by_click(run, line.split()) == wanted
+    assert read_plain(line.split(), run) in (None, wanted)
+
+
+def test_values_and_commands_are_not_taken_for_flags() -> None:
+    options = read_by_click(run, ["-ie", "-t=false", "--rm=1", "box", "-p=80", "--rm=false"])
+    assert (options["env"], options["rm"]) == (("-t=false",), True)
+    assert options["command"] == ("-p=80", "--rm=false")
 
 
 def test_files_and_folders_are_those_of_this_side(
