@@ -235,7 +235,7 @@ CREATE = (
         ),
         Flag(
             "-e --env",
-            "Set an environment variable: KEY=value, or KEY to pass on its value from here.",
+            "Set an environment variable: KEY=value, or KEY to have it as it is here, set or not.",
             many=True,
         ),
         Flag("--env-file", "Read environment variables from a file.", many=True),

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from swarmlet.cli.app import Failure, Misuse
 from swarmlet.cli.container_flags import CREATE
 from swarmlet.cli.entries import last_of_each
-from swarmlet.cli.flags import PAIR, put
+from swarmlet.cli.flags import PAIR, find, put
 from swarmlet.cli.parsing import (
     complete_env,
     parse_endpoint,
@@ -42,7 +42,7 @@ def create_body(options: Mapping[str, Any], image: str, command: tuple[str, ...]
         raise Misuse("conflicting options: cannot specify both --restart and --rm")
     if options.get("detach") and options["attach"]:
         raise Misuse("conflicting options: cannot specify both --attach and --detach")
-    streams = _streams(options)
+    streams = attached_streams(options)
     ports = [pair for pairs in options["publish"] for pair in pairs]
     given = read_fields(options, CREATE)
     body: dict[str, Any] = {
@@ -70,14 +70,14 @@ def create_body(options: Mapping[str, Any], image: str, command: tuple[str, ...]
     return body | _networking(options, body["HostConfig"])
 
 
-def _streams(options: Mapping[str, Any]) -> set[str]:
-    """What is attached to: what -a says; else all, and its input with -i."""
+def attached_streams(options: Mapping[str, Any]) -> set[str]:
+    """What is attached to: what -a says, else both outputs; and its input with -i."""
     asked = {text.lower() for text in options["attach"]}
     if unknown := asked - {"stdin", "stdout", "stderr"}:
         raise Misuse(f"--attach: {min(unknown)!r} is not stdin, stdout or stderr")
-    if asked or options.get("detach"):
-        return asked
-    return {"stdout", "stderr"} | ({"stdin"} if options["interactive"] else set())
+    if options.get("detach"):
+        return set()
+    return (asked or {"stdout", "stderr"}) | ({"stdin"} if options["interactive"] else set())
 
 
 def _host_config(
@@ -88,13 +88,11 @@ def _host_config(
     bindings: dict[str, list[dict[str, str]]] = {}
     for target, binding in ports:
         bindings.setdefault(target, []).append(binding)
+    volumes = (text.partition(":") for text in options["volume"])
+    binds = (f"{_absolute(source)}:{rest}" for source, colon, rest in volumes if colon)
     host = {
         **given,
-        "Binds": [
-            f"{_absolute(source)}:{rest}"
-            for source, colon, rest in (text.partition(":") for text in options["volume"])
-            if colon
-        ],
+        "Binds": list(dict.fromkeys(binds)),  # scripts that collect flags repeat some
         "PortBindings": bindings,
         "PublishAllPorts": options["publish_all"],
         "AutoRemove": options["rm"],
@@ -112,7 +110,7 @@ def _host_config(
         host["Ulimits"] = last_of_each(limits, lambda limit: limit["Name"])
     for field, texts in (("CapAdd", options["cap_add"]), ("CapDrop", options["cap_drop"])):
         if texts:
-            host[field] = sorted(_capability(text) for text in texts)
+            host[field] = sorted({_capability(text) for text in texts})
     if options["restart"] is not None:
         host["RestartPolicy"] = options["restart"]
     return host
@@ -140,7 +138,7 @@ def _absolute(source: str) -> str:
 
 def _security(text: str) -> str:
     """A seccomp profile is a file of this side."""
-    name, _, value = text.partition("=")
+    name, _, value = text.partition("=" if "=" in text else ":")
     if name != "seccomp" or value in ("", "unconfined", "builtin"):
         return text
     import json
@@ -154,15 +152,21 @@ def _security(text: str) -> str:
 
 
 def read_env(given: tuple[str, ...], files: tuple[str, ...]) -> list[str]:
-    """Of files first, then of flags. Raises Misuse."""
+    """Of files first, then of flags. Raises Misuse.
+
+    A flag's name alone that has no value here stays as it is: it takes the image's variable away.
+    """
     environment = dict(os.environ)
     found = []
     for path in files:
         with _named(f"--env-file {path}"):
             found += parse_env_file(_read_lines(path), environment)
     for text in given:
+        if text.partition("=")[0] and "=" in text:  # a name may have blanks, unlike in a file
+            found.append(text)
+            continue
         with _named("--env"):
-            found += complete_env(text, environment)
+            found += complete_env(text, environment) or [text]
     return found
 
 
@@ -200,7 +204,7 @@ def _read(path: str) -> str:
 
 def _healthcheck(options: Mapping[str, Any], timing: dict[str, Any]) -> dict[str, Any]:
     if options["no_healthcheck"]:
-        if options["health_cmd"] or timing:
+        if options["health_cmd"] or any(timing.values()):
             raise Misuse("--no-healthcheck conflicts with --health-* options")
         return {"Test": ["NONE"]}
     if options["health_cmd"]:
@@ -213,18 +217,25 @@ def _networking(options: Mapping[str, Any], host: dict[str, Any]) -> dict[str, A
         asked = [parse_endpoint(text) for text in options["network"]]
     if len({name for name, _ in asked}) < len(asked):
         raise Misuse("--network: one network is named twice")
+    for name, _ in asked if len(asked) > 1 else ():
+        if name in ("host", "none") or name.startswith(("container:", "ns:")):
+            raise Misuse(f"conflicting options: --network {name} goes with no other network")
     first, endpoint = asked[0] if asked else ("default", {})
-    endpoint = dict(endpoint)
     if options["network_alias"]:
         aliases = [*endpoint.get("Aliases", ()), *options["network_alias"]]
         endpoint["Aliases"] = aliases
-    for version, address in ((4, options["ip"]), (6, options["ip6"])):
-        if address:
-            endpoint.setdefault("IPAMConfig", {})[f"IPv{version}Address"] = address
     if options["link_local_ip"]:
-        endpoint.setdefault("IPAMConfig", {})["LinkLocalIPs"] = list(options["link_local_ip"])
-    if options["mac_address"]:
-        endpoint["MacAddress"] = options["mac_address"]
+        addresses = endpoint.setdefault("IPAMConfig", {}).setdefault("LinkLocalIPs", [])
+        addresses += options["link_local_ip"]
+    for flag, path in (
+        ("ip", "IPAMConfig.IPv4Address"),
+        ("ip6", "IPAMConfig.IPv6Address"),
+        ("mac-address", "MacAddress"),
+    ):
+        if address := options[flag.replace("-", "_")]:
+            if find(endpoint, path) not in (None, "", address):
+                raise Misuse(f"conflicting options: --{flag} and {flag}= of --network")
+            put(endpoint, path, address)
     host["NetworkMode"] = first
     endpoints = {first: endpoint, **dict(asked[1:])} if asked or endpoint else {}
     return {"NetworkingConfig": {"EndpointsConfig": endpoints}}

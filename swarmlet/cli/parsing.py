@@ -7,6 +7,7 @@ into a usage error with the name of the flag.
 from __future__ import annotations
 
 from swarmlet.docker.sizes import parse_size
+from swarmlet.docker.switches import NO, YES
 from swarmlet.numerals import is_number
 
 TYPE_CHECKING = False
@@ -342,12 +343,15 @@ def parse_binding(text: str) -> list[tuple[str, dict[str, str]]]:
     if colon and "-" in first and is_number(target):
         _port_range(first)
         return [(f"{target}/{protocol or 'tcp'}", {"HostIp": host.strip("[]"), "HostPort": first})]
+    found = parse_publish(text)
+    if "Interface" in found[0]:
+        raise ValueError(f"{text!r}: iface is for services; name an address with ip=")
     return [
         (
             f"{port['TargetPort']}/{port['Protocol']}",
             {"HostIp": port.get("IP", ""), "HostPort": str(port["PublishedPort"] or "")},
         )
-        for port in _parse_short_ports(text)
+        for port in found
     ]
 
 
@@ -391,7 +395,7 @@ def parse_endpoint(text: str) -> tuple[str, dict[str, Any]]:
 
 def parse_gpus(text: str) -> list[dict[str, Any]]:
     """`all`, `2`, `device=0,1`, `driver=nvidia,count=1`; values with commas may be in quotes."""
-    request: dict[str, Any] = {"Driver": "", "Count": 0, "DeviceIDs": [], "Capabilities": [["gpu"]]}
+    request: dict[str, Any] = {"Driver": "", "DeviceIDs": [], "Capabilities": [["gpu"]]}
     key = "count"
     for word in text.replace('"', "").split(","):
         name, equals, value = word.partition("=")
@@ -407,8 +411,7 @@ def parse_gpus(text: str) -> list[dict[str, Any]]:
             request["Count"] = -1 if value == "all" else int(value)
         elif key != "capabilities":
             raise ValueError(f"{text!r} is not a choice of GPUs; write all, 2 or device=0,1")
-    if not (request["Count"] or request["DeviceIDs"]):
-        request["Count"] = -1
+    request.setdefault("Count", 0 if request["DeviceIDs"] else -1)
     return [request]
 
 
@@ -475,8 +478,8 @@ def parse_bandwidth(text: str) -> int:
 
 def parse_restart(text: str) -> dict[str, Any]:
     """`no`, `always`, `unless-stopped`, `on-failure[:3]`."""
-    name, separator, count = text.partition(":")
-    if separator and not (count.isdecimal() and len(count) < 10):
+    name, _, count = text.partition(":")
+    if count and not (count.isdecimal() and len(count) < 10):
         raise ValueError(f"{text!r}: maximum retry count must be an integer")
     return {"Name": name, "MaximumRetryCount": int(count or 0)}
 
@@ -510,9 +513,9 @@ def _fields(text: str) -> list[tuple[str, str]]:
 
 
 def _truth(text: str) -> bool:
-    if text.lower() in ("", "1", "true"):
+    if text.lower() in ("", *YES):
         return True
-    if text.lower() in ("0", "false"):
+    if text.lower() in NO:
         return False
     raise ValueError(f"{text!r} is not true or false")
 

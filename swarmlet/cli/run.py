@@ -113,8 +113,6 @@ def start(
     if len(containers) > 1:
         raise Failure("you cannot start and attach multiple containers at once")
     found = app.client.get(f"/containers/{containers[0]}/json")
-    if found["State"]["Running"]:
-        raise Failure(f"{containers[0]} runs already; `swarmlet attach {containers[0]}` shows it")
     terminal = found["Config"]["Tty"]
     check_terminal(terminal, interactive)
     follower = running.Follower(app, found["Id"], terminal=terminal, keys=detach_keys)

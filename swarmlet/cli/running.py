@@ -10,7 +10,13 @@ import sys
 from contextlib import contextmanager, nullcontext
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
-from swarmlet.cli.container_options import cidfile, console_size, create_body, read_env
+from swarmlet.cli.container_options import (
+    attached_streams,
+    cidfile,
+    console_size,
+    create_body,
+    read_env,
+)
 from swarmlet.cli.duplex import (
     Detached,
     Duplex,
@@ -53,11 +59,10 @@ def run(
         start(app, id_)
         emit(id_)
         return 0
-    asked = {text.lower() for text in options["attach"]} or {"stdout", "stderr", "stdin"}
     follower = Follower(app, id_, terminal=terminal, keys=keys)
     return follower.run(
-        stdin=options["interactive"] and "stdin" in asked,
-        outputs=asked,
+        stdin=options["interactive"],
+        outputs=attached_streams(options),
         sig_proxy=sig_proxy,
         condition="removed" if options["rm"] else "next-exit",
         start=lambda: start(app, id_),
