@@ -18,7 +18,11 @@ VALUE: dict[str, Any] = {
     "Flag": True,
     "Label": {"a": "1"}.__getitem__,
     "Row": {"A": "1", "Label": len},
-    "Document": {"Id": "7", "Attributes": {"name": "web"}},
+    "Document": {
+        "Id": "7",
+        "Attributes": {"name": "web"},
+        "Mounts": [{"Name": "data", "Destination": "/a"}, {"Destination": "/b"}],
+    },
 }
 
 
@@ -59,6 +63,12 @@ VALUE: dict[str, Any] = {
         ('{{printf "%.2s|%-5.1v|%03d" .Name .ID .Count}}', "we|a    |003"),
         ("{{json .Spec.Args}}{{json .Row}}", '["x","y"]{"A":"1"}'),
         ("{{if .Spec.Health}}well{{else}}unknown{{end}} {{.Document.ID}}", "unknown 7"),
+        ("{{$n := .Name}}{{range .Spec.Args}}{{$n}}{{.}} {{end}}", "webx weby "),
+        ('{{$n := ""}}{{range .Spec.Args}}{{$n = .}}{{end}}{{$n}}', "y"),
+        ("{{$n := 1}}{{if .Flag}}{{$n := 2}}{{$n}}{{end}}{{$n}}", "21"),
+        ('a {{- /* why */ -}} b{{printf "%t" .Flag}}', "abtrue"),
+        ("{{if .Spec.Labels.c}}has{{else}}{{.Spec.Labels.c}}{{end}}", "<no value>"),
+        ("{{range .Document.Mounts}}{{.Name}}:{{.Destination}} {{end}}", "data:/a :/b "),
         ("{{.COUNT}}", "3"),  # as APIVersion, which JSON calls ApiVersion
         ('{{or .Spec.None "none"}}{{not .Flag}}', "nonefalse"),
     ],
@@ -82,6 +92,10 @@ def test_rendered(template: str, text: str) -> None:
         ("{{(.Name}}", "a ( too many"),
         ("{{.Name)}}", "a ) too many"),
         ("{{$k}}", "there is no variable $k"),
+        ("{{$k = 1}}", "there is no variable $k"),
+        ("{{if .Flag}}{{$k := 1}}{{end}}{{$k}}", "there is no variable $k"),
+        ("{{$k := 1}}" * 51, "more than 50 variables"),
+        ('{{$k := "x"}}' + "{{$k = print $k $k}}" * 21, "$k is too long"),
         ("{{}}", "is empty"),
         ("{{.ID | }}", "is empty"),
         ("{{range .Name}}{{end}}", "which is not a list"),

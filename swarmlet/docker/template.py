@@ -12,18 +12,20 @@ For `--format`, and in services: environment, host name, mounts, secrets and con
     {{range .Args}}...{{else}}...{{end}}   {{if .Error}}...{{else if .Name}}...{{end}}
     {{with .Spec}}...{{end}}               {{range $key, $value := .Labels}}...{{end}}
     {{(index .Ports "80/tcp").HostPort}}   parentheses
+    {{$name := .Name}} {{$name = "x"}}     variables, known up to the {{end}} of their block
+    {{/* a comment */}}
     {{- ... -}}                            trims the white space beside it
 
 What is not in this list raises TemplateError, as does a field that does not exist, unless it is
-one that documents have at times (SOMETIMES).
+one that documents have at times (SOMETIMES, MAPS).
 """
 
 from __future__ import annotations
 
 import json
 import re
+from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping
-from itertools import pairwise
 from typing import Any, TypeAlias
 
 from swarmlet.quickclass import dataclass
@@ -44,6 +46,13 @@ class Show:
 
 
 @dataclass(frozen=True, slots=True)
+class Assign:
+    name: str
+    pipe: Pipe
+    is_new: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Block:
     """if, range or with."""
 
@@ -54,12 +63,12 @@ class Block:
     otherwise: tuple[Part, ...]
 
 
-Part: TypeAlias = Text | Show | Block
+Part: TypeAlias = Text | Show | Assign | Block
 #: A word of an action: a literal, a path into "." or a variable, or a pipe and a path into that.
 Operand: TypeAlias = tuple[str, Any]
 Pipe: TypeAlias = tuple[tuple[Operand, ...], ...]
 #: Variables by name; "" is the whole, which a template calls $.
-Scope: TypeAlias = Mapping[str, Any]
+Scope: TypeAlias = ChainMap[str, Any]
 Functions: TypeAlias = Mapping[str, Callable[..., Any]]
 
 ACTION = re.compile(r"\{\{(-(?=\s))?(.*?)((?<=\s)-)?\}\}", re.DOTALL)
@@ -76,11 +85,27 @@ WORD = re.compile(
     re.VERBOSE,
 )
 SETS = re.compile(r"\s*\$(\w+)(?:\s*,\s*\$(\w+))?\s*:=")
+ASSIGNS = re.compile(r"\$(\w+)\s*(:?)=")
 ESCAPES = {"t": "\t", "n": "\n", "r": "\r"}
 #: What a document has only if there is something to say: `{{if .State.Health}}` asks whether.
-SOMETIMES = frozenset(("Health", "Healthcheck", "Mounts", "Shell", "StopSignal", "StopTimeout"))
+SOMETIMES = frozenset(
+    (
+        "Health",
+        "Healthcheck",
+        "Mounts",
+        "Shell",
+        "SizeRootFs",
+        "SizeRw",
+        "StopSignal",
+        "StopTimeout",
+    )
+)
+#: Where each document has other keys: `{{if .Config.Labels.backup}}` asks for one.
+MAPS = (".Attributes", ".Config.Labels", ".Spec.Labels", ".NetworkSettings.Networks")
 #: Deeper than templates are nested by hand.
 DEPTH_MAX = 20
+#: The daemon fills in users' templates, whose variables must not fill its memory.
+VARIABLES_MAX, VARIABLE_CHARACTERS_MAX = 50, 1 << 20
 
 
 class Template:
@@ -88,7 +113,7 @@ class Template:
         """*functions* may be used in it, else FUNCTIONS. Raises TemplateError."""
         self._functions = FUNCTIONS if functions is None else functions
         self._tokens = _tokenize(text)
-        self._position = 0
+        self._position = self._variables = 0
         self._parts, ending = self._parse(0)
         if ending:
             raise TemplateError(f"{{{{{ending}}}}} ends nothing")
@@ -100,7 +125,7 @@ class Template:
     def pieces(self, value: Any) -> Iterator[str]:
         """What render joins, with a piece, if only an empty one, for each step: a caller that
         counts them can end a template that has no end."""
-        return _render(self._parts, value, {"": value})
+        return _render(self._parts, value, ChainMap({"": value}))
 
     def _parse(self, depth: int) -> tuple[tuple[Part, ...], str]:
         """Parse up to an `end` or `else`, which is returned, or to the end of the text."""
@@ -118,7 +143,13 @@ class Template:
                 return tuple(parts), token
             if keyword in ("if", "range", "with"):
                 parts.append(self._parse_block(keyword, rest, depth))
-            else:
+            elif (match := ASSIGNS.match(token)) is not None:
+                self._variables += bool(match[2])
+                if self._variables > VARIABLES_MAX:
+                    raise TemplateError(f"more than {VARIABLES_MAX} variables")
+                pipe = _parse_pipe(token[match.end() :], self._functions)
+                parts.append(Assign(match[1], pipe, is_new=bool(match[2])))
+            elif not (token.startswith("/*") and token.endswith("*/")):
                 parts.append(Show(_parse_pipe(token, self._functions)))
         return tuple(parts), ""
 
@@ -222,12 +253,21 @@ def _unquote(word: str) -> str:
 
 
 def _render(parts: tuple[Part, ...], dot: Any, scope: Scope) -> Iterator[str]:
+    scope = scope.new_child()
     for part in parts:
         match part:
             case Text(text):
                 yield text
             case Show(pipe):
                 yield _text(_evaluate(pipe, dot, scope))
+            case Assign(name, pipe, is_new):
+                yield ""
+                known = next((one for one in scope.maps if is_new or name in one), None)
+                if known is None:
+                    raise TemplateError(f"there is no variable ${name}")
+                known[name] = value = _evaluate(pipe, dot, scope)
+                if isinstance(value, str | list) and len(value) > VARIABLE_CHARACTERS_MAX:
+                    raise TemplateError(f"${name} is too long")
             case Block("range", names, pipe, body, otherwise):
                 items = _items(_evaluate(pipe, dot, scope))
                 for key, item in items:
@@ -257,7 +297,8 @@ def _items(value: Any) -> list[tuple[Any, Any]]:
 def _set(scope: Scope, names: tuple[str, ...], key: Any, value: Any) -> Scope:
     if not names:
         return scope
-    return {**scope, **dict(zip(names, (value,) if len(names) == 1 else (key, value), strict=True))}
+    values = (value,) if len(names) == 1 else (key, value)
+    return scope.new_child(dict(zip(names, values, strict=True)))
 
 
 def _evaluate(pipe: Pipe, dot: Any, scope: Scope) -> Any:
@@ -299,11 +340,11 @@ def _value(operand: Operand, dot: Any, scope: Scope) -> Any:
             if variable not in scope:
                 raise TemplateError(f"there is no variable ${variable}")
         value = scope[variable] if word.startswith("$") else dot
-    for parent, name in pairwise(("", *path.split("."))):
-        if parent == "Attributes" and isinstance(value, Mapping):
-            value = value.get(name)  # each kind of event has others
-        elif name:
-            value = _field(value, name)
+    walked = ""
+    for name in filter(None, path.split(".")):
+        is_map = walked.endswith(MAPS) and isinstance(value, Mapping)
+        value = value.get(name) if is_map else _field(value, name)
+        walked += f".{name}"
     return value
 
 
@@ -313,6 +354,8 @@ def _field(value: Any, name: str) -> Any:
             return value[name]
         if name in SOMETIMES:
             return None
+        if name in ("Name", "Driver") and "Destination" in value:
+            return ""  # of a container's mounts only volumes have them
         # Docker's client takes the names of Go's fields as well: ID, NanoCPUs, DNS, APIVersion.
         alike = [key for key in value if key.lower() == name.lower()]
         if name[0].isupper() and len(alike) == 1:
@@ -372,15 +415,15 @@ def _first(*values: Any, wanted: bool) -> Any:
 
 
 def _printf(text: str, *values: Any) -> str:
-    """%s, %v, %d, %q and %%, with Go's widths: `%-9.3s`. Raises ValueError for others."""
-    text = re.sub(r"%(-?[\d.]*)v", r"%\1s", text)
+    """%s, %v, %t, %d, %q and %%, with Go's widths: `%-9.3s`. Raises ValueError for others."""
+    text = re.sub(r"%(-?[\d.]*)[vt]", r"%\1s", text)
     shown = iter(values)
 
     def place(match: re.Match[str]) -> str:
         if match[0] == "%%":
             return "%"
         if match[0][-1] not in "sdq":
-            raise ValueError(f"{match[0]!r} is not known; known are %s, %v, %d, %q and %%")
+            raise ValueError(f"{match[0]!r} is not known; known are %s, %v, %t, %d, %q and %%")
         value = next(shown, "")
         if match[0].endswith("q"):
             return json.dumps(_text(value), ensure_ascii=False)
