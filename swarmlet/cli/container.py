@@ -84,7 +84,7 @@ def ps(
     wants_size = size or ".Size" in format_
     query = {
         "all": all_ or None,
-        "limit": 1 if latest else last if last > 0 else None,
+        "limit": last if last > 0 else 1 if latest else None,
         "size": wants_size or None,
         "filters": filters_query(filters),
     }
@@ -97,22 +97,32 @@ def ps(
 def _row(document: dict[str, Any], no_trunc: bool) -> dict[str, Any]:
     command = shortened(document["Command"], COMMAND_CHARACTERS, no_trunc)
     mounts = document["Mounts"] or ()
+    # Others are those of links to it, such as /web/db: scripts pass this column on as a name.
+    names = document["Names"] if no_trunc else document["Names"][:1]
+    platform = document.get("ImageManifestDescriptor", {}).get("platform", {})
     return {
         "ID": short_id(document["Id"], no_trunc),
         "Image": short_image(document["Image"], no_trunc),
-        "Command": f'"{command}"',
+        "Command": _quoted(command),
+        "Platform": "/".join(filter(None, map(platform.get, ("os", "architecture", "variant")))),
         "CreatedAt": date_of(document["Created"]),
         "RunningFor": ago(document["Created"], time.time()),
         "State": document["State"],
         "Status": document["Status"],
         "Ports": ", ".join(port_texts(document["Ports"] or ())),
-        "Names": ",".join(name.removeprefix("/") for name in document["Names"]),
+        "Names": ",".join(name.removeprefix("/") for name in names),
         **label_fields(document["Labels"]),
         "Networks": ",".join(document["NetworkSettings"]["Networks"]),
         "Mounts": ",".join(mount.get("Name") or mount.get("Source") or "" for mount in mounts),
         "LocalVolumes": str(sum(mount.get("Driver") == "local" for mount in mounts)),
         "Size": _size_text(document),
     }
+
+
+def _quoted(text: str) -> str:
+    """In one line, and with no escape codes for the terminal."""
+    inner = "".join(c if c.isprintable() and c != "\\" else ascii(c)[1:-1] for c in text)
+    return '"' + inner.replace('"', '\\"') + '"'
 
 
 def _size_text(document: dict[str, Any]) -> str:

@@ -164,7 +164,8 @@ def told_size(resize: Callable[[int, int], Any]) -> Iterator[None]:
     def tell(*_: object) -> None:
         with suppress(Exception):  # the size does not matter enough to end
             size = os.get_terminal_size(sys.stdout.fileno())
-            resize(size.lines, size.columns)
+            if size.lines or size.columns:  # one that nobody looks at has none
+                resize(size.lines, size.columns)
 
     previous = signal.signal(signal.SIGWINCH, tell)
     try:

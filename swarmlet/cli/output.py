@@ -109,8 +109,14 @@ def inspect_each(
     if describe and format_:
         raise Misuse("--pretty and --format exclude each other")
     found: list[Any] = []
+
+    def look_for(name: str) -> None:
+        if not name:  # as of an empty variable; the path would be that of the whole list
+            raise Failure("an empty name or id means nothing")
+        found.append(find(name))
+
     try:
-        for_each(names, lambda name: found.append(find(name)))
+        for_each(names, look_for)
     finally:
         if describe:
             for line in (line for document in found for line in describe(document)):
@@ -161,7 +167,8 @@ def _render_custom_table(rows: Sequence[Row], columns: Columns, text: str) -> li
     text = text.replace("\\t", "\t").replace("\\n", "\n")
     template = compile_template(text)
     headers = {name: header for header, name in columns}
-    names = {name for row in rows for name in row}
+    # Without rows nothing says which fields there are.
+    names = {name for row in rows for name in row} or set(re.findall(r"\.(\w+)", text))
     header_row: dict[str, Any] = {
         name: headers.get(name) or re.sub(WORD_START, " ", name).upper()
         for name in {*names, *headers}

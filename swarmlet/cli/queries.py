@@ -45,6 +45,8 @@ PLACES = (
     ("service", "/services/{}"),
     ("task", "/tasks/{}"),
     ("node", "/nodes/{}"),
+    ("secret", "/secrets/{}"),
+    ("config", "/configs/{}"),
 )
 KINDS = {0: "C", 1: "A", 2: "D"}
 #: Statuses that mean "not of this kind": no such thing, or no swarm that could have it.
@@ -76,7 +78,7 @@ CLEAR = "\033[2J\033[H"
 @argument("names", metavar="CONTAINER|IMAGE|NETWORK|SERVICE|NAME...", nargs=-1, required=True)
 @pass_app
 def inspect(app: App, names: tuple[str, ...], format_: str, size: bool, kind: str | None) -> None:
-    """Show details of containers, images, networks, volumes, services, tasks or nodes, as JSON.
+    """Show details of containers, images, networks, volumes, or of what a swarm has, as JSON.
 
     swarmlet inspect --format '{{.State.Status}}' web
     """

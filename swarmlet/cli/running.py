@@ -56,8 +56,10 @@ def run(
         check_terminal(terminal, options["interactive"])
     id_ = create(app, image, command, options)
     if detach:
-        start(app, id_)
-        emit(id_)
+        try:
+            start(app, id_)
+        finally:
+            emit(id_)  # one that does not start is there all the same, for a script to remove
         return 0
     follower = Follower(app, id_, terminal=terminal, keys=keys)
     return follower.run(

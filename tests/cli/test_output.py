@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarmlet.cli.container import _row
 from swarmlet.cli.output import port_texts
 
 
@@ -18,3 +19,19 @@ def test_neighbouring_ports_are_shown_as_a_range() -> None:
         "*:10000-10002->10000-10002/udp",
         "*:10003-10004->10008-10009/udp",
     ]
+
+
+def test_a_containers_row_has_one_name_and_one_line() -> None:
+    document = {
+        **dict.fromkeys(("Id", "Image", "State", "Status"), ""),
+        **dict.fromkeys(("Mounts", "Ports", "Labels")),
+        "Created": 0,
+        "Names": ["/db", "/web/db"],
+        "Command": 'echo "ü\\"\n\033',
+        "NetworkSettings": {"Networks": {}},
+        "ImageManifestDescriptor": {"platform": {"architecture": "amd64", "os": "linux"}},
+    }
+    row = _row(document, no_trunc=False)
+    assert (row["Names"], row["Platform"]) == ("db", "linux/amd64")
+    assert row["Command"] == r'"echo \"ü\\\"\n\x1b"'
+    assert _row(document, no_trunc=True)["Names"] == "db,web/db"

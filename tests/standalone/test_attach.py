@@ -79,7 +79,11 @@ async def test_clients_that_wait_for_a_start() -> None:
             out, _ = await read_all(client)
         assert out.count(b"\n100000\n") == 2
 
-        # Nor where no log was kept.
+        # A start with --attach of one that runs is an attach.
+        await b.docker("run", "-di", "--name", "up", "busybox", "head", "-n1")
+        assert (await b.swarmlet("start", "-ai", "up", stdin=b"hi\n")).stdout == "hi\n"
+
+        # The next run is not missed where no log was kept.
         await b.docker("run", "--name", "bare", "--log-driver", "none", "busybox", "echo", "hi")
         async with await attach(b, "bare", "logs=1") as client:
             await b.docker("start", "bare")
