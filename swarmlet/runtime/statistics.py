@@ -36,6 +36,7 @@ class CgroupStats:
     memory_anonymous_bytes: int  # of no file: heaps and stacks
     page_faults: int
     major_page_faults: int  # for which the disk was read
+    memory_counters: tuple[tuple[str, int], ...]  # all of memory.stat, by the kernel's names
     memory_limit_bytes: int | None
     oom_kills: int
     pids: int  # threads, as the pids controller counts

@@ -9,6 +9,7 @@ import pytest
 
 from swarmlet.agent.standalone.records import BY_MOUNT, MountKind, MountPoint
 from swarmlet.api.convert.containers import command_text
+from swarmlet.api.convert.create import read_create
 from swarmlet.api.convert.limits import LIFTED, read_limits
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs, write_mount, write_points
 from swarmlet.fields.errors import SpecError
@@ -70,3 +71,15 @@ def test_a_subpath_says_nothing_about_copying(options: dict[str, Any]) -> None:
 @pytest.mark.parametrize("asked", [-1, -2, -(2**31)])
 def test_every_negative_limit_of_processes_is_none(asked: int) -> None:
     assert read_limits(Fields({"PidsLimit": asked})).pids == LIFTED
+
+
+@pytest.mark.parametrize(("word", "is_set"), [("1", True), ("True", True), ("False", False)])
+def test_a_security_option_takes_all_of_dockers_words(word: str, is_set: bool) -> None:
+    options = [f"no-new-privileges:{word}", f"writable-cgroups={word}"]
+    config = read_create({"Image": "box", "HostConfig": {"SecurityOpt": options}})
+    assert (config.no_new_privileges, config.writable_cgroups) == (is_set, is_set)
+
+
+def test_an_annotation_has_a_name() -> None:
+    with pytest.raises(SpecError, match="has no name"):
+        read_create({"Image": "box", "HostConfig": {"Annotations": {"": "x"}}})

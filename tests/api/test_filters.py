@@ -190,6 +190,7 @@ async def test_filters_of_containers(api: Api) -> None:
         ({"id": [ids["mid"][:12]]}, "mid"),
         ({"id": [ids["mid"][1:]]}, ""),
         ({"name": []}, "mid new old web"),
+        ({"name": ["^[[:alpha:]][[:digit:]l]d$"]}, "old"),
     )
     await check(
         api, "/containers/json", ({"status": ["exited"]}, "web"), ({"exited": ["3"]}, "web")

@@ -96,6 +96,7 @@ async def test_a_limit_is_lifted_and_none_is_more_than_there_is() -> None:
             assert "range of CPUs is from 0.01 to" in done.stderr
         await b.docker("create", "--name", "still", "busybox", "true")
         assert "at least 1000" in await b.refused("update", "--cpu-quota", "500", "still")
+        assert "ends before it begins" in await b.refused("update", "--cpuset-cpus", "1-0", "still")
         assert "like 0-2,4" in await b.refused("update", "--cpuset-cpus", "all", "still")
 
 
@@ -122,7 +123,10 @@ async def test_swap_changes_alone_where_memory_has_a_limit() -> None:
         host = (await b.inspect("web"))["HostConfig"]
         assert (host["Memory"], host["MemorySwap"], host["NanoCpus"]) == (0, 0, 0)
         stats = await b.host.api("GET", "/containers/web/stats?stream=0&one-shot=1")
-        assert json.loads(stats.body)["memory_stats"]["limit"] > 128 << 20
+        memory = json.loads(stats.body)["memory_stats"]
+        assert memory["limit"] > 128 << 20
+        assert {"active_anon", "active_file", "unevictable"} <= set(memory["stats"])
+        assert (await b.host.api("GET", "/containers/web/stats?one-shot=1")).status == 400
         said = await b.refused("run", "--memory-swap", "96m", "busybox", "true", code=125)
         assert "You should always set the Memory limit" in said
 

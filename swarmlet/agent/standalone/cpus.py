@@ -23,6 +23,9 @@ def check_cpus(limits: Limits) -> None:
 def _check_set(asked: str, what: str, folder: str) -> None:
     if not asked:
         return
+    for first, last in re.findall(r"([0-9]{1,9})-([0-9]{1,9})", asked):
+        if int(last) < int(first):
+            raise Invalid(f"the range of {what} {first}-{last} ends before it begins")
     try:
         # Not `online`: cgroup v2 takes a set with some that are switched off.
         possible = Path(f"/sys/devices/system/{folder}/possible").read_text().strip()

@@ -16,6 +16,16 @@ Filters: TypeAlias = Mapping[str, tuple[str, ...]]
 
 VALUES_MAX = 1000
 YES_NO = frozenset({"1", "true", "0", "false"})
+#: Classes such as `[[:digit:]]`, which Go's expressions have and Python's take for some letters.
+CLASSES = {
+    "alnum": "0-9A-Za-z",
+    "alpha": "A-Za-z",
+    "digit": "0-9",
+    "lower": "a-z",
+    "upper": "A-Z",
+    "word": "0-9A-Za-z_",
+    "xdigit": "0-9A-Fa-f",
+}
 
 
 def parse_filters(query: Query, known: Iterable[str], *, strict: bool = True) -> Filters:
@@ -88,11 +98,17 @@ def matches_pattern(filters: Filters, name: str, *texts: str) -> bool:
         return True
     try:
         return any(
-            value == text or re.search(value, text) for value in filters[name] for text in texts
+            value == text or re.search(_as_python(value), text)
+            for value in filters[name]
+            for text in texts
         )
     except re.error as exc:
         text = f"filters.{name}: not a regular expression ({exc}); write for example {name}=^web"
         raise ApiError(400, text) from None
+
+
+def _as_python(pattern: str) -> str:
+    return re.sub(r"\[:([a-z]+):\]", lambda match: CLASSES.get(match[1], match[0]), pattern)
 
 
 def matches_exactly(filters: Filters, name: str, text: str) -> bool:

@@ -38,6 +38,8 @@ async def container_stats(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     stream = call.request.query.flag("stream", True)
     once = call.request.query.flag("one-shot")
+    if stream and once:  # who asks for one reading would wait for the end of a stream
+        raise ApiError(400, "cannot have stream=true and one-shot=true; add stream=false")
     began = trio.current_time()
     first = await _read(call, found)
     if not stream:
@@ -70,7 +72,10 @@ async def all_stats(call: Call) -> Answer:
     containers = [found for found in all_containers(call.node) if wants_all or found.runs]
     readings = await _read_all(call, containers)
     return json_response(
-        [write_stats(found.id, found.name, None, readings[found.id]) for found in containers]
+        [
+            write_stats(found.id, found.name, None, readings[found.id], brief=True)
+            for found in containers
+        ]
     )
 
 

@@ -197,6 +197,8 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
         cgroup_parent=read_group(host),
         umask=_read_umask(host),
     )
+    if "" in config.annotations:
+        raise SpecError(host.at("Annotations"), "one has no name; write key=value")
     # Compose sends "" for a variable that is not set.
     search, options = (tuple(filter(None, one)) for one in (config.dns_search, config.dns_options))
     config = replace(config, dns_search=search, dns_options=options)

@@ -6,6 +6,7 @@ import json
 from dataclasses import replace
 
 from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.docker.switches import NO, YES
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model.validation import check_landlock
@@ -28,10 +29,10 @@ def read_security(config: ContainerConfig, host: Fields) -> ContainerConfig:
         if not separator:
             name, _, value = text.partition(":")
         match name, value:
-            case "no-new-privileges", ("" | "true" | "false"):
-                config = replace(config, no_new_privileges=value != "false")
-            case "writable-cgroups", ("" | "true" | "false"):
-                config = replace(config, writable_cgroups=value != "false")
+            case "no-new-privileges", _ if value in ("", *YES, *NO):
+                config = replace(config, no_new_privileges=value not in NO)
+            case "writable-cgroups", _ if value in ("", *YES, *NO):
+                config = replace(config, writable_cgroups=value not in NO)
             case "seccomp", _:
                 config = replace(config, seccomp=_seccomp(value, path, config.privileged))
             case "apparmor", _:

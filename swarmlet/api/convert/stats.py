@@ -22,8 +22,13 @@ class Reading:
     network_limits: tuple[int, int] = (0, 0)  # bits a second, in and out; 0: any
 
 
-def write_stats(id_: str, name: str, before: Reading | None, now: Reading) -> dict[str, Any]:
-    """*before* is the reading that percentages are counted from."""
+def write_stats(
+    id_: str, name: str, before: Reading | None, now: Reading, *, brief: bool = False
+) -> dict[str, Any]:
+    """*before* is the reading that percentages are counted from.
+
+    *brief* leaves out the dozens of counters of memory that only other programs read.
+    """
     document: dict[str, Any] = {
         "name": f"/{name}",
         "id": id_,
@@ -47,8 +52,9 @@ def write_stats(id_: str, name: str, before: Reading | None, now: Reading) -> di
     }
     document["memory_stats"] = {
         "usage": group.memory_usage_bytes,
-        # The names of both kinds of cgroups: clients choose by the one that is there.
         "stats": {
+            **dict(() if brief else group.memory_counters),
+            # The names of both kinds of cgroups: clients choose by the one that is there.
             "inactive_file": group.memory_inactive_file_bytes,
             "total_inactive_file": group.memory_inactive_file_bytes,
             "anon": group.memory_anonymous_bytes,
