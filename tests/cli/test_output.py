@@ -22,7 +22,7 @@ def test_neighbouring_ports_are_shown_as_a_range() -> None:
 
 
 def test_a_containers_row_has_one_name_and_one_line() -> None:
-    document = {
+    document: dict[str, object] = {
         **dict.fromkeys(("Id", "Image", "State", "Status"), ""),
         **dict.fromkeys(("Mounts", "Ports", "Labels")),
         "Created": 0,
