@@ -38,7 +38,7 @@ async def container_stats(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     stream = call.request.query.flag("stream", True)
     once = call.request.query.flag("one-shot")
-    if stream and once:  # who asks for one reading would wait for the end of a stream
+    if stream and once:  # the client would wait for the end of a stream
         raise ApiError(400, "cannot have stream=true and one-shot=true; add stream=false")
     began = trio.current_time()
     first = await _read(call, found)
