@@ -9,7 +9,7 @@ from swarmlet.cli.declare import Parsed, option, refused_flag, refused_option
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
     from typing import IO, Any, NoReturn, TypeVar
 
     F = TypeVar("F", bound=Callable[..., Any])
@@ -90,6 +90,11 @@ def filters_query(filters: tuple[tuple[str, str], ...]) -> dict[str, list[str]] 
     return query or None
 
 
+def listed(texts: Iterable[str]) -> tuple[str, ...]:
+    """Return the values of a flag that may be repeated, or have several with commas between."""
+    return tuple(one.strip() for text in texts for one in text.split(",") if one.strip())
+
+
 def for_each(names: tuple[str, ...], act: Callable[[str], None]) -> None:
     """Act on every name, also after one has failed. Raises Failure if any has."""
     from swarmlet.api.client import ClientError
@@ -97,6 +102,8 @@ def for_each(names: tuple[str, ...], act: Callable[[str], None]) -> None:
     failed: list[str] = []
     for name in names:
         try:
+            if not name:  # the path of an object without a name is that of the list
+                raise Failure("a name or an id is empty")
             act(name)
         except (ClientError, Failure) as exc:
             failed.append(str(exc))

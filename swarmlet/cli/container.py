@@ -89,12 +89,13 @@ def ps(
         "filters": filters_query(filters),
     }
     containers = app.client.get("/containers/json", **query)
-    rows = [_row(document, no_trunc) for document in containers]
+    rows = [container_row(document, no_trunc) for document in containers]
     columns = (*COLUMNS, ("SIZE", "Size")) if wants_size else COLUMNS
+    format_ = "" if quiet else format_  # of this list alone, Docker's --quiet comes first
     show(rows, columns, format_, quiet=quiet, raw=(*RAW, *columns[len(COLUMNS) :]))
 
 
-def _row(document: dict[str, Any], no_trunc: bool) -> dict[str, Any]:
+def container_row(document: dict[str, Any], no_trunc: bool) -> dict[str, Any]:
     command = shortened(document["Command"], COMMAND_CHARACTERS, no_trunc)
     mounts = document["Mounts"] or ()
     # Others are those of links to it, such as /web/db: scripts pass this column on as a name.

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import time
 
-from swarmlet.cli.app import App, Misuse, emit
+from swarmlet.cli.app import App, Misuse, emit, progress
 from swarmlet.cli.base import (
     document_format_option,
     filter_option,
     filters_query,
     for_each,
     format_option,
+    listed,
     no_trunc_option,
     quiet_option,
 )
@@ -46,7 +47,7 @@ HISTORY_COLUMNS = (
     ("COMMENT", "Comment"),
 )
 #: Fields that Docker's list has for `system df`.
-NOT_LISTED = dict.fromkeys(("Containers", "SharedSize", "UniqueSize"), "N/A")
+NOT_LISTED = dict.fromkeys(("SharedSize", "UniqueSize"), "N/A")
 #: Containers that are named for an image.
 USERS_SHOWN = 3
 #: Characters of an instruction.
@@ -144,10 +145,6 @@ def platforms_option(what: str) -> Callable[..., Any]:
     return option("--platform", "platforms", multiple=True, help=text)
 
 
-def _each(platforms: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(one.strip() for text in platforms for one in text.split(",") if one.strip())
-
-
 @command()
 @option("-i", "--input", "file", default="-", help="Archive to read (default: standard input).")
 @platforms_option("Load only the images for these platforms")
@@ -165,7 +162,7 @@ def load(app: App, file: str, archive: str, quiet: bool, platforms: tuple[str, .
 
     if archive and file != "-":
         raise Misuse("the archive is named twice; give FILE or --input")
-    query = {"quiet": 1, "platform": _each(platforms)}
+    query = {"quiet": 1, "platform": listed(platforms)}
     for line in archives.send_archive(app, archive or file, "/images/load", query):
         emit(line.get("stream", "").strip())
 
@@ -182,7 +179,7 @@ def save(app: App, images: tuple[str, ...], file: str, platforms: tuple[str, ...
     """
     from swarmlet.cli.archives import write_archive
 
-    query = {"names": images, "platform": _each(platforms)}
+    query = {"names": images, "platform": listed(platforms)}
     write_archive(file, lambda: app.client.stream("GET", "/images/get", query=query))
 
 
@@ -220,12 +217,8 @@ def ls(
             raise Misuse("--tree cannot be combined with --quiet or --digests")
         show([row for one in images for row in _tree(one, no_trunc)], TREE_COLUMNS, format_)
         return
-    rows = [row for document in images for row in _rows(document, no_trunc)]
-    if quiet:
-        for row in rows:
-            emit(row["ID"])
-        return
-    show(rows, DIGEST_COLUMNS if digests else COLUMNS, format_)
+    rows = [row for document in images for row in image_rows(document, no_trunc)]
+    show(rows, DIGEST_COLUMNS if digests else COLUMNS, format_, quiet=quiet)
 
 
 def _tree(document: dict[str, Any], no_trunc: bool) -> list[dict[str, str]]:
@@ -251,7 +244,8 @@ def _tree(document: dict[str, Any], no_trunc: bool) -> list[dict[str, str]]:
     return rows
 
 
-def _rows(document: dict[str, Any], no_trunc: bool) -> list[dict[str, str]]:
+def image_rows(document: dict[str, Any], no_trunc: bool) -> list[dict[str, str]]:
+    """Return a row for each name of the image."""
     rows = []
     digests = {text.partition("@")[0]: text.partition("@")[2] for text in document["RepoDigests"]}
     untagged = [f"{name}:<none>" for name in digests] or ["<none>:<none>"]
@@ -274,6 +268,7 @@ def _rows(document: dict[str, Any], no_trunc: bool) -> list[dict[str, str]]:
                 "CreatedAt": date_of(document["Created"]),
                 "Size": human_size(document["Size"]),
                 "VirtualSize": human_size(document["Size"]),
+                "Containers": str(document["Containers"]),
                 **NOT_LISTED,
                 "UsedBy": users,
             }
@@ -356,19 +351,34 @@ def tag(app: App, source: str, target: str) -> None:
 
 
 @command()
-@option("-f", "--force", is_flag=True, help="Remove names also while a container uses the image.")
-@refused_flag("--no-prune", reason="layers that no image needs are never kept")
+@option(
+    "-f",
+    "--force",
+    is_flag=True,
+    help="Remove names of images that containers use, and ignore images that do not exist.",
+)
+@option("--no-prune", is_flag=True, hidden=True)  # no image is the parent of another here
 @platforms_option("Remove only the images for these platforms")
 @argument("images", metavar="IMAGE...", nargs=-1, required=True)
 @pass_app
-def rm(app: App, images: tuple[str, ...], force: bool, platforms: tuple[str, ...]) -> None:
+def rm(
+    app: App, images: tuple[str, ...], force: bool, no_prune: bool, platforms: tuple[str, ...]
+) -> None:
     """Remove names of images. An image is deleted with its last name.
 
     swarmlet image rm nginx:1.26
     """
+    from swarmlet.api.client import Refused
 
     def remove(name: str) -> None:
-        rows = app.client.delete(f"/images/{name}", force=force or None, platforms=_each(platforms))
+        path = f"/images/{name}"
+        try:
+            rows = app.client.delete(path, force=force or None, platforms=listed(platforms))
+        except Refused as exc:
+            if not (force and exc.status == 404):
+                raise
+            progress(str(exc))
+            return
         for row in rows:
             for what, value in row.items():
                 emit(f"{what}: {value}")

@@ -12,6 +12,7 @@ from swarmlet.cli.base import (
     filters_query,
     for_each,
     format_option,
+    listed,
     no_trunc_option,
     quiet_option,
 )
@@ -21,9 +22,8 @@ from swarmlet.cli.declare import (
     command,
     option,
     pass_app,
-    refused_option,
 )
-from swarmlet.cli.output import inspect_each, label_fields, short_id, show
+from swarmlet.cli.output import by_name, inspect_each, label_fields, short_id, show
 from swarmlet.cli.parsing import parse_pair
 
 TYPE_CHECKING = False
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 
 COLUMNS = (("NETWORK ID", "ID"), ("NAME", "Name"), ("DRIVER", "Driver"), ("SCOPE", "Scope"))
+
+BRIDGE_OPTIONS = "com.docker.network.bridge."
 
 _pair = Parsed(parse_pair, "key=value")
 
@@ -98,8 +100,14 @@ _pair = Parsed(parse_pair, "key=value")
     multiple=True,
     help="Do not give this address to containers, such as printer=10.7.0.9.",
 )
-@refused_option("--ipam-driver", reason="there is one only; leave it out")
-@refused_option("--ipam-opt", reason="it has no meaning here; leave it out")
+@option("--ipam-driver", default="default", help="Driver of addresses: default is the only one.")
+@option(
+    "--ipam-opt",
+    "ipam_options",
+    type=_pair,
+    multiple=True,
+    help="Set an option of that driver; it is shown, and has no effect.",
+)
 @argument("name")
 @pass_app
 def create(
@@ -120,19 +128,23 @@ def create(
     reserved: tuple[tuple[str, str], ...],
     config_only: bool,
     config_from: str,
+    ipam_driver: str,
+    ipam_options: tuple[tuple[str, str], ...],
 ) -> None:
     """Create a network: an overlay between all nodes if this node is in a swarm, else a bridge.
 
     swarmlet network create shop
     """
-    if config_only or config_from:
+    # An overlay would pass over the options of a bridge, also those that keep containers apart.
+    as_bridge = scope != "swarm" and any(key.startswith(BRIDGE_OPTIONS) for key, _ in options)
+    if config_only or config_from or scope == "local" or as_bridge:
         driver = driver or "bridge"
     if not driver:
         in_swarm = app.client.get("/info")["Swarm"]["LocalNodeState"] == "active"
         driver = "overlay" if in_swarm else "bridge"
-    configs: list[dict[str, Any]] = [{"Subnet": subnet} for subnet in subnets]
+    configs: list[dict[str, Any]] = [{"Subnet": subnet} for subnet in listed(subnets)]
     for key, values in (("Gateway", gateways), ("IPRange", ranges)):
-        for value in values:
+        for value in listed(values):
             config = _config_of(value, configs)
             if key in config:
                 of = f" of {config['Subnet']}" if "Subnet" in config else ""
@@ -149,7 +161,11 @@ def create(
         "Ingress": ingress,
         "Options": dict(options),
         "Labels": dict(labels),
-        "IPAM": {"Driver": "default", "Config": sorted(configs, key=_is_ipv6)},
+        "IPAM": {
+            "Driver": ipam_driver,
+            "Options": dict(ipam_options),
+            "Config": sorted(configs, key=_is_ipv6),
+        },
         "EnableIPv4": ipv4,
         "EnableIPv6": ipv6,
         "ConfigOnly": config_only,
@@ -217,7 +233,7 @@ def ls(app: App, filters: Any, format_: str, quiet: bool, no_trunc: bool) -> Non
         }
         for n in networks
     ]
-    show(rows, COLUMNS, format_, quiet=quiet)
+    show(by_name(rows), COLUMNS, format_, quiet=quiet)
     for warning in (text for n in networks for text in n.get("Warnings") or ()):
         progress(f"WARNING: {warning}")
 
@@ -307,14 +323,14 @@ def connect(
     swarmlet network connect --alias db shop postgres
     """
     endpoint: dict[str, Any] = {
-        "Aliases": list(aliases),
+        "Aliases": list(listed(aliases)),
         "DriverOpts": dict(options),
         "Links": list(links),
     }
     if priority:
         endpoint["GwPriority"] = priority
     if ip or ip6 or link_local:
-        asked = {"IPv4Address": ip, "IPv6Address": ip6, "LinkLocalIPs": list(link_local)}
+        asked = {"IPv4Address": ip, "IPv6Address": ip6, "LinkLocalIPs": list(listed(link_local))}
         endpoint["IPAMConfig"] = asked
     body = {"Container": container, "EndpointConfig": endpoint}
     app.client.post(f"/networks/{network}/connect", body)

@@ -47,9 +47,9 @@ def show(
 ) -> None:
     """Print *rows* as the flags ask; *raw*: what `--format raw` shows if not the same as the table.
 
-    Raises Failure for an invalid template.
+    A template or json comes before *quiet*, as with Docker. Raises Failure for an invalid template.
     """
-    if quiet:
+    if quiet and format_ in ("", "table", "raw"):
         lines = [row[key] for row in rows]
     elif format_ in ("", "table"):
         lines = render_table(rows, columns)
@@ -59,13 +59,26 @@ def show(
         ]
     elif format_ == "raw":
         lines = _render_raw(rows, raw or columns)
-    elif format_.startswith("table "):
-        lines = _render_custom_table(rows, columns, format_.removeprefix("table "))
+    elif format_.startswith(("table ", "table{{")):
+        lines = _render_custom_table(rows, columns, format_.removeprefix("table").lstrip(" "))
     else:
         template = compile_template(format_)
         lines = [render(template, row) for row in rows]
     for line in lines:
         emit(line)
+
+
+def by_name(rows: Iterable[Row]) -> list[Row]:
+    """Return *rows* in the order that people expect: web2 before web10."""
+    from itertools import groupby
+
+    def key(row: Row) -> list[tuple[str, int, str]]:
+        runs = ("".join(run) for _, run in groupby(row["Name"], str.isdecimal))
+        return [
+            ("", len(run.lstrip("0")), run) if run.isdecimal() else (run, 0, "") for run in runs
+        ]
+
+    return sorted(rows, key=key)
 
 
 def date_of(seconds: float) -> str:
@@ -167,7 +180,7 @@ def _render_custom_table(rows: Sequence[Row], columns: Columns, text: str) -> li
     text = text.replace("\\t", "\t").replace("\\n", "\n")
     template = compile_template(text)
     headers = {name: header for header, name in columns}
-    # Without rows nothing says which fields there are.
+    # Without rows only the template says which fields there are.
     names = {name for row in rows for name in row} or set(re.findall(r"\.(\w+)", text))
     header_row: dict[str, Any] = {
         name: headers.get(name) or re.sub(WORD_START, " ", name).upper()

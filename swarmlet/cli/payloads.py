@@ -27,7 +27,7 @@ from swarmlet.cli.declare import (
     pass_app,
     refused_option,
 )
-from swarmlet.cli.output import ago, facts, inspect_each, label_fields, parse_time, show
+from swarmlet.cli.output import ago, by_name, facts, inspect_each, label_fields, parse_time, show
 from swarmlet.cli.parsing import parse_pair
 
 TYPE_CHECKING = False
@@ -107,7 +107,7 @@ def _commands(kind: str) -> tuple[Command, Command, Command, Command]:
             }
             for row in app.client.get(path, filters=filters_query(filters))
         ]
-        show(rows, COLUMNS, format_, quiet=quiet)
+        show(by_name(rows), COLUMNS, format_, quiet=quiet)
 
     @command(help=f"Show details of {kind}s, as JSON.\n\nswarmlet {kind} inspect site")
     @document_format_option
@@ -115,12 +115,17 @@ def _commands(kind: str) -> tuple[Command, Command, Command, Command]:
     @argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)
     @pass_app
     def inspect(app: App, names: tuple[str, ...], format_: str, pretty: bool) -> None:
-        inspect_each(
-            names,
-            lambda name: app.client.get(f"{path}/{name}"),
-            format_,
-            describe=_pretty if pretty else None,
-        )
+        from swarmlet.docker.template import Encoded
+
+        def find(name: str) -> Any:
+            document = app.client.get(f"{path}/{name}")
+            if data := document["Spec"].get("Data"):
+                document["Spec"]["Data"] = Encoded(data)
+            return document
+
+        if format_ == "pretty":
+            format_, pretty = "", True
+        inspect_each(names, find, format_, describe=_pretty if pretty else None)
 
     @command(help=f"Remove {kind}s that no service uses.\n\nswarmlet {kind} rm site")
     @argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)

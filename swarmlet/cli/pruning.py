@@ -1,32 +1,17 @@
-"""`swarmlet … prune` and `swarmlet system df`: what takes room, and giving it back."""
+"""`swarmlet … prune`: giving room back."""
 
 from __future__ import annotations
 
 from swarmlet.cli.app import App, Misuse, emit
-from swarmlet.cli.base import ask, filters_query, format_option
+from swarmlet.cli.base import ask, filters_query
 from swarmlet.cli.declare import Parsed, command, option, pass_app
-from swarmlet.cli.output import human_size, render_table, short_id, show
+from swarmlet.cli.output import human_size
 from swarmlet.docker.sizes import parse_size
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from typing import Any
-
-
-DF_KINDS = {
-    "Images": "ImageUsage",
-    "Containers": "ContainerUsage",
-    "Local Volumes": "VolumeUsage",
-    "Build Cache": "BuildCacheUsage",
-}
-DF_COLUMNS = (
-    ("TYPE", "Type"),
-    ("TOTAL", "TotalCount"),
-    ("ACTIVE", "Active"),
-    ("SIZE", "Size"),
-    ("RECLAIMABLE", "Reclaimable"),
-)
 
 
 def _parse_filter(text: str) -> tuple[str, str]:
@@ -131,6 +116,8 @@ def prune_volumes(app: App, all_: bool, filters: Any, force: bool) -> None:
 
     swarmlet volume prune
     """
+    if all_ and any(key == "all" for key, _ in filters):
+        raise Misuse("--all and --filter all=… exclude each other")
     which = "all" if all_ else "anonymous"
     _ask(force, f"This will remove {which} local volumes not used by at least one container.")
     done = _prune(app, "volumes", filters, *([("all", "true")] if all_ else []))
@@ -206,87 +193,3 @@ def prune_system(app: App, all_: bool, filters: Any, force: bool, volumes: bool)
     freed += done["SpaceReclaimed"]
     freed += _prune(app, "build", filters)["SpaceReclaimed"]
     _total(freed)
-
-
-# What takes room.
-
-
-@command()
-@format_option
-@option("-v", "--verbose", is_flag=True, help="Show each image, container and volume.")
-@pass_app
-def df(app: App, format_: str, verbose: bool) -> None:
-    """Show the disk usage of images, containers, volumes and the steps of builds.
-
-    swarmlet system df
-    """
-    document = app.client.get("/system/df", unmeasured=True)
-    if verbose:
-        _show_verbose(document)
-        return
-    show([_df_row(kind, document[key]) for kind, key in DF_KINDS.items()], DF_COLUMNS, format_)
-
-
-def _volume_size(size: int) -> str:
-    """A volume with a file system of its own is not measured."""
-    return "N/A" if size < 0 else human_size(size)
-
-
-def _df_row(kind: str, usage: Mapping[str, int]) -> dict[str, str]:
-    size, free = usage["TotalSize"], usage["Reclaimable"]
-    percent = f" ({min(100, 100 * free // size)}%)" if size else ""
-    return {
-        "Type": kind,
-        "TotalCount": str(usage["TotalCount"]),
-        "Active": str(usage["ActiveCount"]),
-        "Size": human_size(size),
-        "Reclaimable": f"{human_size(free)}{percent}",
-    }
-
-
-def _show_verbose(document: Mapping[str, Any]) -> None:
-    tables: tuple[tuple[str, tuple[str, ...], list[tuple[str, ...]]], ...] = (
-        (
-            "Images space usage:",
-            ("IMAGE", "IMAGE ID", "SIZE", "CONTAINERS"),
-            [
-                (
-                    ", ".join(i["RepoTags"] or ["<none>"]),
-                    short_id(i["Id"]),
-                    human_size(i["Size"]),
-                    str(i["Containers"]),
-                )
-                for i in document["Images"] or ()
-            ],
-        ),
-        (
-            "Containers space usage:",
-            ("CONTAINER ID", "IMAGE", "SIZE", "STATUS", "NAMES"),
-            [
-                (
-                    short_id(c["Id"]),
-                    c["Image"],
-                    human_size(c.get("SizeRw", 0)),
-                    c["Status"],
-                    ",".join(name.removeprefix("/") for name in c["Names"]),
-                )
-                for c in document["Containers"] or ()
-            ],
-        ),
-        (
-            "Local Volumes space usage:",
-            ("VOLUME NAME", "LINKS", "SIZE"),
-            [
-                (v["Name"], str(v["UsageData"]["RefCount"]), _volume_size(v["UsageData"]["Size"]))
-                for v in document["Volumes"] or ()
-            ],
-        ),
-    )
-    for number, (title, headers, rows) in enumerate(tables):
-        if number:
-            emit("")
-        emit(f"{title}\n")
-        columns = [(header, header) for header in headers]
-        for line in render_table([dict(zip(headers, row, strict=True)) for row in rows], columns):
-            emit(line)
-    emit(f"\nBuild cache usage: {human_size(document['BuildCacheUsage']['TotalSize'])}")

@@ -17,7 +17,7 @@ from swarmlet.cli.base import (
     tasks_options,
 )
 from swarmlet.cli.declare import argument, command, option, pass_app
-from swarmlet.cli.output import show
+from swarmlet.cli.output import by_name, show
 from swarmlet.cli.service_logs import log_options, show_logs
 from swarmlet.cli.service_show import LS_COLUMNS, PS_COLUMNS, service_row, task_rows, tasks_of
 
@@ -52,9 +52,9 @@ def ls(app: App, format_: str) -> None:
     counts = Counter(service["Spec"]["Labels"][NAMESPACE] for service in services)
     rows = [
         {"Name": name, "Services": str(count), "Orchestrator": "Swarm"}
-        for name, count in sorted(counts.items())
+        for name, count in counts.items()
     ]
-    show(rows, COLUMNS, format_)
+    show(by_name(rows), COLUMNS, format_)
 
 
 @command()
@@ -70,7 +70,7 @@ def services(app: App, stack: str, filters: Any, format_: str, quiet: bool, no_t
     swarmlet stack services shop
     """
     found = _services(app, stack, filters, status=True)
-    show([service_row(one, no_trunc) for one in found], LS_COLUMNS, format_, quiet=quiet)
+    show(by_name(service_row(one, no_trunc) for one in found), LS_COLUMNS, format_, quiet=quiet)
 
 
 @command()

@@ -22,11 +22,12 @@ def version(app: App, format_: str) -> None:
 
     swarmlet version
     """
-    client = {"Version": VERSION}
     if not format_:
-        emit(f"Client: swarmlet {client['Version']}")
+        emit(f"Client: swarmlet {VERSION}")
     server = app.client.get("/version")
     if format_:
+        # Client and daemon meet at a socket of one machine.
+        client = {"Version": VERSION, **{key: server[key] for key in ("ApiVersion", "Os", "Arch")}}
         show_documents([{"Client": client, "Server": server}], format_)
         return
     emit(f"Daemon: swarmlet {server['Version']}")

@@ -155,7 +155,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
     "system": (
         "Show disk usage and events of this node, and clean up.",
         {
-            "df": (f"{_PRUNE}:df", "Show disk usage"),
+            "df": ("disk:df", "Show disk usage"),
             "dial-stdio": (f"{_SYSTEM}:dial_stdio", "Carry the API, for `docker -H ssh://HOST`"),
             "events": (f"{_LOOK}:events", "Follow the events of this node"),
             "info": (f"{_SYSTEM}:info", "Show this node and its swarm"),

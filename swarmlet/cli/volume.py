@@ -20,7 +20,7 @@ from swarmlet.cli.declare import (
     refused_flag,
     refused_option,
 )
-from swarmlet.cli.output import inspect_each, label_fields, show
+from swarmlet.cli.output import by_name, inspect_each, label_fields, show
 from swarmlet.cli.parsing import parse_pairs
 
 TYPE_CHECKING = False
@@ -81,6 +81,8 @@ def create(
     swarmlet volume create data
     swarmlet volume create --opt type=nfs --opt o=addr=nas.lan --opt device=:/export/data shared
     """
+    if name and named:
+        raise Misuse("the volume is named twice; give NAME or --name")
     try:
         body = {
             "Name": name or named,
@@ -105,18 +107,15 @@ def ls(app: App, filters: Any, format_: str, quiet: bool) -> None:
     swarmlet volume ls
     """
     found = app.client.get("/volumes", filters=filters_query(filters))["Volumes"] or ()
-    rows = [
-        {
-            "Driver": row["Driver"],
-            "Name": row["Name"],
-            "Mountpoint": row["Mountpoint"],
-            "Scope": row["Scope"],
-            **label_fields(row["Labels"]),
-            **NOT_LISTED,
-        }
-        for row in found
-    ]
-    show(rows, COLUMNS, format_, quiet=quiet, key="Name")
+    show(by_name(map(volume_row, found)), COLUMNS, format_, quiet=quiet, key="Name")
+
+
+def volume_row(document: dict[str, Any]) -> dict[str, Any]:
+    return {
+        **{key: document[key] for key in ("Driver", "Name", "Mountpoint", "Scope")},
+        **label_fields(document["Labels"]),
+        **NOT_LISTED,
+    }
 
 
 @command()

@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import json
 import re
+from binascii import a2b_base64
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeAlias
@@ -33,6 +34,12 @@ from swarmlet.quickclass import dataclass
 
 class TemplateError(Exception):
     """The template cannot be understood, or does not fit what it is given."""
+
+
+class Encoded(str):
+    """Bytes as JSON has them, in base64. `printf "%s"` shows what they say, as with Go's."""
+
+    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,18 +95,13 @@ SETS = re.compile(r"\s*\$(\w+)(?:\s*,\s*\$(\w+))?\s*:=")
 ASSIGNS = re.compile(r"\$(\w+)\s*(:?)=")
 ESCAPES = {"t": "\t", "n": "\n", "r": "\r"}
 #: What a document has only if there is something to say: `{{if .State.Health}}` asks whether.
-SOMETIMES = frozenset(
-    (
-        "Health",
-        "Healthcheck",
-        "Mounts",
-        "Shell",
-        "SizeRootFs",
-        "SizeRw",
-        "StopSignal",
-        "StopTimeout",
-    )
-)
+#: With what stands for it then.
+SOMETIMES: Mapping[str, Any] = {
+    **dict.fromkeys(("Health", "Healthcheck", "Mounts", "Shell", "StopSignal", "StopTimeout")),
+    **dict.fromkeys(("Templating", "UsageData", "Peers", "SizeRootFs", "SizeRw")),
+    **dict.fromkeys(("Gateway", "IPRange"), ""),
+    "AuxiliaryAddresses": {},
+}
 #: Where each document has other keys: `{{if .Config.Labels.backup}}` asks for one.
 MAPS = (".Attributes", ".Config.Labels", ".Spec.Labels", ".NetworkSettings.Networks")
 #: Deeper than templates are nested by hand.
@@ -353,7 +355,7 @@ def _field(value: Any, name: str) -> Any:
         if name in value:
             return value[name]
         if name in SOMETIMES:
-            return None
+            return SOMETIMES[name]
         if name in ("Name", "Driver") and "Destination" in value:
             return ""  # of a container's mounts only volumes have them
         # Docker's client takes the names of Go's fields as well: ID, NanoCPUs, DNS, APIVersion.
@@ -382,9 +384,14 @@ def _text(value: Any) -> str:
 
 
 def _json(value: Any) -> str:
-    if isinstance(value, Mapping):  # a row's functions are no part of what it shows
-        value = {key: each for key, each in value.items() if not callable(each)}
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    return json.dumps(_data_of(value), ensure_ascii=False, separators=(",", ":"))
+
+
+def _data_of(value: Any) -> Any:
+    """A row's functions are no part of what it shows."""
+    if isinstance(value, Mapping):
+        return {key: _data_of(each) for key, each in value.items() if not callable(each)}
+    return [_data_of(each) for each in value] if isinstance(value, list) else value
 
 
 def _truncate(value: Any, length: int) -> str:
@@ -425,6 +432,8 @@ def _printf(text: str, *values: Any) -> str:
         if match[0][-1] not in "sdq":
             raise ValueError(f"{match[0]!r} is not known; known are %s, %v, %t, %d, %q and %%")
         value = next(shown, "")
+        if isinstance(value, Encoded):
+            value = a2b_base64(value).decode(errors="replace")
         if match[0].endswith("q"):
             return json.dumps(_text(value), ensure_ascii=False)
         return match[0] % (value if match[0].endswith("d") else _text(value))

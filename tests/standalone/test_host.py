@@ -99,6 +99,11 @@ async def test_df_counts_and_prune_gives_back_what_nothing_needs(client: str) ->
         assert by_type["Images"]["Reclaimable"] == "0B (0%)"  # prune would remove nothing
         assert by_type["Build Cache"]["Size"] == "0B"
         assert "done" in await b.out("system", "df", "-v")
+        sizes = "{{range .Images}}{{.Repository}} {{.SharedSize}} {{.Containers}}{{end}}"
+        sizes += "{{range .Containers}} {{.Names}} {{.Size}}{{end}}"
+        ours = (await b.swarmlet("system", "df", "-v", "--format", sizes)).stdout
+        assert ours.startswith("busybox 0B 2 ")
+        assert "done 3.15MB" in ours
         assert "3.15MB" in await b.out("ps", "-a", "-s", "--filter", "name=done")
         # An image without a name that a container was made of stays; one that nothing needs goes.
         await b.docker("commit", "done", "made:1")

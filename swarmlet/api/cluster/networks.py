@@ -10,6 +10,7 @@ from typing import Any
 from swarmlet.api.calls.call import Call
 from swarmlet.api.calls.exchange import (
     Answer,
+    ApiError,
     json_response,
 )
 from swarmlet.api.calls.filters import (
@@ -87,6 +88,8 @@ async def inspect_network(call: Call) -> Answer:
 
 async def _create(call: Call) -> None:
     spec = read_network_spec(await call.request.body.json())
+    if spec.ingress and spec.attachable:
+        raise ApiError(400, "the ingress network cannot be attachable; leave out one of the two")
     call.control.see_own_host(await call.node.standalone.networks.look_around())
     await call.control.create_network(spec)
 
