@@ -15,7 +15,7 @@ from dataclasses import field, replace
 from swarmlet.build.instructions import Copy, Run, read_copy, read_run
 from swarmlet.build.plan import EPOCH, PROXIES, Plan, Stage, read_arguments
 from swarmlet.build.reading import Instruction, read_instructions
-from swarmlet.images.changes import SHELL, apply_change, variables_of
+from swarmlet.images.changes import SHELL, apply_change, said_by, variables_of
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import BadChange
 from swarmlet.images.words import Words
@@ -172,9 +172,11 @@ class _Stage:
         if word == "ONBUILD" and instruction.heredocs:
             ends = "".join(f"\n{doc.content}{doc.name}" for doc in instruction.heredocs)
             rest += ends
-        before = self.config.cmd
+        before, words = self.config.cmd, self._words()
         try:
-            self.config = apply_change(self.config, word, rest, self._words())
+            self.config = apply_change(self.config, word, rest, words)
+            if words.used:  # the history says what was set, not how it was written
+                rest = " ".join(said_by(word, rest, words))
         except BadChange as error:
             raise instruction.fail(f"{word}: {error}") from None
         if word == "CMD":

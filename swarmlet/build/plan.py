@@ -29,6 +29,7 @@ PROXIES = frozenset(
 EPOCH = "SOURCE_DATE_EPOCH"
 #: Leaves the folder .git in a context that is a repository.
 KEEP_GIT = "BUILDKIT_CONTEXT_KEEP_GIT_DIR"
+HOSTNAME = "BUILDKIT_SANDBOX_HOSTNAME"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,7 +117,7 @@ def make_plan(
         names = ", ".join(stage.title for stage in stages)
         raise BuildError(f"target stage {target!r} could not be found; these are there: {names}")
     used = asked | {name for stage in stages for name in _declared(stage)}
-    used |= PROXIES | {EPOCH, KEEP_GIT}
+    used |= PROXIES | {EPOCH, KEEP_GIT, HOSTNAME}
     unused = " ".join(sorted(set(arguments) - used))
     warnings = list(dockerfile.warnings)
     if unused:

@@ -18,6 +18,12 @@ from swarmlet.quickclass import dataclass
 
 #: `--allow`: what a RUN --security=insecure needs.
 INSECURE = "security.insecure"
+#: `--allow`: what a RUN --network=host needs with Docker. Here it spares the warning.
+HOST_NETWORK = "network.host"
+HOST_WARNING = (
+    "[Warning] The RUN in line {line} reaches all that listens on this host, since it has "
+    f"--network=host; agree to that with --allow {HOST_NETWORK}"
+)
 NO_LIMITS = Limits()
 
 

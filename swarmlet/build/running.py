@@ -21,6 +21,7 @@ from swarmlet.build.errors import BuildError
 from swarmlet.build.evaluation import Step, environment
 from swarmlet.build.instructions import Run
 from swarmlet.build.mounting import SCRIPT
+from swarmlet.build.plan import HOSTNAME
 from swarmlet.build.request import BuildRequest
 from swarmlet.runtime.spec import File
 
@@ -28,6 +29,8 @@ PIECE_BYTES = 64 * 1024
 #: Bytes of its output that are shown again when a command fails.
 LAST_BYTES = 8 * 1024
 LAST_LINES = 20
+#: BuildKit's. Compilers note the host's name: with a new one no layer is made the same twice.
+USUAL_HOSTNAME = "buildkitsandbox"
 
 
 def config_of(
@@ -44,7 +47,7 @@ def config_of(
         user=step.config.user,
         directory=step.config.working_dir,
         network=DEFAULT_NETWORK if network in ("", "default") else network,
-        hostname=request.hostname,
+        hostname=request.arguments.get(HOSTNAME) or request.hostname or USUAL_HOSTNAME,
         hosts=request.hosts,
         shm_bytes=request.shm_bytes,
         ulimits=request.ulimits,

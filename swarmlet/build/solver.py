@@ -40,8 +40,8 @@ from swarmlet.build.mounting import Caches, Mounter
 from swarmlet.build.plan import SCRATCH, Plan, Stage
 from swarmlet.build.reading import Instruction
 from swarmlet.build.recipes import Recipes
-from swarmlet.build.request import INSECURE, BuildRequest
-from swarmlet.build.running import CommandFailed, command, config_of
+from swarmlet.build.request import HOST_NETWORK, HOST_WARNING, INSECURE, BuildRequest
+from swarmlet.build.running import USUAL_HOSTNAME, CommandFailed, command, config_of
 from swarmlet.build.site import Site
 from swarmlet.build.snapshot import Snapshot, snapshot_of
 from swarmlet.images.builds import Done, chain_of
@@ -209,10 +209,13 @@ class Solver:
             base = replace(base, env=(DEFAULT_PATH, *base.env))
         evaluated = evaluate(self._plan, stage, base, arguments)
         evaluated = await with_devices(evaluated, self._request.allowed, self._site.note)
+        allows_host = HOST_NETWORK in self._request.allowed or self._request.network == "host"
         for step in evaluated.steps:
             is_insecure = isinstance(step.work, Run) and step.work.security == "insecure"
             if is_insecure and INSECURE not in self._request.allowed:
                 raise step.source.fail(f"--security=insecure needs --allow {INSECURE}")
+            if isinstance(step.work, Run) and step.work.network == "host" and not allows_host:
+                await self._site.note(HOST_WARNING.format(line=step.source.line))
             if isinstance(step.work, Run) and not can_run(self._platform, base.platform):
                 raise step.source.fail(
                     f"this node ({self._platform}) cannot run programs for {base.platform}; "
@@ -473,6 +476,8 @@ class Solver:
         words += [config.hosts, run.security, seen]
         if run.devices:
             words.append([device.name for device in run.devices])
+        if config.hostname != USUAL_HOSTNAME:
+            words.append(config.hostname)
         return self._key("run", below, *words)
 
     async def digest(self, transfers: tuple[Transfer, ...]) -> str:

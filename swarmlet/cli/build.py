@@ -13,6 +13,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 from swarmlet.build.patterns import Ignored, dockerfile_names, ignore_files
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
+from swarmlet.cli.base import listed
 from swarmlet.cli.buildcontext import (
     describe_files,
     find_files,
@@ -24,6 +25,7 @@ from swarmlet.cli.buildlines import Tree, tell_failure
 from swarmlet.cli.buildoutput import Output, is_for_store, parse_output, write_outputs
 from swarmlet.cli.declare import (
     Choice,
+    Parsed,
     argument,
     command,
     option,
@@ -31,9 +33,10 @@ from swarmlet.cli.declare import (
     refused_flag,
     refused_option,
 )
-from swarmlet.cli.parsing import parse_extra_host, parse_ulimit
+from swarmlet.cli.parsing import parse_extra_host, parse_pairs, parse_ulimit
 from swarmlet.cli.terminal import can_redraw
 from swarmlet.docker.sizes import parse_size
+from swarmlet.docker.switches import NO
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -50,6 +53,14 @@ BLOCK_BYTES = 512
 #: From so many files or bytes on the daemon is asked which files it has from the build before, if
 #: the list of them is not longer than it reads.
 FILES_MIN, BYTES_MIN, LISTING_BYTES_MAX = 100, 4 << 20, 16 << 20
+NO_ATTESTATIONS = "attestations are not supported; leave it out"
+
+
+def _read_attests(text: str) -> bool:
+    """Scripts turn off what Docker would add by itself. Raises ValueError if they ask for it."""
+    if text not in NO:
+        raise ValueError(NO_ATTESTATIONS)
+    return False
 
 
 @command()
@@ -110,11 +121,17 @@ FILES_MIN, BYTES_MIN, LISTING_BYTES_MAX = 100, 4 << 20, 16 << 20
 @option(
     "-m", "--memory", default="", help="Memory limit of each RUN step, such as 512m.", group=STEPS
 )
+@option("--memory-swap", default="", help="Limit of memory and swap; -1: any swap.", group=STEPS)
+@option("-c", "--cpu-shares", type=int, default=0, help="Relative weight of CPU time.", group=STEPS)
+@option("--cpu-period", type=int, default=0, help="Period of the quota, in µs.", group=STEPS)
+@option("--cpu-quota", type=int, default=0, help="CPU time in each period, in µs.", group=STEPS)
+@option("--cpuset-cpus", default="", help="Processors to run on, such as 0-3.", group=STEPS)
+@option("--cpuset-mems", default="", help="Memory nodes to use, such as 0,1.", group=STEPS)
 @option(
     "--allow",
     "allowed",
     multiple=True,
-    help="Allow what the Dockerfile asks for: security.insecure, device or device=NAME.",
+    help="Allow what the Dockerfile asks for: security.insecure, network.host or device[=NAME].",
     group=STEPS,
 )
 @option("--no-cache", is_flag=True, help="Do not use the build cache.", group=CACHE)
@@ -161,7 +178,8 @@ FILES_MIN, BYTES_MIN, LISTING_BYTES_MAX = 100, 4 << 20, 16 << 20
 )
 @option(
     "--platform",
-    default="",
+    "platforms",
+    multiple=True,
     help="Platform to build for, such as linux/arm64, or several: amd64,arm64.",
 )
 @option(
@@ -184,7 +202,13 @@ FILES_MIN, BYTES_MIN, LISTING_BYTES_MAX = 100, 4 << 20, 16 << 20
     help="Write the build cache to type=registry,ref=IMAGE, type=local,dest=FOLDER or type=inline.",
     group=CACHE,
 )
-@refused_option("--attest", reason="attestations are not supported; leave it out")
+@option("--rm", "--force-rm", "--compress", is_flag=True, hidden=True)  # nothing stays or travels
+@option("--provenance", "--sbom", type=Parsed(_read_attests, "false"), multiple=True, hidden=True)
+@refused_option("--attest", reason=NO_ATTESTATIONS)
+@refused_option("--annotation", reason="use --label, or `docker buildx build` at this socket")
+@refused_option("--isolation", reason="exists on Windows only")
+@refused_option("--security-opt", reason="steps are confined as the containers of `run`")
+@refused_flag("--disable-content-trust", reason="images are verified by digest; leave it out")
 @refused_option("--builder", reason="each node has one builder; leave it out")
 @refused_flag("--squash", reason="layers are not squashed; use a last stage with FROM scratch")
 @argument("context", metavar="FOLDER|URL|-")
@@ -228,28 +252,38 @@ def _read_options(given: dict[str, Any]) -> dict[str, Any]:
             "Names": given["names"],
             "Target": given["target"],
             "BuildArgs": dict(_pairs(given["arguments"])),
-            "Labels": dict(_pairs(given["labels"])),
+            "Labels": parse_pairs(given["labels"]),
             "Secrets": dict(map(_read_secret, given["secrets"])) | given.get("stack_secrets", {}),
             "SSH": dict(_read_agent(text) for text in given["agents"]),
-            "ExtraHosts": [parse_extra_host(text) for text in given["hosts"]],
+            "ExtraHosts": [parse_extra_host(text) for text in listed(given["hosts"])],
             "NetworkMode": given["network"],
             "ShmSize": parse_size(given["shm_size"]) if given["shm_size"] else 0,
             "Memory": parse_size(given["memory"]) if given["memory"] else 0,
             "CgroupParent": given["cgroup_parent"],
             "Ulimits": [parse_ulimit(text) for text in given["ulimits"]],
-            "Allow": given["allowed"],
+            "Allow": listed(given["allowed"]),
             "NoCache": given["no_cache"],
-            "NoCacheFilter": given["stages"],
+            "NoCacheFilter": listed(given["stages"]),
             "Pull": given["pull"],
             "Contexts": dict(_read_context(text) for text in given["contexts"]),
             "CacheFrom": [_read_cache(text) for text in given["caches"]],
             "CacheTo": [_read_cache(text) for text in given["targets"]],
-            "Platform": given["platform"],
+            "Platform": ",".join(given["platforms"]),
+            "MemorySwap": _read_swap(given["memory_swap"]),
+            "CpuShares": given["cpu_shares"],
+            "CpuPeriod": given["cpu_period"],
+            "CpuQuota": given["cpu_quota"],
+            "CpusetCpus": given["cpuset_cpus"],
+            "CpusetMems": given["cpuset_mems"],
             "Logins": _logins(),
             "Question": given["question"],
         }
     except ValueError as exc:
         raise Misuse(str(exc)) from None
+
+
+def _read_swap(text: str) -> int:
+    return -1 if text == "-1" else parse_size(text or "0")
 
 
 def _read_question(text: str, checks: bool) -> tuple[str, bool]:
@@ -356,6 +390,8 @@ def _find_context(
     """Complete *document*, and return the context. Raises Failure."""
     if context.startswith(REMOTE):
         document |= {"Remote": context, "Dockerfile": dockerfile}
+        if dockerfile == "-":
+            document |= {"Text": _given_dockerfile(), "Dockerfile": ""}
         return ()
     if context == "-":
         text, body = send_file(_standard_input())
@@ -371,7 +407,7 @@ def _find_context(
     always: list[str] = []
     document["ShownAs"] = DOCKERFILE if dockerfile == "-" else str(path)
     if dockerfile == "-":
-        document["Text"] = base64.b64encode(_standard_input().read()).decode()
+        document["Text"] = _given_dockerfile()
         path = root / DOCKERFILE
     elif path.resolve().is_relative_to(root.resolve()) and path.is_file():
         name = path.resolve().relative_to(root.resolve()).as_posix()
@@ -409,6 +445,10 @@ def _standard_input() -> IO[bytes]:
     if sys.stdin.isatty():
         raise Failure("nothing comes on standard input; send a Dockerfile or a tar: … < FILE")
     return sys.stdin.buffer
+
+
+def _given_dockerfile() -> str:
+    return base64.b64encode(_standard_input().read()).decode()
 
 
 def _body(line: bytes, context: Iterable[bytes]) -> Iterator[bytes]:

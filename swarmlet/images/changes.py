@@ -260,6 +260,14 @@ def _pairs(rest: str, words: Words) -> Iterator[tuple[str, str]]:
         yield key, value
 
 
+def said_by(word: str, rest: str, words: Words) -> list[str]:
+    """Return what follows the instruction *word*, with values for variables. Raises BadChange."""
+    if word in ("ENV", "LABEL"):
+        return [f"{key}={value}" for key, value in _pairs(rest, words)]
+    listed = json_list(rest) if word == "VOLUME" else None
+    return list(map(words.content, listed)) if listed else [words.whole(rest)]
+
+
 def variables_of(config: ImageConfig) -> dict[str, str]:
     """The environment of the image, by name."""
     return dict(variable.partition("=")[::2] for variable in config.env)

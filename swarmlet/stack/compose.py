@@ -398,7 +398,7 @@ def _build(spot: Spot, spec: Document, sources: Sources, root: Spot) -> Document
         "no_cache": build.at("no_cache").flag(),
         "stages": build.at("no_cache_filter").texts(),
         "pull": build.at("pull").flag(),
-        "platform": ",".join(build.at("platforms").texts()),
+        "platforms": build.at("platforms").texts(),
         "contexts": [f"{k}={v}" for k, v in build.at("additional_contexts").pairs().items()],
         "caches": build.at("cache_from").texts(),
         "targets": build.at("cache_to").texts(),

@@ -329,7 +329,8 @@ async def test_docker_builds_with_buildx_and_compose() -> None:
         out = f"{folder}/out"
         await b.docker("rmi", "shop:1", "localhost:5000/shop:2")
         kept = await b.host.run("env", home, "docker", "build", "-q", str(folder))
-        await b.host.run("env", home, "docker", "build", "-o", out, str(folder))
+        files = await b.host.run("env", home, "docker", "build", "-q", "-o", out, str(folder))
+        assert not files.stdout.strip()  # there is no image whose id it could print
         await b.docker("rmi", kept.stdout.strip())  # the same image, and still here
         assert (folder / "out" / "a").read_text() == "hello\n"
         assert (folder / "out" / "bin" / "sh").exists()

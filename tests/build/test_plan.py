@@ -69,6 +69,14 @@ def test_arguments_have_the_scope_of_their_stage() -> None:
     assert run.created_by == "RUN |2 V=2 W=2 /bin/sh -c x"
 
 
+def test_history_has_the_values_of_variables() -> None:
+    lines = ('ENV A="$V x" B=$V', "LABEL v $V", "WORKDIR /$V", 'VOLUME ["/$V"]', "CMD echo $V")
+    found = last("\n".join(("FROM a", "ARG V", *lines)), V="2")
+    assert [step.created_by for step in found.steps[1:]] == [
+        *("ENV A=2 x B=2", "LABEL v=2", "WORKDIR /2", "VOLUME /2", "CMD echo $V")
+    ]
+
+
 def test_argument_knows_those_before_it_in_its_line() -> None:
     text = "FROM a\nARG A=1 B=$A\nRUN x\n"
     assert last(text).arguments == {"A": "1", "B": "1"}

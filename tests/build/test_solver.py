@@ -47,6 +47,21 @@ async def test_commands_and_files_become_layers_of_an_image(yard: Yard) -> None:
     assert os.listdir(yard.folder / "build" / "run") == []
 
 
+async def test_commands_have_the_same_host_name_each_time(yard: Yard) -> None:
+    await yard.build("FROM busybox\nRUN hostname\n")
+    assert yard.said == "buildkitsandbox\n"
+    await yard.build("FROM busybox\nRUN hostname\n", arguments={"BUILDKIT_SANDBOX_HOSTNAME": "own"})
+    assert yard.said == "own\n"
+    assert not [event for event in yard.events if isinstance(event, Noted)]
+
+
+async def test_a_step_on_the_network_of_the_host_is_told_unless_allowed(yard: Yard) -> None:
+    for allowed, count in ((), 1), (("network.host",), 0):
+        await yard.build("FROM busybox\nRUN --network=host true\n", allowed=allowed)
+        notes = [event.text for event in yard.events if isinstance(event, Noted)]
+        assert sum("line 2 reaches" in text for text in notes) == count
+
+
 CHAIN = "FROM busybox\nCOPY a /a\nRUN cp /a /b\nCOPY c /c\nRUN echo $RANDOM > /d\n"
 
 

@@ -14,7 +14,8 @@ from swarmlet.cli.main import cli
 COMMANDS = """
 run, create, start, stop, restart, kill, pause, unpause, wait, rm, ps, exec, attach, logs, top,
 inspect, stats, port, diff, cp, export, commit, rename, events, images, rmi, load, save, tag,
-history, import, pull, container prune, container update, container ls, image prune, image ls,
+history, import, pull, build, builder prune,
+image save, image load, container prune, container update, container ls, image prune, image ls,
 image rm, image inspect, volume create, volume ls, volume inspect, volume rm, volume prune,
 network connect, network disconnect, network prune, network create, network ls, network inspect,
 network rm, system df, system prune, system info, version, service create, service update,

@@ -333,6 +333,8 @@ class Control:
             "containerimage.digest": id_ if solving.stays else digest,
             "containerimage.config.digest": id_,
         }
+        if solving.exporters and all(one.kind in ("local", "tar") for one in solving.exporters):
+            response = {}  # no image: buildx -q would print its id, also into `--output -`
         if names:
             response["image.name"] = ",".join(map(str, names))
         if solving.caches and (written := (await self.sessions.find(solving.session)).written):

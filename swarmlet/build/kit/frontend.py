@@ -64,7 +64,7 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
         pull=options.get("image-resolve-mode") == "pull",
         cache_from=tuple(_read_caches(options)),
         network=options.get("force-network-mode") or "default",
-        hostname=arguments.pop("BUILDKIT_SANDBOX_HOSTNAME", options.get("hostname", "")),
+        hostname=options.get("hostname", ""),
         hosts=tuple(item.replace("=", ":", 1) for item in _items(options.get("add-hosts", ""))),
         shm_bytes=int(options.get("shm-size") or 0),
         cgroup_parent=group,

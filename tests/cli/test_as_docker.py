@@ -1,0 +1,129 @@
+"""Lines of Docker's manual and of scripts do the same here as with Docker's client."""
+
+from __future__ import annotations
+
+import io
+import json
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarmlet.api.convert.build import read_build
+from swarmlet.build.request import BuildRequest
+from swarmlet.cli.app import Failure
+from swarmlet.images.manifest import Platform
+from tests.cli.world import Shell, open_shell
+
+
+@pytest.fixture
+def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
+    with open_shell(tmp_path, monkeypatch) as opened:
+        yield opened
+
+
+def out(shell: Shell, words: str) -> str:
+    code, said, complaint = shell.type(f"swarmlet {words}")
+    assert code == 0, complaint
+    return said
+
+
+def test_lists(shell: Shell) -> None:
+    header = out(shell, r"volume ls --format 'table{{.Name}}\t{{.Mountpoint}}'")
+    assert header.split() == ["VOLUME", "NAME", "MOUNTPOINT"]
+    Path("file").write_text("some text")
+    for name in ("x10", "x9"):
+        out(shell, f"volume create {name}")
+        out(shell, f"config create {name} file")
+        out(shell, f"network create {name}")
+    for kind in ("volume", "config", "network"):
+        assert out(shell, f"{kind} ls -q -f name=x --format '{{{{.Name}}}}'") == "x9\nx10\n"
+    assert out(shell, "ps -q --format '{{.Nothing}}'") == ""
+    volumes = json.loads(out(shell, "system df -v --format json"))["Volumes"]
+    assert [(one["Name"], one["Links"]) for one in volumes] == [("x9", "0"), ("x10", "0")]
+
+
+def test_templates(shell: Shell) -> None:
+    Path("file").write_text("some text")
+    out(shell, "config create site file")
+    template = '{{printf "%s" .Spec.Data}} {{json .Spec.Data}}'
+    assert out(shell, f"config inspect -f '{template}' site") == 'some text "c29tZSB0ZXh0"\n'
+    assert out(shell, "config inspect -f pretty site").endswith("Data:\nsome text\n")
+    out(shell, "network create --subnet 10.7.0.0/24 yard")
+    template = "{{range .IPAM.Config}}{{.Subnet}} {{.IPRange}}.{{end}}"
+    assert out(shell, f"network inspect -f '{template}' yard") == "10.7.0.0/24 .\n"
+    assert out(shell, "version -f '{{.Client.Os}}'") == "linux\n"
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "said"),
+    [
+        ("network inspect ''", 1, "is empty"),
+        ("inspect ''", 1, "is empty"),
+        ("volume create --name one other", 2, "named twice"),
+        ("volume prune -af --filter all=false", 2, "exclude each other"),
+        ("network create --ingress --attachable door", 1, "cannot be attachable"),
+        ("network create --ipam-driver dhcp yard", 1, "'dhcp' is not known"),
+        ("build --sbom=true .", 2, "attestations are not supported"),
+        ("rmi nothing", 1, "No such image"),
+        ("rmi --force --no-prune nothing", 0, "No such image"),
+    ],
+)
+def test_complaints(shell: Shell, words: str, code: int, said: str) -> None:
+    ended, _, complaint = shell.type(f"swarmlet {words}")
+    assert (ended, said in complaint) == (code, True), complaint
+
+
+def test_images_count_their_containers(shell: Shell) -> None:
+    tarfile.open("root.tar", "w").close()
+    out(shell, "import root.tar box")
+    assert out(shell, "images -q --format '{{.Repository}} {{.Containers}}' box") == "box 0\n"
+
+
+def test_flags_of_networks(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    sent: list[Any] = []
+
+    def post(_: object, path: str, document: Any) -> Any:
+        sent.append(document)
+        return {"Id": path}
+
+    monkeypatch.setattr("swarmlet.api.client.Client.post", post)
+    out(shell, "network create --subnet 10.7.0.0/24,fd00::/64 --gateway fd00::9,10.7.0.9 yard")
+    assert [one["Gateway"] for one in sent[-1]["IPAM"]["Config"]] == ["10.7.0.9", "fd00::9"]
+    out(shell, "network create --ipam-driver default --ipam-opt a=b yard")
+    assert (sent[-1]["Driver"], sent[-1]["IPAM"]["Options"]) == ("overlay", {"a": "b"})
+    for flag in ("--scope local", "-o com.docker.network.bridge.enable_icc=false"):
+        out(shell, f"network create {flag} yard")
+        assert sent[-1]["Driver"] == "bridge"
+    out(shell, "network connect --alias a,b --link-local-ip 169.254.0.1,169.254.0.2 yard web")
+    endpoint = sent[-1]["EndpointConfig"]
+    assert (endpoint["Aliases"], len(endpoint["IPAMConfig"]["LinkLocalIPs"])) == (["a", "b"], 2)
+
+
+def test_flags_of_builds(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    asked: list[BuildRequest] = []
+
+    def take(_: object, body: Iterator[bytes], **__: object) -> None:
+        asked.append(read_build(json.loads(next(body)), Platform("linux", "amd64")))
+        raise Failure("")
+
+    def build(words: str) -> BuildRequest:
+        complaint = shell.type(f"swarmlet build {words}")[2]
+        assert asked, complaint
+        return asked.pop()
+
+    monkeypatch.setattr("swarmlet.cli.build._events", take)
+    monkeypatch.setenv("TOKEN", "not for the image")
+    Path("Dockerfile").write_text("FROM scratch\n")
+    assert build("--label TOKEN --label bare .").labels == {"TOKEN": "", "bare": ""}
+    assert len(build("--platform amd64 --platform arm64 .").platforms) == 2
+    lists = build("--no-cache-filter a,b --allow device,network.host --add-host a:::1,b:::2 .")
+    assert [len(one) for one in (lists.no_cache_of, lists.allowed, lists.hosts)] == [2, 2, 2]
+    assert build("--rm --force-rm --provenance=false --sbom false .") == build(".")
+    limits = ("-c 5", "--cpu-quota 5000", "--cpu-period 5000", "--cpuset-cpus 0", "--cpuset-mems 0")
+    for flag in (*limits, "--memory-swap 128m", "--memory-swap -1"):
+        assert build(f"-m 64m {flag} .").limits != build("-m 64m .").limits, flag
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"FROM a\n")))
+    assert build("-f - http://localhost/shop.git").text == b"FROM a\n"
