@@ -148,6 +148,8 @@ def _parse_short_ports(text: str) -> list[dict[str, Any]]:
         raise ValueError(f"{text!r} is not a published port; write {form}")
     targets = _port_range(parts[-1])
     published = _port_range(parts[0]) if len(parts) == 2 and parts[0] else [0] * len(targets)
+    if len(targets) == 1:  # in a swarm each of a range leads there
+        targets *= len(published)
     if len(published) != len(targets):
         raise ValueError(f"{text!r}: the two ranges are not of the same length")
     found = []

@@ -110,6 +110,8 @@ def _find_unsupported(spot: Spot) -> None:
         shared = spot.at(key).text() if key in SHARED else ""
         if shared and (shared == HOST or (shared == mode and mode.startswith(SERVICE))):
             continue
+        if key == "isolation" and spot.at(key).text() == "default":
+            continue
         if spot.at(key) and spot.at(key).value not in (False, "false"):
             spot.at(key).refuse(advice)
     for key, remark in REMARKED.items():
@@ -185,8 +187,6 @@ def _resources(spot: Spot, given: Spot) -> dict[str, Any]:
         return next((one for one in spots if one), spots[0])
 
     limits, reservations = given.at("limits"), given.at("reservations")
-    if reservations.at("generic_resources"):
-        reservations.at("generic_resources").refuse("nothing is counted here; label the nodes")
     memory = first(limits.at("memory"), spot.at("mem_limit")).read(parse_size, 0)
     pids = first(limits.at("pids"), spot.at("pids_limit"))
     written: dict[str, Any] = {
@@ -320,6 +320,9 @@ def _extension(spot: Spot) -> dict[str, Any]:
         "Devices": [
             *(_device(one) for one in spot.at("devices").each()),
             *(gpus_of(spot) if spot.at("runtime").text() != "nvidia" else ()),
+            *map(
+                _counted, spot.at("deploy", "resources", "reservations", "generic_resources").each()
+            ),
         ],
         "PostStart": [_hook(one) for one in spot.at("post_start").each()],
         "PreStop": [_hook(one) for one in spot.at("pre_stop").each()],
@@ -332,6 +335,16 @@ def _extension(spot: Spot) -> dict[str, Any]:
         **_own_words(spot.at("x-swarmlet")),
     }
     return {key: value for key, value in written.items() if value}
+
+
+def _counted(spot: Spot) -> str:
+    """One of `generic_resources`: so many devices of a kind, for each task alone."""
+    asked = spot.at("discrete_resource_spec")
+    if not asked.at("kind").text() or asked.at("value").number() < 1:
+        spot.refuse(
+            "needs a discrete_resource_spec with a kind, such as gpu, and a value from 1 on"
+        )
+    return f"{asked.at('kind').text()}:{asked.at('value').number()}"
 
 
 def _device(spot: Spot) -> str:

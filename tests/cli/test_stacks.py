@@ -221,6 +221,24 @@ def test_prune_keeps_the_services_of_other_profiles(shell: Shell) -> None:
     assert deploy(shell, text, "--plan --prune shop")[1] == "Nothing would change.\n"
 
 
+def test_all_ports_of_a_range_lead_to_one_target(shell: Shell) -> None:
+    text = "services: {web: {image: a, isolation: default, ports: ['8000-8001:80']}}"
+    assert deploy(shell, text)[0] == 0
+    shown = shell.type("swarmlet stack services --format '{{.Ports}}' shop")[1]
+    assert shown == "*:8000->80/tcp, *:8001->80/tcp\n"
+
+
+def test_generic_resources_are_devices_for_each_task_alone(shell: Shell) -> None:
+    asked = "[{discrete_resource_spec: {kind: gpu, value: 2}}]"
+    deployed = f"{{resources: {{reservations: {{generic_resources: {asked}}}}}}}"
+    text = f"services: {{web: {{image: a, deploy: {deployed}}}}}"
+    assert deploy(shell, text)[0] == 0
+    shown = shell.type("swarmlet service inspect -f '{{json .Spec.TaskTemplate}}' shop_web")[1]
+    assert '"GenericResources":[{"DiscreteResourceSpec":{"Kind":"gpu","Value":2}}]' in shown
+    assert shell.type("swarmlet stack diff shop")[0] == 0
+    assert "generic_resources[0]: needs" in deploy(shell, text.replace("2", "0"))[2]
+
+
 def test_no_registry_is_asked_for_an_image_that_the_stack_builds(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
