@@ -82,6 +82,15 @@ def test_images_count_their_containers(shell: Shell) -> None:
     assert out(shell, "images -q --format '{{.Repository}} {{.Containers}}' box") == "box 0\n"
 
 
+def test_load_says_which_image_loses_its_name(shell: Shell) -> None:
+    tarfile.open("root.tar", "w").close()
+    out(shell, "import root.tar box")
+    out(shell, "save -o box.tar box")
+    assert out(shell, "load box.tar") == "Loaded image: box:latest\n"
+    other = out(shell, "import -m other root.tar box").strip()
+    assert f"{other}, loses the name\nLoaded image: box:latest" in out(shell, "load box.tar")
+
+
 def test_flags_of_networks(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     sent: list[Any] = []
 

@@ -175,14 +175,18 @@ async def load_images(call: Call) -> Answer:
 
 
 async def _load(call: Call, platforms: Sequence[Platform]) -> list[dict[str, Any]]:
+    before = call.node.images.catalog
     async with aclosing(call.request.body.pieces()) as body:
         names = await call.node.images.load(body, platforms)
+    lines = []
     for name in names:
-        with suppress(ImageNotFound):  # somebody removed it meanwhile
-            tell_of_image(call, "load", call.node.images.resolve(name).id, name)
-    # Docker's words: what has no name is told by its id.
-    kinds = ["Loaded image ID" if is_digest(name) else "Loaded image" for name in names]
-    return [{"stream": f"{k}: {name}\n"} for k, name in zip(kinds, names, strict=True)]
+        with suppress(ImageNotFound):  # the name is new, or somebody removed it meanwhile
+            tell_of_image(call, "load", id_ := call.node.images.resolve(name).id, name)
+            if (old := before.resolve(name).id) != id_:
+                lines.append(f"The image {name} already exists; the old one, {old}, loses the name")
+        # Docker's words: what has no name is told by its id.
+        lines.append(f"Loaded image ID: {name}" if is_digest(name) else f"Loaded image: {name}")
+    return [{"stream": f"{line}\n"} for line in lines]
 
 
 async def create_image(call: Call) -> Answer:
