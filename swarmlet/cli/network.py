@@ -24,7 +24,7 @@ from swarmlet.cli.declare import (
     pass_app,
 )
 from swarmlet.cli.output import by_name, inspect_each, label_fields, short_id, show
-from swarmlet.cli.parsing import parse_pair
+from swarmlet.cli.parsing import parse_driver_options, parse_pair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -292,7 +292,7 @@ def rm(app: App, networks: tuple[str, ...], force: bool) -> None:
 @option(
     "--driver-opt",
     "options",
-    type=_pair,
+    type=Parsed(parse_driver_options, "key=value"),
     multiple=True,
     help="Set an option of the container's interface, as key=value.",
 )
@@ -315,7 +315,7 @@ def connect(
     ip6: str,
     link_local: tuple[str, ...],
     links: tuple[str, ...],
-    options: tuple[tuple[str, str], ...],
+    options: tuple[dict[str, str], ...],
     priority: int,
 ) -> None:
     """Connect a container to another network, also while it runs.
@@ -324,7 +324,7 @@ def connect(
     """
     endpoint: dict[str, Any] = {
         "Aliases": list(listed(aliases)),
-        "DriverOpts": dict(options),
+        "DriverOpts": {key: value for some in options for key, value in some.items()},
         "Links": list(links),
     }
     if priority:

@@ -70,6 +70,11 @@ def parse_pairs(texts: Iterable[str]) -> dict[str, str]:
     return dict(parse_pair(text) for text in texts)
 
 
+def parse_driver_options(text: str) -> dict[str, str]:
+    """`a=b,"c=d,e"`. The list of sysctls needs no quotes if it stands alone."""
+    return parse_pairs([text] if text.partition("=")[0].endswith(".sysctls") else _row(text))
+
+
 def parse_env_file(lines: Iterable[str], environment: dict[str, str]) -> list[str]:
     """Lines of `KEY=value`, comments and blank lines; a key alone is taken from *environment*.
 
@@ -504,14 +509,18 @@ def parse_spread(text: str) -> dict[str, Any]:
 
 def _fields(text: str) -> list[tuple[str, str]]:
     """`a=b,c,"d=e,f"` as pairs, with quotes as in CSV; a key alone has the value ""."""
+    pairs = (field.partition("=") for field in _row(text))
+    return [(key.strip().lower(), value) for key, _, value in pairs]
+
+
+def _row(text: str) -> list[str]:
     import csv
 
     try:
         (row,) = csv.reader([text], strict=True)
     except (csv.Error, ValueError):
         raise ValueError(f"{text!r} cannot be read; its quotes do not match") from None
-    pairs = (field.partition("=") for field in row)
-    return [(key.strip().lower(), value) for key, _, value in pairs]
+    return row
 
 
 def _truth(text: str) -> bool:

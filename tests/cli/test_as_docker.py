@@ -109,6 +109,8 @@ def test_flags_of_networks(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> Non
     out(shell, "network connect --alias a,b --link-local-ip 169.254.0.1,169.254.0.2 yard web")
     endpoint = sent[-1]["EndpointConfig"]
     assert (endpoint["Aliases"], len(endpoint["IPAMConfig"]["LinkLocalIPs"])) == (["a", "b"], 2)
+    out(shell, """network connect --driver-opt 'a=b,"c=d,e"' --driver-opt x.sysctls=f,g yard web""")
+    assert sent[-1]["EndpointConfig"]["DriverOpts"] == {"a": "b", "c": "d,e", "x.sysctls": "f,g"}
 
 
 def test_flags_of_builds(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
