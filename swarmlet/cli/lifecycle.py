@@ -181,13 +181,6 @@ def rename(app: App, container: str, new_name: str) -> None:
     app.client.post(f"/containers/{container}/rename", name=new_name)
 
 
-#: Limits that 0 lifts, as it does those of a service.
-LIFTABLE = (
-    *("Memory", "MemoryReservation", "NanoCpus", "CpuQuota", "CpuShares", "PidsLimit"),
-    *("NetworkIn", "NetworkOut"),
-)
-
-
 @command()
 @add_options(*LIMITS)
 @option(
@@ -201,20 +194,16 @@ LIFTABLE = (
 def update(app: App, containers: tuple[str, ...], restart: Any, **options: Any) -> None:
     """Change the limits and the restart policy of containers, also of running ones.
 
-    0 lifts a limit of memory, CPU time, processes or the network.
-
     swarmlet container update --memory 256m --restart always web
     """
     body = read_fields(options, LIMITS).get("HostConfig", {})
+    for name in ("NetworkIn", "NetworkOut"):
+        if body.get(name) == 0:  # no limit, as for a service; the API takes 0 for "not said"
+            body[name] = -1
     for flag in LIMITS:
         name = flag.at.removeprefix(HOST)
-        if body.get(name) not in (0, "") or name == "MemorySwappiness":
-            continue
-        # The API takes 0 for "not said".
-        if name in LIFTABLE:
-            body[name] = -1
-        else:
-            progress(f"WARNING: {flag.flags[-1]} {body[name]!r} changes nothing; give it a value")
+        if body.get(name) in (0, "") and name not in ("MemorySwappiness", "PidsLimit"):
+            progress(f"WARNING: {flag.flags[-1]} {body[name]!r} leaves that limit as it is")
     if restart is not None:
         body["RestartPolicy"] = restart
     if not body:

@@ -44,26 +44,6 @@ def test_another_period_alone_keeps_the_share_of_cpus(asked: dict[str, int], quo
     assert (merged.nano_cpus, merged.cpu_quota_us) == (0, quota)
 
 
-@pytest.mark.parametrize(
-    ("asked", "left"),
-    [
-        ({"Memory": -1, "CpuShares": -1}, {"MemoryReservation": 9, "CpuQuota": 5000}),
-        ({"Memory": -1, "NanoCpus": -1, "MemoryReservation": -1}, {"CpuShares": 5}),
-        (
-            {"Memory": -1, "NanoCpus": -1, "CpuQuota": 2000},
-            {"MemoryReservation": 9, "CpuShares": 5, "CpuQuota": 2000},
-        ),
-    ],
-)
-def test_an_update_lifts_limits(asked: dict[str, int], left: dict[str, int]) -> None:
-    memory = {"Memory": 1 << 30, "MemorySwap": 1 << 31, "MemoryReservation": 9}
-    before = read_limits(Fields({**memory, "CpuQuota": 5000, "CpuShares": 5}))
-    merged = merge_limits(before, read_limits(Fields(asked), is_update=True))
-    assert merged == read_limits(Fields(left))
-    with pytest.raises(SpecError, match="Memory"):
-        read_limits(Fields(asked))
-
-
 def test_what_this_kernel_lacks_is_discarded_with_a_warning() -> None:
     disk = {"Path": "/dev/sda", "Weight": 20}
     body = {"MemorySwappiness": 60, "BlkioWeightDevice": [disk], "CpuRealtimeRuntime": 9}

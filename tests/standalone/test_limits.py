@@ -117,14 +117,11 @@ async def test_swap_changes_alone_where_memory_has_a_limit() -> None:
         assert (await b.inspect("web"))["HostConfig"]["MemorySwap"] == 128 << 20
         await b.docker("update", "--memory-swap", "96m", "web")
         assert (await b.inspect("web"))["HostConfig"]["MemorySwap"] == 96 << 20
-        await b.swarmlet("update", "--cpus", "0.5", "web")
-        lifted = await b.swarmlet("update", "-m", "0", "--cpus", "0", "--cpuset-cpus", "", "web")
-        assert lifted.stderr == "WARNING: --cpuset-cpus '' changes nothing; give it a value\n"
-        host = (await b.inspect("web"))["HostConfig"]
-        assert (host["Memory"], host["MemorySwap"], host["NanoCpus"]) == (0, 0, 0)
+        done = await b.swarmlet("update", "-m", "0", "--pids-limit", "0", "web")
+        assert done.stderr == "WARNING: --memory 0 leaves that limit as it is\n"
         stats = await b.host.api("GET", "/containers/web/stats?stream=0&one-shot=1")
         memory = json.loads(stats.body)["memory_stats"]
-        assert memory["limit"] > 128 << 20
+        assert memory["limit"] <= 96 << 20
         assert {"active_anon", "active_file", "unevictable"} <= set(memory["stats"])
         assert (await b.host.api("GET", "/containers/web/stats?one-shot=1")).status == 400
         said = await b.refused("run", "--memory-swap", "96m", "busybox", "true", code=125)

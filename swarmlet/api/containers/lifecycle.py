@@ -292,7 +292,7 @@ async def update_container(call: Call) -> Answer:
     says = policy is not None and bool(policy.text("Name"))
     restart = read_restart(fields.child("RestartPolicy"))
     # Clients of an older API send a PidsLimit of 0 with every update.
-    asked = read_limits(fields, is_update=True, zero_lifts_pids=not call.request.is_before(1, 40))
+    asked = read_limits(fields, zero_lifts_pids=not call.request.is_before(1, 40))
     changed = merge_limits(found.config.limits, asked)
     shown = write_host_config(found.record)
     for name in (

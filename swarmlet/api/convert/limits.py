@@ -1,8 +1,7 @@
 """The limits of a container: of `POST /containers/create`, of `update` and of services. Pure.
 
 Swarmlet's own are NetworkIn and NetworkOut, bits a second, 0 for "not said", -1 for no limit; and
-HugePages, `[{"PageSize": "2MB", "Limit": bytes}]`, -1 for no limit. In an update -1 also lifts
-Memory, MemoryReservation, NanoCpus and CpuShares, for which Docker has no way.
+HugePages, `[{"PageSize": "2MB", "Limit": bytes}]`, -1 for no limit.
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ import re
 from collections.abc import Collection
 from dataclasses import fields as fields_of
 from dataclasses import replace
-from typing import Any
 
 from swarmlet.agent.standalone.records import IoLimit, Limits
 from swarmlet.docker.sizes import parse_size
@@ -35,27 +33,19 @@ RATES = {
     "BlkioDeviceWriteIOps": "write_operations",
 }
 LIFTED = -1
-#: What goes when each of these is lifted: Limits has 0 for none of them.
-LIFTED_WITH = {
-    "memory_bytes": ("memory_bytes", "memory_swap_bytes"),
-    "memory_reservation_bytes": ("memory_reservation_bytes",),
-    "nano_cpus": ("nano_cpus", "cpu_quota_us", "cpu_period_us"),
-    "cpu_shares": ("cpu_shares",),
-}
 
 
-def read_limits(host: Fields, *, is_update: bool = False, zero_lifts_pids: bool = False) -> Limits:
+def read_limits(host: Fields, *, zero_lifts_pids: bool = False) -> Limits:
     """What a HostConfig, or the body of `update`, asks for: to be merged. Raises SpecError."""
     pids = host.field("PidsLimit").integer_or_none(most=INTEGER_MAX)
-    least = LIFTED if is_update else 0
     limits = Limits(
-        memory_bytes=host.integer("Memory", least=least),
+        memory_bytes=host.integer("Memory", least=0),
         memory_swap_bytes=host.integer("MemorySwap", least=-1),
-        memory_reservation_bytes=host.integer("MemoryReservation", least=LIFTED),
-        nano_cpus=host.integer("NanoCpus", least=least),
+        memory_reservation_bytes=host.integer("MemoryReservation", least=0),
+        nano_cpus=host.integer("NanoCpus", least=0),
         cpu_period_us=host.integer("CpuPeriod", least=0),
         cpu_quota_us=host.integer("CpuQuota", least=-1),
-        cpu_shares=host.integer("CpuShares", least=least),
+        cpu_shares=host.integer("CpuShares", least=0),
         cpuset_cpus=host.text("CpusetCpus"),
         cpuset_mems=host.text("CpusetMems"),
         pids=LIFTED if pids == 0 and zero_lifts_pids else max(pids or 0, LIFTED),
@@ -73,7 +63,7 @@ def read_limits(host: Fields, *, is_update: bool = False, zero_lifts_pids: bool 
     if 0 < limits.memory_swap_bytes < limits.memory_bytes:
         reason = "Minimum memoryswap limit should be larger than memory limit"
         raise SpecError(host.at("MemorySwap"), reason)
-    if limits.nano_cpus > 0 and (limits.cpu_quota_us or limits.cpu_period_us):
+    if limits.nano_cpus and (limits.cpu_quota_us or limits.cpu_period_us):
         reason = "Conflicting options: Nano CPUs and CPU Period or Quota cannot both be set"
         raise SpecError(host.at("NanoCpus"), reason)
     if limits.realtime_period_us and limits.realtime_us > limits.realtime_period_us:
@@ -130,10 +120,6 @@ def read_storage(host: Fields) -> int:
 
 def merge_limits(limits: Limits, asked: Limits) -> Limits:
     """What an update asks for, over what there is: only what it names changes."""
-    for name, gone in LIFTED_WITH.items():
-        if getattr(asked, name) == LIFTED:
-            zeros: dict[str, Any] = dict.fromkeys(gone, 0)
-            limits, asked = replace(limits, **zeros), replace(asked, **{name: zeros[name]})
     given = {
         field.name: value
         for field in fields_of(Limits)
