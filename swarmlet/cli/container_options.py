@@ -152,21 +152,15 @@ def _security(text: str) -> str:
 
 
 def read_env(given: tuple[str, ...], files: tuple[str, ...]) -> list[str]:
-    """Of files first, then of flags. Raises Misuse.
-
-    A flag's name alone that has no value here stays as it is: it takes the image's variable away.
-    """
+    """Of files first, then of flags. Raises Misuse."""
     environment = dict(os.environ)
     found = []
     for path in files:
         with _named(f"--env-file {path}"):
             found += parse_env_file(_read_lines(path), environment)
     for text in given:
-        if text.partition("=")[0] and "=" in text:  # a name may have blanks, unlike in a file
-            found.append(text)
-            continue
         with _named("--env"):
-            found += complete_env(text, environment) or [text]
+            found.append(complete_env(text, environment))
     return found
 
 

@@ -85,21 +85,23 @@ def parse_env_file(lines: Iterable[str], environment: dict[str, str]) -> list[st
         line = line.lstrip().rstrip("\r\n")
         if not line or line.startswith("#"):
             continue
-        try:
-            found += complete_env(line, environment)
-        except ValueError as exc:
-            raise ValueError(f"line {number}: {exc}") from None
+        key = line.partition("=")[0]
+        if not key or any(mark in key for mark in " \t"):
+            raise ValueError(f"line {number}: {line!r} names no variable; write KEY=value")
+        if "=" in line or key in environment:
+            found.append(complete_env(line, environment))
     return found
 
 
-def complete_env(text: str, environment: dict[str, str]) -> list[str]:
-    """`KEY=value` as it is; `KEY` alone with its value here, or nothing if it has none."""
+def complete_env(text: str, environment: dict[str, str]) -> str:
+    """`KEY=value` as it is, and `KEY` alone with its value here.
+
+    A key that has none here stays alone, which takes the image's variable away.
+    """
     key, separator, _ = text.partition("=")
-    if not key or any(mark in key for mark in " \t"):
+    if not key or (not separator and any(mark in key for mark in " \t")):
         raise ValueError(f"{text!r} names no variable; write KEY=value")
-    if separator:
-        return [text]
-    return [f"{key}={environment[key]}"] if key in environment else []
+    return f"{key}={environment[key]}" if not separator and key in environment else text
 
 
 def parse_publish(text: str) -> list[dict[str, Any]]:

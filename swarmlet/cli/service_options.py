@@ -258,7 +258,7 @@ LISTED: tuple[Listed, ...] = (
            before_equals, is_map=True),
     Listed("--container-label", f"{CONTAINER}.Labels", _one(parse_pair), itself,
            "Set a label of its containers, such as team=web.", "", before_equals, is_map=True),
-    Listed("--env", f"{CONTAINER}.Env", lambda text: complete_env(text, dict(os.environ)),
+    Listed("--env", f"{CONTAINER}.Env", lambda text: [complete_env(text, dict(os.environ))],
            before_equals, "Set an environment variable, such as MODE=test.", "-e", before_equals),
     Listed("--group", f"{CONTAINER}.Groups", _one(str), itself,
            "Add a group that the process belongs to."),

@@ -99,6 +99,11 @@ def test_a_flag_that_asks_for_what_holds_anyway_changes_nothing(shell: Shell) ->
     assert update(shell, "--no-schedule-suspended --limit-pids -1 --log-driver ''") == before
 
 
+def test_a_variable_that_is_not_set_here_is_not_set_in_the_tasks(shell: Shell) -> None:
+    create(shell, "-e NOT_HERE=1 -e NOR_THIS")
+    assert find(update(shell, "--env-add NOT_HERE"), CONTAINER)["Env"] == ["NOT_HERE", "NOR_THIS"]
+
+
 def test_of_two_values_for_one_name_the_last_counts(shell: Shell) -> None:
     limits, last = (
         "--ulimit nofile=30 --ulimit nofile=40",
