@@ -164,7 +164,8 @@ def load(app: App, file: str, archive: str, quiet: bool, platforms: tuple[str, .
         raise Misuse("the archive is named twice; give FILE or --input")
     query = {"quiet": 1, "platform": listed(platforms)}
     for line in archives.send_archive(app, archive or file, "/images/load", query):
-        emit(line.get("stream", "").strip())
+        said = line.get("stream", "").strip()
+        (emit if said.startswith("Loaded image") else progress)(said)  # scripts read the names
 
 
 @command()

@@ -122,14 +122,8 @@ def inspect_each(
     if describe and format_:
         raise Misuse("--pretty and --format exclude each other")
     found: list[Any] = []
-
-    def look_for(name: str) -> None:
-        if not name:  # as of an empty variable; the path would be that of the whole list
-            raise Failure("an empty name or id means nothing")
-        found.append(find(name))
-
     try:
-        for_each(names, look_for)
+        for_each(names, lambda name: found.append(find(name)))
     finally:
         if describe:
             for line in (line for document in found for line in describe(document)):

@@ -7,6 +7,7 @@ from swarmlet.cli.base import ask, filters_query
 from swarmlet.cli.declare import Parsed, command, option, pass_app
 from swarmlet.cli.output import human_size
 from swarmlet.docker.sizes import parse_size
+from swarmlet.docker.switches import NO
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -116,8 +117,8 @@ def prune_volumes(app: App, all_: bool, filters: Any, force: bool) -> None:
 
     swarmlet volume prune
     """
-    if all_ and any(key == "all" for key, _ in filters):
-        raise Misuse("--all and --filter all=… exclude each other")
+    if all_ and any(key == "all" and value in NO for key, value in filters):
+        raise Misuse("--all and --filter all=false exclude each other")
     which = "all" if all_ else "anonymous"
     _ask(force, f"This will remove {which} local volumes not used by at least one container.")
     done = _prune(app, "volumes", filters, *([("all", "true")] if all_ else []))

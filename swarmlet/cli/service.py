@@ -221,7 +221,7 @@ def update(app: App, service_: str, detach: bool, quiet: bool, **options: Any) -
         names = options["network_rm"]
         options["network_rm"] = _ids_of_networks(app, names)
         typed = dict(zip(options["network_rm"], names, strict=True))
-        options["log_driver"] = options["log_driver"] or None  # as with Docker, "" is no change
+        options["log_driver"] = options["log_driver"] or None  # "" keeps it, as with Docker
         missed = _change_spec(spec, options)
         add_file_ids(spec, lambda kind, name: _id_of_file(app, kind, name))
         _update(app, current, spec, _resolution(options), headers=_auth_header(spec, options))

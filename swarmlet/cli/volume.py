@@ -81,7 +81,7 @@ def create(
     swarmlet volume create data
     swarmlet volume create --opt type=nfs --opt o=addr=nas.lan --opt device=:/export/data shared
     """
-    if name and named:
+    if name and named and name != named:
         raise Misuse("the volume is named twice; give NAME or --name")
     try:
         body = {

@@ -88,7 +88,8 @@ def test_load_says_which_image_loses_its_name(shell: Shell) -> None:
     out(shell, "save -o box.tar box")
     assert out(shell, "load box.tar") == "Loaded image: box:latest\n"
     other = out(shell, "import -m other root.tar box").strip()
-    assert f"{other}, loses the name\nLoaded image: box:latest" in out(shell, "load box.tar")
+    _, said, remark = shell.type("swarmlet load box.tar")
+    assert (said, f"{other}, loses the name" in remark) == ("Loaded image: box:latest\n", True)
 
 
 def test_flags_of_networks(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
