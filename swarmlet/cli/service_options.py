@@ -30,6 +30,7 @@ from swarmlet.cli.parsing import (
     parse_spread,
     parse_swap,
 )
+from swarmlet.docker.switches import NO, YES
 from swarmlet.files.textfiles import decode
 
 TYPE_CHECKING = False
@@ -449,8 +450,8 @@ def apply_security(spec: dict[str, Any], given: tuple[str, ...]) -> None:
                 put(spec, "Swarmlet.AppArmor", "" if disabled else value)
             case "landlock":
                 put(spec, "Swarmlet.Landlock", value.split(",") if value else [])
-            case "no-new-privileges" if value in ("", "true", "false"):
-                put(spec, f"{privileges}.NoNewPrivileges", value != "false")
+            case "no-new-privileges" if value in ("", *YES, *NO):
+                put(spec, f"{privileges}.NoNewPrivileges", value not in NO)
             case _:
                 raise Misuse(
                     f"--security-opt: {text!r} is not supported; there are seccomp=FILE, "

@@ -9,6 +9,7 @@ from typing import Any
 
 from swarmlet.cli.parsing import parse_duration
 from swarmlet.docker.sizes import parse_size
+from swarmlet.docker.switches import NO, YES
 from swarmlet.stack.naming import is_external, labelled, real_name
 from swarmlet.stack.tree import Items, Spot
 
@@ -173,8 +174,8 @@ def _privileges(spot: Spot) -> dict[str, Any]:
     for one in spot.each():
         name, _, value = one.text().replace(":", "=", 1).partition("=")
         match name, value:
-            case "no-new-privileges", ("" | "true" | "false"):
-                found["NoNewPrivileges"] = value != "false"
+            case "no-new-privileges", _ if value in ("", *YES, *NO):
+                found["NoNewPrivileges"] = value not in NO
             case "seccomp", "unconfined":
                 found["Seccomp"] = {"Mode": "unconfined"}
             case "apparmor", "unconfined":

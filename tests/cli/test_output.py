@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmlet.cli.container import _row
+from swarmlet.cli.container import container_row
 from swarmlet.cli.output import port_texts
 
 
@@ -31,7 +31,7 @@ def test_a_containers_row_has_one_name_and_one_line() -> None:
         "NetworkSettings": {"Networks": {}},
         "ImageManifestDescriptor": {"platform": {"architecture": "amd64", "os": "linux"}},
     }
-    row = _row(document, no_trunc=False)
+    row = container_row(document, no_trunc=False)
     assert (row["Names"], row["Platform"]) == ("db", "linux/amd64")
     assert row["Command"] == r'"echo \"ü\\\"\n\x1b"'
-    assert _row(document, no_trunc=True)["Names"] == "db,web/db"
+    assert container_row(document, no_trunc=True)["Names"] == "db,web/db"

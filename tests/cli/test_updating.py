@@ -104,6 +104,12 @@ def test_a_variable_that_is_not_set_here_is_not_set_in_the_tasks(shell: Shell) -
     assert find(update(shell, "--env-add NOT_HERE"), CONTAINER)["Env"] == ["NOT_HERE", "NOR_THIS"]
 
 
+def test_a_switch_of_security_is_said_in_any_of_dockers_ways(shell: Shell) -> None:
+    path = f"{CONTAINER}.Privileges.NoNewPrivileges"
+    assert find(create(shell, "--security-opt no-new-privileges=0"), path) is False
+    assert find(update(shell, "--security-opt no-new-privileges:True"), path) is None, "the default"
+
+
 def test_of_two_values_for_one_name_the_last_counts(shell: Shell) -> None:
     limits, last = (
         "--ulimit nofile=30 --ulimit nofile=40",

@@ -174,7 +174,7 @@ def test_what_docker_knows_on_one_host_only_is_kept_where_a_swarm_can() -> None:
         "services: {web: {image: a, mem_limit: 64m, memswap_limit: 96m, cpus: 0.5, pids_limit: 9,"
         " group_add: [audio], network_mode: host, pull_policy: always, userns_mode: host,"
         " tmpfs: '/run:size=1m,mode=755', shm_size: 2m, scale: 3, runtime: crun,"
-        " security_opt: [no-new-privileges, 'apparmor=mine'], platform: linux/arm64,"
+        " security_opt: ['no-new-privileges:1', 'apparmor=mine'], platform: linux/arm64,"
         " restart: on-failure, hostname: mail, domainname: a.example}}"
     )
     assert said == []
