@@ -62,6 +62,8 @@ def test_templates(shell: Shell) -> None:
     [
         ("network inspect ''", 1, "is empty"),
         ("inspect ''", 1, "is empty"),
+        ("top ''", 1, "is a name or an id empty?"),
+        ("service update ''", 1, "is a name or an id empty?"),
         ("volume create --name one other", 2, "named twice"),
         ("volume prune -af --filter all=false", 2, "exclude each other"),
         ("network create --ingress --attachable door", 1, "cannot be attachable"),

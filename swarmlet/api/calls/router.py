@@ -153,7 +153,8 @@ class Router:
             raise ApiError(501, f"{what} are not supported ({method[:20]} {path[:100]})")
         if known:
             raise ApiError(405, f"{method[:20]} is not a method of {path[:100]}")
-        raise ApiError(404, f"page not found: {path[:100]}")
+        hint = "; is a name or an id empty?" if "//" in f"{path}/" else ""  # as of `exec "$id"`
+        raise ApiError(404, f"page not found: {path[:100]}{hint}")
 
     def _parts(self, resource: str) -> Iterator[list[tuple[re.Pattern[str], Route]]]:
         """Yield the routes, and then those that are loaded now while nothing was found."""
