@@ -88,8 +88,6 @@ class Agent:
         self._is_told = trio.Event()  # what is to run here, now or before this start
         if self._receiver.current.remembered:
             self._is_told.set()
-        #: Once it knows its tasks: before, the network would take their sandboxes away.
-        self.opens_network_later = False
         self._receiving = trio.Lock()
         self._storing = Storing(journal, self._receiver.current)
         self.images = Images(images, node, dial_sync, distance)
@@ -135,7 +133,6 @@ class Agent:
             if self._is_told.is_set() or not self._has_running_tasks():
                 await nursery.start(self._work)
             else:
-                self.opens_network_later = True
                 nursery.start_soon(self._work_when_told)
             nursery.start_soon(self.link.run)
             nursery.start_soon(self._boundary.keep_up, self._storing.run)
@@ -152,7 +149,7 @@ class Agent:
         await self.worker.adopt(self.assignment)
         for task, seen in self.worker.observations.items():
             self.link.report(task, seen)  # if a session is open already, it began without them
-        self.network.open()
+        self.network.open(with_tasks=True)
         await self.worker.run(task_status=task_status)
 
     async def _work_when_told(self) -> None:

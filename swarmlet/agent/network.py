@@ -1,7 +1,7 @@
 """The host's network as the agent wants it: one loop keeps the overlay to it.
 
-A shell around topology.build. A caller that needs a sandbox attaches it and waits; other changes
-(assignments, gossip's verdicts) only poke. Several wishes become one pass.
+A shell; needs.py makes the topology. A caller that needs a sandbox attaches it and waits; other
+changes (assignments, gossip's verdicts) only poke. Several wishes become one pass.
 
 It lives as long as the daemon, in a cluster or out of it: tasks bring an assignment, containers
 run by hand a LocalTopology. While neither is there, nothing of ours is in the kernel.
@@ -11,44 +11,36 @@ from __future__ import annotations
 
 import ipaddress
 import logging
-import socket
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 import trio
 
 from overlay import NotConverged, Reconciler, Resolver, views
-from overlay.drafts import Drafts
 from overlay.faults import Faults
 from overlay.names import NameView
 from overlay.resolver import SocketKeeper
 from overlay.resources import Resource
-from overlay.sublinks import knows
 from overlay.topology import IPAddress, IPNetwork, Listener, SandboxId, Topology
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.cards import card_toward
 from swarmlet.agent.detour import Detour
 from swarmlet.agent.detours import place_of
 from swarmlet.agent.encryption import Encryption, Wanted
-from swarmlet.agent.faulty import concerned, leave_out
 from swarmlet.agent.following import Following
-from swarmlet.agent.gateways import give_gateways
 from swarmlet.agent.gathering import Gathering
-from swarmlet.agent.lans import Wires, needed_kinds, put_on_lans
-from swarmlet.agent.localtopology import NOTHING_LOCAL, LocalTopology
+from swarmlet.agent.localtopology import LocalTopology
+from swarmlet.agent.needs import NO_NODE, Needs
 from swarmlet.agent.pathmtu import PathMtus
 from swarmlet.agent.sixports import SixPorts
-from swarmlet.agent.standalone.records import Places
-from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.surroundings import Surroundings
-from swarmlet.agent.topology import build, ip
+from swarmlet.agent.topology import ip
 from swarmlet.agent.tunnelkeys import peers
 from swarmlet.boundary import Boundary
 from swarmlet.model import NodeId
-from swarmlet.session import ClusterView, EndpointView, Kind, NetworkView, NodeView
+from swarmlet.session import ClusterView, EndpointView, Kind, NodeView
 from swarmlet.waiting import Bell, FairTurns
 
 logger = logging.getLogger(__name__)
@@ -64,8 +56,6 @@ RESOLVER_PATIENCE = 2.0
 #: Seconds for which an idle network stays: the next container may be the next command.
 LINGER = 10.0
 NETNS_FOLDER = "netns"
-PLACES_FILE = "network"
-NO_NODE = NodeId("")
 
 
 class NetworkFailed(Exception):
@@ -90,10 +80,11 @@ class HostNetwork:
         keeper: SocketKeeper | None = None,
     ) -> None:
         """*address* is this host's own while it is in no cluster; *keeper* the resolver's."""
-        self._address_alone = self._address = address
+        self._address_alone = address
         self._gateway: IPNetwork = ipaddress.ip_network(gateway)
         self._run_dir, self._boundary = run_dir, boundary
-        self._places_file = state_dir / PLACES_FILE
+        self._faults = Faults()
+        self._needs = Needs(address, self._gateway, state_dir, self._faults)
         self._reconciler = Reconciler(run_dir=run_dir, on_other_mtu=self.poke)
         self._resolver = Resolver(run_dir=run_dir, keeper=keeper)
         self._six_ports = SixPorts(boundary)
@@ -105,19 +96,8 @@ class HostNetwork:
         #: service is a group, and so are the containers that are run by hand.
         self.turns = FairTurns(ATTACH_AT_ONCE)
         self._disputed: frozenset[Listener] = frozenset()  # as the last pass had them
-        self._own = NO_NODE
         self._in_cluster = False
-        self._assignment = Assignment()
-        self._sandboxes: set[str] = set()  # of tasks
         self._unused: set[str] = set()  # of them, those that were never whole: nothing runs there
-        self._local = NOTHING_LOCAL
-        self._gateways: dict[str, int] = {}
-        self._kept: dict[str, int] = {}  # of them, what is on the disk
-        self._passing: frozenset[str] = frozenset()
-        self._masked: frozenset[NodeId] = frozenset()
-        self._alive: frozenset[NodeId] = frozenset()
-        self._restarted = False  # only this daemon, not the host
-        self._serving: set[str] = set()
         self._is_open = False
         self._is_leaving = False
         self._wish, self._done = Bell(), Bell()
@@ -128,13 +108,7 @@ class HostNetwork:
         self._tell_leader: Callable[[], None] = lambda: None
         self._failures: dict[str, str] = {}
         self._misconfigured: dict[str, str] = {}  # of them, those that will not mend
-        self._left_out: dict[str, str] = {}  # own tasks whose records are faulty, and why
-        self._configs: Mapping[str, str] = {}
-        self._link_kinds: set[str] = set()  # of interfaces that the kernel is known to make
-        self._refused: dict[str, str] = {}  # sandboxes without their LAN or an address, and why
-        self._faults = Faults()
         self.topology: Topology | None = None  # the latest that the kernel was to have
-        self._drafts = Drafts()
         self._gathering = Gathering()
 
     def path_of(self, sandbox: str) -> str:
@@ -149,7 +123,7 @@ class HostNetwork:
     @property
     def underlay_mtu(self) -> int:
         """The least MTU of this host's interface and its paths to the others; 0: not known yet."""
-        own = self._assignment.find(Kind.NODE, self._own, NodeView)
+        own = self._needs.assignment.find(Kind.NODE, self._needs.own, NodeView)
         told = own.underlay_mtu if own else 0
         return self._paths.narrowest(told)
 
@@ -173,8 +147,7 @@ class HostNetwork:
 
     def gateway_address_of(self, sandbox: str) -> IPAddress | None:
         """The sandbox's address on the host's bridge; None while it has none."""
-        offset = self._gateways.get(sandbox)
-        return self._gateway[offset] if offset is not None else None
+        return self._needs.gateway_address_of(sandbox)
 
     @property
     def gateway(self) -> IPNetwork:
@@ -184,12 +157,12 @@ class HostNetwork:
     @property
     def assignment(self) -> Assignment:
         """What the cluster wants here; empty outside of one."""
-        return self._assignment
+        return self._needs.assignment
 
     @property
     def node(self) -> NodeId:
         """This host's node in its cluster; "" outside of one."""
-        return self._own
+        return self._needs.own
 
     @property
     def wished(self) -> int:
@@ -203,7 +176,7 @@ class HostNetwork:
         """Return the endpoint with that *mac*, when this node has been told of it."""
         while True:
             wish = self._wish.rung
-            found = self._assignment.find(Kind.ENDPOINT, id_, EndpointView)
+            found = self._needs.assignment.find(Kind.ENDPOINT, id_, EndpointView)
             if found is not None and found.mac == mac:
                 return found
             await self._wish.wait_beyond(wish)
@@ -217,54 +190,60 @@ class HostNetwork:
 
         *tell_leader* is called when `applied` or `underlay_mtu` has changed.
         """
-        self._own, self._address, self._in_cluster = own, address, True
+        self._needs.own, self._needs.address, self._in_cluster = own, address, True
         self._tell_leader = tell_leader
-        self._sandboxes.clear()
+        self._needs.sandboxes.clear()
         self._is_open = False
         self.detour.begin(own)
 
     async def leave(self) -> None:
         """This host is in no cluster any more: take away what tasks had, and wait for it."""
-        self._own, self._address, self._in_cluster = NO_NODE, self._address_alone, False
-        self._assignment, self._masked = Assignment(), frozenset()
+        self._needs.own, self._needs.address, self._in_cluster = NO_NODE, self._address_alone, False
+        self._needs.assignment, self._needs.masked = Assignment(), frozenset()
         self._tell_leader = lambda: None
-        self._sandboxes.clear()
+        self._needs.sandboxes.clear()
         self._is_leaving = True
         self.open()
         await self._wait_granted(self._wish.rung)
         await self._encryption.forget()
         await self.detour.forget()
 
-    def open(self) -> None:
-        """All sandboxes that exist are known: begin to keep them."""
-        self._is_open = True
-        self._wish.ring()
+    def open(self, *, with_tasks: bool = False) -> None:
+        """The sandboxes that exist are known: begin to keep them.
+
+        A node waits until those of its tasks are, too: else they would be taken away.
+        """
+        if with_tasks or not self._in_cluster:
+            self._is_open = True
+            self._wish.ring()
 
     def assign(self, assignment: Assignment) -> None:
-        self._assignment = assignment
+        self._needs.assignment = assignment
         self._wish.ring()
 
     def renumber(self, assignment: Assignment) -> None:
         """*assignment* says the same as the last one, at a later index."""
-        if self.applied == self._assignment.index:
+        if self.applied == self._needs.assignment.index:
             self._following.applied = assignment.index
             self._tell_leader()
-        self._assignment = assignment
+        self._needs.assignment = assignment
 
     def mask(self, *, alive: Collection[NodeId], dead: Collection[NodeId]) -> None:
         """Take the backends of the *dead* out of every load balancer, until they are not named.
 
         Until a manager says who is ready only those of the *alive* are in one.
         """
-        if dead != self._masked or (self._assignment.remembered and alive != self._alive):
+        if dead != self._needs.masked or (
+            self._needs.assignment.remembered and alive != self._needs.alive
+        ):
             self._wish.ring()
-        self._alive, self._masked = frozenset(alive), frozenset(dead)
+        self._needs.alive, self._needs.masked = frozenset(alive), frozenset(dead)
 
     def serve(self, task: str, ready: bool) -> None:
         """Whether the own *task* can be sent to: what counts until a manager says who is ready."""
-        if ready != (task in self._serving):
-            self._serving ^= {task}
-            if self._assignment.remembered:
+        if ready != (task in self._needs.serving):
+            self._needs.serving ^= {task}
+            if self._needs.assignment.remembered:
                 self._wish.ring()
 
     def poke(self) -> None:
@@ -282,7 +261,7 @@ class HostNetwork:
         with ExitStack() as stack:
             if namespace is not None:
                 stack.enter_context(self.given(sandbox, namespace))
-            self._sandboxes.add(sandbox)
+            self._needs.sandboxes.add(sandbox)
             self._unused.add(sandbox)
             self._wish.ring()
             await self.wait_attached(sandbox)
@@ -295,41 +274,41 @@ class HostNetwork:
 
     def adopt(self, sandboxes: Iterable[str]) -> None:
         """These exist already: containers in them survived this daemon's restart."""
-        self._sandboxes |= set(sandboxes)
+        self._needs.sandboxes |= set(sandboxes)
 
     def detach(self, sandbox: str) -> None:
         self._unused.discard(sandbox)
-        if sandbox in self._sandboxes:
-            self._sandboxes.discard(sandbox)
+        if sandbox in self._needs.sandboxes:
+            self._needs.sandboxes.discard(sandbox)
             self._wish.ring()
 
     # Containers run by hand.
 
     @property
     def local(self) -> LocalTopology:
-        return self._local
+        return self._needs.local
 
     def set_local(self, local: LocalTopology, passing: frozenset[str] = frozenset()) -> None:
         """From now on keep *local* beside the assignment.
 
         The sandboxes *passing* will not be there after a reboot: their addresses are not kept.
         """
-        self._passing = passing
-        if local != self._local:
-            self._local = local
+        self._needs.passing = passing
+        if local != self._needs.local:
+            self._needs.local = local
             self.surroundings.containers = local.host_ports
             self._wish.ring()
 
     def set_configs(self, configs: Mapping[str, str]) -> None:
         """Take the documents of this host's configuration networks, by name (lans.py)."""
-        if configs != self._configs:
-            self._configs = configs
+        if configs != self._needs.configs:
+            self._needs.configs = configs
             self._wish.ring()
 
     async def wait_attached(self, sandbox: str) -> None:
         """Return when *sandbox* is as was wished last. Raises NetworkFailed."""
         await self._wait_granted(self._wish.rung)
-        if reason := self._local.faults.get(sandbox) or self._refused.get(sandbox):
+        if reason := self._needs.local.faults.get(sandbox) or self._needs.refused.get(sandbox):
             raise NetworkFailed(reason)
         with trio.move_on_after(ATTACH_PATIENCE):
             while sandbox in self._failures and sandbox not in self._misconfigured:
@@ -343,8 +322,8 @@ class HostNetwork:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the kernel as wished, until cancelled, which leaves it as it is."""
-        await self._load_places()
-        self._restarted = self._has_remains()  # a tmpfs has them
+        await self._needs.load()
+        self._needs.restarted = self._has_remains()  # a tmpfs has them
         task_status.started()
         await self.wait_open()
         if self._is_idle and self._has_remains():
@@ -372,26 +351,9 @@ class HostNetwork:
         while not self._is_open:
             await self._wish.wait()
 
-    async def _load_places(self) -> None:
-        try:
-            places = await trio.to_thread.run_sync(read_record, self._places_file, Places)
-        except DamagedRecord as exc:
-            # New ones are given: containers get another address on the bridge, and nothing is lost.
-            logger.error("addresses on the bridge forgotten reason=%s", exc)
-            places = None
-        self._kept = dict(places.offsets) if places is not None else {}
-        self._gateways = dict(self._kept)
-
-    async def _store_places(self, gateways: Mapping[str, int]) -> None:
-        try:
-            await trio.to_thread.run_sync(write_record, self._places_file, Places(gateways))
-        except OSError as exc:
-            # A full disk keeps no host from its network: new places are given after a reboot.
-            logger.warning("addresses on the bridge not stored reason=%s", exc)
-
     @property
     def _is_idle(self) -> bool:
-        return not (self._in_cluster or self._local.sandboxes)
+        return not (self._in_cluster or self._needs.local.sandboxes)
 
     async def _keep(self) -> None:
         """One pass for each wish, until nothing on this host needs a network."""
@@ -430,10 +392,9 @@ class HostNetwork:
                 logger.warning("network not removed reason=%s", exc)
 
     async def _pass(self, wish: int) -> None:
-        self._left_out = {}
-        index = self._assignment.index
+        index = self.assignment.index
         with self._boundary.contained("detour"):
-            self.detour.want(tuple(self._assignment.all(Kind.NODE, NodeView)), self._masked)
+            self.detour.want(tuple(self.assignment.all(Kind.NODE, NodeView)), self._needs.masked)
         try:
             topology = await self._topology()
             topology = replace(topology, redirects=self._six_ports.update(topology))
@@ -458,18 +419,18 @@ class HostNetwork:
                 if self.applied != applied:
                     self._tell_leader()
             await self._serve_names(topology)
-            self._fail(self._left_out | differing | self._encrypt(topology))
+            self._fail(self._needs.left_out | differing | self._encrypt(topology))
         except Exception as exc:
             reason = str(exc) if isinstance(exc, OSError | ValueError) else ""
             reason = reason or self._faults.reason_of(exc, "all")
-            self._fail(dict.fromkeys(self._all_sandboxes() or {"*"}, reason))
+            self._fail(dict.fromkeys(self._needs.all_sandboxes() or {"*"}, reason))
         self._grant(wish)
 
     def _measure_paths(self, here: IPAddress) -> None:
         others = {
             address: node.underlay_mtu
-            for node in self._assignment.all(Kind.NODE, NodeView)
-            if node.id != self._own
+            for node in self.assignment.all(Kind.NODE, NodeView)
+            if node.id != self.node
             and node.address
             and (address := ip(place_of(node, here))).version == here.version
         }
@@ -478,9 +439,9 @@ class HostNetwork:
     def _encrypt(self, topology: Topology) -> dict[str, str]:
         """Have the tunnel for encrypted networks; return the sandboxes that must wait for it."""
         encrypted = {network.id for network in topology.networks if network.encrypted}
-        cluster = next(self._assignment.all(Kind.CLUSTER, ClusterView), None)
+        cluster = next(self.assignment.all(Kind.CLUSTER, ClusterView), None)
         epoch = cluster.gossip_keys[-1].epoch if cluster and cluster.gossip_keys else 0
-        own = self._assignment.find(Kind.NODE, self._own, NodeView)
+        own = self.assignment.find(Kind.NODE, self.node, NodeView)
         if not encrypted or own is None:
             self._encryption.want(None, epoch, own.tunnel_keys if own else ())
             return {}
@@ -489,7 +450,7 @@ class HostNetwork:
             port=own.port,
             mtu_bytes=self.common_mtu_bytes,
             peers=peers(
-                self._assignment.all(Kind.NODE, NodeView), self._own, topology.underlay.address
+                self.assignment.all(Kind.NODE, NodeView), self.node, topology.underlay.address
             ),
         )
         self._encryption.want(wanted, epoch, own.tunnel_keys)
@@ -529,67 +490,8 @@ class HostNetwork:
             logger.info("network works again")
         self._failures = failures
 
-    def _all_sandboxes(self) -> set[str]:
-        return self._sandboxes | {sandbox.id for sandbox in self._local.sandboxes}
-
-    async def _look_at_wires(self) -> Wires:
-        """What this host has for the LANs of the assignment, as that is when this returns."""
-        known = self._link_kinds  # what is missing is asked for again: its module may have come
-        asked: set[str] = set()
-        while True:
-            networks = self._assignment.all(Kind.NETWORK, NetworkView)
-            kinds = needed_kinds(networks, self._configs) - asked
-            if not kinds:
-                return Wires({name for _, name in socket.if_nameindex()} if asked else (), known)
-            asked |= kinds
-            known |= {kind for kind in kinds - known if await trio.to_thread.run_sync(knows, kind)}
-
     async def _topology(self) -> Topology:
-        # As of now: they may change while the disk is written.
-        sandboxes, local = frozenset(self._sandboxes), self._local
-        wanted = dict.fromkeys(sandboxes, "") | {one.id: one.mac for one in local.sandboxes}
-        gateways, crowded = give_gateways(self._gateway, self._gateways, wanted)
-        lasting = {id_: n for id_, n in gateways.items() if id_ not in self._passing}
-        if not lasting.items() <= self._kept.items():
-            # Before the address is used, so that it is the same one after a reboot. What is gone
-            # may stay on the disk until then.
-            await self._store_places(lasting)
-            self._kept = lasting
-        self._gateways = gateways
-        if crowded:
-            sandboxes, local = sandboxes.difference(crowded), local.without(crowded)
-        wires = await self._look_at_wires()
-        of_overlays = partial(
-            build,
-            own=self._own,
-            address=self._address(),
-            gateway=self._gateway,
-            gateways=gateways,
-            sandboxes=sandboxes,
-            masked=self._masked,
-            alive=self._alive,
-            restarted=self._restarted,
-            serving=frozenset(self._serving),
-            local=local,
-            drafts=self._drafts,
-        )
-
-        def make(assignment: Assignment) -> Topology:
-            topology, self._refused = of_overlays(assignment), crowded
-            told = list(assignment.all(Kind.NETWORK, NetworkView))
-            if any(network.lan for network in told):
-                topology, off_lan = put_on_lans(topology, told, self._configs, wires, self.topology)
-                self._refused = crowded | off_lan
-            return topology
-
-        try:
-            topology = make(self._assignment)
-        except Exception:
-            found = await trio.to_thread.run_sync(leave_out, self._assignment, make)
-            self._left_out = concerned(self._assignment, found[1])
-            for key, exc in found[1].items():
-                self._faults.reason_of(exc, f"{key.kind} {key.id}")
-            topology = make(found[0])
+        topology = await self._needs.topology(self.topology)
         # Looked at again: what is published from now on may be a program's already.
         self.surroundings.look_at_ports(topology.ports)
         self._disputed = self.surroundings.disputed

@@ -139,8 +139,7 @@ class Daemon:
             async with trio.open_nursery() as work:
                 self._nursery = work
                 await self._resume()
-                if self.node is None or not self.node.agent.opens_network_later:
-                    self.network.open()
+                self.network.open()
                 await work.start(serve_unix, self.settings.socket_path, self._respond)
                 await work.start(self.registry.run)
                 if self.settings.listen_api:

@@ -77,7 +77,7 @@ async def slow_host(
     async with trio.open_nursery() as nursery:
         await nursery.start(host.run)
         host.join(NodeId(own), lambda: "10.0.0.1", lambda: None)
-        host.open()
+        host.open(with_tasks=True)
         yield host
         nursery.cancel_scope.cancel()
 
