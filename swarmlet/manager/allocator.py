@@ -14,6 +14,7 @@ from __future__ import annotations
 import ipaddress
 import itertools
 import random
+import zlib
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
@@ -382,14 +383,18 @@ class Allocator:
                 )
         return str(wanted)
 
-    def vni(self, asked: str = "") -> int:
-        """The first of the list *asked* for that can be had, else the next one that is free."""
+    def vni(self, network: NetworkId, asked: str = "") -> int:
+        """The first of the list *asked* for that can be had, else one as random as *network*'s id.
+
+        Not the next free one, which may be of a network that was just removed: a node that no
+        manager reaches still has that, and its frames would arrive in the new one.
+        """
         taken = {network.vni for network in self._networks}
         for number in (int(text) for text in asked.split(",") if is_number(text)):
             if 0 < number <= VNI_MAX and number not in taken:
                 return number
-        after = max([VNI_MIN - 1, *taken])
-        for vni in itertools.chain(range(after + 1, VNI_MAX + 1), range(VNI_MIN, after)):
+        first = VNI_MIN + zlib.crc32(network.encode()) % (VNI_MAX + 1 - VNI_MIN)
+        for vni in itertools.chain(range(first, VNI_MAX + 1), range(VNI_MIN, first)):
             if vni not in taken:
                 return vni
         raise Exhausted("all VNIs are in use")

@@ -78,13 +78,13 @@ def _new(
     beside = allocator.subnet_ipv6(spec.subnet_ipv6, spec) if spec.has_ipv4 and spec.ipv6 else ""
     if beside and spec.is_lan and not spec.gateway_ipv6:
         spec = dataclasses.replace(spec, gateway_ipv6=gateway_of(Subnet(subnet=beside), spec))
-    now = leadership.now()
+    now, id_ = leadership.now(), NetworkId(new_id(leadership.rng))
     network = Network(
-        id=NetworkId(new_id(leadership.rng)),
+        id=id_,
         spec=dataclasses.replace(spec, more=tuple(more)),
         subnet=subnet,
         gateway=gateway,
-        vni=allocator.vni(spec.options.get(VXLAN_OPTION, "")),
+        vni=allocator.vni(id_, spec.options.get(VXLAN_OPTION, "")),
         subnet_ipv6=beside,
         ipvlan_flag=flag_of(spec.driver, spec.options),
         created_at=now,

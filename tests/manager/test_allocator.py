@@ -105,10 +105,21 @@ def test_networks_do_not_overlap_and_have_a_vni_each() -> None:
 
 def test_a_network_gets_the_first_free_vni_of_those_that_it_asks_for() -> None:
     world = World(1)
-    taken = world.add_network("first").vni
-    allocator = Allocator(world.state, world.rng)
-    assert allocator.vni(f"x,0,{1 << 24},{taken},42,43") == 42
-    assert allocator.vni(str(taken)) == allocator.vni() == taken + 1
+    first = world.add_network("first")
+    allocator, taken = Allocator(world.state, world.rng), first.vni
+    assert allocator.vni(first.id, f"x,0,{1 << 24},{taken},42,43") == 42
+    assert allocator.vni(first.id, str(taken)) == allocator.vni(first.id) == taken + 1
+
+
+def test_a_network_does_not_get_the_vni_of_one_that_was_removed() -> None:
+    """A node that no manager reaches still has that one."""
+    world = World(1)
+    without = world.state
+    given = set()
+    for _ in range(20):
+        given.add(world.add_network("shop").vni)
+        world.state = without
+    assert len(given) == 20
 
 
 def test_no_network_lies_where_a_node_has_its_own_address() -> None:

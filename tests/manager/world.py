@@ -121,7 +121,7 @@ class World:
         assert self.state.cluster
         subnet, gateway = allocator.subnet(spec, self.state.cluster)
         id_ = NetworkId(new_id(self.rng))
-        row = Network(id=id_, spec=spec, subnet=subnet, gateway=gateway, vni=allocator.vni())
+        row = Network(id=id_, spec=spec, subnet=subnet, gateway=gateway, vni=allocator.vni(id_))
         self.write(row)
         return row
 
