@@ -110,7 +110,7 @@ def port_ranges(topology: Topology) -> list[PortRange]:
 
     The tables are IPv4's: a host's own port at an IPv6 address is left out, the mesh's is at RELAY.
     """
-    live = tuple((pool, tuple(_mesh_backends(topology, pool))) for pool in topology.ports_by_pool)
+    live = tuple((pool, tuple(mesh_backends(topology, pool))) for pool in topology.ports_by_pool)
     places = tuple(topology.port_addresses.items())
     return list(_ranges(topology.published_ports, live, topology.host_ports, places))
 
@@ -189,7 +189,7 @@ def _where(
     return published.protocol, published.port, published.within, published.interface
 
 
-def _mesh_backends(topology: Topology, pool: Iterable[IPAddress]) -> list[Backend]:
+def mesh_backends(topology: Topology, pool: Iterable[IPAddress]) -> list[Backend]:
     """Return to which of *pool* the mesh sends; to none while this host is not part of it."""
     if topology.ingress is None or topology.own_ingress is None:
         return []
@@ -252,8 +252,14 @@ def redirect_rules(redirects: Sequence[Redirect]) -> tuple[tuple[str, ...], tupl
         port = f"{protocol.value} dport"
         own = [one for one in redirects if one.protocol is protocol]
         ports: dict[tuple[IPNetwork | None, int], list[int]] = {}
+        closed: dict[IPNetwork, list[int]] = {}
         for one in own:
-            ports.setdefault((one.within, one.to), []).append(one.port)
+            if not one.is_closed:
+                ports.setdefault((one.within, one.to), []).append(one.port)
+            elif one.within:
+                closed.setdefault(one.within, []).append(one.port)
+        # Nothing listens at the port itself, so the kernel refuses what is not taken elsewhere.
+        rules += (f"ip6 daddr {at} {port} {_set_of(some)} return" for at, some in closed.items())
         alone = {some[0]: to for (at, to), some in ports.items() if not at and len(some) == 1}
         targets = alone if len(alone) > REDIRECT_RULES_MAX else {}
         # Those of one address first: the same port may be another's at all others.

@@ -336,13 +336,15 @@ class Opening:
 class Redirect:
     """A published port for clients of IPv6: what listens at *to* on this host answers them.
 
-    The port itself is not listened on: a program of the host may come and want it.
+    The port itself is not listened on: a program of the host may come and want it. While it
+    *is_closed* new clients are refused, and those that have a connection keep it.
     """
 
     protocol: Protocol
     port: int
     to: int
     within: IPNetwork | None = None
+    is_closed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,7 +19,7 @@ import resource
 import socket
 import struct
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import field
 from functools import cache, partial
@@ -31,7 +31,7 @@ import trio
 
 from overlay.conntrack import asked_port
 from overlay.drafts import Drafts
-from overlay.publishing import RELAY, RELAY_OF_ALL
+from overlay.publishing import RELAY, RELAY_OF_ALL, mesh_backends
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.topology import HostPort, Protocol, PublishedPort, Redirect, Topology
 from swarmlet.agent.memory import memory_bytes
@@ -75,6 +75,8 @@ class Door:
 
 #: Gives the door of a client, by the packed address that its packets came to and by its own.
 _DoorOf: TypeAlias = Callable[[bytes, Any], Door | None]
+#: The protocol, the port and the address of a door.
+_Place: TypeAlias = tuple[str, int, str]
 #: A client of UDP, the packed address that it sends to, and its door.
 _Flow: TypeAlias = tuple[Any, bytes, Door]
 
@@ -114,6 +116,17 @@ def _by_sockets(ranked: list[Door]) -> dict[Door, dict[int, Door]]:
         own = door if place < PORTS_MAX else Door(SHARED, door.protocol, door.address, "", 0)
         found.setdefault(own, {})[door.port] = door
     return found
+
+
+def _served(topology: Topology, pools: Collection[object]) -> frozenset[_Place]:
+    """Return the mesh's ports that have one of *pools* as their backends."""
+    return frozenset(
+        (port.protocol.value, port.port, address)
+        for pool, ports in topology.ports_by_pool.items()
+        if pool in pools
+        for port in ports
+        for address in _addresses(port)
+    )
 
 
 def _addresses(port: HostPort | PublishedPort) -> Iterator[str]:
@@ -162,10 +175,13 @@ class SixPorts:
         """Open what the ports of *topology* need, and return where each is answered."""
         self._drafts.turn()
         wanted: dict[Door, dict[int, Door]] = {}
+        served: frozenset[_Place] = frozenset()
         if topology is not None:
             ports = topology.host_ports, topology.published_ports
             basis = ports, topology.port_addresses, topology.listeners
             wanted = self._drafts.make("doors", basis, lambda: _by_sockets(doors(topology)))
+            live = {pool for pool in topology.ports_by_pool if mesh_backends(topology, pool)}
+            served = self._drafts.make("served", (ports, live), partial(_served, topology, live))
         for door in self._open.keys() - wanted.keys():
             one = self._open.pop(door)
             one.scope.cancel()
@@ -175,18 +191,22 @@ class SixPorts:
             one.doors = wanted[door]
         self._bell.ring()
         sockets = {door: one.port for door, one in self._open.items()}
-        return self._drafts.make("redirects", (wanted, sockets), self._redirects)
+        make = partial(self._redirects, served)
+        return self._drafts.make("redirects", (wanted, sockets, served), make)
 
-    def _redirects(self) -> tuple[Redirect, ...]:
+    def _redirects(self, served: Collection[_Place]) -> tuple[Redirect, ...]:
+        """A port of the mesh that is not *served* keeps its socket: a task may be draining."""
         return tuple(
             Redirect(
                 protocol=Protocol(door.protocol),
                 port=port,
                 to=one.port,
                 within=None if door.address == EVERYWHERE else ip_network(door.address),
+                is_closed=behind.target in (RELAY, RELAY_OF_ALL)
+                and (door.protocol, port, door.address) not in served,
             )
             for door, one in sorted(self._open.items(), key=itemgetter(0))
-            for port in one.doors
+            for port, behind in one.doors.items()
         )
 
     def _open_missing(self, wanted: Mapping[Door, object]) -> None:

@@ -74,6 +74,12 @@ async def test_hosts_with_ipv6_alone_are_a_swarm() -> None:
         assert checked.stderr.count("all work") == 2, checked
         await no_container_sends_vxlan(h1, h2)
 
+        # Without a task its ports refuse: a load balancer that only connects must see that.
+        await h1.run("swarmlet", "service", "update", "-d", "--constraint-add=node.id==none", "web")
+        for port in (8080, 8081):
+            again = partial(ask, f"http://[fd77::2]:{port}/")
+            await eventually(again, until=lambda said: said.code == REFUSED)
+
 
 async def no_container_sends_vxlan(h1: Host, h2: Host) -> None:
     """What a container sends out has its host's address, which the other host trusts."""
