@@ -473,8 +473,17 @@ def goes_out(world: World, member: Member) -> bool:
     return any(name == BRIDGE or not world.networks[name].internal for name in member.addresses)
 
 
+def ipv6_of(host: str) -> str:
+    """Its address on the LAN, which stays when that of IPv4 changes."""
+    return f"fd77::{host[1:]}"
+
+
+def goes_out_by_ipv6(world: World, member: Member) -> bool:
+    return goes_out(world, member) and any(len(both) > 1 for both in member.addresses.values())
+
+
 def behind_port(world: World, members: Sequence[Member], host: str, port: int) -> set[Member]:
-    """Who answers at that *port* of *host*."""
+    """Who answers at that *port* of *host*, by IPv4 and by IPv6."""
     found = set()
     for member in members:
         service = world.services.get(member.owner)

@@ -111,6 +111,14 @@ class _Look:
         netns.enter(self._scene.lan)
         self._to_ports(_OUTSIDE)
         self._wait()
+        # Afterwards: the daemons pass these on in their own time, and would take others' turns.
+        for speakers in ([_OUTSIDE], members):
+            if self._faults or any(self._lost()):
+                break  # this look has failed already
+            for member in speakers:
+                netns.enter(self._places[member])
+                self._to_ports(member, by_ipv6=True)
+            self._wait()
         yield from self._faults
         yield from self._lost()
         scene = self._scene
@@ -161,10 +169,9 @@ class _Look:
 
     def _wait(self) -> None:
         until = time.monotonic() + ARRIVES_WITHIN
+        sent = self._sent.values()
         self._hear()
-        while time.monotonic() < until and any(
-            one.hearers and not one.heard_by for one in self._sent.values()
-        ):
+        while time.monotonic() < until and any(one.hearers and not one.heard_by for one in sent):
             time.sleep(0.01)
             self._hear()
 
@@ -211,15 +218,17 @@ class _Look:
                 lasting = _Datagram(f"{about}, as ever", tasks, is_secret=not is_there)
                 self._send(lasting, *to, own_port=LASTING)
 
-    def _to_ports(self, member: Member) -> None:
+    def _to_ports(self, member: Member, *, by_ipv6: bool = False) -> None:
         scene = self._scene
         is_outside = member is _OUTSIDE
-        can = is_outside or netmodel.goes_out(scene.world, member)
-        for number, ((host, address), port) in enumerate(product(scene.hosts.items(), PORTS)):
+        goes_out = netmodel.goes_out_by_ipv6 if by_ipv6 else netmodel.goes_out
+        can = is_outside or goes_out(scene.world, member)
+        for number, (host, port) in enumerate(product(scene.hosts, PORTS)):
+            address = netmodel.ipv6_of(host) if by_ipv6 else scene.hosts[host]
             behind = netmodel.behind_port(scene.world, scene.members, host, port) if can else set()
-            about = f"{member} to port {port} of {host}"
+            about = f"{member} to port {port} of {host} at {address}"
             if is_outside:
-                self._to_each(about, behind, (address, port), scene.client)
+                self._to_each(about, behind, (address, port), "" if by_ipv6 else scene.client)
             lasting = _Datagram(f"{about}, as ever", behind)
             self._send(lasting, address, port, own_port=LASTING + 1 + number)
 
@@ -268,7 +277,8 @@ class _Look:
         netns.enter(scene.lan)
         for (host, address), port in product(scene.hosts.items(), PORTS):
             behind = netmodel.behind_port(scene.world, scene.members, host, port)
-            yield from _wrong_page(f"the LAN at {host}", address, port, behind)
+            for one in (address, netmodel.ipv6_of(host)):
+                yield from _wrong_page(f"the LAN at {host}", one, port, behind)
 
 
 def _wrong_page(about: str, address: str, port: int, servers: Collection[Member]) -> Iterator[str]:

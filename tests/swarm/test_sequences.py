@@ -26,11 +26,21 @@ from overlay.netns import run_in_netns
 from swarmlet.agent.encryption import can_encrypt
 from tests.images.busybox import busybox_rootfs
 from tests.lab import Host, eventually
-from tests.lab.network import CLIENT, address
+from tests.lab.network import CLIENT, address, execute
 from tests.seeds import IS_LONG, fresh, run_seed
 from tests.swarm.baddays import left_on
 from tests.swarm.cluster import Swarm, a_few_at_once, swarm
-from tests.swarm.netmodel import BRIDGE, HOSTS, IMAGE, MANAGERS, Member, Step, World, misplaced
+from tests.swarm.netmodel import (
+    BRIDGE,
+    HOSTS,
+    IMAGE,
+    MANAGERS,
+    Member,
+    Step,
+    World,
+    ipv6_of,
+    misplaced,
+)
 from tests.swarm.netprobes import Scene, faults_of
 
 pytestmark = pytest.mark.level5
@@ -42,6 +52,10 @@ SETTLES_WITHIN = 120.0
 TASK = "com.docker.swarm.task.id"
 #: The folder in which wireguard-go has its sockets is that program's.
 OF_WIREGUARD = {"file /run/wireguard"}
+GIVE_IPV6 = """
+for each in all {link}; do echo 0 > /proc/sys/net/ipv6/conf/$each/disable_ipv6; done
+ip -6 address replace {address}/64 dev {link} nodad
+"""
 ANY_ADDRESS = ("--listen", "0.0.0.0:7947", "--advertise", "eth0")
 
 
@@ -67,6 +81,7 @@ class Story:
                     )
                 case "reboot":
                     await host.reboot()
+                    await _give_ipv6(host)
                 case "start":
                     await host.start_daemon(*ANY_ADDRESS)
                     await host.wait_ready()
@@ -83,6 +98,7 @@ class Story:
                             await host.api("POST", f"/containers/{row['Id']}/kill")
                 case "renumber":
                     await host.renumber(address(host.lab, int(step.words[0])))
+                    await _give_ipv6(host)
                 case _:
                     await self._command(host, step.words)
         await self._settle()
@@ -189,6 +205,12 @@ def _spare_namespaces(host: Host, here: list[Member], overlays: Iterable[Any]) -
     return {name for name in has - needed if not name.endswith("@")}
 
 
+async def _give_ipv6(host: Host) -> None:
+    own = ipv6_of(host.name)
+    await host.run("sh", "-ec", GIVE_IPV6.format(link="eth0", address=own))
+    host.baseline |= {f"address {own} on eth0", "address ::1 on lo"}
+
+
 def _ask_the_lan_for_names(host: Host) -> None:
     (host.folder / "etc/resolv.conf").write_text(f"nameserver {address(host.lab, CLIENT)}\n")
 
@@ -215,8 +237,11 @@ async def test_all_who_should_meet_do_and_nobody_else(seed: int) -> None:
 
         async def load(host: Host) -> None:
             await host.run("docker", "import", str(tar), IMAGE)
+            await _give_ipv6(host)
 
         await a_few_at_once(load, s.hosts)
+        of_client = GIVE_IPV6.format(link="br0", address=ipv6_of(f"h{CLIENT}"))
+        await execute(*s.lab.network.enter(), "sh", "-ec", of_client)
         story = Story(s, seed)
         await story.play(story.world.opening())
         for _ in range(ROUNDS):
