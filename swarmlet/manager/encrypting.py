@@ -5,8 +5,10 @@ Pure. A node of a release that knows no such networks would send their packets i
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from swarmlet.manager.errors import Conflicting
-from swarmlet.model import Network, Node, NodeState
+from swarmlet.model import Connection, Network, Node, NodeId, NodeState
 from swarmlet.state import ClusterState
 
 WHAT_TO_DO = (
@@ -35,9 +37,13 @@ def may_yet_encrypt(state: ClusterState, now: float) -> bool:
     )
 
 
-def refuse_plain_nodes(state: ClusterState) -> None:
-    """Raise Conflicting while a node that is up cannot encrypt."""
+def refuse_plain_nodes(state: ClusterState, connections: Mapping[NodeId, Connection]) -> None:
+    """Raise Conflicting while a node that is up cannot encrypt.
+
+    One without a session counts as down: it may have ended before it could tell of its keys.
+    """
     for node in state.nodes.values():
-        if node.state is NodeState.READY and not node.facts.tunnel_keys:
+        is_there = connections.get(node.id, Connection.READY) is Connection.READY
+        if node.state is NodeState.READY and is_there and not can_encrypt(node):
             name = node.spec.name or node.facts.hostname
             raise Conflicting(f"node {name} cannot take part in an encrypted network: {WHAT_TO_DO}")

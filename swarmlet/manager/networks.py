@@ -60,7 +60,7 @@ def create(
     if flag_of(spec.driver, spec.options):
         levels.require_of_nodes(state, levels.IPVLAN_FLAGS, "ipvlan_flag private and vepa")
     if spec.encrypted:
-        refuse_plain_nodes(state)
+        refuse_plain_nodes(state, leadership.view.connections)
     if not levels.has(state, levels.AS_WRITTEN):
         spec = dataclasses.replace(spec, ipam_options={})
     return _new(state, draft, spec, allocator, leadership)

@@ -8,7 +8,7 @@ import pytest
 
 from swarmlet.manager.encrypting import NEW, may_yet_encrypt, refuse_plain_nodes
 from swarmlet.manager.errors import Conflicting
-from swarmlet.model import Network, NodeId, PortConfig
+from swarmlet.model import Connection, Network, NodeId, PortConfig
 from swarmlet.session import ItemKey, Kind
 from tests.manager.test_allocator import publish
 from tests.manager.test_assignments import told
@@ -55,8 +55,14 @@ def test_so_do_tasks_that_publish_a_port_by_an_encrypted_ingress() -> None:
 def test_it_is_refused_with_what_to_install() -> None:
     world, _ = with_vault("n1", "n2")
     with pytest.raises(Conflicting, match=r"node n3 .*apt-get install wireguard-go"):
-        refuse_plain_nodes(world.state)
-    refuse_plain_nodes(with_vault("n1", "n2", "n3")[0].state)
+        refuse_plain_nodes(world.state, dict.fromkeys(world.state.nodes, Connection.READY))
+    refuse_plain_nodes(with_vault("n1", "n2", "n3")[0].state, {})
+
+
+@pytest.mark.parametrize("seen", [Connection.DISCONNECTED, Connection.UNKNOWN])
+def test_a_node_that_ended_as_it_joined_is_not_said_to_lack_wireguard(seen: Connection) -> None:
+    world, _ = with_vault("n1", "n2")
+    refuse_plain_nodes(world.state, {NodeId("n3"): seen})
 
 
 def test_a_node_that_has_just_joined_is_waited_for() -> None:
