@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import Any
 
+import pytest
 import trio
 
 from swarmlet.agent.assignment import Assignment
@@ -187,6 +188,16 @@ async def ask(told: list[str], act: Callable[[], Awaitable[object]]) -> None:
         told.append(f"{type(exc).__name__}: {exc}")
     else:
         told.append("")
+
+
+def do_without_threads(patch: pytest.MonkeyPatch) -> None:
+    """For a clock that jumps: it would do so while a thread works."""
+
+    async def run_sync(work: Callable[..., object], *arguments: object) -> object:
+        await trio.lowlevel.checkpoint()
+        return work(*arguments)
+
+    patch.setattr(trio.to_thread, "run_sync", run_sync)
 
 
 def no_swarm() -> SwarmNetworks:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -22,6 +23,7 @@ from swarmlet.agent.entry import Entry
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.probes import Probes, gate_of
 from swarmlet.model import ContainerTemplate, Healthcheck, TaskState
+from swarmlet.numerals import is_number
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 
@@ -32,6 +34,9 @@ LOOK_FIRST, LOOK_LAST = 0.01, 0.25
 #: Seconds until a task's ports are counted again, at least. Else the pause is as long as the task
 #: has run, and so many times that if it listens: a look takes 2 ms, and tasks may be a thousand.
 COUNT_FIRST, COUNT_RARER = 0.5, 3
+#: In the run folder of a container that has closed a port: how many count at most. It outlives the
+#: daemon, as the container does.
+MOST_FILE = "ports"
 _NONE: frozenset[int] = frozenset()
 
 
@@ -105,32 +110,54 @@ async def _wait_open(
 
 
 async def count_ports(
-    supervisor: Supervisor, entry: Entry, tell: Callable[[Entry], None], turn: trio.Lock
+    supervisor: Supervisor,
+    entry: Entry,
+    tell: Callable[[Entry], None],
+    turn: trio.Lock,
+    usual: int = 0,
 ) -> None:
     """Keep in *entry* on how many ports the task listens; one that it has closed counts no more.
 
     The service's next tasks are waited for by that, on whichever node (manager/roster.py). A host's
     tasks take their *turn*: after the daemon's start all are due, and would take all its threads.
+    *usual* is on how many the service's tasks were last known to listen.
     """
     container = supervisor.state_of(entry.container)
     assert container is not None, entry.container
-    most, since, pause = math.inf, 0.0, 0.0
-    while most:
+    note = Path(supervisor.table.place_of(entry.container).run, MOST_FILE)
+    async with turn:
+        most = await trio.to_thread.run_sync(_read_most, note)
+    since, pause = 0.0, 0.0
+    while most or entry.listens != 0:
         await trio.sleep(max(COUNT_FIRST, pause))
         async with turn:
             listening = None if entry.awaits else await _look(container, _listening, None)
         age = container.seconds_up
         if listening is not None and (listening or age >= PATIENCE):
             count = int(min(len(listening), most))
-            if age >= PATIENCE and entry.listens is not None:
-                if count < entry.listens:
+            if age >= PATIENCE:
+                if entry.listens is not None and count < entry.listens:
                     most = count
-                elif count > entry.listens:
+                    await trio.to_thread.run_sync(_write_most, note, count)
+                elif count > (usual if entry.listens is None else entry.listens):
                     since = age  # a late one may be open for a moment only: look again soon
             if count != entry.listens:
                 entry.listens = count
                 tell(entry)
         pause = (age - since) * (COUNT_RARER if entry.listens else 1)
+
+
+def _read_most(note: Path) -> float:
+    try:
+        text = note.read_text(errors="replace")
+    except OSError:
+        return math.inf
+    return int(text) if is_number(text) else math.inf
+
+
+def _write_most(note: Path, most: int) -> None:
+    with suppress(OSError):  # then the next daemon finds out again
+        note.write_text(str(most))
 
 
 async def wait_unused(container: ContainerState) -> None:

@@ -333,7 +333,7 @@ class Worker:
             async with trio.open_nursery() as nursery:
                 if health is None and doors is not None and not doors.awaited:
                     count = partial(count_ports, self._supervisor, entry, self._tell)
-                    nursery.start_soon(count, self._counting)
+                    nursery.start_soon(count, self._counting, doors.usual)
                 reason = await follow_readiness(self._supervisor, entry, own, health, reach)
                 unhealthy.append(reason)
                 nursery.cancel_scope.cancel()

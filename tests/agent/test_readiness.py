@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -18,6 +19,7 @@ from swarmlet.agent.readiness import await_readiness, count_ports, wait_unused
 from swarmlet.model import ContainerTemplate, TaskId
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status
+from tests.doubles import do_without_threads
 
 #: More than the kernel gives: no process has it.
 GONE = 1 << 23
@@ -38,6 +40,12 @@ class Aging:
         return trio.current_time()
 
 
+def supervisor_in(folder: Path, patch: pytest.MonkeyPatch) -> Any:
+    do_without_threads(patch)
+    table = SimpleNamespace(place_of=lambda _: SimpleNamespace(run=str(folder)))
+    return SimpleNamespace(state_of=lambda _: Aging(), table=table)
+
+
 @pytest.mark.parametrize(
     ("ports", "counts", "looks_max"),
     [
@@ -54,6 +62,7 @@ async def test_ports_are_counted_ever_more_rarely_and_told_when_they_change(
     ports: Callable[[float], int | None],
     counts: list[int],
     looks_max: int,
+    tmp_path: Path,
     autojump_clock: MockClock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -70,15 +79,46 @@ async def test_ports_are_counted_ever_more_rarely_and_told_when_they_change(
         assert told[-1] or trio.current_time() >= PATIENCE, "it may listen yet"
 
     monkeypatch.setattr(readiness, "_look", look)
-    supervisor: Any = SimpleNamespace(state_of=lambda _: Aging())
+    supervisor = supervisor_in(tmp_path, monkeypatch)
     with trio.move_on_after(24 * 3600):
         await count_ports(supervisor, Entry(TaskId("web1"), None), tell, trio.Lock())
     assert told == counts
     assert len(looks) <= looks_max
 
 
+@pytest.mark.parametrize(
+    ("ports", "counts"),
+    [
+        pytest.param(lambda age: int(age < 100 or age > 900), [0], id="closed before"),
+        pytest.param(lambda age: 1 + (age < 100 or age > 900), [1], id="one of two"),
+        pytest.param(lambda age: int(900 < age < 1010), [1, 0], id="open just then"),
+    ],
+)
+async def test_a_port_that_is_open_now_and_then_does_not_count_for_the_next_daemon(
+    ports: Callable[[float], int],
+    counts: list[int],
+    tmp_path: Path,
+    autojump_clock: MockClock,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def look(container: Aging, *_: object) -> object:
+        return set(range(ports(container.seconds_up)))
+
+    told: list[int | None] = []
+    monkeypatch.setattr(readiness, "_look", look)
+    for until in (800, 1100):
+        told.clear()
+        with trio.move_on_at(until):
+            entry, turn = Entry(TaskId("web1"), None), trio.Lock()
+            await count_ports(
+                supervisor_in(tmp_path, monkeypatch), entry, lambda e: told.append(e.listens), turn
+            )
+        await trio.sleep_until(1000)
+    assert told == counts
+
+
 async def test_the_ports_of_one_task_are_counted_at_a_time(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     alone, turn = trio.Lock(), trio.Lock()
 
@@ -89,7 +129,7 @@ async def test_the_ports_of_one_task_are_counted_at_a_time(
         return {80}
 
     monkeypatch.setattr(readiness, "_look", look)
-    supervisor: Any = SimpleNamespace(state_of=lambda _: Aging())
+    supervisor = supervisor_in(tmp_path, monkeypatch)
     entries = [Entry(TaskId(f"web{number}"), None) for number in range(5)]
     with trio.move_on_after(1):
         async with trio.open_nursery() as nursery:
