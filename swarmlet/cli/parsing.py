@@ -85,9 +85,10 @@ def parse_env_file(lines: Iterable[str], environment: dict[str, str]) -> list[st
         line = line.lstrip().rstrip("\r\n")
         if not line or line.startswith("#"):
             continue
-        key = line.partition("=")[0]
-        if not key or any(mark in key for mark in " \t"):
-            raise ValueError(f"line {number}: {line!r} names no variable; write KEY=value")
+        try:
+            key = _variable_of(line, with_blanks=False)
+        except ValueError as exc:
+            raise ValueError(f"line {number}: {exc}") from None
         if "=" in line or key in environment:
             found.append(complete_env(line, environment))
     return found
@@ -98,10 +99,16 @@ def complete_env(text: str, environment: dict[str, str]) -> str:
 
     A key that has none here stays alone, which takes the image's variable away.
     """
-    key, separator, _ = text.partition("=")
-    if not key or (not separator and any(mark in key for mark in " \t")):
+    key = _variable_of(text, with_blanks="=" in text)
+    return f"{key}={environment[key]}" if key == text and key in environment else text
+
+
+def _variable_of(text: str, *, with_blanks: bool) -> str:
+    """The name in `KEY=value` or `KEY`. Docker takes one *with_blanks* of a flag, not of a file."""
+    key = text.partition("=")[0]
+    if not key or (not with_blanks and any(mark in key for mark in " \t")):
         raise ValueError(f"{text!r} names no variable; write KEY=value")
-    return f"{key}={environment[key]}" if not separator and key in environment else text
+    return key
 
 
 def parse_publish(text: str) -> list[dict[str, Any]]:
