@@ -101,6 +101,11 @@ class Option:
         self.group = group
 
 
+def value_in(word: str) -> str:
+    """What a short flag has in its own word: 80 of `-p80` and of `-p=80`, as Docker reads them."""
+    return word[2:].removeprefix("=") or word[2:]
+
+
 class Argument:
     """What stands without a name on the line.
 

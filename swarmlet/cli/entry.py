@@ -13,6 +13,7 @@ import sys
 
 from swarmlet import VERSION
 from swarmlet.cli.app import App, emit, guard
+from swarmlet.cli.declare import value_in
 from swarmlet.cli.table import GROUPS, find, load
 
 TYPE_CHECKING = False
@@ -122,8 +123,7 @@ def read_plain(words: Sequence[str], command: Command) -> dict[str, Any] | None:
                 left.insert(0, f"-{word[2:]}")  # -it
             continue
         if not equals:
-            value = "" if word.startswith("--") else word[2:]  # -p80
-            value = value.removeprefix("=") or value  # -p=80
+            value = "" if word.startswith("--") else value_in(word)
             if not value and not left:
                 return None
             value = value or left.pop(0)

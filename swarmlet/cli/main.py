@@ -151,8 +151,8 @@ def _spell_out(args: list[str], command: declare.Command) -> list[str]:
         elif not option.is_switch:
             if not rest and left:
                 words = [word, left.pop(0)]
-            elif is_short and rest != "=":
-                words = [name + rest.removeprefix("=")]
+            elif is_short:
+                words = [name + declare.value_in(word)]
         elif rest.startswith("=") and rest[1:].lower() in YES:
             words = [name]
         elif rest.startswith("=") and rest[1:].lower() in NO:
