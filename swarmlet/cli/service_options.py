@@ -286,6 +286,14 @@ LISTED: tuple[Listed, ...] = (
            "Publish a port, as 8080:80 or published=8080,target=80,mode=host,ip=….", "-p",
            without=entries.without_ports),
 )
+
+#: Parts of a spec that say nothing without one field, which the daemon takes for "have none".
+NEEDS = (
+    (READY, "Test", "--ready-interval, --ready-timeout and --ready-retries need --ready-cmd"),
+    ("Swarmlet.Schedule", "Cron", "the flags --schedule-… need --schedule"),
+    ("Swarmlet.Autoscale", "Max",
+     "--autoscale-min, --autoscale-cpu and --autoscale-memory need --autoscale-max"),
+)
 # fmt: on
 
 #: Docker's flags whose features are not there, and why.
@@ -495,17 +503,13 @@ def finish(spec: dict[str, Any]) -> None:
     driver = find(spec, "TaskTemplate.LogDriver")
     if driver and not driver.get("Name"):
         driver["Name"] = "json-file"
-    if (ready := find(spec, READY)) is not None:
-        if "Test" not in ready:
-            raise Misuse("--ready-interval, --ready-timeout and --ready-retries need --ready-cmd")
-        if not ready["Test"]:
-            del spec["Swarmlet"]["ReadyCheck"]
-    # The daemon takes either without its first field for the wish to have none.
-    schedule = find(spec, "Swarmlet.Schedule")
-    if schedule and "Cron" not in schedule and schedule != {"Suspended": False}:
-        raise Misuse("the flags --schedule-… need --schedule")
-    if (scale := find(spec, "Swarmlet.Autoscale")) and "Max" not in scale:
-        raise Misuse("--autoscale-min, --autoscale-cpu and --autoscale-memory need --autoscale-max")
+    for path, first, fault in NEEDS:
+        part = find(spec, path) or {}
+        # A switch that is off asks for nothing.
+        if first not in part and any(value is not False for value in part.values()):
+            raise Misuse(fault)
+    if (ready := find(spec, READY)) and not ready["Test"]:
+        del spec["Swarmlet"]["ReadyCheck"]
     _split_ports(spec)
 
 
