@@ -42,7 +42,7 @@ def create_body(options: Mapping[str, Any], image: str, command: tuple[str, ...]
         raise Misuse("conflicting options: cannot specify both --restart and --rm")
     if options.get("detach") and options["attach"]:
         raise Misuse("conflicting options: cannot specify both --attach and --detach")
-    streams = attached_streams(options)
+    streams = _attached_streams(options)
     ports = [pair for pairs in options["publish"] for pair in pairs]
     given = read_fields(options, CREATE)
     body: dict[str, Any] = {
@@ -70,7 +70,7 @@ def create_body(options: Mapping[str, Any], image: str, command: tuple[str, ...]
     return body | _networking(options, body["HostConfig"])
 
 
-def attached_streams(options: Mapping[str, Any]) -> set[str]:
+def _attached_streams(options: Mapping[str, Any]) -> set[str]:
     """What is attached to: what -a says, else both outputs; and its input with -i."""
     asked = {text.lower() for text in options["attach"]}
     if unknown := asked - {"stdin", "stdout", "stderr"}:

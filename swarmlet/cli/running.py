@@ -11,7 +11,6 @@ from contextlib import contextmanager, nullcontext
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.container_options import (
-    attached_streams,
     cidfile,
     console_size,
     create_body,
@@ -54,7 +53,7 @@ def run(
     detach, terminal = options["detach"], options["tty"]
     if not detach:
         check_terminal(terminal, options["interactive"])
-    id_ = create(app, image, command, options)
+    id_, body = create(app, image, command, options)
     if detach:
         try:
             start(app, id_)
@@ -64,7 +63,7 @@ def run(
     follower = Follower(app, id_, terminal=terminal, keys=keys)
     return follower.run(
         stdin=options["interactive"],
-        outputs=attached_streams(options),
+        outputs={name for name in ("stdout", "stderr") if body[f"Attach{name.title()}"]},
         sig_proxy=sig_proxy,
         condition="removed" if options["rm"] else "next-exit",
         start=lambda: start(app, id_),
@@ -79,8 +78,10 @@ def check_keys(text: str) -> None:
         raise Misuse(f"--detach-keys: {exc}") from None
 
 
-def create(app: App, image: str, command: tuple[str, ...], options: Mapping[str, Any]) -> str:
-    """Make a container, of an image that is pulled if it must be; return its id."""
+def create(
+    app: App, image: str, command: tuple[str, ...], options: Mapping[str, Any]
+) -> tuple[str, dict[str, Any]]:
+    """Make a container, of an image that is pulled if it must be; return its id and its body."""
     from swarmlet.api.client import ClientError
 
     if image.endswith(".wasm"):
@@ -99,7 +100,7 @@ def create(app: App, image: str, command: tuple[str, ...], options: Mapping[str,
         write(answer["Id"])
     for warning in answer.get("Warnings") or ():
         progress(f"WARNING: {warning}")
-    return str(answer["Id"])
+    return str(answer["Id"]), body
 
 
 def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, Any]) -> Any:
