@@ -209,11 +209,12 @@ def _healthcheck(options: Mapping[str, Any], timing: dict[str, Any]) -> dict[str
 def _networking(options: Mapping[str, Any], host: dict[str, Any]) -> dict[str, Any]:
     with _named("--network"):
         asked = [parse_endpoint(text) for text in options["network"]]
-    if len({name for name, _ in asked}) < len(asked):
+    names = [name for name, _ in asked]
+    if len(set(names)) < len(names):
         raise Misuse("--network: one network is named twice")
-    for name, _ in asked if len(asked) > 1 else ():
-        if name in ("host", "none") or name.startswith(("container:", "ns:")):
-            raise Misuse(f"conflicting options: --network {name} goes with no other network")
+    modes = [n for n in names if n in ("host", "none") or n.startswith(("container:", "ns:"))]
+    if modes and len(names) > 1:
+        raise Misuse(f"conflicting options: --network {modes[0]} goes with no other network")
     first, endpoint = asked[0] if asked else ("default", {})
     if options["network_alias"]:
         aliases = [*endpoint.get("Aliases", ()), *options["network_alias"]]
