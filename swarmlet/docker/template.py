@@ -7,7 +7,7 @@ For `--format`, and in services: environment, host name, mounts, secrets and con
     {{println .}} {{print .}} {{truncate .ID 4}} {{split .Name "."}} {{eq .Role "manager"}}
     {{slice .ID 0 4}} {{pad .Name 1 2}}    pad: spaces before and behind what is not empty
     {{.Label "a"}}                         fields that are functions
-    {{printf "%s:%d" .Name .Count}}; and, or, not, ne, lt, le, gt, ge
+    {{printf "%s:%d %.1f" .Name .Count 0.5}}; and, or, not, ne, lt, le, gt, ge
     {{.Name | upper | json}}               pipes
     {{range .Args}}...{{else}}...{{end}}   {{if .Error}}...{{else if .Name}}...{{end}}
     {{with .Spec}}...{{end}}               {{range $key, $value := .Labels}}...{{end}}
@@ -23,6 +23,7 @@ one that documents have at times (SOMETIMES, MAPS).
 from __future__ import annotations
 
 import json
+import math
 import re
 from binascii import a2b_base64
 from collections import ChainMap
@@ -78,11 +79,18 @@ Pipe: TypeAlias = tuple[tuple[Operand, ...], ...]
 Scope: TypeAlias = ChainMap[str, Any]
 Functions: TypeAlias = Mapping[str, Callable[..., Any]]
 
-ACTION = re.compile(r"\{\{(-(?=\s))?(.*?)((?<=\s)-)?\}\}", re.DOTALL)
+#: `}}` ends nothing within a comment or quotes.
+ACTION = re.compile(
+    r"""\{\{ (-(?=\s))? (
+        \s*+ /\*.*?\*/ \s*+
+      | (?!\s*+/\*) (?: [^"`}-]++ | [}-] | "(?:[^"\\]++|\\.)*+" | `[^`]*+` )*?
+    ) ((?<=\s)-)? \}\}""",
+    re.DOTALL | re.VERBOSE,
+)
 WORD = re.compile(
     r"""\s*(?:
         (?P<text>"(?:[^"\\]|\\.)*"|`[^`]*`)
-      | (?P<number>-?\d+)
+      | (?P<number>-?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)?)
       | (?P<path>\$\w*(?:\.\w+)*|(?:\.\w+)+|\.)
       | (?P<name>\w+)
       | (?P<pipe>\|)
@@ -106,6 +114,8 @@ SOMETIMES: Mapping[str, Any] = {
 MAPS = (".Attributes", ".Config.Labels", ".Spec.Labels", ".NetworkSettings.Networks")
 #: Deeper than templates are nested by hand.
 DEPTH_MAX = 20
+#: Python refuses to read some thousands of them.
+DIGITS_MAX = 100
 #: The daemon fills in users' templates, whose variables must not fill its memory.
 VARIABLES_MAX, VARIABLE_CHARACTERS_MAX = 50, 1 << 20
 
@@ -177,15 +187,15 @@ class Template:
 def _tokenize(text: str) -> list[Text | str]:
     tokens: list[Text | str] = []
     position, trims = 0, False
-    for match in ACTION.finditer(text):
-        before = text[position : match.start()]
+    while (start := text.find("{{", position)) >= 0:
+        if (match := ACTION.match(text, start)) is None:
+            raise TemplateError("{{ without }}, or with a quote or comment that does not end")
+        before = text[position:start]
         before = before.lstrip() if trims else before
         tokens.append(Text(before.rstrip() if match[1] else before))
         tokens.append(match[2].strip())
         position, trims = match.end(), bool(match[3])
     rest = text[position:]
-    if "{{" in rest:
-        raise TemplateError("{{ without }}")
     tokens.append(Text(rest.lstrip() if trims else rest))
     return tokens
 
@@ -242,7 +252,9 @@ def _operand(kind: str, word: str) -> Operand:
     if kind == "text":
         return "literal", _unquote(word)
     if kind == "number":
-        return "literal", int(word)
+        if len(word) > DIGITS_MAX or math.isinf(float(word)):
+            raise TemplateError(f"{word[:40]} is too large a number")
+        return "literal", int(word) if word.lstrip("-").isdecimal() else float(word)
     if kind == "name" and word in ("true", "false"):
         return "literal", word == "true"
     return kind, word
@@ -323,7 +335,7 @@ def _evaluate(pipe: Pipe, dot: Any, scope: Scope) -> Any:
 def _call(name: str, function: Callable[..., Any], *arguments: Any) -> Any:
     try:
         return function(*arguments)
-    except (TypeError, ValueError, LookupError, AttributeError) as exc:
+    except (TypeError, ValueError, LookupError, AttributeError, OverflowError) as exc:
         raise TemplateError(f"{name}: {exc}") from None
 
 
@@ -358,6 +370,8 @@ def _field(value: Any, name: str) -> Any:
             return SOMETIMES[name]
         if name in ("Name", "Driver") and "Destination" in value:
             return ""  # of a container's mounts only volumes have them
+        if name == "Status" and "Mountpoint" in value:
+            return {}  # what a volume's driver has to say
         # Docker's client takes the names of Go's fields as well: ID, NanoCPUs, DNS, APIVersion.
         alike = [key for key in value if key.lower() == name.lower()]
         if name[0].isupper() and len(alike) == 1:
@@ -380,6 +394,8 @@ def _text(value: Any) -> str:
         return f"map[{inner}]"
     if isinstance(value, list | tuple):
         return "[" + " ".join(_text(item) for item in value) + "]"
+    if isinstance(value, float) and value.is_integer() and abs(value) < 1e21:
+        return str(int(value))  # as Go writes it
     return str(value)
 
 
@@ -422,23 +438,23 @@ def _first(*values: Any, wanted: bool) -> Any:
 
 
 def _printf(text: str, *values: Any) -> str:
-    """%s, %v, %t, %d, %q and %%, with Go's widths: `%-9.3s`. Raises ValueError for others."""
+    """%s, %v, %t, %d, %f, %q and %%, with Go's widths: `%-9.3s`. Raises ValueError for others."""
     text = re.sub(r"%(-?[\d.]*)[vt]", r"%\1s", text)
     shown = iter(values)
 
     def place(match: re.Match[str]) -> str:
         if match[0] == "%%":
             return "%"
-        if match[0][-1] not in "sdq":
-            raise ValueError(f"{match[0]!r} is not known; known are %s, %v, %t, %d, %q and %%")
+        if match[0][-1] not in "sdfq":
+            raise ValueError(f"{match[0]!r} is not known; known are %s, %v, %t, %d, %f, %q and %%")
         value = next(shown, "")
         if isinstance(value, Encoded):
             value = a2b_base64(value).decode(errors="replace")
         if match[0].endswith("q"):
             return json.dumps(_text(value), ensure_ascii=False)
-        return match[0] % (value if match[0].endswith("d") else _text(value))
+        return match[0] % (value if match[0][-1] in "df" else _text(value))
 
-    return re.sub(r"%(?:%|-?\d{0,3}(?:\.\d{1,3})?[sdq]|.?)", place, text)
+    return re.sub(r"%(?:%|-?\d{0,3}(?:\.\d{1,3})?[sdfq]|.?)", place, text)
 
 
 FUNCTIONS: dict[str, Callable[..., Any]] = {

@@ -54,6 +54,8 @@ def test_templates(shell: Shell) -> None:
     out(shell, "network create --subnet 10.7.0.0/24 yard")
     template = "{{range .IPAM.Config}}{{.Subnet}} {{.IPRange}}.{{end}}"
     assert out(shell, f"network inspect -f '{template}' yard") == "10.7.0.0/24 .\n"
+    out(shell, "volume create data")
+    assert out(shell, "volume inspect -f '{{.Status}}' data") == "map[]\n"
     assert out(shell, "version -f '{{.Client.Os}}'") == "linux\n"
 
 
