@@ -76,8 +76,9 @@ def tasks_options(function: F) -> F:
 
 
 def _parse_filter(text: str) -> tuple[str, str]:
+    """An empty one is none, as for `-f "$FILTER"` with Docker. A prune does not take it so."""
     key, separator, value = text.partition("=")
-    if not separator or not key:
+    if text and not (separator and key.strip()):
         raise ValueError(f"{text!r} is not a filter; write key=value, such as name=web")
     return key.strip().lower(), value.strip()
 
@@ -86,7 +87,8 @@ def filters_query(filters: tuple[tuple[str, str], ...]) -> dict[str, list[str]] 
     """The filters of flags as the API takes them."""
     query: dict[str, list[str]] = {}
     for key, value in filters:
-        query.setdefault(key, []).append(value)
+        if key:
+            query.setdefault(key, []).append(value)
     return query or None
 
 

@@ -206,16 +206,18 @@ def logs(
 
 
 def moment(text: str) -> str | None:
-    """A time as the API takes it; `10m` is ten minutes ago, and `0` the beginning of Unix time.
+    """A time as the API takes it; `10m` is ten minutes ago, `-10m` in ten minutes.
 
-    One without a zone is of the user's own, who may be elsewhere than the daemon.
+    `0` is the beginning of Unix time. One without a zone is of the user's own, who may be elsewhere
+    than the daemon.
     """
     if text in ("", "0"):
         return text or None
     from swarmlet.cli.parsing import NANOSECONDS, parse_duration
 
     try:
-        return f"{time.time() - parse_duration(text) / NANOSECONDS:.6f}"
+        ago = parse_duration(text.removeprefix("-")) / NANOSECONDS
+        return f"{time.time() + (ago if text.startswith('-') else -ago):.6f}"
     except ValueError:
         pass
     from swarmlet.docker.times import parse_moment

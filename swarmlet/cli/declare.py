@@ -24,13 +24,14 @@ class Parsed:
 
 
 class Choice:
-    """One of a few words."""
+    """One of a few words; with *or_empty* also "", which leaves the choice to the daemon."""
 
-    def __init__(self, *words: str) -> None:
+    def __init__(self, *words: str, or_empty: bool = False) -> None:
         self.words = words
+        self.or_empty = or_empty
 
     def read(self, text: str) -> str:
-        if text not in self.words:
+        if text not in self.words and (text or not self.or_empty):
             raise ValueError(text)
         return text
 

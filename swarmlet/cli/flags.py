@@ -134,7 +134,7 @@ SHARED = (
     Shared(SECURITY, "--sysctl", "Set a kernel parameter, such as net.core.somaxconn=1024.",
            PAIR, "HostConfig.Sysctls", "Sysctls", key=itself, rm_key=before_equals, is_map=True),
     Shared(SECURITY, "--userns", "User namespace: private (users of its own) or host.",
-           Choice("private", "host"), "HostConfig.UsernsMode", "Swarmlet.Userns"),
+           Choice("private", "host", or_empty=True), "HostConfig.UsernsMode", "Swarmlet.Userns"),
 
     Shared(HEALTH, "--health-cmd", "Command that checks the health, or a URL to request."),
     Shared(HEALTH, "--health-interval", "Time between two checks, such as 30s.",

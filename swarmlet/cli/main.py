@@ -108,7 +108,7 @@ def _type(kind: Any) -> Any:
         case declare.Parsed():
             return Parsed(kind)
         case declare.Choice():
-            return click.Choice(kind.words)
+            return ChoiceOrEmpty(kind) if kind.or_empty else click.Choice(kind.words)
         case declare.Between() if kind.kind is int:
             return click.IntRange(int(kind.low), None if kind.high is None else int(kind.high))
         case declare.Between():
@@ -116,6 +116,18 @@ def _type(kind: Any) -> Any:
         case declare.File():
             return click.File(kind.mode)
     return kind
+
+
+class ChoiceOrEmpty(ParamType):
+    """Click's choice, which also takes "" and does not name it in a refusal."""
+
+    name = "choice"
+
+    def __init__(self, kind: declare.Choice) -> None:
+        self._words = click.Choice(kind.words)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return value and self._words.convert(value, param, ctx)
 
 
 class Parsed(ParamType):

@@ -46,12 +46,13 @@ def parse_duration(text: str) -> int:
 
 
 def parse_cpus(text: str) -> int:
-    """`0.5` to billionths of a cpu."""
-    from decimal import Decimal, InvalidOperation
+    """`0.5` or `1/2` to billionths of a cpu."""
+    from decimal import Decimal
 
+    share, slash, parts = text.partition("/")
     try:
-        nano = Decimal(text) * NANOSECONDS
-    except InvalidOperation:
+        nano = Decimal(share) * NANOSECONDS / Decimal(parts if slash else 1)
+    except ArithmeticError:
         raise ValueError(f"{text!r} is not a number of CPUs; write for example 0.5") from None
     if not nano.is_finite() or not 0 <= nano < 1 << 63 or nano != int(nano):
         raise ValueError(f"{text!r} is not a number of CPUs; write for example 0.5")

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def _parse_filter(text: str) -> tuple[str, str]:
     """`label=a=b`, `label!=a`, `until=24h`."""
     key, separator, value = text.partition("=")
-    if not separator or not key:
+    if not separator or not key.strip():
         raise ValueError(f"{text!r} is not a filter; write until=24h or label=key=value")
     return key.strip().lower(), value.strip()
 

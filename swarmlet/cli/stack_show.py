@@ -35,7 +35,7 @@ def _services(app: App, stack: str, filters: Any = (), **query: Any) -> list[Any
     wanted = filters_query(filters) or {}
     labels = [*wanted.pop("label", []), f"{NAMESPACE}={stack}"]
     found: list[Any] = app.client.get("/services", filters={**wanted, "label": labels}, **query)
-    if not found and not filters:
+    if not found and not filters_query(filters):
         raise Failure(f"there is no stack {stack}; `swarmlet stack ls` lists them")
     return found
 

@@ -164,6 +164,10 @@ class Field:
     def texts(self) -> tuple[str, ...]:
         return tuple([item.text("") for item in self.items()])
 
+    def words(self) -> tuple[str, ...]:
+        """Return a list of texts, for which one may stand alone."""
+        return (self.text(),) if isinstance(self.value, str) else self.texts()
+
     def text_map(self) -> dict[str, str]:
         return {name: field.text("") for name, field in self.members().items()}
 

@@ -152,6 +152,7 @@ def two_hours_east() -> Iterator[None]:
         ("2026-01-02Z", 0),
         ("2026-01-02+05:00", -5),
         ("2026-01-02-05:00", 5),
+        ("-1h30m", 1.5),
     ],
 )
 def test_until_is_read_in_its_own_zone_or_the_daemons(text: str, hours: float) -> None:
@@ -164,6 +165,13 @@ def test_until_is_read_in_its_own_zone_or_the_daemons(text: str, hours: float) -
 def test_what_is_no_time_is_refused(text: str) -> None:
     with pytest.raises(ApiError, match="is not a time"):
         parse_until(text, MIDNIGHT)
+
+
+async def test_one_capability_needs_no_list(api: Api) -> None:
+    await add_image(api, "box")
+    await add(api, "containers", "new", HostConfig={"CapAdd": "NET_ADMIN", "CapDrop": "ALL"})
+    host = (await ask(api, "GET", "/containers/new/json"))["HostConfig"]
+    assert (host["CapAdd"], host["CapDrop"]) == (["NET_ADMIN"], ["ALL"])
 
 
 async def test_filters_of_containers(api: Api) -> None:
@@ -191,6 +199,7 @@ async def test_filters_of_containers(api: Api) -> None:
         ({"id": [ids["mid"][1:]]}, ""),
         ({"name": []}, "mid new old web"),
         ({"name": ["^[[:alpha:]][[:digit:]l]d$"]}, "old"),
+        ({"name": ["^[^[:space:]]+[[:punct:]]1"]}, "web"),
     )
     await check(
         api, "/containers/json", ({"status": ["exited"]}, "web"), ({"exited": ["3"]}, "web")

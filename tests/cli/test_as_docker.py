@@ -45,6 +45,16 @@ def test_lists(shell: Shell) -> None:
     assert [(one["Name"], one["Links"]) for one in volumes] == [("x9", "0"), ("x10", "0")]
 
 
+def test_an_empty_variable_of_a_script_says_nothing(shell: Shell) -> None:
+    out(shell, "volume create data")
+    assert out(shell, "volume ls -q -f ''") == "data\n"
+    for words in ("--name plain", "--name odd --tty=false"):  # the second line is click's to read
+        out(shell, f"service create -d --userns '' {words} busybox")
+    # It would remove all.
+    assert shell.type("swarmlet volume prune -af --filter ''")[0] == 2
+    assert shell.type("swarmlet volume prune -af --filter ' =x'")[0] == 2
+
+
 def test_templates(shell: Shell) -> None:
     Path("file").write_text("some text")
     out(shell, "config create site file")

@@ -52,7 +52,7 @@ def test_sizes(text: str, size: int) -> None:
 
 
 def test_cpus() -> None:
-    assert parse_cpus("0.5") == 500_000_000
+    assert parse_cpus("0.5") == parse_cpus("1/2") == 500_000_000
     assert parse_cpus("2") == 2_000_000_000
 
 
@@ -168,6 +168,7 @@ def test_moments_are_ages_or_times() -> None:
     assert moment("0") == "0"  # all that was ever written, where 0s is now
     assert moment("2026-12-19T17:00:00Z") == "2026-12-19T17:00:00Z"
     assert float(moment("0s") or 0) > 0
+    assert time.time() + 3600 <= float(moment("-61m") or 0)
 
 
 def test_a_moment_without_a_zone_is_the_users_own(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -107,9 +107,7 @@ def read_create(body: Any, identify: Callable[[str], str] = str) -> ContainerCon
 def read_command(fields: Fields, name: str) -> tuple[str, ...] | None:
     """A list, or one word; None: not said. `--entrypoint ""` comes as [""]."""
     value = fields.field(name)
-    if not value.is_given:
-        return None
-    return (value.text(),) if isinstance(value.value, str) else value.texts()
+    return value.words() if value.is_given else None
 
 
 def read_env(fields: Fields) -> tuple[str, ...]:

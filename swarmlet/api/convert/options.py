@@ -37,6 +37,7 @@ SIZE = Form(lambda fields, name: fields.integer(name, least=0), int)
 TEXTS = Form(Fields.texts, list)
 #: What Docker shows as null where nothing was given.
 TEXTS_OR_NULL = Form(Fields.texts, lambda texts: list(texts) or None)
+WORDS_OR_NULL = Form(lambda fields, name: fields.field(name).words(), TEXTS_OR_NULL.write)
 MAP = Form(Fields.text_map, dict)
 MAP_OR_NULL = Form(Fields.text_map, lambda values: dict(values) or None)
 ULIMITS = Form(
@@ -69,8 +70,8 @@ SHARED = (
     Shared("dns_search", TEXTS, "DNSConfig.Search", "HostConfig.DnsSearch"),
     Shared("dns_options", TEXTS, "DNSConfig.Options", "HostConfig.DnsOptions"),
     Shared("sysctls", MAP_OR_NULL, "Sysctls", "HostConfig.Sysctls"),
-    Shared("capabilities_add", TEXTS_OR_NULL, "CapabilityAdd", "HostConfig.CapAdd"),
-    Shared("capabilities_drop", TEXTS_OR_NULL, "CapabilityDrop", "HostConfig.CapDrop"),
+    Shared("capabilities_add", WORDS_OR_NULL, "CapabilityAdd", "HostConfig.CapAdd"),
+    Shared("capabilities_drop", WORDS_OR_NULL, "CapabilityDrop", "HostConfig.CapDrop"),
     Shared("ulimits", ULIMITS, "Ulimits", "HostConfig.Ulimits"),
     Shared("oom_score_adj", INTEGER, "OomScoreAdj", "HostConfig.OomScoreAdj"),
     Shared("shm_bytes", SIZE, "Swarmlet.ShmSize", "HostConfig.ShmSize"),

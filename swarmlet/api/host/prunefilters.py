@@ -37,13 +37,14 @@ def may_prune(filters: Filters, labels: Mapping[str, str], created_at: float) ->
 
 
 def parse_until(text: str, now: float) -> float:
-    """A time, or how long ago: `24h`, `2026-01-02T03:04:05`, seconds since 1970.
+    """A time, or how long ago: `24h`, `-1h`, `2026-01-02T03:04:05`, seconds since 1970.
 
     As with Docker, a time without a zone is of the daemon's.
     """
     parts = list(_DURATION.finditer(text))
-    if parts and "".join(part.group() for part in parts) == text:
-        return now - sum(float(part[1]) * _SECONDS[part[2]] for part in parts)
+    if parts and "".join(part.group() for part in parts) == text.removeprefix("-"):
+        ago = sum(float(part[1]) * _SECONDS[part[2]] for part in parts)
+        return now + ago if text.startswith("-") else now - ago
     try:
         return parse_timestamp(text, "until", zone=None)
     except SpecError as exc:
