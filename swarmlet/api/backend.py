@@ -171,6 +171,9 @@ class Event:
 class Events(Protocol):
     """The events of this host as they happen, and the latest past ones."""
 
+    @property
+    def listeners(self) -> int: ...
+
     def past(self, since: float, until: float) -> tuple[Event, ...]: ...
 
     def subscribe(self) -> AbstractAsyncContextManager[trio.MemoryReceiveChannel[Event]]: ...

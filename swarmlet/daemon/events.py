@@ -42,6 +42,10 @@ class EventBus:
         self._listeners: set[trio.MemorySendChannel[Event]] = set()
         self._past: deque[Event] = deque(maxlen=PAST_MAX)
 
+    @property
+    def listeners(self) -> int:
+        return len(self._listeners)
+
     def past(self, since: float, until: float) -> tuple[Event, ...]:
         """What happened between two times, as far as it is remembered."""
         return tuple(event for event in self._past if since <= event.at <= until)

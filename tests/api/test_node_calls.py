@@ -87,6 +87,10 @@ async def test_what_scripts_ask_of_the_engine(api: Api) -> None:
     engine, own = (await api.call("GET", "/version")).json["Components"]
     assert (engine["Name"], own["Name"]) == ("Engine", "swarmlet")
     assert {"ApiVersion", "Arch", "KernelVersion", "MinAPIVersion"} <= engine["Details"].keys()
+    assert engine["Details"]["BuildTime"].endswith("Z")
+    async with api.fake.nodes[H1].events.subscribe():
+        info = (await api.call("GET", "/info")).json
+    assert min(info["NFd"], info["NGoroutines"], info["NEventsListener"]) > 0
     status = api.fake.nodes[H1].status
     api.fake.nodes[H1].status = dataclasses.replace(status, node_id=NO_NODE)
     id_ = (await api.call("GET", "/info")).json["ID"]

@@ -94,10 +94,11 @@ async def version(call: Call) -> Answer:
     newest, oldest = "{}.{}".format(*API_VERSION), "{}.{}".format(*API_VERSION_MIN)
     uname = os.uname()
     architecture = ARCHITECTURES.get(uname.machine, uname.machine)
+    built = _installed_at()
     details = {
         "ApiVersion": newest,
         "Arch": architecture,
-        "BuildTime": "",
+        "BuildTime": built,
         "Experimental": "false",
         "GitCommit": "",
         "GoVersion": "",
@@ -121,9 +122,25 @@ async def version(call: Call) -> Answer:
             "Os": "linux",
             "Arch": architecture,
             "KernelVersion": uname.release,
-            "BuildTime": "",
+            "BuildTime": built,
         }
     )
+
+
+def _installed_at() -> str:
+    """Nothing is built, and clients read a time there: that of this file is the nearest to it."""
+    try:
+        return timestamp(os.stat(__file__).st_mtime)
+    except OSError:  # an upgrade is under way
+        return timestamp(0)
+
+
+def _open_files() -> int:
+    """Of the daemon; -1, as with Docker, if there is none left to count them with."""
+    try:
+        return len(os.listdir("/proc/self/fd")) - 1
+    except OSError:
+        return -1
 
 
 async def info(call: Call) -> Answer:
@@ -152,9 +169,9 @@ async def info(call: Call) -> Answer:
         "BridgeNfIp6tables": True,
         "OomKillDisable": False,
         "Debug": False,
-        "NGoroutines": 0,
-        "NFd": 0,
-        "NEventsListener": 0,
+        "NGoroutines": trio.lowlevel.current_statistics().tasks_living,
+        "NFd": await trio.to_thread.run_sync(_open_files),
+        "NEventsListener": node.events.listeners,
         "SystemTime": timestamp(time.time()),
         "LoggingDriver": "json-file",
         "CgroupDriver": "cgroupfs",
