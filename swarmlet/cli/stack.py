@@ -9,13 +9,13 @@ import os
 from typing import TYPE_CHECKING, Any
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
-from swarmlet.cli.declare import argument, command, option, pass_app, refused_flag
+from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.deploying import Deployment, deploy_options, show_changes, survey
 from swarmlet.cli.payloads import read_content
 from swarmlet.stack.compose import Stack, write_stack
 from swarmlet.stack.loading import Project, Sources, load
 from swarmlet.stack.tree import Findings, Unreadable
-from swarmlet.stack.variables import escaped
+from swarmlet.stack.variables import escaped, unfilled
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -90,8 +90,8 @@ def diff(
 
 @command()
 @_files_options
-@refused_flag("--skip-interpolation", reason="variables are part of the file; set them")
-def config(files: tuple[str, ...], profiles: tuple[str, ...]) -> None:
+@option("--skip-interpolation", is_flag=True, help="Leave the variables as they are written.")
+def config(files: tuple[str, ...], profiles: tuple[str, ...], skip_interpolation: bool) -> None:
     """Show the Compose files as one, with all variables filled in, or what is wrong with them.
 
     swarmlet stack config -c compose.yaml -c production.yaml
@@ -99,10 +99,12 @@ def config(files: tuple[str, ...], profiles: tuple[str, ...]) -> None:
     from swarmlet.stack.yamltext import write_documents
 
     findings = Findings()
-    project = _load(files, profiles, findings)
-    write_stack(project.name or "stack", project, findings)
+    project = _load(files, profiles, findings, fills=not skip_interpolation)
+    if not skip_interpolation:  # else the values are not known yet
+        write_stack(project.name or "stack", project, findings)
     _tell(findings)
-    document = escaped(project.tree)  # so that it can be deployed
+    # So that it can be deployed:
+    document = unfilled(project.tree) if skip_interpolation else escaped(project.tree)
     emit(write_documents(document).rstrip())
 
 
@@ -117,10 +119,15 @@ def _read(name: str | None, files: tuple[str, ...], profiles: tuple[str, ...]) -
 
 
 def _load(
-    files: tuple[str, ...], profiles: tuple[str, ...], findings: Findings, name: str = ""
+    files: tuple[str, ...],
+    profiles: tuple[str, ...],
+    findings: Findings,
+    name: str = "",
+    *,
+    fills: bool = True,
 ) -> Project:
     variables = {"COMPOSE_PROJECT_NAME": name} if name else {}
-    sources = Sources(_read_file, {**variables, **os.environ}, os.getcwd())
+    sources = Sources(_read_file, {**variables, **os.environ}, os.getcwd(), fills)
     try:
         return load(files or _find_files(), sources, findings, profiles)
     except Unreadable as exc:

@@ -42,6 +42,8 @@ class Sources:
     variables: Mapping[str, str] = field(default_factory=dict)
     #: where the paths on the command line begin
     directory: str = "/"
+    #: whether the values of variables are put in
+    fills: bool = True
 
     def join(self, folder: str, *env_files: str, wanted: bool) -> Sources:
         """Add the variables of files; those of the process take precedence. Raises Unreadable.
@@ -115,7 +117,7 @@ class _Loader:
         return merged
 
     def _folder(self, path: str, sources: Sources) -> Folder:
-        return Folder(path, sources.variables.get("HOME", ""), self.mounted)
+        return Folder(path, sources.variables.get("HOME", ""), self.mounted, sources.fills)
 
     def _read(self, path: str, folder: str, sources: Sources) -> Map:
         """One file by itself: checked, and in long forms."""
@@ -130,7 +132,8 @@ class _Loader:
             raise Unreadable(Place(path, 1), "must be a map that begins with `services:`")
         # Findings of this file alone tell whether its values have the forms that follow relies on.
         own = Findings()
-        tree = interpolate(tree, sources.variables, own)
+        if sources.fills:
+            tree = interpolate(tree, sources.variables, own)
         is_whole = not own.refusals
         if not (check(tree, own) and is_whole):
             for finding in own.refusals[:-1]:

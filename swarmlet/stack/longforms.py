@@ -27,16 +27,21 @@ LISTS = ("dns", "dns_search", "tmpfs", "env_file", "label_file")
 class Folder:
     """Where the relative paths of a file begin, and the user's own folder for ~.
 
-    *mounted* takes what services mount by such paths: only this host has it.
+    *mounted* takes what services mount by such paths: only this host has it. In a file that is not
+    *filled* a text with variables stays as it is: what it means is not known yet.
     """
 
-    def __init__(self, path: str, home: str, mounted: set[str]) -> None:
+    def __init__(self, path: str, home: str, mounted: set[str], filled: bool = True) -> None:
         self.path = path
         self.home = home
         self.mounted = mounted
+        self.filled = filled
+
+    def is_open(self, value: Any) -> bool:
+        return not self.filled and isinstance(value, str) and "$" in value
 
     def join(self, path: str) -> str:
-        if REMOTE.match(path):
+        if REMOTE.match(path) or self.is_open(path[:1]):
             return path
         if self.home and (path == "~" or path.startswith("~/")):
             path = self.home + path[1:]
@@ -120,11 +125,13 @@ def _as_keys(value: Any, place: Place, default: Callable[[], Any] = lambda: None
     return made
 
 
-def _ports(value: Items, spot: Spot, _: Folder) -> Items:
+def _ports(value: Items, spot: Spot, folder: Folder) -> Items:
     spots = iter(list(spot.each()))
 
     def change(one: Any, place: Place) -> list[Any]:
         at = next(spots)
+        if folder.is_open(one.get("published") if isinstance(one, Map) else one):
+            return [one]
         if isinstance(one, Map):
             return _port_range(one, place, at)
         # Docker's words for a port: 8080:80 with a protocol, and nothing of --publish's long form.
@@ -159,6 +166,8 @@ def _volumes(value: Items, spot: Spot, folder: Folder) -> Items:
 
     def change(one: Any, place: Place) -> list[Any]:
         at = next(spots)
+        if folder.is_open(one):
+            return [one]
         volume = one if isinstance(one, Map) else _short_volume(text_of(one), place, at)
         source = volume.get("source")
         if volume.get("type") == "bind" and isinstance(source, str):

@@ -24,10 +24,6 @@ def _target(one: Mapping[str, Any]) -> Any:
     return one.get("target") or one.get("source")
 
 
-def _itself(one: Any) -> Any:
-    return one if isinstance(one, Map) else text_of(one)
-
-
 #: List -> which of its entries are the same thing; texts are the same as they are.
 SAME: dict[str, Callable[[Any], Any]] = {
     "ports": _port,
@@ -72,12 +68,12 @@ def _joined(base: Map, over: Map, path: Path) -> Map:
 
 
 def _merge_lists(base: Items, over: Items, name: str) -> Items:
-    same = SAME.get(name, _itself)
+    same = SAME.get(name, lambda one: one)
     made = Items(place=base.place)
     keys: list[Any] = []
     for items in (base, over):
         for value, place in items.placed():
-            key = same(value)
+            key = same(value) if isinstance(value, Map) else text_of(value)
             if key in keys:
                 number = keys.index(key)
                 made[number], made.places[number] = value, place

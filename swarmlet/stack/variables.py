@@ -6,13 +6,15 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from swarmlet.stack.tree import Findings, Items, Map, Path, Place, Spot
+from swarmlet.stack.tree import Findings, Items, Map, Path, Place, Spot, text_of
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 OPERATORS = (":-", ":?", ":+", "-", "?", "+")
 KEY = re.compile(r"(?:export[ \t]+)?([\w.\-\[\]]+)[ \t]*(?:([=:])[ \t]*|(?=\n|\Z))")
 ESCAPES = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 ESCAPE = re.compile(r"\\([abfnrtv\"\\$]|0[0-7]{0,3})")
+#: Maps that a file may have as lists, of `KEY=value` or of names.
+WERE_LISTS = ("environment", "labels", "annotations", "sysctls", "args", "networks")
 
 
 class Missing(ValueError):
@@ -186,3 +188,15 @@ def escaped(value: Any) -> Any:
     if isinstance(value, list):
         return [escaped(one) for one in value]
     return value.replace("$", "$$") if isinstance(value, str) else value
+
+
+def unfilled(value: Any, name: str = "") -> Any:
+    """A document whose variables can be filled in later: keys that have some are a list again."""
+    if isinstance(value, list):
+        return [unfilled(one) for one in value]
+    if not isinstance(value, dict):
+        return value
+    is_flat = not any(isinstance(one, dict | list) for one in value.values())
+    if name in WERE_LISTS and is_flat and any("$" in key for key in value):
+        return [key if one is None else f"{key}={text_of(one)}" for key, one in value.items()]
+    return {key: unfilled(one, key) for key, one in value.items()}

@@ -290,6 +290,26 @@ def test_config_shows_numbers_as_they_are_written(shell: Shell) -> None:
     assert [line.strip() for line in shown.splitlines()[-len(values) :]] == values
 
 
+def test_variables_can_be_left_for_later(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    Path("compose.yaml").write_text("""services:
+      web:
+        image: a:${TAG:?which}
+        command: echo $$HOME
+        ports: ["${PORT:-80}:80", {target: 81, published: "${OTHER:-81}"}]
+        volumes: ["$DATA:/data", {type: bind, source: $DATA, target: /more}]
+        labels: ["route.${TAG}=yes"]
+        deploy: {replicas: "${COUNT:-2}"}""")
+    Path("compose.override.yaml").write_text("services: {web: {ports: ['90:90'], volumes: [/x]}}")
+    code, merged, _ = shell.type("swarmlet stack config --skip-interpolation")
+    assert (code, "${TAG:?which}" in merged) == (0, True)
+    Path("merged.yaml").write_text(merged)
+    monkeypatch.setenv("TAG", "1")
+    monkeypatch.setenv("DATA", "/srv")
+    wanted = shell.type("swarmlet stack config")
+    assert wanted[0] == 0
+    assert shell.type("swarmlet stack config -c merged.yaml") == wanted
+
+
 def test_a_file_that_was_emptied_is_not_passed_over(shell: Shell) -> None:
     text = "{services: {web: {image: a}}, configs: {c: {file: f}}, secrets: {s: {file: f}}}"
     Path("f").write_text("bob")
