@@ -189,7 +189,7 @@ def _bounded(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 #: Go's own, as in Docker's services.
-_BUILT_IN = "and or not eq ne lt le gt ge index len slice print println printf"
+_BUILT_IN = "and or not eq ne lt le gt ge index len slice print println printf html urlquery"
 SERVICE_FUNCTIONS: Functions = {
     **{name: _bounded(FUNCTIONS[name]) for name in _BUILT_IN.split()},
     "join": _bounded(lambda separator, *texts: separator.join(texts)),

@@ -13,6 +13,8 @@ For `--format`, and in services: environment, host name, mounts, secrets and con
     {{with .Spec}}...{{end}}               {{range $key, $value := .Labels}}...{{end}}
     {{(index .Ports "80/tcp").HostPort}}   parentheses
     {{$name := .Name}} {{$name = "x"}}     variables, known up to the {{end}} of their block
+    {{break}} {{continue}}                 within a range
+    {{urlquery .Name}} {{html .Name}}      for a URL, for a page
     {{/* a comment */}}
     {{- ... -}}                            trims the white space beside it
 
@@ -27,7 +29,8 @@ import math
 import re
 from binascii import a2b_base64
 from collections import ChainMap
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
+from itertools import pairwise
 from typing import Any, TypeAlias
 
 from swarmlet.quickclass import dataclass
@@ -61,6 +64,11 @@ class Assign:
 
 
 @dataclass(frozen=True, slots=True)
+class Jump:
+    keyword: str  # break or continue
+
+
+@dataclass(frozen=True, slots=True)
 class Block:
     """if, range or with."""
 
@@ -71,7 +79,7 @@ class Block:
     otherwise: tuple[Part, ...]
 
 
-Part: TypeAlias = Text | Show | Assign | Block
+Part: TypeAlias = Text | Show | Assign | Jump | Block
 #: A word of an action: a literal, a path into "." or a variable, or a pipe and a path into that.
 Operand: TypeAlias = tuple[str, Any]
 Pipe: TypeAlias = tuple[tuple[Operand, ...], ...]
@@ -101,7 +109,13 @@ WORD = re.compile(
 )
 SETS = re.compile(r"\s*\$(\w+)(?:\s*,\s*\$(\w+))?\s*:=")
 ASSIGNS = re.compile(r"\$(\w+)\s*(:?)=")
+KEYWORD = re.compile(r"(if|range|with|else\s+if|else)\b\s*")
+ESCAPE = re.compile(
+    r"\\(?:x([0-7][0-9a-fA-F])|u(?![dD][89a-fA-F])([0-9a-fA-F]{4})|(0[0-7]{2})|(.))"
+)
 ESCAPES = {"t": "\t", "n": "\n", "r": "\r"}
+CONSTANTS = {"true": True, "false": False, "nil": None}
+IN_PAGES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&#34;", "'": "&#39;"})
 #: What a document has only if there is something to say: `{{if .State.Health}}` asks whether.
 #: With what stands for it then.
 SOMETIMES: Mapping[str, Any] = {
@@ -125,7 +139,7 @@ class Template:
         """*functions* may be used in it, else FUNCTIONS. Raises TemplateError."""
         self._functions = FUNCTIONS if functions is None else functions
         self._tokens = _tokenize(text)
-        self._position = self._variables = 0
+        self._position = self._variables = self._ranges = 0
         self._parts, ending = self._parse(0)
         if ending:
             raise TemplateError(f"{{{{{ending}}}}} ends nothing")
@@ -150,11 +164,15 @@ class Template:
             if isinstance(token, Text):
                 parts.append(token)
                 continue
-            keyword, _, rest = token.partition(" ")
-            if token in ("end", "else") or keyword == "else":
+            keyword, rest = _split_keyword(token)
+            if token == "end" or keyword.startswith("else"):
                 return tuple(parts), token
-            if keyword in ("if", "range", "with"):
+            if keyword:
                 parts.append(self._parse_block(keyword, rest, depth))
+            elif token in ("break", "continue"):
+                if not self._ranges:
+                    raise TemplateError(f"{{{{{token}}}}} is in no range")
+                parts.append(Jump(token))
             elif (match := ASSIGNS.match(token)) is not None:
                 self._variables += bool(match[2])
                 if self._variables > VARIABLES_MAX:
@@ -171,17 +189,26 @@ class Template:
             names = tuple(name for name in match.groups() if name)
             rest = rest[match.end() :]
         pipe = _parse_pipe(rest, self._functions)
+        self._ranges += keyword == "range"
         body, ending = self._parse(depth + 1)
+        self._ranges -= keyword == "range"
         otherwise: tuple[Part, ...] = ()
+        following, condition = _split_keyword(ending)
         if ending == "else":
             otherwise, ending = self._parse(depth + 1)
-        elif ending.startswith("else if "):
+        elif following == "else if":
             # It ends with the same {{end}}.
-            otherwise = (self._parse_block("if", ending.removeprefix("else if "), depth + 1),)
+            otherwise = (self._parse_block("if", condition, depth + 1),)
             ending = "end"
         if ending != "end":
             raise TemplateError(f"{{{{{keyword}}}}} has no {{{{end}}}}")
         return Block(keyword, names, pipe, body, otherwise)
+
+
+def _split_keyword(action: str) -> tuple[str, str]:
+    """The keyword that begins *action*, or "", and what follows: `if(eq 1 1)` needs no blank."""
+    match = KEYWORD.match(action)
+    return (" ".join(match[1].split()), action[match.end() :]) if match else ("", action)
 
 
 def _tokenize(text: str) -> list[Text | str]:
@@ -255,21 +282,32 @@ def _operand(kind: str, word: str) -> Operand:
         if len(word) > DIGITS_MAX or math.isinf(float(word)):
             raise TemplateError(f"{word[:40]} is too large a number")
         return "literal", int(word) if word.lstrip("-").isdecimal() else float(word)
-    if kind == "name" and word in ("true", "false"):
-        return "literal", word == "true"
+    if kind == "name" and word in CONSTANTS:
+        return "literal", CONSTANTS[word]
     return kind, word
 
 
 def _unquote(word: str) -> str:
     if word.startswith("`"):
         return word[1:-1]
-    return re.sub(r"\\(.)", lambda match: ESCAPES.get(match[1], match[1]), word[1:-1])
+    return ESCAPE.sub(_unescape, word[1:-1])
 
 
-def _render(parts: tuple[Part, ...], dot: Any, scope: Scope) -> Iterator[str]:
+def _unescape(match: re.Match[str]) -> str:
+    byte, point, octal, sign = match.groups()
+    if sign:
+        return ESCAPES.get(sign, sign)
+    return chr(int(octal, 8) if octal else int(byte or point, 16))
+
+
+def _render(parts: tuple[Part, ...], dot: Any, scope: Scope) -> Generator[str, None, str]:
+    """Returns the keyword of the Jump that has ended it early, if any."""
     scope = scope.new_child()
     for part in parts:
+        jump = ""
         match part:
+            case Jump(keyword):
+                jump = keyword
             case Text(text):
                 yield text
             case Show(pipe):
@@ -286,17 +324,21 @@ def _render(parts: tuple[Part, ...], dot: Any, scope: Scope) -> Iterator[str]:
                 items = _items(_evaluate(pipe, dot, scope))
                 for key, item in items:
                     yield ""
-                    yield from _render(body, item, _set(scope, names, key, item))
+                    if (yield from _render(body, item, _set(scope, names, key, item))) == "break":
+                        break
                 if not items:
-                    yield from _render(otherwise, dot, scope)
+                    jump = yield from _render(otherwise, dot, scope)
             case Block(keyword, names, pipe, body, otherwise):
                 yield ""
                 value = _evaluate(pipe, dot, scope)
                 inner = _set(scope, names[:1], None, value)
                 if value:
-                    yield from _render(body, value if keyword == "with" else dot, inner)
+                    jump = yield from _render(body, value if keyword == "with" else dot, inner)
                 else:
-                    yield from _render(otherwise, dot, inner)
+                    jump = yield from _render(otherwise, dot, inner)
+        if jump:
+            return jump
+    return ""
 
 
 def _items(value: Any) -> list[tuple[Any, Any]]:
@@ -319,7 +361,13 @@ def _evaluate(pipe: Pipe, dot: Any, scope: Scope) -> Any:
     values: list[Any] = []  # what the pipe hands to the next command, as its last argument
     for command in pipe:
         (kind, word), *rest = command
-        arguments = [_value(operand, dot, scope) for operand in rest]
+        # `and .Args (index .Args 0)`: what follows the answer is not looked at.
+        decisive = {"and": False, "or": True}.get(word[0]) if kind == "function" else None
+        arguments = []
+        for operand in rest:
+            arguments.append(_value(operand, dot, scope))
+            if bool(arguments[-1]) is decisive:
+                break
         if kind == "function":
             values = [_call(*word, *arguments, *values)]
         else:
@@ -416,7 +464,9 @@ def _truncate(value: Any, length: int) -> str:
 
 def _index(value: Any, *keys: Any) -> Any:
     for key in keys:
-        value = value[key] if not isinstance(value, Mapping) else value.get(key, "")
+        if value is None and isinstance(key, str):
+            value = {}  # JSON has null for a map that Go never filled
+        value = value.get(key, "") if isinstance(value, Mapping) else value[key]
     return value
 
 
@@ -430,6 +480,24 @@ def _slice(value: Any, first: int = 0, end: int | None = None) -> Any:
 def _pad(value: Any, before: int, behind: int) -> str:
     text = _text(value)
     return f"{' ' * before}{text}{' ' * behind}" if text else ""
+
+
+def _print(*values: Any) -> str:
+    """A blank stands between two values of which neither is a text."""
+    made = [_text(value) for value in values[:1]]
+    for before, value in pairwise(values):
+        made += ("" if isinstance(before, str) or isinstance(value, str) else " ", _text(value))
+    return "".join(made)
+
+
+def _title(value: Any) -> str:
+    return re.sub(r"\b\w", lambda first: first[0].upper(), _text(value))
+
+
+def _urlquery(*values: Any) -> str:
+    from urllib.parse import quote_plus  # few templates need it
+
+    return quote_plus(_print(*values), errors="surrogateescape")
 
 
 def _first(*values: Any, wanted: bool) -> Any:
@@ -457,7 +525,8 @@ def _printf(text: str, *values: Any) -> str:
     return re.sub(r"%(?:%|-?\d{0,3}(?:\.\d{1,3})?[sdfq]|.?)", place, text)
 
 
-FUNCTIONS: dict[str, Callable[..., Any]] = {
+#: As Callable[..., Any], mypy cannot infer the lambdas of this table.
+FUNCTIONS: dict[str, Any] = {
     "and": lambda *values: _first(*values, wanted=False),
     "or": lambda *values: _first(*values, wanted=True),
     "ge": lambda left, right: left >= right,
@@ -466,19 +535,21 @@ FUNCTIONS: dict[str, Callable[..., Any]] = {
     "lt": lambda left, right: left < right,
     "printf": _printf,
     "eq": lambda left, *rights: any(left == right for right in rights),
+    "html": lambda *values: _print(*values).translate(IN_PAGES),
     "index": _index,
-    "join": lambda items, separator: separator.join(_text(item) for item in items),
+    "join": lambda items, separator: separator.join(_text(item) for item in items or ()),
     "json": _json,
-    "len": len,
+    "len": lambda value: 0 if value is None else len(value),
     "lower": lambda value: _text(value).lower(),
     "ne": lambda left, right: left != right,
     "not": lambda value: not value,
     "pad": _pad,
-    "print": lambda *values: "".join(_text(value) for value in values),
+    "print": _print,
     "println": lambda *values: " ".join(_text(value) for value in values) + "\n",
     "slice": _slice,
     "split": lambda text, separator: text.split(separator),
-    "title": lambda value: _text(value).title(),
+    "title": _title,
     "truncate": _truncate,
     "upper": lambda value: _text(value).upper(),
+    "urlquery": _urlquery,
 }
