@@ -19,7 +19,7 @@ For `--format`, and in services: environment, host name, mounts, secrets and con
     {{- ... -}}                            trims the white space beside it
 
 What is not in this list raises TemplateError, as does a field that does not exist, unless it is
-one that documents have at times (SOMETIMES, MAPS).
+one that documents have at times (SOMETIMES, BESIDE, MAPS, ENDPOINTS).
 """
 
 from __future__ import annotations
@@ -123,9 +123,32 @@ SOMETIMES: Mapping[str, Any] = {
     **dict.fromkeys(("Templating", "UsageData", "Peers", "SizeRootFs", "SizeRw")),
     **dict.fromkeys(("Gateway", "IPRange"), ""),
     "AuxiliaryAddresses": {},
+    # Of services, tasks and nodes.
+    **dict.fromkeys(("UpdateStatus", "PreviousSpec", "JobStatus", "ServiceStatus")),
+    **dict.fromkeys(("Replicated", "Global", "ReplicatedJob", "GlobalJob")),
+    **dict.fromkeys(("UpdateConfig", "RollbackConfig", "LogDriver", "CompletedAt")),
+    **dict.fromkeys(("ManagerStatus", "ContainerStatus")),
+    **dict.fromkeys(("Message", "Err", "NodeID"), ""),
+    **dict.fromkeys(("VirtualIPs", "NetworksAttachments", "Constraints", "Preferences"), ()),
+    "Leader": False,
+    "Slot": 0,
+}
+#: The same for names that stay mistakes elsewhere, by a field that such a document always has.
+BESIDE: Mapping[str, Mapping[str, Any]] = {
+    "Destination": {"Name": "", "Driver": ""},  # of a container's mounts only volumes have them
+    "Mountpoint": {"Status": {}},  # what a volume's driver has to say
+    "Availability": {"Name": ""},
+    "ForceUpdate": {"Networks": ()},
+    "StopGracePeriod": {
+        **dict.fromkeys(("Command", "Args", "Env", "Hosts", "Secrets", "Configs"), ()),
+        **dict.fromkeys(("User", "Dir", "Hostname"), ""),
+        "Labels": {},
+    },
 }
 #: Where each document has other keys: `{{if .Config.Labels.backup}}` asks for one.
 MAPS = (".Attributes", ".Config.Labels", ".Spec.Labels", ".NetworkSettings.Networks")
+#: Of which a service has `Ports` only if it publishes some.
+ENDPOINTS = (".Endpoint", ".Endpoint.Spec", ".EndpointSpec", ".PortStatus")
 #: Deeper than templates are nested by hand.
 DEPTH_MAX = 20
 #: Python refuses to read some thousands of them.
@@ -405,7 +428,10 @@ def _value(operand: Operand, dot: Any, scope: Scope) -> Any:
     walked = ""
     for name in filter(None, path.split(".")):
         is_map = walked.endswith(MAPS) and isinstance(value, Mapping)
-        value = value.get(name) if is_map else _field(value, name)
+        if name == "Ports" and walked.endswith(ENDPOINTS) and isinstance(value, Mapping):
+            value = value.get(name, ())
+        else:
+            value = value.get(name) if is_map else _field(value, name)
         walked += f".{name}"
     return value
 
@@ -416,10 +442,9 @@ def _field(value: Any, name: str) -> Any:
             return value[name]
         if name in SOMETIMES:
             return SOMETIMES[name]
-        if name in ("Name", "Driver") and "Destination" in value:
-            return ""  # of a container's mounts only volumes have them
-        if name == "Status" and "Mountpoint" in value:
-            return {}  # what a volume's driver has to say
+        for sign, absent in BESIDE.items():
+            if name in absent and sign in value:
+                return absent[name]
         # Docker's client takes the names of Go's fields as well: ID, NanoCPUs, DNS, APIVersion.
         alike = [key for key in value if key.lower() == name.lower()]
         if name[0].isupper() and len(alike) == 1:

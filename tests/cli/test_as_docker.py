@@ -55,6 +55,18 @@ def test_an_empty_variable_of_a_script_says_nothing(shell: Shell) -> None:
     assert shell.type("swarmlet volume prune -af --filter ' =x'")[0] == 2
 
 
+def test_templates_may_ask_for_what_a_swarms_object_lacks(shell: Shell) -> None:
+    out(shell, "service create -d --name web --mode global busybox")
+    template = (
+        "{{if or .UpdateStatus .Spec.Mode.Replicated .Spec.TaskTemplate.Networks}}?{{end}}"
+        "{{.Endpoint.Ports}}{{.Spec.TaskTemplate.ContainerSpec.Env}}"
+    )
+    assert out(shell, f"service inspect -f '{template}' web") == "[][]\n"
+    template = "{{.Spec.Name}}{{if .ManagerStatus}}{{.ManagerStatus.Leader}}{{else}}worker{{end}}"
+    assert out(shell, f"node inspect -f '{template}' h1 h2 h3") == "true\nfalse\nworker\n"
+    assert shell.type("swarmlet service inspect -f '{{.Env}}' web")[0] == 1
+
+
 def test_templates(shell: Shell) -> None:
     Path("file").write_text("some text")
     out(shell, "config create site file")
