@@ -106,6 +106,9 @@ async def test_the_last_manager_goes_on_alone_and_the_others_come_back() -> None
         h4.pause()
         assert "swarm join --token" in (await h2.run(*anew, f"{h2.address}:2377")).stdout
         await voters(h2, 1)
+        # A script that says it to be sure goes on, too.
+        assert "swarm join --token" in (await h2.run(*anew, h2.address)).stdout
+        await voters(h2, 1)
 
 
 async def test_a_manager_whose_log_is_gone_says_so_and_begins_anew() -> None:

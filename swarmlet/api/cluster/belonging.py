@@ -22,7 +22,10 @@ async def init_swarm(call: Call) -> Answer:
     here = call.node.status
     if request.recovers and here.in_swarm:
         _refuse_moving(here, request.advertise)
-        await call.node.recovery.recover(force=False)
+        # Docker's manual has it after a restore, and when one of two managers is lost. Here such
+        # a manager leads by its own vote, so no majority can stay behind as a second swarm.
+        raft = call.node.recovery.state()
+        await call.node.recovery.recover(force=raft.role == "leader" and raft.voters == 1)
         return json_response(here.node_id)
     _refuse_second(here, "init")
     check_defaults(request.spec)
