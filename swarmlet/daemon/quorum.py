@@ -41,8 +41,16 @@ def why_no_leader(manager: Manager | None, alive: Callable[[], Collection[NodeId
         return "no manager leads just now, as far as this node knows; try again in a moment"
     if manager.status is None:
         return f"no manager leads just now, and this one takes no part: {manager.fault}"
-    missing = missing_quorum(manager, alive)
-    return missing or "no manager leads just now: they are electing one; try again in a moment"
+    if missing := missing_quorum(manager, alive):
+        return missing
+    cluster = manager.store.state.cluster
+    # Gossip hears a locked manager as any other, so it is not missed.
+    if cluster is not None and cluster.spec.autolock:
+        return (
+            "no manager leads just now. Those that were restarted have no vote until "
+            "`swarmlet unlock` is run on each; if none is locked, try again in a moment"
+        )
+    return "no manager leads just now: they are electing one; try again in a moment"
 
 
 def missing_quorum(manager: Manager | None, alive: Callable[[], Collection[NodeId]]) -> str:
