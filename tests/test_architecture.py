@@ -324,6 +324,7 @@ PURE = {
     "swarmlet/cli/parsing.py",
     "swarmlet/cli/progress.py",
     "swarmlet/cli/tasks.py",
+    "swarmlet/docker/absent.py",
     "swarmlet/docker/template.py",
     "swarmlet/cli/stackplan.py",
     "swarmlet/stack",

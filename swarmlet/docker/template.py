@@ -19,7 +19,7 @@ For `--format`, and in services: environment, host name, mounts, secrets and con
     {{- ... -}}                            trims the white space beside it
 
 What is not in this list raises TemplateError, as does a field that does not exist, unless it is
-one that documents have at times (SOMETIMES, BESIDE, MAPS, ENDPOINTS).
+one that documents have at times (absent.py).
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping
 from itertools import pairwise
 from typing import Any, TypeAlias
 
+from swarmlet.docker.absent import BESIDE, ENDPOINTS, MAPS, SOMETIMES
 from swarmlet.quickclass import dataclass
 
 
@@ -116,39 +117,6 @@ ESCAPE = re.compile(
 ESCAPES = {"t": "\t", "n": "\n", "r": "\r"}
 CONSTANTS = {"true": True, "false": False, "nil": None}
 IN_PAGES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&#34;", "'": "&#39;"})
-#: What a document has only if there is something to say: `{{if .State.Health}}` asks whether.
-#: With what stands for it then.
-SOMETIMES: Mapping[str, Any] = {
-    **dict.fromkeys(("Health", "Healthcheck", "Mounts", "Shell", "StopSignal", "StopTimeout")),
-    **dict.fromkeys(("Templating", "UsageData", "Peers", "SizeRootFs", "SizeRw")),
-    **dict.fromkeys(("Gateway", "IPRange"), ""),
-    "AuxiliaryAddresses": {},
-    # Of services, tasks and nodes.
-    **dict.fromkeys(("UpdateStatus", "PreviousSpec", "JobStatus", "ServiceStatus")),
-    **dict.fromkeys(("Replicated", "Global", "ReplicatedJob", "GlobalJob")),
-    **dict.fromkeys(("UpdateConfig", "RollbackConfig", "LogDriver", "CompletedAt")),
-    **dict.fromkeys(("ManagerStatus", "ContainerStatus")),
-    **dict.fromkeys(("Message", "Err", "NodeID"), ""),
-    **dict.fromkeys(("VirtualIPs", "NetworksAttachments", "Constraints", "Preferences"), ()),
-    "Leader": False,
-    "Slot": 0,
-}
-#: The same for names that stay mistakes elsewhere, by a field that such a document always has.
-BESIDE: Mapping[str, Mapping[str, Any]] = {
-    "Destination": {"Name": "", "Driver": ""},  # of a container's mounts only volumes have them
-    "Mountpoint": {"Status": {}},  # what a volume's driver has to say
-    "Availability": {"Name": ""},
-    "ForceUpdate": {"Networks": ()},
-    "StopGracePeriod": {
-        **dict.fromkeys(("Command", "Args", "Env", "Hosts", "Secrets", "Configs"), ()),
-        **dict.fromkeys(("User", "Dir", "Hostname"), ""),
-        "Labels": {},
-    },
-}
-#: Where each document has other keys: `{{if .Config.Labels.backup}}` asks for one.
-MAPS = (".Attributes", ".Config.Labels", ".Spec.Labels", ".NetworkSettings.Networks")
-#: Of which a service has `Ports` only if it publishes some.
-ENDPOINTS = (".Endpoint", ".Endpoint.Spec", ".EndpointSpec", ".PortStatus")
 #: Deeper than templates are nested by hand.
 DEPTH_MAX = 20
 #: Python refuses to read some thousands of them.
