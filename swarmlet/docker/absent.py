@@ -31,14 +31,32 @@ BESIDE: Mapping[str, Mapping[str, Any]] = {
     "Destination": {"Name": "", "Driver": ""},  # of a container's mounts only volumes have them
     "Mountpoint": {"Status": {}},  # what a volume's driver has to say
     "Availability": {"Name": ""},
+    "TargetPort": {"Name": "", "PublishedPort": 0},
     "ForceUpdate": {"Networks": ()},
     "StopGracePeriod": {
         **dict.fromkeys(("Command", "Args", "Env", "Hosts", "Secrets", "Configs"), ()),
         **dict.fromkeys(("User", "Dir", "Hostname"), ""),
+        **dict.fromkeys(("Groups", "CapabilityAdd", "CapabilityDrop", "Ulimits"), ()),
+        **dict.fromkeys(("ReadOnly", "TTY", "OpenStdin"), False),
         "Labels": {},
+        "Sysctls": {},
+        "Privileges": None,
     },
 }
 #: Where each document has other keys: `{{if .Config.Labels.backup}}` asks for one.
 MAPS = (".Attributes", ".Config.Labels", ".Spec.Labels", ".NetworkSettings.Networks")
-#: Of which a service has `Ports` only if it publishes some.
-ENDPOINTS = (".Endpoint", ".Endpoint.Spec", ".EndpointSpec", ".PortStatus")
+#: What is absent from a document that may be empty, by the end of the path that leads to it.
+BELOW: Mapping[str, Mapping[str, Any]] = {
+    **{
+        end: {"Ports": ()}
+        for end in (".Endpoint", ".Endpoint.Spec", ".EndpointSpec", ".PortStatus")
+    },
+    ".Limits": {"NanoCPUs": 0, "MemoryBytes": 0, "Pids": 0},
+    ".Reservations": {"NanoCPUs": 0, "MemoryBytes": 0, "GenericResources": ()},
+    ".Description.Resources": {"GenericResources": ()},
+    ".Placement": {"MaxReplicas": 0, "Platforms": ()},
+    ".RestartPolicy": {"Window": None},
+    ".Healthcheck": dict.fromkeys(
+        ("Interval", "Timeout", "Retries", "StartPeriod", "StartInterval"), 0
+    ),
+}

@@ -33,7 +33,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping
 from itertools import pairwise
 from typing import Any, TypeAlias
 
-from swarmlet.docker.absent import BESIDE, ENDPOINTS, MAPS, SOMETIMES
+from swarmlet.docker.absent import BELOW, BESIDE, MAPS, SOMETIMES
 from swarmlet.quickclass import dataclass
 
 
@@ -396,15 +396,13 @@ def _value(operand: Operand, dot: Any, scope: Scope) -> Any:
     walked = ""
     for name in filter(None, path.split(".")):
         is_map = walked.endswith(MAPS) and isinstance(value, Mapping)
-        if name == "Ports" and walked.endswith(ENDPOINTS) and isinstance(value, Mapping):
-            value = value.get(name, ())
-        else:
-            value = value.get(name) if is_map else _field(value, name)
+        value = value.get(name) if is_map else _field(value, name, walked)
         walked += f".{name}"
     return value
 
 
-def _field(value: Any, name: str) -> Any:
+def _field(value: Any, name: str, walked: str) -> Any:
+    """*walked* is the path that has led to *value*."""
     if isinstance(value, Mapping):
         if name in value:
             return value[name]
@@ -417,6 +415,9 @@ def _field(value: Any, name: str) -> Any:
         alike = [key for key in value if key.lower() == name.lower()]
         if name[0].isupper() and len(alike) == 1:
             return value[alike[0]]
+        for end, absent in BELOW.items():
+            if name in absent and walked.endswith(end):
+                return absent[name]
         raise TemplateError(f"there is no field {name!r}; there are {', '.join(sorted(value))}")
     if value is None:
         return None

@@ -60,8 +60,9 @@ def test_templates_may_ask_for_what_a_swarms_object_lacks(shell: Shell) -> None:
     template = (
         "{{if or .UpdateStatus .Spec.Mode.Replicated .Spec.TaskTemplate.Networks}}?{{end}}"
         "{{.Endpoint.Ports}}{{.Spec.TaskTemplate.ContainerSpec.Env}}"
+        "{{with .Spec.TaskTemplate}}{{.Resources.Limits.NanoCPUs}} {{.ContainerSpec.TTY}}{{end}}"
     )
-    assert out(shell, f"service inspect -f '{template}' web") == "[][]\n"
+    assert out(shell, f"service inspect -f '{template}' web") == "[][]0 false\n"
     template = "{{.Spec.Name}}{{if .ManagerStatus}}{{.ManagerStatus.Leader}}{{else}}worker{{end}}"
     assert out(shell, f"node inspect -f '{template}' h1 h2 h3") == "true\nfalse\nworker\n"
     assert shell.type("swarmlet service inspect -f '{{.Env}}' web")[0] == 1
