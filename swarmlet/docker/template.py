@@ -88,11 +88,12 @@ Pipe: TypeAlias = tuple[tuple[Operand, ...], ...]
 Scope: TypeAlias = ChainMap[str, Any]
 Functions: TypeAlias = Mapping[str, Callable[..., Any]]
 
-#: `}}` ends nothing within a comment or quotes.
+#: `}}` ends nothing within a comment or quotes. No group is possessive: before 3.11.5 Python
+#: matches those wrongly.
 ACTION = re.compile(
     r"""\{\{ (-(?=\s))? (
         \s*+ /\*.*?\*/ \s*+
-      | (?!\s*+/\*) (?: [^"`}-]++ | [}-] | "(?:[^"\\]++|\\.)*+" | `[^`]*+` )*?
+      | (?!\s*+/\*) (?: [^"`}-]++ | [}-] | "(?:[^"\\]|\\.)*" | `[^`]*+` )*?
     ) ((?<=\s)-)? \}\}""",
     re.DOTALL | re.VERBOSE,
 )
