@@ -41,16 +41,8 @@ def why_no_leader(manager: Manager | None, alive: Callable[[], Collection[NodeId
         return "no manager leads just now, as far as this node knows; try again in a moment"
     if manager.status is None:
         return f"no manager leads just now, and this one takes no part: {manager.fault}"
-    if missing := missing_quorum(manager, alive):
-        return missing
-    cluster = manager.store.state.cluster
-    # Gossip hears a locked manager as any other, so it is not missed.
-    if cluster is not None and cluster.spec.autolock:
-        return (
-            "no manager leads just now. Those that were restarted have no vote until "
-            "`swarmlet unlock` is run on each; if none is locked, try again in a moment"
-        )
-    return "no manager leads just now: they are electing one; try again in a moment"
+    missing = missing_quorum(manager, alive)
+    return missing or "no manager leads just now: they are electing one; try again in a moment"
 
 
 def missing_quorum(manager: Manager | None, alive: Callable[[], Collection[NodeId]]) -> str:
@@ -58,20 +50,41 @@ def missing_quorum(manager: Manager | None, alive: Callable[[], Collection[NodeI
     status = manager.status if manager is not None else None
     if manager is None or status is None or status.leader is not None:
         return ""
-    there = alive()
-    nodes = {row.facts.raft_server: row for row in manager.store.state.nodes.values()}
+    there, state = alive(), manager.store.state
+    nodes = {row.facts.raft_server: row for row in state.nodes.values()}
     voters = status.configuration.all_voters()
-    away = [
-        nodes[server].facts.hostname or nodes[server].id
-        for server in voters
-        if server != status.server and server in nodes and nodes[server].id not in there
-    ]
-    needed = len(voters) // 2 + 1
-    missing = needed - (len(voters) - len(away))
+    away, idle = [], []
+    for server in voters:
+        if server == status.server or (node := nodes.get(server)) is None:
+            continue
+        if node.id not in there:
+            away.append(node.facts.hostname or node.id)
+        # Gossip hears one that is locked, or whose log is damaged. Only who has a vote asks it.
+        elif status.server in voters and manager.link.is_silent(server):
+            idle.append(node.facts.hostname or node.id)
+    may_be_locked = state.cluster is not None and state.cluster.spec.autolock
+    return lack_of_votes(len(voters), away, idle, may_be_locked=may_be_locked)
+
+
+def lack_of_votes(voters: int, away: list[str], idle: list[str], *, may_be_locked: bool) -> str:
+    """What to do about the managers that are *away*, and the *idle* ones whose nodes run.
+
+    "" if the other *voters* are a majority.
+    """
+    needed = voters // 2 + 1
+    missing = needed - (voters - len(away) - len(idle))
     if missing <= 0:
         return ""
+    lacks, hint = [], ""
+    if away:
+        lacks.append(f"{' and '.join(sorted(away))} cannot be reached")
+    if idle:
+        names = " and ".join(sorted(idle))
+        lacks.append(f"{names} {'takes' if len(idle) == 1 else 'take'} no part")
+        hint = f"`swarmlet info` on {names} says why"
+        hint += "; after a restart a manager needs `swarmlet unlock`. " if may_be_locked else ". "
     return (
-        f"no manager leads: {needed} of the {len(voters)} managers are needed, and "
-        f"{' and '.join(sorted(away))} cannot be reached. Tasks go on. Bring {missing} of them "
-        "back; if they are lost for good, run `swarmlet recover` on one that is left"
+        f"no manager leads: {needed} of the {voters} managers are needed, and "
+        f"{', and '.join(lacks)}. Tasks go on. {hint}Bring {missing} of them back; "
+        "if they are lost for good, run `swarmlet recover` on one that is left"
     )

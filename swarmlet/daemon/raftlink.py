@@ -8,6 +8,7 @@ server that cannot be reached are dropped and reported: Raft repeats what matter
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Callable, Iterable
 
 import trio
@@ -33,6 +34,8 @@ RETRY = 0.1
 #: A manager that takes no part ends each stream at once. When streams last less than so many
 #: seconds, the pause between them doubles up to that.
 PAUSE_MAX = 1.0
+#: Seconds in which a manager that takes part makes a stream to one that asks for its vote.
+SILENCE = 5.0
 #: Seconds of a snapshot's whole transfer.
 SNAPSHOT_PATIENCE = 600.0
 
@@ -69,13 +72,16 @@ class RaftLink:
         self._replica: Replica | None = None
         self._peers: dict[ServerId, _Peer] = {}
         self._heard: dict[ServerId, ManagerView] = {}
+        self._speaking: Counter[ServerId] = Counter()  # the streams that come from each
+        self._spoke_at: dict[ServerId, float] = {}
+        self._began = float("inf")
         self._nursery: trio.Nursery | None = None
 
     async def run(
         self, replica: Replica, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         """Carry messages until cancelled."""
-        self._replica = replica
+        self._replica, self._began = replica, trio.current_time()
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
@@ -84,6 +90,11 @@ class RaftLink:
         finally:
             self._nursery = None
             self._replica = None
+
+    def is_silent(self, server: ServerId) -> bool:
+        """Whether *server* has had no stream to this one for a while."""
+        since = self._spoke_at.get(server, self._began)
+        return not self._speaking[server] and trio.current_time() - since > SILENCE
 
     # What Raft calls.
 
@@ -247,11 +258,13 @@ class RaftLink:
             return
         stream.idle_timeout = float("inf")  # the kernel finds out when it is gone
         self.meet([server])
-        while True:
-            try:
-                message = await stream.receive()
-            except EndOfStream:
-                return
-            if not isinstance(message, Message):
-                raise BadMessage(f"{type(message).__name__} is not a message of Raft")
-            replica.deliver(server, message)
+        self._speaking[server] += 1
+        try:
+            while isinstance(message := await stream.receive(), Message):
+                replica.deliver(server, message)
+            raise BadMessage(f"{type(message).__name__} is not a message of Raft")
+        except EndOfStream:
+            return
+        finally:
+            self._speaking[server] -= 1
+            self._spoke_at[server] = trio.current_time()

@@ -13,7 +13,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarmlet.api.backend import LocalState, LocalStatus
-from swarmlet.daemon import belonging, quorum
+from swarmlet.daemon import belonging
 from swarmlet.daemon.belonging import SESSION_PATIENCE, Belonging
 from swarmlet.daemon.config import Settings
 
@@ -88,13 +88,3 @@ async def test_only_a_manager_that_misses_no_majority_counts_on_a_leader(
         host.node.manager = manager
         status = host.status(LocalStatus(state=LocalState.INACTIVE, name="h1", version=""))
         assert status.has_majority is has_majority
-
-
-@pytest.mark.parametrize("autolock", [True, False])
-def test_managers_that_are_heard_and_do_not_elect_may_be_locked(
-    monkeypatch: pytest.MonkeyPatch, autolock: bool
-) -> None:
-    monkeypatch.setattr(quorum, "missing_quorum", lambda *_: "")
-    manager = Mock()
-    manager.store.state.cluster.spec.autolock = autolock
-    assert ("`swarmlet unlock`" in quorum.why_no_leader(manager, set)) is autolock

@@ -16,9 +16,9 @@ from raft.config import Config
 from raft.machine import Committed
 from raft.messages import ServerId
 from swarmlet import wire
-from swarmlet.daemon.raftlink import RaftLink
+from swarmlet.daemon.raftlink import SILENCE, RaftLink
 from swarmlet.model import NodeId
-from swarmlet.session import ManagerView
+from swarmlet.session import ManagerView, RaftHello
 from swarmlet.transport import FrameStream, Peer, Protocol
 from tests.lab import eventually
 from tests.raft import kv, node, nodes
@@ -166,3 +166,36 @@ async def test_a_peer_that_ends_each_stream_at_once_is_dialled_with_pauses(
         nursery.cancel_scope.cancel()
     apart = [round(later - earlier, 1) for earlier, later in pairwise(dialled)]
     assert apart[:12] == [0, 0.1, 0.2, 0.4, 0.8, 1, 1, 1, 1, 5, 0, 0.1]
+
+
+async def test_a_server_is_silent_when_it_has_had_no_stream_for_a_while(
+    autojump_clock: MockClock,
+) -> None:
+    async def connect(*_: object, **__: object) -> FrameStream:
+        raise OSError("not reached")
+
+    link = RaftLink(
+        transport=Mock(connect=connect),
+        address=lambda: ("near", 1),
+        find_server=lambda server: None,
+        server_of=lambda node: None,
+        whereabouts=lambda managers: [],
+    )
+    peer = Peer(protocol=Protocol.RAFT, address=("far", 1), node="far")
+    near, far = (FrameStream(end, peer, wire) for end in memory_stream_pair())
+    other = ServerId(2)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(link.run, Mock(server=1))
+        assert not link.is_silent(other)
+        await trio.sleep(SILENCE + 1)
+        assert link.is_silent(other)
+        nursery.start_soon(link.serve, near)
+        await far.send(RaftHello(server=other, to=1, address="far", port=1))
+        await trio.sleep(10 * SILENCE)
+        assert not link.is_silent(other)
+        await far.aclose()
+        await trio.sleep(SILENCE - 1)
+        assert not link.is_silent(other)
+        await trio.sleep(2)
+        assert link.is_silent(other)
+        nursery.cancel_scope.cancel()

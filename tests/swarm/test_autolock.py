@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from tests.lab import Lab, eventually
@@ -15,17 +17,18 @@ pytestmark = pytest.mark.level5
 
 async def test_a_locked_manager_runs_its_tasks_and_waits_for_the_key_with_all_else() -> None:
     async with swarm(3, 0) as s:
-        h1, _, h3 = s.hosts
+        h1, h2, h3 = s.hosts
         await voters(h1, 3)
         await s.create("web", "--constraint", "node.hostname==h3")
         done = await h1.run("swarmlet", "update", "--autolock")
         told = dict(examples(PAGE.read_text()))
         assert matches(told["swarmlet update --autolock"], done.stdout), done.stdout
         key = (await h1.run("swarmlet", "unlock-key", "-q")).stdout
-        await eventually(
-            lambda: raft(h3),
-            until=lambda state: (state["LogKey"], state["LogKeyChanging"]) == (1, False),
-        )
+        for host in (h2, h3):
+            await eventually(
+                partial(raft, host),
+                until=lambda state: (state["LogKey"], state["LogKeyChanging"]) == (1, False),
+            )
 
         await h3.kill()
         await h3.boot()
@@ -46,7 +49,18 @@ async def test_a_locked_manager_runs_its_tasks_and_waits_for_the_key_with_all_el
         assert (await raft(h1))["Voters"] == 3
         wrong = await h3.run("sh", "-c", f"echo {key.strip()[:-1]} | swarmlet unlock", check=False)
         assert "invalid key: an unlock key is" in wrong.stderr
-        await h3.run("sh", "-c", f"echo {key.strip()} | swarmlet unlock")
+
+        # With a second one locked none leads, though gossip hears all three.
+        await h2.stop_daemon()
+        await h2.start_daemon()
+        await h2.wait_ready()
+        await eventually(lambda: info(h1), until=lambda it: "h2 and h3 take no part" in it["Error"])
+        listed = await h1.run("swarmlet", "service", "ls")
+        assert "web" in listed.stdout
+        assert "`swarmlet unlock`" in listed.stderr
+
+        for host in (h2, h3):
+            await host.run("sh", "-c", f"echo {key.strip()} | swarmlet unlock")
         await voters(h3, 3)
         await eventually(
             lambda: h3.run("swarmlet", "node", "ls"),

@@ -1,0 +1,21 @@
+"""What a manager says when too few of the others vote."""
+
+from __future__ import annotations
+
+from swarmlet.daemon.quorum import lack_of_votes
+
+
+def test_a_majority_lacks_nothing() -> None:
+    assert lack_of_votes(5, ["h2"], ["h3"], may_be_locked=True) == ""
+
+
+def test_managers_that_run_without_voting_count_with_those_that_are_away() -> None:
+    said = lack_of_votes(5, ["h5", "h2"], ["h4", "h3"], may_be_locked=False)
+    assert "3 of the 5 managers are needed" in said
+    assert "h2 and h5 cannot be reached, and h3 and h4 take no part" in said
+    assert "`swarmlet info` on h3 and h4 says why. Bring 2 of them back" in said
+
+
+def test_the_key_is_named_only_if_it_can_help() -> None:
+    assert "`swarmlet unlock`" in lack_of_votes(3, ["h2"], ["h3"], may_be_locked=True)
+    assert "unlock" not in lack_of_votes(3, ["h2", "h3"], [], may_be_locked=True)
