@@ -218,9 +218,8 @@ def _read_mount(instruction: Instruction, text: str, place: tuple[int, int], wor
                 raise fail(f"{key}={value} is invalid")
             case _:
                 raise fail(f"{key!r} is not an option of a mount")
-    is_secret = mount.kind in (MountKind.SECRET, MountKind.SSH)
-    if not mount.target and not is_secret:
-        raise fail("it needs a target=")
+    if not mount.target and mount.kind not in (MountKind.SECRET, MountKind.SSH):
+        mount = replace(mount, target=".")  # as with BuildKit
     if mount.variable and mount.kind is not MountKind.SECRET:
         raise fail("env= is for secrets")
     if mount.kind is MountKind.SECRET and not (mount.id or mount.source or mount.target):

@@ -34,7 +34,8 @@ _HEREDOC = re.compile(r"[0-9]*<<(-?)([^<]+)")
 _RAW_WORD = re.compile(r"""(?:[^\s"']|"[^"]*"|'[^']*'|["'])+""")
 #: `<< NAME`, or else a whole word, so that none is found between quotes.
 _APART = re.compile(rf"([0-9]*<<-?)\s+(?!-)({_RAW_WORD.pattern})|{_RAW_WORD.pattern}")
-_SYNTAX = re.compile(r"(?:docker\.io/)?docker/dockerfile(?:-upstream)?(?::([\w.-]+))?(?:@\S+)?")
+#: Also as a mirror of Docker Hub has it. Like BuildKit, it ignores what follows a blank.
+_SYNTAX = re.compile(r"(?:\S+/)?docker/dockerfile(?:-upstream)?(?::([\w.-]+))?(?:@\S+)?(?: .*)?")
 
 
 @dataclass(frozen=True, slots=True)

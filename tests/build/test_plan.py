@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import posixpath
+
 import pytest
 
 from swarmlet.build.errors import BuildError, DockerfileError
@@ -42,6 +44,14 @@ COPY --from=elsewhere /x /
 )
 def test_only_what_the_target_needs_is_built(target: str, needed: list[int]) -> None:
     assert [stage.number for stage in plan(THREE, target).needed] == needed
+
+
+def test_a_mount_without_a_target_is_at_the_working_folder() -> None:
+    run = last("FROM a\nRUN --mount=from=tools ls\n").steps[-1].work
+    assert isinstance(run, Run)
+    assert [(posixpath.normpath(one.target), one.origin) for one in run.mounts] == [
+        ("/srv", "tools")
+    ]
 
 
 def test_mounts_begin_in_the_working_folder() -> None:
@@ -207,7 +217,7 @@ def test_heredoc_alone_is_the_script() -> None:
         ("FROM a\nCOPY $X \\\n  /", (2, 6), "the name of a source is empty"),
         ("FROM a\nRUN --mount=type=disk,target=/x y", (2, 5), "'disk' is not bind, cache"),
         ("FROM a\nRUN --mount=type=cache,target=/a,env=A y", (2, 5), "env= is for secrets"),
-        ("FROM a\nRUN --mount=type=cache y", (2, 5), "it needs a target="),
+        ("FROM a\nWORKDIR /\nRUN --mount=type=cache y", (3, 1), "is the whole root"),
         ("FROM a\nRUN --device=/dev/kvm y", (2, 5), "it needs the name of a device"),
         ("FROM a\nRUN --device=a.com/b=c,must y", (2, 5), "'must' is not an option of a device"),
         ("FROM a\nRUN --network=lan y", (2, 1), "default, none and host"),

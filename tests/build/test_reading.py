@@ -75,6 +75,13 @@ def test_flags_stand_before_the_rest() -> None:
     assert run.flags[1].place == (2, 34)
 
 
+@pytest.mark.parametrize(
+    "name", ["mirror.plant:5000/hub/docker/dockerfile:1", "docker/dockerfile:1.4 # for heredocs"]
+)
+def test_the_syntax_may_be_named_at_a_mirror_or_with_a_comment(name: str) -> None:
+    assert read_dockerfile(f"# syntax={name}\nFROM a".encode()).warnings == ()
+
+
 def test_newer_syntax_is_read_with_a_warning() -> None:
     assert read_dockerfile(b"# syntax=docker/dockerfile:1.4\nFROM a").warnings == ()
     (warning,) = read_dockerfile(b"# syntax=docker/dockerfile:9.1\nFROM a").warnings
