@@ -219,7 +219,7 @@ def _environment(spot: Spot, sources: Sources) -> dict[str, str | None]:
                 pairs = parse_env_file(text.split("\n"), dict(sources.variables))
                 found |= dict(pair.split("=", 1) for pair in pairs)
             else:
-                found |= read_variables(text, sources.variables, found)
+                found |= read_variables(text, sources.variables, found, one.remark)
         except OSError as exc:
             if one.at("required").flag(True):
                 one.refuse(f"{path}: {exc.strerror}")
@@ -241,7 +241,7 @@ def _labels(spot: Spot, sources: Sources) -> dict[str, str]:
     found: dict[str, str] = {}
     for one in spot.at("label_file").each():
         try:
-            found |= read_variables(decode(sources.read(one.text())), {}, found)
+            found |= read_variables(decode(sources.read(one.text())), {}, found, one.remark)
         except OSError as exc:
             one.refuse(f"{one.text()}: {exc.strerror}")
         except ValueError as exc:

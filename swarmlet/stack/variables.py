@@ -9,6 +9,7 @@ from typing import Any
 from swarmlet.stack.tree import Findings, Items, Map, Path, Place, Spot, text_of
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+LONE_DOLLAR = re.compile(r"\$(?![A-Za-z_{])")
 OPERATORS = (":-", ":?", ":+", "-", "?", "+")
 KEY = re.compile(r"(?:export[ \t]+)?([\w.\-\[\]]+)[ \t]*(?:([=:])[ \t]*|(?=\n|\Z))")
 ESCAPES = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
@@ -35,15 +36,20 @@ def _until(
     text: str, values: Mapping[str, str], unset: Callable[[str], None], *, closing: bool
 ) -> tuple[str, str]:
     """What stands before the end, or before the brace that closes; and what follows."""
-    made = ""
+    made, opened = "", 0
     while text:
-        mark = re.search(r"[$}]" if closing else r"\$", text)
+        mark = re.search(r"[${}]" if closing else r"\$", text)
         if mark is None:
             break
         made, text = made + text[: mark.start()], text[mark.end() :]
-        if mark[0] == "}":
-            return made, text
-        if text.startswith("$"):
+        if mark[0] == "{":
+            # A default may be a template or JSON. A brace without its partner is a mere character.
+            made, opened = made + "{", opened + _is_paired(text, opened)
+        elif mark[0] == "}":
+            if not opened:
+                return made, text
+            made, opened = made + "}", opened - 1
+        elif text.startswith("$"):
             made, text = f"{made}$", text[1:]
         elif text.startswith("{"):
             value, text = _braced(text[1:], values, unset)
@@ -53,10 +59,20 @@ def _until(
                 unset(name[0])
             made, text = made + values.get(name[0], ""), text[name.end() :]
         else:
-            raise ValueError(f"${text[:10]} is not a variable; write $$ for a dollar")
+            made += "$"  # as with Compose: `^/shop$`, `$(date)`
     if closing:
         raise ValueError("${ is not closed with }")
     return made + text, ""
+
+
+def _is_paired(text: str, opened: int) -> bool:
+    """Whether *text* closes the brace before it, so many *opened* before that, and the variable."""
+    depth = opened + 2
+    for brace in re.finditer("[{}]", text):
+        depth += 1 if brace[0] == "{" else -1
+        if not depth:
+            return True
+    return False
 
 
 def _braced(text: str, values: Mapping[str, str], unset: Callable[[str], None]) -> tuple[str, str]:
@@ -116,19 +132,31 @@ def interpolate(tree: Any, values: Mapping[str, str], findings: Findings) -> Any
 
 
 def read_variables(
-    text: str, known: Mapping[str, str], earlier: Mapping[str, str] | None = None
+    text: str,
+    known: Mapping[str, str],
+    earlier: Mapping[str, str] | None = None,
+    remark: Callable[[str], None] = lambda _: None,
 ) -> dict[str, str]:
     """A `.env` file: `KEY=value`, quotes, comments, `export`, lines that go on within quotes.
 
     *known* has the variables of the surroundings, which values may name, and which a key alone
-    takes its value from. Values may also name those of *earlier* files. Raises ValueError with the
-    line.
+    takes its value from. Values may also name those of *earlier* files. *remark* hears of values
+    that lose a part. Raises ValueError with the line.
     """
     found: dict[str, str] = {}
     at = 0
 
-    def expand(value: str) -> str:
-        return substitute(value, {**(earlier or {}), **found, **known}, lambda _: None)
+    def expand(name: str, value: str) -> str:
+        unset: list[str] = []
+        made = substitute(value, {**(earlier or {}), **found, **known}, unset.append)
+        if unset and LONE_DOLLAR.search(value.replace("$$", "")):
+            return value  # a password's hash, as `$2y$10$abc`, which `docker stack` leaves alone
+        if unset:  # which one is not said: it may be the end of a password
+            remark(
+                f"{name} names a variable that is not set, and taken as empty; to keep a $, put "
+                "the value in single quotes"
+            )
+        return made
 
     while at < len(text):
         if text[at].isspace():
@@ -155,13 +183,13 @@ def read_variables(
                     raise ValueError(f"the quote {quote} is not closed")
                 value, at = quoted[0][:-1], quoted.end()
                 if quote == '"':
-                    found[name] = expand(ESCAPE.sub(_unescape, value))
+                    found[name] = expand(name, ESCAPE.sub(_unescape, value))
                 else:
                     found[name] = value.replace("\\'", "'")
             else:
                 end = _line_end(text, at)
                 value, at = text[key.end(2) : end], end  # a comment has a blank before it
-                found[name] = expand(re.split(r"\s#", value, maxsplit=1)[0].strip())
+                found[name] = expand(name, re.split(r"\s#", value, maxsplit=1)[0].strip())
         except ValueError as exc:
             raise ValueError(f"line {line}: {exc}") from None
     return found

@@ -56,6 +56,10 @@ def test_plain_words_are_what_was_typed() -> None:
         "${A:?why}": "1",
         "$$A$${A}": "$A${A}",
         "cost: 5$$": "cost: 5$",
+        "^/(a|b)$ $1 $(date) $": "^/(a|b)$ $1 $(date) $",
+        "${A:-n-{{.Task.Slot}}}": "1",
+        "${NONE:-n-{{.Task.Slot}}-$A}.": "n-{{.Task.Slot}}-1.",
+        "${NONE:-{}-${A}": "{-1",
     }.items(),
 )
 def test_variables_have_all_the_forms_of_the_specification(text: str, wanted: str) -> None:
@@ -95,6 +99,17 @@ HERE
         'RAW="kept"',
         "SINGLE=$NAME",
     ]
+
+
+def test_a_password_in_a_file_of_variables_loses_nothing_in_silence() -> None:
+    files = {
+        "web.env": "HASH=$2y$10$salt\nWORD=pa$sword\nRULE=^$A$\n",
+        "compose.yaml": "services: {web: {image: a, env_file: web.env}}",
+    }
+    stack, (said,) = read(files, variables={"A": "1"})
+    assert container(stack)["Env"] == ["HASH=$2y$10$salt", "RULE=^1$", "WORD=pa"]
+    assert "WORD names a variable that is not set" in said
+    assert "sword" not in said
 
 
 def test_later_files_add_to_the_earlier_ones_and_may_replace() -> None:
