@@ -26,6 +26,8 @@ from swarmlet.stack.unsupported import REFUSED_SECTIONS
 from swarmlet.stack.variables import read_variables
 
 Document = dict[str, Any]
+#: The condition of depends_on that is only an order.
+STARTED = "service_started"
 
 
 @dataclass(frozen=True)
@@ -254,7 +256,7 @@ def _add_links(spot: Spot, stack: str, services: Mapping[str, Document]) -> None
     for link in spot.at("links").each():
         target, _, alias = link.text().partition(":")
         if (spec := services.get(f"{stack}_{target}")) is None:
-            link.refuse(f"there is no service {target!r} in the file")
+            link.remark(f"is left out: there is no service {target!r} in the file")
         elif alias and alias != target:
             for network in spec["TaskTemplate"]["Networks"]:
                 network.setdefault("Aliases", []).append(alias)
@@ -263,22 +265,31 @@ def _add_links(spot: Spot, stack: str, services: Mapping[str, Document]) -> None
 def _waits(stack: str, spot: Spot, services: Spot) -> dict[str, str]:
     found = {}
     for short, one in spot.at("depends_on").entries():
+        condition = one.at("condition").text(STARTED)
         if services.at(short).value is None:
             if one.at("required").flag(True):
-                there = ", ".join(services.value or ())
-                one.refuse(f"there is no service {short!r}; there are {there}")
+                text = f"there is no service {short!r}; there are {', '.join(services.value or ())}"
+                if condition == STARTED:  # files of Docker's swarm name those of other stacks
+                    one.remark(f"is left out: {text}")
+                else:
+                    one.refuse(text)
             continue
-        found[f"{stack}_{short}"] = one.at("condition").text("service_started")
+        found[f"{stack}_{short}"] = condition
     return found
 
 
-def _check_order(waits: Mapping[str, Mapping[str, str]], services: Spot, stack: str) -> None:
+def _check_order(waits: dict[str, dict[str, str]], services: Spot, stack: str) -> None:
+    """A circle in which nobody is waited for runs on Docker's swarm, which knows no order."""
     try:
         in_order(waits)
     except ValueError as exc:
-        services.at(str(exc).removeprefix(f"{stack}_")).refuse(
-            "waits for itself by depends_on; take one of them out"
-        )
+        spot = services.at(str(exc).removeprefix(f"{stack}_"))
+        if any(how != STARTED for others in waits.values() for how in others.values()):
+            spot.refuse("waits for itself by depends_on; take one of them out")
+            return
+        spot.remark("waits for itself by depends_on, so all are created in the order of the file")
+        for others in waits.values():
+            others.clear()
 
 
 def in_order(waits: Mapping[str, Mapping[str, str]]) -> list[str]:

@@ -110,8 +110,8 @@ def _hostname(spot: Spot) -> str:
     """The full name, as `hostname -f` prints it: a mail server uses that."""
     name, domain = spot.at("hostname").text(), spot.at("domainname")
     if domain and not name:
-        domain.refuse("goes with a hostname; write that as well")
-    return f"{name}.{domain.text()}" if domain else name
+        domain.remark("is left out: it goes with a hostname; write that as well")
+    return f"{name}.{domain.text()}" if name and domain else name
 
 
 def _host(spot: Spot) -> str:
@@ -182,6 +182,10 @@ def _privileges(spot: Spot) -> dict[str, Any]:
                 found["AppArmor"] = {"Mode": "disabled"}
             case ("apparmor", _) | ("label", "disable"):  # of SELinux, which confines no task
                 pass
+            case "label", _:
+                one.remark("is left out: SELinux confines no task")
+            case "systempaths", "unconfined":
+                one.remark("is left out: only a privileged task sees all of /proc and /sys")
             case "seccomp", _:
                 one.refuse(
                     "a profile in a file is not read here; give it to the service with "

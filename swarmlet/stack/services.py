@@ -24,7 +24,13 @@ from swarmlet.stack.container import (
 )
 from swarmlet.stack.naming import DEFAULT, IMAGE, labelled, real_name, scoped, tagged
 from swarmlet.stack.tree import Map, Spot, text_of
-from swarmlet.stack.unsupported import REFUSED, REFUSED_ATTACHED, REMARKED
+from swarmlet.stack.unsupported import (
+    AS_IT_IS,
+    REFUSED,
+    REFUSED_ATTACHED,
+    REMARKED,
+    REMARKED_ATTACHED,
+)
 
 HOST = "host"
 #: network_mode: what the swarm has as networks.
@@ -110,7 +116,7 @@ def _find_unsupported(spot: Spot) -> None:
         shared = spot.at(key).text() if key in SHARED else ""
         if shared and (shared == HOST or (shared == mode and mode.startswith(SERVICE))):
             continue
-        if key == "isolation" and spot.at(key).text() == "default":
+        if spot.at(key).value in AS_IT_IS.get(key, ()):
             continue
         if spot.at(key) and spot.at(key).value not in (False, "false"):
             spot.at(key).refuse(advice)
@@ -256,8 +262,9 @@ def _networks(stack: str, name: str, spot: Spot, networks: Spot) -> list[dict[st
         for key, advice in REFUSED_ATTACHED.items():
             if own.at(key):
                 own.at(key).refuse(advice)
-        if priority := own.at("gw_priority"):
-            priority.remark("has no effect on a service; `swarmlet compose` has it on one host")
+        for key, remark in REMARKED_ATTACHED.items():
+            if own.at(key):
+                own.at(key).remark(remark)
         target = real_name(stack, network, known)
         aliases = [*own.at("aliases").texts(), *spot.at("container_name").texts()]
         if not any(alias.startswith(f"{name}{OUTSIDE}") for alias in aliases):

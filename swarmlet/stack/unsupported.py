@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+_ADDRESSES = "is left out: the swarm gives out the addresses; use the name of the service"
 _DEVICES = "name the devices themselves in devices"
 _WEIGHT = "only limits are kept; write deploy.resources.limits.cpus"
 _HOOKS = "write post_start, or do it in the entrypoint"
@@ -11,7 +12,6 @@ _SHARED = "write host, or the same as network_mode: service:NAME"
 REFUSED = {
     "annotations": "is not kept; write labels",
     "blkio_config": "services have no limits of disk throughput; leave it out",
-    "cgroup_parent": "each task has a cgroup of its own; leave it out",
     "cpu_count": "exists on Windows only; write cpus",
     "cpu_percent": "exists on Windows only; write cpus",
     "cpu_period": "write cpus, which is the quota divided by the period",
@@ -22,10 +22,8 @@ REFUSED = {
     "cpuset": "tasks are not bound to processors; write cpus",
     "credential_spec": "exists on Windows only",
     "device_cgroup_rules": _DEVICES,
-    "external_links": "name the network of that service in networks, and it is found by its name",
     "ipc": _SHARED,
     "isolation": "exists on Windows only",
-    "mac_address": "the swarm gives out the addresses; leave it out",
     "mem_swappiness": "write memswap_limit",
     "models": "models are not run here; run the server of the model as a service",
     "oom_kill_disable": "this is impossible for a task; write oom_score_adj",
@@ -41,8 +39,6 @@ REFUSED = {
 #: Keys of a service's attachment to a network.
 REFUSED_ATTACHED = {
     "interface_name": "interfaces have the swarm's names; leave it out",
-    "ipv4_address": "the swarm gives out the addresses; use the name of the service",
-    "ipv6_address": "the swarm gives out the addresses; use the name of the service",
     "link_local_ips": "the swarm gives out the addresses; leave it out",
     "mac_address": "the swarm gives out the addresses; leave it out",
 }
@@ -51,7 +47,19 @@ REFUSED_SECTIONS = {
     "jobs": "not supported; a service that runs once has deploy.mode: replicated-job",
     "models": REFUSED["models"],
 }
-#: Keys without effect in a swarm that do no harm: a laptop's file may have them.
+#: Keys without effect in a swarm that do no harm: a laptop's file may have them, and so may one
+#: that runs on Docker's swarm, which leaves them out.
 REMARKED = {
+    "cgroup_parent": "is left out: each task has a cgroup of its own",
     "develop": "a stack watches no files; use `swarmlet compose watch` on one host",
+    "external_links": "is left out: a service is found by its name in the networks that it has",
+    "mac_address": "is left out: the swarm gives out the addresses",
 }
+#: The same, of a service's attachment to a network.
+REMARKED_ATTACHED = {
+    "gw_priority": "has no effect on a service; `swarmlet compose` has it on one host",
+    "ipv4_address": _ADDRESSES,
+    "ipv6_address": _ADDRESSES,
+}
+#: Values that ask for what every task has.
+AS_IT_IS = {"ipc": ("private", "shareable"), "isolation": ("default",)}

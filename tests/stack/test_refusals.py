@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from swarmlet.stack.compose import in_order
 from tests.stack.reading import read
 
 #: what stands in the file -> what is said of it
@@ -32,9 +33,10 @@ SAID = {
     "`volumes:` lists them; there are none",
     "services: {web: {image: a, networks: [x]}}": "compose.yaml:1: services.web.networks.x: "
     "there is no network 'x' in the file; there are none",
-    "services: {web: {image: a, depends_on: [b]}}": "compose.yaml:1: "
+    "services: {web: {image: a, depends_on: {b: {condition: service_healthy}}}}": "compose.yaml:1: "
     "services.web.depends_on.b: there is no service 'b'; there are web",
-    "services: {a: {image: a, depends_on: [b]}, b: {image: b, depends_on: [a]}}": "compose.yaml:1:"
+    "services: {a: {image: a, depends_on: [b]}, b: {image: b, depends_on: {a: {condition: "
+    "service_healthy}}}}": "compose.yaml:1:"
     " services.a: waits for itself by depends_on; take one of them out",
     "services: {web: {image: 'a:${TAG:?say which}'}}": "compose.yaml:1: services.web.image: "
     "the variable TAG is missing: say which",
@@ -67,10 +69,48 @@ def test_it_is_said_where_and_what_to_write(text: str) -> None:
     assert read(text)[1] == [SAID[text]]
 
 
-def test_all_that_is_wrong_is_said_at_once() -> None:
-    _, said = read(
-        "services:\n  web:\n    image: a\n    prots: []\n    cpuset: '1'\n    ipc: shareable"
+@pytest.mark.parametrize(
+    "line",
+    [
+        "depends_on: [of-another-stack]",
+        "links: [of-another-stack]",
+        "external_links: [db]",
+        "networks: {default: {ipv4_address: 10.9.0.5}}",
+        "networks: {default: {ipv6_address: 'fd00::5'}}",
+        "mac_address: '02:42:0a:09:00:05'",
+        "cgroup_parent: shop",
+        "domainname: shop.test",
+        "security_opt: ['label:type:shop_t']",
+        "security_opt: [systempaths=unconfined]",
+    ],
+)
+def test_what_dockers_swarm_leaves_out_is_left_out_with_a_word(line: str) -> None:
+    text = "services:\n  web:\n    image: a\n    "
+    stack, (said,) = read(text + line)
+    assert said.startswith("compose.yaml:4: ")
+    assert ": is left out: " in said
+    assert stack == read(text)[0]
+
+
+def test_a_circle_that_is_only_an_order_is_deployed() -> None:
+    stack, (said,) = read(
+        "services: {a: {image: a, depends_on: [b]}, b: {image: b, depends_on: [a]}}"
     )
+    assert "in the order of the file" in said
+    assert in_order(stack.waits) == ["shop_a", "shop_b"]
+
+
+def test_the_one_whose_ipc_a_side_car_shares_may_say_so() -> None:
+    stack, said = read(
+        "services: {a: {image: a, ipc: shareable}, "
+        "b: {image: b, network_mode: 'service:a', ipc: 'service:a'}}"
+    )
+    assert said == []
+    assert stack.services["shop_a"]["Swarmlet"]["Shares"] == ["ipc"]
+
+
+def test_all_that_is_wrong_is_said_at_once() -> None:
+    _, said = read("services:\n  web:\n    image: a\n    prots: []\n    cpuset: '1'\n    uts: host")
     assert [line.partition(": ")[0] for line in said] == [f"compose.yaml:{n}" for n in (4, 5, 6)]
     _, said = read("services:\n  web:\n    imag: a\n    ports: 1\n    deploy: {replicas: [1]}\n")
     assert [line.partition(": ")[0] for line in said] == [f"compose.yaml:{n}" for n in (3, 4, 5)]
