@@ -223,11 +223,14 @@ def _with_room(
 def order_of(service: Service, config: UpdateConfig) -> UpdateOrder:
     """Start-first cannot be with a given port of the host: the old task still holds it.
 
-    Nor where a pinned task and its successor may not both fit on their node.
+    Nor where a pinned task and its successor may not both fit on their node, nor where a
+    global service is limited to one task a node.
     """
     task = service.spec.task
     needs_room = task.reserved != Resources() or task.placement.max_replicas_per_node
     if is_pinned(service) and (needs_room or any(one.devices for one in task.containers)):
+        return UpdateOrder.STOP_FIRST
+    if isinstance(service.spec.mode, Global) and task.placement.max_replicas_per_node == 1:
         return UpdateOrder.STOP_FIRST
     on_host = task.network_mode == HOST_NETWORK
     if on_host or any(port.mode is PublishMode.HOST and port.published for port in service.ports):

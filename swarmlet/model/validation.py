@@ -26,8 +26,6 @@ from swarmlet.model.specs import (
     EndpointMode,
     EndpointSpec,
     FileReference,
-    Global,
-    GlobalJob,
     Healthcheck,
     Mount,
     MountType,
@@ -136,12 +134,6 @@ def check_service(spec: ServiceSpec) -> None:
                     raise SpecError(
                         f"mode.replicated_job.{name}", f"{number} is not 0 to {REPLICAS_MAX}"
                     )
-        case Global() | GlobalJob():
-            if spec.task.placement.max_replicas_per_node:
-                raise SpecError(
-                    "task_template.placement.max_replicas",
-                    "a global service has one task a node already; leave it out",
-                )
     _check_update(spec.update, "update_config")
     _check_update(spec.rollback, "rollback_config")
     if spec.endpoint.mode is EndpointMode.DNSRR and any(

@@ -23,6 +23,7 @@ from swarmlet.model import (
     UpdatePhase,
 )
 from swarmlet.model.specs import EndpointSpec
+from swarmlet.model.validation import check_service
 from swarmlet.state import Draft
 from tests.manager.world import World, on_network, service_spec, with_task
 
@@ -446,6 +447,21 @@ def test_an_update_of_more_than_constraints_replaces_all_tasks(more: dict[str, A
     placement = Placement(constraints=("node.role==worker",))
     world.update(web, with_task(spec, **{"placement": placement, **more}))
     world.tick(40)
+    assert len({task.id for task in world.running(web)} - before) == 3
+
+
+@pytest.mark.parametrize("order", list(UpdateOrder))
+def test_a_global_service_may_be_limited_to_one_task_a_node(order: UpdateOrder) -> None:
+    world = World(3)
+    spec = dataclasses.replace(service_spec(), mode=Global(), update=rolling(order=order))
+    spec = with_task(spec, placement=Placement(max_replicas_per_node=1))
+    check_service(spec)
+    web = world.add_service(spec)
+    world.tick(6)
+    before = {task.id for task in world.running(web)}
+    world.update(web, with_task(spec, force_update=1))
+    world.tick(60)
+    assert world.phase(web) is UpdatePhase.COMPLETED
     assert len({task.id for task in world.running(web)} - before) == 3
 
 
