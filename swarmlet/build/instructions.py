@@ -180,6 +180,8 @@ def _read_mount(instruction: Instruction, text: str, place: tuple[int, int], wor
         key = key.strip().lower()
         if key != "from":
             value = _expanded(instruction, value, words, place)
+        if key in ("type", "sharing"):
+            value = value.lower()
         match key:
             case "type":
                 if value not in list(MountKind):

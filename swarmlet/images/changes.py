@@ -40,7 +40,9 @@ _SIGNAL = re.compile(
 )
 #: The name in `NAME=VALUE`, which may be in quotes and have blanks then.
 _NAME = re.compile(r"""(?:"(?:\\.|[^"\\])*"|'[^']*'|\\.|[^\s="'\\])+""")
-_DURATION = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ns|us|µs|ms|s|m|h)")
+#: An exec form with a comment behind it, as far as its last bracket outside of quotes.
+_COMMENTED = re.compile(r"""(\[(?:"(?:\\.|[^"\\])*"|[\s,])*\])\s*#.*""")
+_DURATION = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|ms|s|m|h)")
 _UNIT_NS = {
     "ns": 1,
     "us": 10**3,
@@ -131,7 +133,7 @@ def _healthcheck(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
     while rest.startswith("--"):
         option, rest = _first(rest)
         name, equals, value = option.removeprefix("--").partition("=")
-        field = name.replace("-", "_")
+        field, value = name.replace("-", "_"), value.strip("'\"")
         if not equals or field not in Healthcheck.__dataclass_fields__ or field == "test":
             raise BadChange(f"{option!r} is not an option of a health check")
         if field == "retries":
@@ -173,7 +175,8 @@ def _stopsignal(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
 
 
 def _user(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
-    return replace(config, user=_one(rest, words))
+    is_unset = "$" in rest and not words.whole(rest)  # an ARG without a value: root, as with Docker
+    return replace(config, user="" if is_unset else _one(rest, words))
 
 
 def _volume(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
@@ -185,7 +188,7 @@ def _volume(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
 
 
 def _workdir(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
-    if not (folder := words.whole(rest)):
+    if not (folder := words.whole(rest)) and "$" not in rest:
         raise BadChange("the name of the folder is empty")
     path = posixpath.join("/", config.working_dir, folder)
     return replace(config, working_dir="/" + posixpath.normpath(path).lstrip("/"))
@@ -220,7 +223,8 @@ def json_list(rest: str) -> tuple[str, ...] | None:
     if not rest.startswith("["):
         return None
     try:
-        listed = parse_json(rest)
+        commented = _COMMENTED.fullmatch(rest)
+        listed = parse_json(commented[1] if commented else rest)
     except ValueError:
         return None
     if not isinstance(listed, list) or not all(isinstance(item, str) for item in listed):
@@ -275,6 +279,8 @@ def variables_of(config: ImageConfig) -> dict[str, str]:
 
 def _duration(text: str) -> int:
     """Return Go's duration, such as 1m30s, in nanoseconds."""
+    if text == "0":
+        return 0
     parts = _DURATION.findall(text)
     if not parts or "".join(number + unit for number, unit in parts) != text or len(text) > 32:
         raise BadChange(f"{text!r} is not a duration; write 30s or 1m30s")

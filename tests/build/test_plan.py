@@ -54,6 +54,28 @@ def test_a_mount_without_a_target_is_at_the_working_folder() -> None:
     ]
 
 
+@pytest.mark.parametrize(
+    ("written", "meant"),
+    {
+        'CMD ["serve", "[#1]"]  # see ["docs"]': 'CMD ["serve", "[#1]"]',
+        'ENTRYPOINT ["serve"]#': 'ENTRYPOINT ["serve"]',
+        "HEALTHCHECK --interval='.5s' --retries=\"3\" --start-period=0 CMD x": (
+            "HEALTHCHECK --interval=500ms --retries=3 CMD x"
+        ),
+        "WORKDIR $NOT_SET": "WORKDIR /srv",
+        "USER app\nUSER $NOT_SET": "",
+    }.items(),
+)
+def test_what_docker_passes_over_is_passed_over(written: str, meant: str) -> None:
+    assert last(f"FROM a\n{written}").config == last(f"FROM a\n{meant}").config
+
+
+def test_the_words_of_a_mount_may_have_capitals() -> None:
+    run = last("FROM a\nRUN --mount=type=Cache,sharing=LOCKED,target=/c ls").steps[-1].work
+    assert isinstance(run, Run)
+    assert run.mounts == (Mount(kind=MountKind.CACHE, sharing="locked", target="/c"),)
+
+
 def test_mounts_begin_in_the_working_folder() -> None:
     found = last("FROM a\nRUN --mount=source=go.mod,target=go.mod --mount=type=ssh go build\n")
     run = found.steps[-1].work
