@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import re
 import shlex
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -14,6 +15,8 @@ from swarmlet.stack.naming import is_external, labelled, real_name
 from swarmlet.stack.tree import Items, Spot
 
 OCTAL_MODE = 0o444
+#: In a command: an escaped character, or a text in quotes.
+QUOTED = re.compile(r'''\\.|'[^']*'|"(?:\\.|[^"\\])*"''', re.DOTALL)
 #: Drivers of devices, and whose they are; BY_NAME names them as they are in the vendors' files.
 VENDORS = {"nvidia": "nvidia.com", "amd": "amd.com", "intel": "intel.com"}
 BY_NAME = "cdi"
@@ -99,7 +102,14 @@ def read_command(spot: Spot) -> list[str]:
     """A list, or one text that is split as a shell does."""
     if isinstance(spot.value, Items):
         return spot.texts()
-    return spot.read(shlex.split, [])
+    return spot.read(lambda text: shlex.split(QUOTED.sub(_unescaped, text)), [])
+
+
+def _unescaped(part: re.Match[str]) -> str:
+    """Between double quotes shlex keeps the backslash of \\$ and \\`; a shell and Docker do not."""
+    if not part[0].startswith('"'):
+        return part[0]
+    return re.sub(r"\\.", lambda pair: pair[0][1] if pair[0][1] in "$`" else pair[0], part[0])
 
 
 def duration(spot: Spot) -> int:

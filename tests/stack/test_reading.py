@@ -71,6 +71,13 @@ def test_variables_have_all_the_forms_of_the_specification(text: str, wanted: st
     assert container(stack)["Env"] == [f"X={wanted}"]
 
 
+def test_a_command_is_split_as_by_a_shell() -> None:
+    command = r"""sh -c "echo \$$HOME \`id\` \\$$A \" it's" '"\$$B"' \"\$$C"""
+    stack, said = read(f"services:\n  web:\n    image: a\n    command: {command}")
+    assert said == []
+    assert container(stack)["Args"] == ["sh", "-c", "echo $HOME `id` \\$A \" it's", '"\\$B"', '"$C']
+
+
 def test_files_of_variables() -> None:
     env = """
 # comment
