@@ -163,6 +163,7 @@ class Network:
     def adopt(self, sandboxes: list[str]) -> None:
         self.attached |= set(sandboxes)
 
+    def gateway_address_of(self, sandbox: str) -> None: ...
     def serve(self, task: str, ready: bool) -> None: ...
 
     def detach(self, sandbox: str) -> None:

@@ -19,6 +19,7 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.hostfiles import read_host_files
 from swarmlet.agent.imaging import Images, UnpackedImage
 from swarmlet.agent.lifecycle import Phase
+from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.protocols import check_protocols
 from swarmlet.agent.standalone.devices import handed_to
 from swarmlet.agent.standalone.errors import Invalid
@@ -42,14 +43,14 @@ class Making:
         images: Images,
         place: Place,
         volumes: Volumes,
-        host_gateway: str,
+        network: HostNetwork,
         assignment: Callable[[], Assignment],
     ) -> None:
         self._supervisor = supervisor
         self._images = images
         self._place = place
         self._volumes = volumes
-        self._host_gateway = host_gateway  # the host's address for its containers
+        self._network = network
         self._assignment = assignment
         self._choosing = trio.Lock()
         self._chosen: dict[str, tuple[str, ...]] = {}  # devices, by containers in the making
@@ -100,8 +101,8 @@ class Making:
             netns=netns,
             resolver=RESOLVER_ADDRESS,
             files=await trio.to_thread.run_sync(read_host_files),
-            address=self._address_of(task),
-            host_gateway=self._host_gateway,
+            address=self._address_of(task) or self._other_address_of(task),
+            host_gateway=str(self._network.gateway[1]),
             payloads=self._payloads_of(task),
             users_refused=self._supervisor.users_refused(asked.runtime),
             runtime=self._supervisor.programs.find(asked.runtime),
@@ -181,3 +182,12 @@ class Making:
             if network is not None and not network.ingress:
                 return endpoint.address
         return ""
+
+    def _other_address_of(self, task: TaskAssignment) -> str:
+        """Of a task without such a network: where its published ports arrive, or its way out.
+
+        Java, Erlang and sudo look up their host's name, and fail or wait if it has no address.
+        """
+        if task.endpoints:
+            return task.endpoints[0].address
+        return str(self._network.gateway_address_of(task.id) or "")

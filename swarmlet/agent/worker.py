@@ -102,8 +102,7 @@ class Worker:
         self._report = report
         self._boundary = boundary
         self._remains = Remains(supervisor, self._why)
-        gateway = str(network.gateway[1])
-        self._making = Making(supervisor, images, place, volumes, gateway, lambda: self._assignment)
+        self._making = Making(supervisor, images, place, volumes, network, lambda: self._assignment)
         self._companions = Companions(
             supervisor, self._making, self._remains, why=self._why, tell=self._tell
         )

@@ -145,6 +145,10 @@ async def test_a_manager_reaches_the_container_of_any_task_by_its_short_name() -
         assert done.stdout.strip() == task["ID"][:12]
         await s.create("every", "--mode", "global", command=("sh", "-c", "echo I am; sleep 1000"))
         assert "PID" in (await h1.run("swarmlet", "top", "every.h2")).stdout
+        await s.create("shown", "--publish", "8080:80")
+        for name in ("every.h2", "shown"):  # on no network, their names have addresses all the same
+            own = 'a=$(hostname -i) && ip -o address | grep -F " $a/"'
+            assert "eth0" in (await h1.run("swarmlet", "exec", name, "sh", "-c", own)).stdout
         await eventually(
             lambda: h1.run("swarmlet", "logs", "every"),
             until=lambda done: done.stdout.count("| I am") == 2,
