@@ -581,10 +581,13 @@ class Worker:
             entry.container = ""
 
     def _reach(self, entry: Entry, state: TaskState, message: str) -> None:
+        # What its checks say of a task that runs, as after the daemon's start, changes no state.
+        runs_on = entry.progress.phase is Phase.RUNNING and entry.reached is TaskState.RUNNING
+        if not runs_on or state.is_terminal:
+            entry.changed_at = time.time()
         # A state never falls: a restarting task stays as far as it came.
         entry.reached = max(entry.reached, state)
         entry.message = message
-        entry.changed_at = time.time()
         self._tell(entry)
 
     def _tell(self, entry: Entry) -> None:

@@ -134,6 +134,19 @@ async def life(host: Host) -> None:
         await until(lambda: VICTIM not in worker.observations)
 
 
+async def test_a_healthy_task_runs_since_its_start_also_for_the_next_daemon(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
+    host = Host(tmp_path)
+    async with host.daemon(assigned(NEIGHBOUR)) as worker:
+        await until(lambda: worker.observations[NEIGHBOUR].ready)
+    ((id_, state),) = host.runtime.containers.items()
+    host.runtime.containers[id_] = replace(state, started_at=1000.0)
+    async with host.daemon(assigned(NEIGHBOUR)) as worker:
+        await until(lambda: worker.observations[NEIGHBOUR].message == "healthy")
+        assert worker.observations[NEIGHBOUR].at == 1000.0
+
+
 async def steps_of_a_life(folder: Path) -> list[str]:
     host, faults = Host(folder), Faults(of=VICTIM)
     async with host.daemon(assigned(NEIGHBOUR)):
