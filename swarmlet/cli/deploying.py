@@ -91,8 +91,12 @@ def survey(app: App, stack: Stack, prune: bool) -> tuple[Stack, list[Change]]:
     present = look_around(app, brief=True)
     if stack.bound:
         stack = _kept_here(app, stack)
+    used = {
+        one[f"{kind}Name"] for spec in stack.services.values() for kind, one in references(spec)
+    }
     for kind, names in stack.external.items():
-        missing = sorted(set(names) - set(getattr(present, kind)) - {"host", "none", "bridge"})
+        needed = set(names) if kind == "network" else used.intersection(names)
+        missing = sorted(needed - set(getattr(present, kind)) - {"host", "none", "bridge"})
         if missing:
             raise Failure(
                 f"{kind} {missing[0]} is external and not there; create it with "

@@ -453,3 +453,12 @@ def test_filters_narrow_the_tasks_of_what_is_named(shell: Shell) -> None:
     assert tasks("stack ps -f service=shop_db -f service=other shop") == ["shop_db.1"]
     assert tasks("service ps -f node=self shop_web") == tasks("service ps -f node=h1 shop_web")
     assert tasks("node ps -f node=h2 h1 h2") == tasks("node ps h2") != []
+
+
+@pytest.mark.parametrize("kind", ["secret", "config"])
+def test_what_is_external_has_to_be_there_only_if_it_is_used(shell: Shell, kind: str) -> None:
+    text = f"{kind}s: {{key: {{external: true}}}}\nservices:\n  web:\n    image: a\n"
+    assert deploy(shell, text)[0] == 0
+    code, _, said = deploy(shell, f"{text}    {kind}s: [key]")
+    assert code == 1
+    assert f"{kind} key is external and not there" in said
