@@ -16,14 +16,15 @@ import os
 import signal
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import field
+from pathlib import Path
 
 import trio
 
 from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.agent.healthcheck import address_of, command_of
+from swarmlet.agent.healthcheck import address_of, command_of, ends_with_its_program
 from swarmlet.agent.urlchecks import ask_url
 from swarmlet.docker.times import duration
 from swarmlet.fields.errors import SpecError
@@ -39,6 +40,8 @@ from swarmlet.runtime.supervisor import Supervisor
 OUTPUT_BYTES_MAX = 4096
 #: Characters of it in a task's error, which the managers store.
 REASON_CHARACTERS_MAX = 512
+#: Seconds for the shell of a check to end once its programs are killed.
+REAPING_SECONDS = 1.0
 #: Results of checks that are kept for `inspect`, as many as Docker keeps.
 CHECKS_MAX = 5
 #: Seconds beyond its timeout for a check's process to be made. After a start of the daemon all
@@ -181,7 +184,7 @@ async def run_inside(
         except (RuntimeFailure, SpecError, OSError) as exc:  # OSError: no pipe is left, say
             return 1, str(exc)
         scope.deadline = min(scope.deadline, trio.current_time() + seconds)
-        async with session, _ended(session):
+        async with session, _ended(session, process.args):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_collect, session.stdout, output)
                 if session.stderr is not None:
@@ -206,15 +209,34 @@ def reason_of(code: int, output: str) -> str:
 
 
 @asynccontextmanager
-async def _ended(session: Session) -> AsyncIterator[None]:
+async def _ended(session: Session, command: Sequence[str]) -> AsyncIterator[None]:
     """Kill a check that took too long with its children: they would fill the container."""
     try:
         yield
     except BaseException:
         with suppress(ProcessLookupError):
             # A group of its own, which it leads, or the crun that made it did.
-            os.killpg(os.getpgid(session.pid), signal.SIGKILL)
+            group = os.getpgid(session.pid)
+            if ends_with_its_program(command):
+                await _end_by_children(session.pid)
+            os.killpg(group, signal.SIGKILL)
         raise
+
+
+async def _end_by_children(shell: int) -> None:
+    """Kill what a shell has started, and let it end by that.
+
+    Killed together with it they would fall to the container's first process. PostgreSQL takes such
+    a child for one of its own, and drops all its clients to recover from the crash.
+    """
+    children = Path(f"/proc/{shell}/task/{shell}/children")
+    with trio.move_on_after(REAPING_SECONDS) as scope, suppress(OSError):  # it is gone
+        scope.shield = True
+        while True:  # it may be about to start one
+            for child in children.read_text().split():  # noqa: ASYNC240 (no disk)
+                with suppress(ProcessLookupError):
+                    os.kill(int(child), signal.SIGKILL)
+            await trio.sleep(0.01)
 
 
 async def _collect(stream: trio.abc.ReceiveStream, output: bytearray) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from collections.abc import Sequence
 
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.images.config import ImageConfig
@@ -109,3 +110,14 @@ def command_of(test: tuple[str, ...]) -> tuple[str, ...]:
     """Return what a health check runs in the container."""
     kind, *words = test
     return ("/bin/sh", "-c", *words) if kind == "CMD-SHELL" else tuple(words)
+
+
+def ends_with_its_program(command: Sequence[str]) -> bool:
+    """Whether *command* is a shell that does nothing more once a program of it has failed.
+
+    `pg_isready || exit 1` is one, `curl localhost || kill 1` is not.
+    """
+    if len(command) != 3 or tuple(command[:2]) != ("/bin/sh", "-c"):
+        return False
+    line = re.sub(r"\|\|\s*exit \d+$", "", command[2].strip())
+    return not re.search(r"[;\n|!`(]|(?<![&>])&(?!&)", line)

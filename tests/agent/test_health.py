@@ -18,7 +18,7 @@ from trio.testing import MockClock
 from swarmlet.agent import health
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import Health, Verdict, watch_health
-from swarmlet.agent.healthcheck import address_of
+from swarmlet.agent.healthcheck import address_of, ends_with_its_program
 from swarmlet.agent.hooks import run_hooks
 from swarmlet.agent.probes import Gate, Probes
 from swarmlet.model import ContainerTemplate, Healthcheck, Hook
@@ -28,6 +28,7 @@ from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.runtime.validation import validate_process
 from tests.lab import eventually
+from tests.lab.kernel import children_of
 from tests.runtime.lab import Lab, make_layer, wait_for_output
 
 SERVE = """
@@ -150,6 +151,49 @@ async def test_a_check_that_cannot_be_made_has_failed_and_no_more() -> None:
     async with aclosing(watch_health(supervisor, "c", spec, check)) as verdicts:
         found = await anext(verdicts)
     assert found == Verdict(Health.UNHEALTHY, "[Errno 24] Too many open files")
+
+
+@pytest.mark.level4
+async def test_the_first_process_gets_no_killed_child_of_a_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(health, "REAPING_SECONDS", 60)
+    lab = Lab(tmp_path, make_layer(tmp_path / "layer"))
+    try:
+        async with lab.supervisor() as supervisor:
+            # It reaps nothing, so what falls to it stays.
+            await supervisor.create("c", lab.spec("sleep", "1000"), start=True)
+            check = Healthcheck(test=("CMD-SHELL", "sleep 1000 || exit 7"), timeout=1000)
+            shells: list[Session] = []
+
+            async def exec_(container: str, process: Process) -> Session:
+                shells.append(await supervisor.exec(container, process))
+                return shells[0]
+
+            watched: Any = SimpleNamespace(exec=exec_)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(health.ask, watched, "c", lab.spec("true"), check)
+                await eventually(lambda: any(children_of(shell.pid) for shell in shells))
+                nursery.cancel_scope.cancel()  # as when the daemon stops
+            assert (await shells[0].wait()).code == 7
+            assert children_of(supervisor.containers["c"].pid) == []
+            await supervisor.remove("c", force=True)
+    finally:
+        lab.clean()
+
+
+@pytest.mark.parametrize(
+    ("line", "ends"),
+    {
+        "pg_isready -U shop": True,
+        "pg_isready 2>&1 && psql -c 'select 1' || exit 1": True,
+        "curl localhost || kill 1": False,
+        "sleep 5; kill 1": False,
+        "curl localhost | grep -q well": False,
+    }.items(),
+)
+def test_a_shell_outlives_its_program_only_if_it_then_does_nothing(line: str, ends: bool) -> None:
+    assert ends_with_its_program(("/bin/sh", "-c", line)) is ends
 
 
 @pytest.mark.level4  # it enters a network namespace, if only its own
@@ -350,7 +394,7 @@ async def test_the_timeout_of_a_check_begins_when_its_process_is_there(
         await trio.sleep(making)
         return Running()
 
-    monkeypatch.setattr(health, "_ended", nullcontext)  # there is no process to kill
+    monkeypatch.setattr(health, "_ended", lambda *_: nullcontext())  # there is no process to kill
     supervisor: Any = SimpleNamespace(exec=exec_)
     spec = ContainerSpec(process=Process(args=("web",)), root=Root(layers=("/nowhere",)))
     check = Healthcheck(test=("CMD", "true"), timeout=3)
@@ -373,7 +417,7 @@ async def test_a_hook_that_is_invalid_or_late_has_failed_and_no_more(
         validate_process(process)
         return Hanging()
 
-    monkeypatch.setattr(health, "_ended", nullcontext)  # there is no process to kill
+    monkeypatch.setattr(health, "_ended", lambda *_: nullcontext())  # there is no process to kill
     spec = ContainerSpec(process=Process(args=("web",)), root=Root(layers=("/nowhere",)))
     state = ContainerState(id="c", spec=spec, status=Status.RUNNING, created_at=0)
     supervisor: Any = SimpleNamespace(exec=exec_, state_of=lambda _: state)
