@@ -40,6 +40,8 @@ from swarmlet.runtime.supervisor import Supervisor
 OUTPUT_BYTES_MAX = 4096
 #: Characters of it in a task's error, which the managers store.
 REASON_CHARACTERS_MAX = 512
+#: Seconds for a check that is not late to end by itself, once its answer is not wanted any more.
+FINISHING_SECONDS = 1.0
 #: Seconds for the shell of a check to end once its programs are killed.
 REAPING_SECONDS = 1.0
 #: Results of checks that are kept for `inspect`, as many as Docker keeps.
@@ -184,7 +186,7 @@ async def run_inside(
         except (RuntimeFailure, SpecError, OSError) as exc:  # OSError: no pipe is left, say
             return 1, str(exc)
         scope.deadline = min(scope.deadline, trio.current_time() + seconds)
-        async with session, _ended(session, process.args):
+        async with session, _ended(session, process.args, scope.deadline):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_collect, session.stdout, output)
                 if session.stderr is not None:
@@ -209,33 +211,37 @@ def reason_of(code: int, output: str) -> str:
 
 
 @asynccontextmanager
-async def _ended(session: Session, command: Sequence[str]) -> AsyncIterator[None]:
-    """Kill a check that took too long with its children: they would fill the container."""
+async def _ended(session: Session, command: Sequence[str], due: float) -> AsyncIterator[None]:
+    """Kill a check that took too long with its children: they would fill the container.
+
+    Children that are killed together with it fall to the container's first process. PostgreSQL
+    takes such a child for one of its own, and drops all its clients to recover from the crash. So
+    a check that is not *due* yet may finish, and a shell may outlive its programs.
+    """
     try:
         yield
     except BaseException:
         with suppress(ProcessLookupError):
             # A group of its own, which it leads, or the crun that made it did.
             group = os.getpgid(session.pid)
+            await _wait_gone(session.pid, min(FINISHING_SECONDS, due - trio.current_time()))
             if ends_with_its_program(command):
-                await _end_by_children(session.pid)
+                await _wait_gone(session.pid, REAPING_SECONDS, kills_children=True)
             os.killpg(group, signal.SIGKILL)
         raise
 
 
-async def _end_by_children(shell: int) -> None:
-    """Kill what a shell has started, and let it end by that.
-
-    Killed together with it they would fall to the container's first process. PostgreSQL takes such
-    a child for one of its own, and drops all its clients to recover from the crash.
-    """
-    children = Path(f"/proc/{shell}/task/{shell}/children")
-    with trio.move_on_after(REAPING_SECONDS) as scope, suppress(OSError):  # it is gone
+async def _wait_gone(pid: int, seconds: float, *, kills_children: bool = False) -> None:
+    """By looking: when the daemon stops, the zygote's word does not arrive any more."""
+    children = Path(f"/proc/{pid}/task/{pid}/children")
+    with trio.move_on_after(max(0.0, seconds)) as scope, suppress(OSError):  # it is gone
         scope.shield = True
         while True:  # it may be about to start one
-            for child in children.read_text().split():  # noqa: ASYNC240 (no disk)
-                with suppress(ProcessLookupError):
-                    os.kill(int(child), signal.SIGKILL)
+            found = children.read_text().split()  # noqa: ASYNC240 (no disk)
+            if kills_children:
+                for child in found:
+                    with suppress(ProcessLookupError):
+                        os.kill(int(child), signal.SIGKILL)
             await trio.sleep(0.01)
 
 

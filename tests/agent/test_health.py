@@ -154,16 +154,23 @@ async def test_a_check_that_cannot_be_made_has_failed_and_no_more() -> None:
 
 
 @pytest.mark.level4
+@pytest.mark.parametrize(
+    ("line", "patience"),
+    [
+        ("sleep 1000 || exit 7", "REAPING_SECONDS"),
+        ("until test -e /done; do sleep 0.1; done; exit 7", "FINISHING_SECONDS"),
+    ],
+)
 async def test_the_first_process_gets_no_killed_child_of_a_check(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str, patience: str
 ) -> None:
-    monkeypatch.setattr(health, "REAPING_SECONDS", 60)
+    monkeypatch.setattr(health, patience, 60)
     lab = Lab(tmp_path, make_layer(tmp_path / "layer"))
     try:
         async with lab.supervisor() as supervisor:
             # It reaps nothing, so what falls to it stays.
             await supervisor.create("c", lab.spec("sleep", "1000"), start=True)
-            check = Healthcheck(test=("CMD-SHELL", "sleep 1000 || exit 7"), timeout=1000)
+            check = Healthcheck(test=("CMD-SHELL", line), timeout=1000)
             shells: list[Session] = []
 
             async def exec_(container: str, process: Process) -> Session:
@@ -175,6 +182,7 @@ async def test_the_first_process_gets_no_killed_child_of_a_check(
                 nursery.start_soon(health.ask, watched, "c", lab.spec("true"), check)
                 await eventually(lambda: any(children_of(shell.pid) for shell in shells))
                 nursery.cancel_scope.cancel()  # as when the daemon stops
+                Path(f"/proc/{supervisor.containers['c'].pid}/root/done").touch()  # noqa: ASYNC240
             assert (await shells[0].wait()).code == 7
             assert children_of(supervisor.containers["c"].pid) == []
             await supervisor.remove("c", force=True)
