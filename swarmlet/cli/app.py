@@ -5,6 +5,7 @@ Imports next to nothing: `swarmlet run` is a container's start and should feel l
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 
@@ -18,6 +19,8 @@ if TYPE_CHECKING:  # typing takes 3 ms to load
 DEFAULT_HOST = "unix:///run/swarmlet/swarmlet.sock"
 #: What `run` and `exec` exit with when there is no command in a container to say anything.
 RUN_FAILED = 125
+#: What any write may meet, also that of `swarmlet save > file`.
+OF_DISKS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 
 
 class Failure(Exception):
@@ -58,6 +61,15 @@ class App:
             self._client.close()
 
 
+def prepare_streams() -> None:
+    """Make the standard streams usable, however the caller has left them."""
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:  # closed: else the daemon's socket would get its number
+            setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115
+    if sys.stdout.encoding != "utf-8":
+        sys.stdout.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
+
+
 def guard(act: Callable[[], object], path: str = "swarmlet") -> int:
     """Return the exit code of *act*; what went wrong becomes one line. *path* is the command's.
 
@@ -70,8 +82,7 @@ def guard(act: Callable[[], object], path: str = "swarmlet") -> int:
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:
-        # The reader has what it wanted (| head); what is left in the buffer goes nowhere.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        _drop_output()  # the reader has what it wanted (| head)
         return 0
     except Failure as exc:
         if str(exc):
@@ -80,9 +91,9 @@ def guard(act: Callable[[], object], path: str = "swarmlet") -> int:
     except Misuse as exc:
         return misused(path, str(exc))
     except Exception as exc:
-        if not _is_client_error(exc):
+        if not (reason := _reason_of(exc)):
             raise
-        complain(f"swarmlet: {exc}")
+        complain(f"swarmlet: {reason}")
         return 1
 
 
@@ -94,14 +105,31 @@ def misused(path: str, text: str) -> int:
     return RUN_FAILED if path.endswith((" run", " exec")) else 2
 
 
-def _is_client_error(exc: Exception) -> bool:
-    """Whether the API's client raised it; without a call the client was never imported."""
-    module = sys.modules.get("swarmlet.api.client")
-    return module is not None and isinstance(exc, module.ClientError)
+def _reason_of(exc: Exception) -> str:
+    """What to tell the user of *exc*; "" if it is a bug."""
+    module = sys.modules.get("swarmlet.api.client")  # without a call it was never imported
+    if module is not None and isinstance(exc, module.ClientError):
+        return str(exc)
+    if isinstance(exc, OSError) and exc.errno in OF_DISKS:
+        return f"{exc.filename}: {exc.strerror}" if exc.filename else str(exc.strerror)
+    if isinstance(exc, FileNotFoundError):
+        try:
+            os.getcwd()
+        except FileNotFoundError:
+            return "the current folder has been removed; change to another"
+    return ""
+
+
+def _drop_output() -> None:
+    """Let what is left in the buffer go nowhere."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def complain(text: str) -> None:
-    sys.stdout.flush()
+    try:
+        sys.stdout.flush()
+    except OSError:
+        _drop_output()
     progress(text)
 
 

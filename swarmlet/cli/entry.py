@@ -12,7 +12,7 @@ import os
 import sys
 
 from swarmlet import VERSION
-from swarmlet.cli.app import App, emit, guard
+from swarmlet.cli.app import App, emit, guard, prepare_streams
 from swarmlet.cli.declare import value_in
 from swarmlet.cli.table import GROUPS, find, load
 
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 def main() -> None:
     """Run the command line and exit."""
+    prepare_streams()
     code = run(sys.argv[1:])
     if "threading" not in sys.modules:
         # Nothing else runs, and all is written: to take the interpreter apart would be 3 ms.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import random
 import subprocess
 import sys
@@ -122,6 +123,7 @@ def test_help_is_the_same_by_click_and_without(capsys: pytest.CaptureFixture[str
     assert capsys.readouterr().out.startswith("Usage: swarmlet run ")
 
 
+MAIN = "from swarmlet.cli.entry import main; main()"
 #: What takes longer to load than a usual command should last.
 HEAVY = {"click", "dataclasses", "datetime", "http.client", "inspect", "re", "threading", "typing"}
 
@@ -178,3 +180,30 @@ def test_without_the_part_of_cpython_json_itself_is_asked(monkeypatch: pytest.Mo
 def test_what_is_not_json_is_a_value_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         plainjson.loads(text.encode())
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "said"),
+    [
+        ("swarmlet --version >&-", 0, ""),
+        ("swarmlet stack config -c c.yml 2>&- <&-", 0, "A: ü€"),
+        ("swarmlet stack config -c - <&-", 1, "services:"),
+        ("swarmlet --version >/dev/full", 1, "swarmlet: No space left on device\n"),
+        ("swarmlet service create --help >/dev/full", 1, "swarmlet: No space left on device\n"),
+        ("PYTHONIOENCODING=ascii swarmlet stack config -c c.yml", 0, r"A: \xfc\u20ac"),
+        ("mkdir a; cd a; rmdir ../a; swarmlet stack config -c /c.yml", 1, "has been removed"),
+    ],
+)
+def test_odd_surroundings_cause_no_traceback(
+    tmp_path: Path, line: str, code: int, said: str
+) -> None:
+    stack = "services: {a: {image: b, environment: [A=ü€]}}"
+    (tmp_path / "c.yml").write_text(stack, encoding="utf-8")
+    command = f'swarmlet() {{ {sys.executable} -c "{MAIN}" "$@"; }}; {line}'
+    environment = {"PYTHONPATH": ":".join(sys.path), "LANG": "C.UTF-8", "PATH": os.defpath}
+    done = subprocess.run(
+        ["bash", "-c", command], capture_output=True, text=True, cwd=tmp_path, env=environment
+    )
+    assert "Traceback" not in done.stderr
+    assert done.returncode == code
+    assert said in done.stdout + done.stderr
