@@ -35,6 +35,7 @@ LOCK = "lock"
 
 def main(settings: Settings) -> None:
     malloc.keep_little()
+    _forget_caller()
     _set_up_log(settings.log_level)
     leave_private_namespaces()
     check_file_systems()
@@ -51,6 +52,15 @@ def main(settings: Settings) -> None:
         raise
     finally:
         lock.close()
+
+
+def _forget_caller() -> None:
+    """Undo what a process inherits from the shell or service manager that starts it."""
+    # With 077 the socket's group could not reach it; with 0 anybody could write among the
+    # namespaces of containers.
+    os.umask(0o022)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # while it is ignored, no exit code arrives
 
 
 def make_private(folder: Path) -> None:

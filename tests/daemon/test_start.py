@@ -50,6 +50,25 @@ def test_what_keeps_it_from_starting_is_said_in_one_line(tmp_path: Path) -> None
     assert run.stderr.count("\n") == 1
 
 
+def test_the_umask_and_the_signals_of_its_caller_do_not_count() -> None:
+    program = """if True:
+        import os, signal, subprocess
+        from swarmlet.daemon import main
+
+        def look():  # in place of the first step that needs root
+            blocked = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+            raise SystemExit(f"{os.umask(0):o} {len(blocked)} {subprocess.call('false')}")
+
+        main.leave_private_namespaces = look
+        main.main(type("Settings", (), {"log_level": "info"}))
+    """
+    caller = ["env", "--ignore-signal=CHLD", "--block-signal=TERM"]
+    run = subprocess.run(
+        [*caller, sys.executable, "-c", program], capture_output=True, text=True, umask=0o077
+    )
+    assert run.stderr == "22 0 1\n"
+
+
 def test_a_state_folder_that_was_there_is_closed_to_other_users(tmp_path: Path) -> None:
     """As a disk that is mounted at it."""
     folder = tmp_path / "state"
