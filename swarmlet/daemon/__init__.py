@@ -40,4 +40,6 @@ def run(**options: str | int | Sequence[str]) -> NoReturn:
     words = [f"--{name.replace('_', '-')}={text}" for name, text in texts.items()]
     sys.stdout.flush()
     sys.stderr.flush()
+    # Names of files in images and in the API are UTF-8, whatever the host's locale is.
+    os.putenv("PYTHONUTF8", "1")
     os.execv(sys.executable, [sys.executable, "-Pm", "swarmlet.daemon", *words])

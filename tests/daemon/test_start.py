@@ -25,6 +25,7 @@ def test_every_option_arrives(name: str, monkeypatch: pytest.MonkeyPatch) -> Non
     given = {**DEFAULTS, "state_dir": "/a b", "data_path_port": 4790, "name": name}
     words: list[str] = []
     monkeypatch.setattr(os, "execv", lambda path, argv: words.extend(argv))
+    monkeypatch.setattr(os, "putenv", lambda name, value: None)
     swarmlet.daemon.run(**given)
     assert words[:3] == [sys.executable, "-Pm", "swarmlet.daemon"]
     paths = {"state_dir": Path("/a b"), "run_dir": Path(str(given["run_dir"]))}
@@ -48,6 +49,21 @@ def test_what_keeps_it_from_starting_is_said_in_one_line(tmp_path: Path) -> None
     assert run.stderr.startswith("swarmlet: the daemon cannot run: ")
     assert str(tmp_path / "file" / "state") in run.stderr
     assert run.stderr.count("\n") == 1
+
+
+def test_names_of_files_are_utf_8_in_any_locale(tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text("import sys; print(sys.getfilesystemencoding())")
+    (tmp_path / "file").touch()
+    words = ["daemon", "--state-dir", str(tmp_path / "file" / "state")]
+    words += ["--run-dir", str(tmp_path / "run")]
+    locale = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    run = subprocess.run(
+        [sys.executable, "-Pm", "swarmlet.cli.main", *words],
+        capture_output=True,
+        text=True,
+        env={**locale, "PYTHONPATH": ":".join([str(tmp_path), *sys.path])},
+    )
+    assert run.stdout.split() == ["ascii", "utf-8"]  # the command line, then the daemon
 
 
 def test_the_umask_and_the_signals_of_its_caller_do_not_count() -> None:
