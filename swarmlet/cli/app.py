@@ -63,9 +63,12 @@ class App:
 
 def prepare_streams() -> None:
     """Make the standard streams usable, however the caller has left them."""
-    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+    for fd, (name, mode) in enumerate((("stdin", "r"), ("stdout", "w"), ("stderr", "w"))):
         if getattr(sys, name) is None:  # closed: else the daemon's socket would get its number
             setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115
+        elif not os.get_blocking(fd):
+            # Python's files would take a pause of the input for its end, and fail at a full pipe.
+            os.set_blocking(fd, True)
     if sys.stdout.encoding != "utf-8":
         sys.stdout.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import os
 import random
+import select
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -207,3 +209,20 @@ def test_odd_surroundings_cause_no_traceback(
     assert "Traceback" not in done.stderr
     assert done.returncode == code
     assert said in done.stdout + done.stderr
+
+
+def test_an_input_that_was_left_non_blocking_is_read_to_its_end() -> None:
+    reading, writing = os.pipe()
+    os.set_blocking(reading, False)
+    words = [sys.executable, "-c", MAIN, "stack", "config", "-c", "-"]
+    with (
+        subprocess.Popen(words, stdin=reading, stdout=subprocess.PIPE, text=True) as process,
+        open(reading, "rb") as theirs,
+        open(writing, "wb", buffering=0) as ours,
+    ):
+        ours.write(b"services:\n  first: {image: a}\n")
+        while select.select([theirs], [], [], 0)[0] and process.poll() is None:
+            time.sleep(0.01)  # until it has taken that
+        ours.write(b"  second: {image: b}\n")
+        ours.close()
+        assert "second:" in process.communicate()[0]
