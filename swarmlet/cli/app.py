@@ -66,6 +66,7 @@ def prepare_streams() -> None:
     for fd, (name, mode) in enumerate((("stdin", "r"), ("stdout", "w"), ("stderr", "w"))):
         if getattr(sys, name) is None:  # closed: else the daemon's socket would get its number
             setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115
+            os.set_inheritable(fd, True)  # `swarmlet daemon` becomes another program
         elif not os.get_blocking(fd):
             # Python's files would take a pause of the input for its end, and fail at a full pipe.
             os.set_blocking(fd, True)
