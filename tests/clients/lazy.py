@@ -24,6 +24,8 @@ ROWS, COLUMNS = 60, 200
 CONTAINERS, IMAGES, VOLUMES, NETWORKS, NEXT_TAB = "3", "4", "5", "6", "]"
 #: Seconds after which a person presses Enter again in a menu that has not closed.
 AGAIN_AFTER = 20
+#: Seconds for which a person looks at a tab before going on to the next.
+TAB_SECONDS = 4
 
 client = docker.from_env(timeout=PATIENCE)
 
@@ -43,6 +45,20 @@ class Person:
         os.write(self._terminal, keys.encode())
         texts = (see,) if isinstance(see, str) else see
         eventually(self.look, until=lambda screen: all(text in screen for text in texts))
+
+    def find_tab(self, *, see: tuple[str, ...]) -> None:
+        """Go round the tabs: after one key the graphs of Stats may still be on the screen."""
+        due = 0.0
+
+        def look() -> str:
+            nonlocal due
+            screen = self.look()
+            if not all(text in screen for text in see) and time.monotonic() >= due:
+                due = time.monotonic() + TAB_SECONDS
+                self.press(NEXT_TAB)
+            return screen
+
+        eventually(look, until=lambda screen: all(text in screen for text in see))
 
     def remove(self, *, menu: str, left: Callable[[], Any]) -> None:
         """Take the first choice of the *menu* for removals, and wait until nothing is *left*.
@@ -94,10 +110,10 @@ def look_at_a_container() -> None:
     with lazydocker() as person:
         person.press("", see=("lazy-box", "8080->80/tcp"))
         person.press(CONTAINERS, see="began")
-        person.press(NEXT_TAB, see=("CPU (%)", "Memory (%)", "PIDs: 1"))
-        person.press(NEXT_TAB, see=("COLOUR", "green"))
-        person.press(NEXT_TAB, see=(box.id, "volume: kept", "8080: 80/tcp"))
-        person.press(NEXT_TAB, see=("PPID", "sh -c echo began"))
+        person.find_tab(see=("CPU (%)", "Memory (%)", "PIDs: 1"))
+        person.find_tab(see=("COLOUR", "green"))
+        person.find_tab(see=(box.id, "volume: kept", "8080: 80/tcp"))
+        person.find_tab(see=("PPID", "sh -c echo began"))
     box.remove(force=True)
 
 
