@@ -7,7 +7,6 @@ one comes soon, and with the daemon.
 
 from __future__ import annotations
 
-import errno
 import os
 import pickle
 import struct
@@ -19,6 +18,7 @@ from typing import IO, Any
 from swarmlet import VERSION
 from swarmlet.build import work
 from swarmlet.build.errors import BuildError
+from swarmlet.files.durable import is_disk_full
 from swarmlet.images.errors import ImageError, NoSpace
 
 #: The length of what follows; then the number of the call, and what is pickled of it.
@@ -54,7 +54,7 @@ def _answer(target: IO[bytes], writing: threading.Lock, serial: int, data: bytes
     except OSError as error:
         where = f"{error.filename}: " if isinstance(error.filename, str) else ""
         failure = BuildError(f"{where}{error.strerror or error}")
-        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        if is_disk_full(error):
             failure = NoSpace("the disk is full; free space, for example by `image prune`")
     except BaseException:
         failure = RuntimeError(traceback.format_exc())

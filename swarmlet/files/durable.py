@@ -19,6 +19,11 @@ def is_damage(failure: OSError) -> bool:
     return failure.errno in _DAMAGE
 
 
+def is_disk_full(failure: BaseException) -> bool:
+    """Whether a write failed for lack of room, on the disk or in a quota."""
+    return isinstance(failure, OSError) and failure.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
 def write_atomically(path: Path, contents: bytes, *, sync: bool = True) -> None:
     """Make *path* hold *contents*, mode 0600: after a power cut it is the old file or the new one.
 

@@ -15,7 +15,6 @@ the store calls once before the table of images speaks of new blobs.
 from __future__ import annotations
 
 import contextlib
-import errno
 import hashlib
 import itertools
 import logging
@@ -28,7 +27,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from swarmlet.files.durable import is_damage, sync_folder
+from swarmlet.files.durable import is_damage, is_disk_full, sync_folder
 from swarmlet.images.errors import BadManifest, BlobNotFound, DigestMismatch, NoSpace
 from swarmlet.images.files import WRITE_BYTES, start_writing
 from swarmlet.images.manifest import BLOB_BYTES_MAX
@@ -416,7 +415,7 @@ class BlobWriter:
         try:
             yield
         except OSError as error:
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            if not is_disk_full(error):
                 raise
             self.throw_away()
             raise NoSpace(f"the disk is full: {self._expected or 'a blob'} does not fit") from error

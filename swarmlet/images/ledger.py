@@ -6,7 +6,6 @@ that is written the old one names images whose manifests are gone, and the next 
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
@@ -14,6 +13,7 @@ from pathlib import Path
 
 import trio
 
+from swarmlet.files.durable import is_disk_full
 from swarmlet.images.blobs import Blobs
 from swarmlet.images.catalog import Catalog
 from swarmlet.images.errors import ImageError, ImageInUse
@@ -61,8 +61,7 @@ class Ledger:
         try:
             await self._write(catalog)
         except OSError as error:
-            is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-            if not (is_full and removes and self.catalog.blobs() - catalog.blobs()):
+            if not (is_disk_full(error) and removes and self.catalog.blobs() - catalog.blobs()):
                 raise
             is_written = False
         # The disk may have taken seconds, and a container may run on these layers by now.

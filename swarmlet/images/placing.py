@@ -26,6 +26,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import TypeVar
 
+from swarmlet.files.durable import is_disk_full
 from swarmlet.images.errors import BadLayer, NoSpace
 from swarmlet.images.tarstream import DEPTH_MAX, UNKNOWN, Entry, Kind, Parts, show, split_path
 from swarmlet.quickclass import dataclass
@@ -59,7 +60,6 @@ _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 T = TypeVar("T")
 #: Room that no image takes, for what containers and the daemon itself write.
 FREE_BYTES_MIN = 128 << 20
-_FULL = {errno.ENOSPC, errno.EDQUOT}
 _NO_XATTR = {errno.ENOTSUP, errno.EPERM}
 
 
@@ -114,7 +114,7 @@ class Placer:
         try:
             self._place(entry, content)
         except OSError as error:
-            if error.errno in _FULL:
+            if is_disk_full(error):
                 raise NoSpace(f"no space left while unpacking {entry.name}") from error
             if error.errno in _BLAME:
                 raise BadLayer(f"{entry.name} cannot be made: {error.strerror}") from error

@@ -5,7 +5,6 @@ Sync: call it in a worker thread, or in a process of its own.
 
 from __future__ import annotations
 
-import errno
 import hashlib
 import os
 from collections.abc import Callable, Collection
@@ -15,6 +14,7 @@ from typing import IO
 from swarmlet.agent.standalone.changes import RUNTIME_PLACES, LayerOut
 from swarmlet.agent.standalone.rootfs import Stored
 from swarmlet.files.beside import Beside
+from swarmlet.files.durable import is_disk_full
 from swarmlet.images.compression import GZIP_BLOCK, Gzip, take_off
 from swarmlet.images.errors import NoSpace
 from swarmlet.images.files import WRITE_BYTES, start_writing
@@ -87,7 +87,7 @@ def store_layer(
         return made
     except BaseException as exc:
         path.unlink(missing_ok=True)
-        if isinstance(exc, OSError) and exc.errno in (errno.ENOSPC, errno.EDQUOT):
+        if is_disk_full(exc):
             raise NoSpace("the disk is full: the layer does not fit") from exc
         raise
 
