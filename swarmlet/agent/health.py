@@ -233,16 +233,22 @@ async def _ended(session: Session, command: Sequence[str], due: float) -> AsyncI
 
 async def _wait_gone(pid: int, seconds: float, *, kills_children: bool = False) -> None:
     """By looking: when the daemon stops, the zygote's word does not arrive any more."""
-    children = Path(f"/proc/{pid}/task/{pid}/children")
-    with trio.move_on_after(max(0.0, seconds)) as scope, suppress(OSError):  # it is gone
+    with trio.move_on_after(max(0.0, seconds)) as scope, suppress(ProcessLookupError):
         scope.shield = True
-        while True:  # it may be about to start one
-            found = children.read_text().split()  # noqa: ASYNC240 (no disk)
-            if kills_children:
-                for child in found:
-                    with suppress(ProcessLookupError):
-                        os.kill(int(child), signal.SIGKILL)
+        while True:  # it may be about to start a child
+            os.kill(pid, 0)
+            for child in _children_of(pid) if kills_children else ():
+                with suppress(ProcessLookupError):
+                    os.kill(child, signal.SIGKILL)
             await trio.sleep(0.01)
+
+
+def _children_of(pid: int) -> list[int]:
+    """None on a kernel without CONFIG_PROC_CHILDREN."""
+    try:
+        return [int(one) for one in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+    except OSError:
+        return []
 
 
 async def _collect(stream: trio.abc.ReceiveStream, output: bytearray) -> None:
