@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 from swarmlet.agent.errors import UnusableTemplate
@@ -144,9 +145,8 @@ def check_content(data: bytes) -> None:
 
 def _has_templates(container: ContainerTemplate) -> bool:
     """Most tasks have none, and are neither copied nor need the code that reads templates."""
-    return any("{{" in text for text in (container.hostname, *container.env)) or any(
-        "{{" in text for mount in container.mounts for text in _texts(mount)
-    )
+    texts = (container.hostname, *container.env, *chain(*map(_texts, container.mounts)))
+    return TEMPLATED in container.labels or any("{{" in text for text in texts)
 
 
 def _texts(mount: Mount) -> tuple[str, ...]:

@@ -139,6 +139,6 @@ def test_steps_are_bounded() -> None:
 def test_arguments_are_no_templates_unless_a_label_says_so() -> None:
     text = "--name={{.Task.Slot}}"
     for labels, wanted in (({}, text), ({TEMPLATED: ""}, "--name=2")):
-        asked = task("X={{.Task.Slot}}", args=(text,), command=(text,), labels=labels)
+        asked = task("X=1", args=(text,), command=(text,), labels=labels)
         container = fill_in(asked, PLACE).template.container
         assert (container.args, container.command) == ((wanted,), (wanted,))
