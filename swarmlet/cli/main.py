@@ -15,7 +15,7 @@ import click
 
 from swarmlet import VERSION
 from swarmlet.cli import declare, helping
-from swarmlet.cli.app import App, Misuse, complain, emit, guard, misused
+from swarmlet.cli.app import App, Misuse, complain, emit, guard, misused, prepare_streams
 from swarmlet.cli.table import COMMANDS, GROUPS, SHORT, UPDATE, load, own_name
 from swarmlet.docker.switches import NO, YES
 
@@ -313,4 +313,5 @@ def _run(command: click.Command, arguments: list[str] | None, name: str) -> obje
 
 
 if __name__ == "__main__":
+    prepare_streams()
     main()
