@@ -325,7 +325,10 @@ PURE = {
     "swarmlet/cli/progress.py",
     "swarmlet/cli/tasks.py",
     "swarmlet/docker/absent.py",
+    "swarmlet/docker/printf.py",
     "swarmlet/docker/template.py",
+    "swarmlet/docker/templatefunctions.py",
+    "swarmlet/docker/templatetree.py",
     "swarmlet/cli/stackplan.py",
     "swarmlet/stack",
 }

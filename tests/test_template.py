@@ -1,4 +1,4 @@
-"""The subset of Go's templates, checked against what Docker's client prints for the same."""
+"""Go's templates, checked against what Docker's client prints for the same."""
 
 from __future__ import annotations
 
@@ -83,6 +83,30 @@ VALUE: dict[str, Any] = {
         ('{{urlquery "a b/@é"}} {{html "<&>"}}', "a+b%2F%40%C3%A9 &lt;&amp;&gt;"),
         ("{{.COUNT}}", "3"),  # as APIVersion, which JSON calls ApiVersion
         ('{{or .Spec.None "none"}}{{not .Flag}}', "nonefalse"),
+        ('{{template "a" .Name}}{{define "a"}}<{{.}}{{$}}>{{end}}', "<webweb>"),
+        ('{{block "a" .Count}}{{.}}{{end}}{{template "a" "x" | upper}}', "3X"),
+        ('{{block "a" .}} {{end}}{{define "a"}}b{{end}}{{template "a"}}', "bb"),
+        (
+            '{{define "a"}}{{with .}}{{.}} {{template "a" slice . 1}}{{end}}{{end}}'
+            '{{template "a" .Name}}',
+            "web eb b ",
+        ),
+        ("{{range $i := .Count}}{{$i}}{{.}}{{end}}{{range 0}}a{{else}}b{{end}}", "001122b"),
+        ("{{with .Spec.None}}a{{else with .Name}}{{.}}{{end}}", "web"),
+        (r"""{{'a'}} {{'"'}} {{'\n'}} {{0x1f}} {{0o17}} {{+3}}""", "97 34 10 31 15 3"),
+        (r'{{js "<a\"=\n"}}', r"\u003Ca\"\u003D\u000A"),
+        ('{{printf "%x %#X %o %#o %08b" 255 255 8 8 5}}', "ff 0XFF 10 010 00000101"),
+        ('{{printf "%c %U %+d %5.3d|% d" 233 233 1 -2 3}}', "é U+00E9 +1  -002| 3"),
+        ('{{printf "%x|% X|%.1x" .Name .Name .Name}}', "776562|77 65 62|77"),
+        ('{{printf "%e %.2E %+08.2f" 1234.5 0.5 2.5}}', "1.234500e+03 5.00E-01 +0002.50"),
+        ('{{printf "%g %g %G %.3g" 0.5 1e2 1234567.0 1234.5}}', "0.5 100 1.234567E+06 1.23e+03"),
+        (
+            '{{printf "%q %2s %+v" .Spec.Args .Spec.Args .Spec.Labels}}',
+            '["x" "y"] [ x  y] map[a:1 b:2]',
+        ),
+        (r'{{printf "%q %+q %#q %#v" "é\x01\n" "é" "a" "a"}}', r'"é\x01\n" "\u00e9" `a` "a"'),
+        ('{{printf "%[2]s %[1]s %s" "a" "b"}} {{printf "%*d|%-*d|" 3 1 2 1}}', "b a b   1|1 |"),
+        ('{{printf "%T %T %T" .Name .Count .Flag}}', "string int bool"),
     ],
 )
 def test_rendered(template: str, text: str) -> None:
@@ -114,20 +138,33 @@ def test_rendered(template: str, text: str) -> None:
         ("{{.ID | }}", "is empty"),
         ("{{range .Name}}{{end}}", "which is not a list"),
         ("{{upper}}", "upper:"),
-        ('{{printf "%x" .Count}}', "printf: '%x' is not known"),
+        ('{{printf "%y" .Count}}', "printf: '%y' is not known"),
+        ('{{printf "%d" .Name}}', "printf: %d is not for 'web'"),
+        ('{{printf "%*d" 1000 1}}', "a number up to 999"),
+        ('{{printf "' + "%[1]s" * 999 + '" (printf "' + "%999s" * 9 + '")}}', "too long"),
+        ('{{template "a"}}', "no template is defined as 'a'"),
+        ("{{template .Name}}", "needs a name in quotes"),
+        ('{{define "a"}}a{{end}}{{define "a"}}b{{end}}', "defined twice"),
+        ('{{if 1}}{{define "a"}}{{end}}{{end}}', "stands within nothing else"),
+        ('{{define "a"}}', "{{define}} has no {{end}}"),
+        ('{{$k := 1}}{{block "a" .}}{{$k}}{{end}}', "there is no variable $k"),
+        ('{{range 1}}{{block "a" .}}{{break}}{{end}}{{end}}', "{{break}} is in no range"),
+        ('{{block "a" .}}{{range 1}}{{template "a"}}{{end}}{{end}}', "too deep"),
+        ("{{'ab'}}", "is not one character"),
         ("{{slice .ID 1 9}}", "slice: 1 to 9 is not within the 6 that there are"),
         ("{{.Label}}", ".Label:"),
         ("{{.ID .Name}}", "is not a function and takes no argument"),
-        ("{{if x}}" * 30, "nested too deep"),
+        ("{{if 1}}" * 30, "nested too deep"),
     ],
 )
 def test_refused(template: str, reason: str) -> None:
     with pytest.raises(TemplateError) as caught:
         Template(template).render(VALUE)
-    assert reason in str(caught.value) or "not known" in str(caught.value)
+    assert reason in str(caught.value)
 
 
 PIECES = ["{{", "}}", ".", ".ID", "json ", "range ", "if ", "end", "else", "|", '"', "-", " ", "x"]
+PIECES += ['define "a"', 'template "a" ', 'block "a" ', "'", "3", 'printf "%', "*", "[1]"]
 
 
 @given(st.lists(st.sampled_from(PIECES), max_size=12).map("".join))

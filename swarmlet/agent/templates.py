@@ -13,14 +13,16 @@ from itertools import chain
 from typing import Any
 
 from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.docker.template import FUNCTIONS, Functions, Template, TemplateError
+from swarmlet.docker.template import Template, TemplateError
+from swarmlet.docker.templatefunctions import FUNCTIONS, join
+from swarmlet.docker.templatetree import Functions
 from swarmlet.model import TEMPLATED, ContainerTemplate, Mount
 from swarmlet.model.validation import path_of
 from swarmlet.quickclass import dataclass
 from swarmlet.session import PayloadView, TaskAssignment
 
-#: What a template may make, and the steps that it may take.
-CHARACTERS_MAX, STEPS_MAX = 1 << 20, 100_000
+#: What a template may make, and the work that it may take: some 200,000 steps.
+CHARACTERS_MAX, WORK_MAX = 1 << 20, 1 << 22
 #: What a function in a template is given at most.
 ARGUMENT_CHARACTERS_MAX = 100_000
 
@@ -123,16 +125,10 @@ def expand(
         if lenient:
             return text
         raise UnusableTemplate(f"{field}: {text[:60]!r} cannot be read: {exc}") from None
-    made, length = [], 0
     try:
-        for piece in template.pieces(words):
-            made.append(piece)
-            length += len(piece)
-            if length > CHARACTERS_MAX or len(made) > STEPS_MAX:
-                raise TemplateError("the result is too long")
+        return template.render(words, length=CHARACTERS_MAX, work=WORK_MAX)
     except TemplateError as exc:
         raise UnusableTemplate(f"{field}: {text[:60]!r} cannot be filled in: {exc}") from None
-    return "".join(made)
 
 
 def check_content(data: bytes) -> None:
@@ -189,10 +185,10 @@ def _bounded(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 #: Go's own, as in Docker's services.
-_BUILT_IN = "and or not eq ne lt le gt ge index len slice print println printf html urlquery"
+_BUILT_IN = "and or not eq ne lt le gt ge index len slice print println printf html js urlquery"
 SERVICE_FUNCTIONS: Functions = {
     **{name: _bounded(FUNCTIONS[name]) for name in _BUILT_IN.split()},
-    "join": _bounded(lambda separator, *texts: separator.join(texts)),
+    "join": _bounded(lambda separator, *texts: join(texts, separator)),
 }
 #: As in Docker's tags of logs.
 _FOR_TAGS = "join json lower split title truncate upper"

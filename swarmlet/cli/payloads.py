@@ -115,7 +115,7 @@ def _commands(kind: str) -> tuple[Command, Command, Command, Command]:
     @argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)
     @pass_app
     def inspect(app: App, names: tuple[str, ...], format_: str, pretty: bool) -> None:
-        from swarmlet.docker.template import Encoded
+        from swarmlet.docker.printf import Encoded
 
         def find(name: str) -> Any:
             document = app.client.get(f"{path}/{name}")

@@ -131,9 +131,25 @@ def test_content_is_read_when_it_is_given() -> None:
         check_content(b"{{nosuch}}")
 
 
-def test_steps_are_bounded() -> None:
-    with pytest.raises(UnusableTemplate, match="the result is too long"):
-        expand("{{range .A}}{{range $.A}}{{if false}}{{end}}{{end}}{{end}}", {"A": [0] * 999}, "x")
+@pytest.mark.parametrize(
+    "text",
+    [
+        "{{range .A}}{{range $.A}}{{if false}}{{end}}{{end}}{{end}}",
+        "{{range 99999999999999999999}}{{end}}",
+        '{{block "a" .S}}{{with .}}' + '{{template "a" slice . 1}}' * 2 + "{{end}}{{end}}",
+        '{{$a := printf "' + "%999s" * 99 + '"}}{{range 99}}{{if html $a}}{{end}}{{end}}',
+        "{{len (print" + " ." * 9999 + ")}}",
+    ],
+    ids=["ranges", "a number", "recursion", "few steps with long texts", "many large arguments"],
+)
+def test_work_is_bounded(text: str) -> None:
+    with pytest.raises(UnusableTemplate, match="it takes too many steps"):
+        expand(text, {"A": [0] * 999, "S": "x" * 60}, "x")
+
+
+def test_a_separator_does_not_fill_the_memory() -> None:
+    with pytest.raises(UnusableTemplate, match="join: the result is too long"):
+        expand("{{len (join .S" + ' ""' * 99 + ")}}", {"S": "x" * 99_000}, "x")
 
 
 def test_arguments_are_no_templates_unless_a_label_says_so() -> None:
