@@ -172,6 +172,7 @@ class _Stage:
         if word == "ONBUILD" and instruction.heredocs:
             ends = "".join(f"\n{doc.content}{doc.name}" for doc in instruction.heredocs)
             rest += ends
+        rest = rest or "[]"  # a bare CMD or ENTRYPOINT takes that of the base image away
         before, words = self.config.cmd, self._words()
         try:
             self.config = apply_change(self.config, word, rest, words)

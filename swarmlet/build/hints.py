@@ -93,7 +93,7 @@ def _hints_of(one: Instruction) -> Iterator[tuple[str, str]]:
     match one.word:
         case "MAINTAINER":
             yield "MaintainerDeprecated", "write LABEL org.opencontainers.image.authors=… instead"
-        case "CMD" | "ENTRYPOINT" if json_list(one.rest) is None:
+        case "CMD" | "ENTRYPOINT" if one.rest and json_list(one.rest) is None:
             text = f'a shell gets the signals; write {one.word} ["program", "argument"]'
             if one.rest.startswith("["):
                 text = f"it is not JSON, which has double quotes, so a shell gets {one.rest[:40]}"

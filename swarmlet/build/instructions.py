@@ -87,6 +87,7 @@ class Copy:
 
     sources: tuple[str, ...]
     target: str
+    has_empty_source: bool = False  # as of a variable that is not set; it means all, as with Docker
     heredocs: tuple[Heredoc, ...] = ()
     is_add: bool = False
     origin: str = ""
@@ -284,14 +285,12 @@ def read_copy(instruction: Instruction, words: Words) -> Copy:
         raise instruction.fail(
             f"{instruction.word} requires at least two arguments: what, and where to"
         )
-    if "" in sources:
-        place = instruction.place_of("$")
-        raise instruction.fail(f"{instruction.word}: the name of a source is empty", place)
     mode = given.get("chmod", "")
     if mode and not is_mode(mode):
         raise instruction.fail(f"--chmod={mode} is not a mode such as 755 or u+x,go=r")
     return Copy(
-        sources=sources,
+        sources=tuple(path or "." for path in sources),
+        has_empty_source="" in sources,
         target=paths[-1] or ".",
         heredocs=heredocs,
         is_add=is_add,

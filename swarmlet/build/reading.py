@@ -234,7 +234,7 @@ def _read_one(parts: _Parts, line: int, last: int, escape: str, file: str) -> In
         elif places[0][2] > 1:  # it is indented
             hint = f"; if it belongs to the line above, that has to end with {escape}"
         raise instruction.fail(f"unknown instruction: {word[:80]}{hint}")
-    if not instruction.rest:
+    if not instruction.rest and instruction.word not in ("CMD", "ENTRYPOINT"):
         raise instruction.fail(f"{instruction.word} requires at least one argument")
     if instruction.word not in WITH_FLAGS:
         return instruction

@@ -24,6 +24,10 @@ HOST_WARNING = (
     "[Warning] The RUN in line {line} reaches all that listens on this host, since it has "
     f"--network=host; agree to that with --allow {HOST_NETWORK}"
 )
+EMPTY_WARNING = (
+    "[Warning] The name of a source in line {line} is empty, so everything is copied; "
+    "is a variable not set?"
+)
 NO_LIMITS = Limits()
 
 

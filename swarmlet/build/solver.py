@@ -40,7 +40,7 @@ from swarmlet.build.mounting import Caches, Mounter
 from swarmlet.build.plan import SCRATCH, Plan, Stage
 from swarmlet.build.reading import Instruction
 from swarmlet.build.recipes import Recipes
-from swarmlet.build.request import HOST_NETWORK, HOST_WARNING, INSECURE, BuildRequest
+from swarmlet.build.request import EMPTY_WARNING, HOST_NETWORK, HOST_WARNING, INSECURE, BuildRequest
 from swarmlet.build.running import USUAL_HOSTNAME, CommandFailed, command, config_of
 from swarmlet.build.site import Site
 from swarmlet.build.snapshot import Snapshot, snapshot_of
@@ -216,6 +216,8 @@ class Solver:
                 raise step.source.fail(f"--security=insecure needs --allow {INSECURE}")
             if isinstance(step.work, Run) and step.work.network == "host" and not allows_host:
                 await self._site.note(HOST_WARNING.format(line=step.source.line))
+            if isinstance(step.work, Copy) and step.work.has_empty_source:
+                await self._site.note(EMPTY_WARNING.format(line=step.source.line))
             if isinstance(step.work, Run) and not can_run(self._platform, base.platform):
                 raise step.source.fail(
                     f"this node ({self._platform}) cannot run programs for {base.platform}; "

@@ -63,11 +63,19 @@ def test_a_mount_without_a_target_is_at_the_working_folder() -> None:
             "HEALTHCHECK --interval=500ms --retries=3 CMD x"
         ),
         "WORKDIR $NOT_SET": "WORKDIR /srv",
+        "CMD": "CMD []",
+        "ENTRYPOINT serve\nENTRYPOINT": "ENTRYPOINT []",
         "USER app\nUSER $NOT_SET": "",
     }.items(),
 )
 def test_what_docker_passes_over_is_passed_over(written: str, meant: str) -> None:
     assert last(f"FROM a\n{written}").config == last(f"FROM a\n{meant}").config
+
+
+def test_an_empty_source_is_the_whole_context() -> None:
+    copy = last("FROM a\nARG FOLDER\nCOPY a $FOLDER /x/").steps[-1].work
+    assert isinstance(copy, Copy)
+    assert (copy.sources, copy.has_empty_source) == (("a", "."), True)
 
 
 def test_the_words_of_a_mount_may_have_capitals() -> None:
@@ -236,7 +244,6 @@ def test_heredoc_alone_is_the_script() -> None:
         ("FROM a\nCOPY --from=3 c /", (2, 8), "there are 0 stages before"),
         ("FROM a AS b\nCOPY --from=b c /", (2, 8), "cannot copy from itself"),
         ("FROM a\nCOPY c", (2, 1), "at least two arguments"),
-        ("FROM a\nCOPY $X \\\n  /", (2, 6), "the name of a source is empty"),
         ("FROM a\nRUN --mount=type=disk,target=/x y", (2, 5), "'disk' is not bind, cache"),
         ("FROM a\nRUN --mount=type=cache,target=/a,env=A y", (2, 5), "env= is for secrets"),
         ("FROM a\nWORKDIR /\nRUN --mount=type=cache y", (3, 1), "is the whole root"),
