@@ -358,11 +358,13 @@ def resources_of(template: TaskTemplate) -> runtime.Resources:
 def limits_of(template: TaskTemplate) -> Limits:
     """A service's limits in the words of `run`."""
     limits, swap = template.limits, template.limits.swap_bytes
+    reserved = template.reservations.memory_bytes
     return Limits(
         memory_bytes=limits.memory_bytes,
         # `run` counts memory and swap together, and takes 0 for "not said".
         memory_swap_bytes=swap if swap == -1 else 0 if swap is None else limits.memory_bytes + swap,
-        memory_reservation_bytes=template.reservations.memory_bytes,
+        # A service may reserve more, to keep others off its node; runc and `update` refuse that.
+        memory_reservation_bytes=min(reserved, limits.memory_bytes or reserved),
         nano_cpus=limits.nano_cpus,
         pids=limits.pids,
         network_in=limits.network_in,

@@ -134,9 +134,11 @@ def log_config(
         raise UnusableTemplate(
             f"log driver {driver!r} is not supported; there are {', '.join(LOG_OPTIONS)}"
         )
+    if driver == "none":  # with any options, as with Docker: files keep those of the driver before
+        return runtime.LogConfig(driver="none")
     known = LOG_OPTIONS[driver]
     if unknown := set(given) - set(known):
-        text = f"log driver {driver} has {', '.join(known) or 'no options'}"
+        text = f"log driver {driver} has {', '.join(known)}"
         raise UnusableTemplate(f"log option {min(unknown)!r} is not known; {text}")
     tag = expand(given.get("tag", ""), words, "log option tag", functions=TAG_FUNCTIONS)
     attributes = {**_chosen(given, "labels", labels), **_chosen(given, "env", _named_env(env))}
@@ -144,8 +146,6 @@ def log_config(
     match driver:
         case "journald":
             return runtime.LogConfig(driver="journald", tag=tag, attributes=attributes)
-        case "none":
-            return runtime.LogConfig(driver="none")
         case "local" | "syslog" | "gelf" | "fluentd":
             made = runtime.LogConfig(
                 driver="local",

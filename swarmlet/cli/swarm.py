@@ -78,7 +78,7 @@ _heartbeat = option(
 )
 _task_history = option(
     "--task-history-limit",
-    type=Between(0),
+    type=Between(-1),
     help="Number of ended tasks to keep in the history of each slot.",
 )
 _daemon_grace = option(

@@ -185,13 +185,6 @@ def _check_task(task: TaskTemplate, path: str) -> None:
         )
     _check_resources(task.limits, f"{path}.resources.limits", limits=True)
     _check_resources(task.reservations, f"{path}.resources.reservations", limits=False)
-    for name, unit in (("memory_bytes", "bytes"), ("nano_cpus", "billionths of a cpu")):
-        limit, reserved = getattr(task.limits, name), getattr(task.reservations, name)
-        if limit and reserved > limit:
-            raise SpecError(
-                f"{path}.resources.reservations.{name}",
-                f"{reserved} {unit} reserved, but the limit is {limit}",
-            )
     _check_restart(task.restart, f"{path}.restart_policy")
     placement = task.placement
     if len(placement.constraints) > CONSTRAINTS_MAX:

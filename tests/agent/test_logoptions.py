@@ -95,3 +95,7 @@ def test_a_buffer_goes_with_the_mode_that_does_not_block() -> None:
     ):
         with pytest.raises(UnusableTemplate, match=words):
             made("json-file", options)
+
+
+def test_no_log_takes_the_options_of_any_other() -> None:
+    assert made("none", {"max-size": "1m", "tag": "{{.Nope}}"}) == made("none", {})

@@ -11,10 +11,13 @@ from typing import Any
 
 import pytest
 
+from swarmlet.agent.container import limits_of
 from swarmlet.api.convert.build import read_build
+from swarmlet.api.convert.service import read_service_spec
 from swarmlet.build.request import BuildRequest
 from swarmlet.cli.app import Failure
 from swarmlet.images.manifest import Platform
+from swarmlet.model.validation import check_service
 from tests.cli.world import Shell, open_shell
 
 
@@ -53,6 +56,21 @@ def test_an_empty_variable_of_a_script_says_nothing(shell: Shell) -> None:
     # It would remove all.
     assert shell.type("swarmlet volume prune -af --filter ''")[0] == 2
     assert shell.type("swarmlet volume prune -af --filter ' =x'")[0] == 2
+
+
+def test_a_service_may_reserve_more_than_its_limit(shell: Shell) -> None:
+    limits = "--limit-memory 10m --reserve-memory 20m --limit-cpu 0.1 --reserve-cpu 0.2"
+    out(shell, f"service create -d --name web {limits} busybox")
+    spec = read_service_spec(json.loads(out(shell, "service inspect -f '{{json .Spec}}' web")))
+    check_service(spec)
+    assert spec.task.reservations.memory_bytes == 20 << 20
+    assert limits_of(spec.task).memory_reservation_bytes == 10 << 20
+
+
+def test_a_history_without_a_limit_is_a_long_one(shell: Shell) -> None:
+    out(shell, "swarm update --task-history-limit -1")
+    template = "{{.Swarm.Cluster.Spec.Orchestration.TaskHistoryRetentionLimit}}"
+    assert out(shell, f"info -f '{template}'") == "1000\n"
 
 
 def test_templates_may_ask_for_what_a_swarms_object_lacks(shell: Shell) -> None:

@@ -25,6 +25,8 @@ RAFT = {
     "HeartbeatTick": 1,
 }
 ADDRESSES_MAX = 16
+#: For Docker's -1, which keeps every task that ended: managers hold them all in memory.
+HISTORY_FOR_ALL = 1000
 
 
 def read_init(body: Any) -> InitRequest:
@@ -88,8 +90,8 @@ def _read_spec(fields: Fields, current: ClusterSpec) -> ClusterSpec:
     if fields.has("Labels"):
         changes["labels"] = fields.text_map("Labels")
     if (orchestration := fields.child("Orchestration")) is not None:
-        limit = orchestration.integer("TaskHistoryRetentionLimit", current.task_history, least=0)
-        changes["task_history"] = limit
+        limit = orchestration.integer("TaskHistoryRetentionLimit", current.task_history)
+        changes["task_history"] = HISTORY_FOR_ALL if limit < 0 else limit
     if (dispatcher := fields.child("Dispatcher")) is not None:
         changes["heartbeat"] = dispatcher.seconds("HeartbeatPeriod") or current.heartbeat
     if (authority := fields.child("CAConfig")) is not None:
