@@ -206,10 +206,10 @@ def _read_attests(text: str) -> bool:
 @option("--provenance", "--sbom", type=Parsed(_read_attests, "false"), multiple=True, hidden=True)
 @refused_option("--attest", reason=NO_ATTESTATIONS)
 @refused_option("--annotation", reason="use --label, or `docker buildx build` at this socket")
-@refused_option("--isolation", reason="exists on Windows only")
+@option("--isolation", type=Choice("default", or_empty=True), hidden=True)
 @refused_option("--security-opt", reason="steps are confined as the containers of `run`")
-@refused_flag("--disable-content-trust", reason="images are verified by digest; leave it out")
-@refused_option("--builder", reason="each node has one builder; leave it out")
+@option("--disable-content-trust", is_flag=True, hidden=True)
+@option("--builder", type=Choice("default", or_empty=True), hidden=True)  # a node has one
 @refused_flag("--squash", reason="layers are not squashed; use a last stage with FROM scratch")
 @argument("context", metavar="FOLDER|URL|-")
 @pass_app

@@ -82,6 +82,12 @@ def _group(name: str, *flags: Flag) -> tuple[Flag, ...]:
     return flags
 
 
+def _hidden(*flags: Flag) -> tuple[Flag, ...]:
+    for flag in flags:
+        flag.hidden = True
+    return flags
+
+
 def _shared(group: str) -> tuple[Flag, ...]:
     """The flags of *group* that services have, too."""
     found = (s for s in SHARED if s.group == group)
@@ -391,6 +397,14 @@ CREATE = (
         ),
     ),
     *_group(HEALTH, *_shared(HEALTH)),
+    # For Docker's scripts. The daemon takes the usual value, warns, or refuses.
+    *_hidden(
+        Flag("--isolation", "", str, f"{HOST}Isolation"),
+        Flag("--volume-driver", "", str, f"{HOST}VolumeDriver"),
+        Flag("--kernel-memory", "", parse_size, f"{HOST}KernelMemory"),
+        Flag("--oom-kill-disable", "", str, f"{HOST}OomKillDisable", is_switch=True),
+        Flag("--disable-content-trust", "", is_switch=True),
+    ),
 )
 RUN = (
     Flag("-d --detach", "Run it in the background and print its id.", is_switch=True),
@@ -413,12 +427,7 @@ REFUSED: Mapping[str, str] = {
     "--cpu-percent": _WINDOWS,
     "--io-maxbandwidth": _WINDOWS,
     "--io-maxiops": _WINDOWS,
-    "--isolation": _WINDOWS,
-    "--kernel-memory": "kernels have no such limit any more; use --memory",
-    "--volume-driver": "volumes are folders of this host: there is one driver, local",
 }
 REFUSED_SWITCHES: Mapping[str, str] = {
-    "--disable-content-trust": "content trust is not supported: images are verified by digest",
-    "--oom-kill-disable": "it would freeze the host; give more --memory, or --oom-score-adj",
     "--use-api-socket": "no container gets the daemon's socket by a flag; bind it with --volume",
 }

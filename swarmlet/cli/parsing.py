@@ -437,6 +437,14 @@ def device_text(text: str) -> str:
     return ":".join(parse_device(text).values()) if text.startswith("/") else text
 
 
+def parse_generic(text: str) -> str:
+    """Docker's `gpu=2` as a device of a service."""
+    kind, _, count = text.partition("=")
+    if not kind or not is_number(count):
+        raise ValueError(f"{text!r} is not a number of devices; write for example gpu=2")
+    return f"{kind}:{count}"
+
+
 def parse_device(text: str) -> dict[str, str]:
     """`/dev/x[:/dev/y[:rwm]]`, or `nvidia.com/gpu=0`."""
     if not text.startswith("/") and ("=" in text or is_number(text.rpartition(":")[2])):

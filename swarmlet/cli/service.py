@@ -11,7 +11,6 @@ from swarmlet.cli.flags import find, put
 from swarmlet.cli.service_options import (
     CONTAINER,
     REFUSED,
-    REFUSED_CHANGES,
     SCALARS,
     add_file_ids,
     apply_capabilities,
@@ -203,7 +202,7 @@ def _with_update_defaults(options: dict[str, Any]) -> dict[str, Any]:
 @_no_resolve_image
 @_detach
 @_quiet
-@refused(REFUSED | REFUSED_CHANGES)
+@refused(REFUSED)
 @argument("service_", metavar="SERVICE")
 @pass_app
 def update(app: App, service_: str, detach: bool, quiet: bool, **options: Any) -> None:

@@ -23,6 +23,7 @@ from swarmlet.cli.parsing import (
     parse_cpus,
     parse_env_file,
     parse_file,
+    parse_generic,
     parse_host,
     parse_network,
     parse_pair,
@@ -189,6 +190,10 @@ SCALARS: tuple[Scalar, ...] = (
            "Memory limit of a task, such as 64m or 2g."),
     Scalar("--memory-swap", f"{RESOURCES}.SwapBytes", Parsed(parse_swap, "size"),
            "Swap of a task in addition to memory; -1 for no limit (default: as much)."),
+    Scalar("--memory-swappiness", f"{RESOURCES}.MemorySwappiness", Between(-1, 100),
+           "With 0 and --limit-memory, a task does not swap; other values have no effect."),
+    Scalar("--isolation", f"{CONTAINER}.Isolation", Choice("default", or_empty=True),
+           "Isolation of the containers; Linux has only default."),
     Scalar("--limit-pids", f"{RESOURCES}.Limits.Pids", Between(-1),
            "Maximum number of processes and threads of a task; 0 or -1 for no limit."),
     Scalar("--limit-network-in", "Swarmlet.NetworkIn", BANDWIDTH,
@@ -276,6 +281,8 @@ LISTED: tuple[Listed, ...] = (
     Listed("--device", "Swarmlet.Devices", _one(device_text), entries.device_key,
            "Give it a device of its node, as /dev/ttyUSB0[:/dev/name][:rwm], nvidia.com/gpu=all, "
            "or gpu:2 for two that no other task has."),
+    Listed("--generic-resource", "Swarmlet.Devices", _one(parse_generic), entries.device_key,
+           "Docker's form of --device gpu:2, as gpu=2.", rm_key=before_equals),
     Listed("--placement-pref", f"{PLACEMENT}.Preferences", _one(parse_spread),
            lambda preference: preference["Spread"]["SpreadDescriptor"],
            "Spread tasks over the values of a label, such as spread=node.labels.zone.", "",
@@ -297,16 +304,7 @@ NEEDS = (
 # fmt: on
 
 #: Docker's flags whose features are not there, and why.
-REFUSED = {
-    "--credential-spec": "it exists on Windows only",
-    "--generic-resource": "write --device gpu:2 for two GPUs that no other task has",
-    "--isolation": "it exists on Windows only",
-    "--memory-swappiness": "cgroup v2 has no such setting; --memory-swap 0 keeps tasks out of swap",
-}
-#: The same features by the names that `service update` has for them.
-REFUSED_CHANGES = {
-    f"--generic-resource-{verb}": REFUSED["--generic-resource"] for verb in ("add", "rm")
-}
+REFUSED = {"--credential-spec": "it exists on Windows only"}
 
 
 def scalar_options(function: F) -> F:

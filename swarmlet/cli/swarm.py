@@ -17,7 +17,6 @@ from swarmlet.cli.declare import (
     command,
     option,
     pass_app,
-    refused_flag,
     refused_option,
 )
 from swarmlet.cli.parsing import parse_duration
@@ -94,9 +93,13 @@ _image_copies = option(
 )
 
 
-def _no_raft_settings(function: F) -> F:
-    for flag in ("--max-snapshots", "--snapshot-interval"):
-        function = refused_option(flag, reason="the Raft log is compacted automatically")(function)
+#: Stored and shown for Docker's scripts; managers decide themselves when to take a snapshot.
+RAFT = {"max_snapshots": "KeepOldSnapshots", "snapshot_interval": "SnapshotInterval"}
+
+
+def _raft_settings(function: F) -> F:
+    for name in RAFT:
+        function = option(f"--{name.replace('_', '-')}", type=Between(0), hidden=True)(function)
     return function
 
 
@@ -129,9 +132,9 @@ def _no_raft_settings(function: F) -> F:
 @_image_copies
 @_data_path
 @_autolock
-@refused_flag("--force-new-cluster", reason="a survivor goes on alone with `swarmlet recover`")
+@option("--force-new-cluster", is_flag=True, help="As `swarmlet recover`, without a question.")
 @refused_option("--external-ca", reason="the cluster has a CA of its own")
-@_no_raft_settings
+@_raft_settings
 @pass_app
 def init(app: App, **options: Any) -> None:
     """Create a swarm, with this node as its first manager.
@@ -148,6 +151,7 @@ def init(app: App, **options: Any) -> None:
         "Availability": options["availability"],
         "DefaultAddrPool": list(options["pools"]),
         "SubnetSize": options["bits"] or 0,
+        "ForceNewCluster": options["force_new_cluster"],
         "Spec": _spec(options),
     }
     node = app.client.post("/swarm/init", body)
@@ -165,6 +169,8 @@ def _spec(options: dict[str, Any]) -> dict[str, Any]:
     if options["task_history_limit"] is not None:
         limit = options["task_history_limit"]
         spec["Orchestration"] = {"TaskHistoryRetentionLimit": limit}
+    if raft := {field: options[name] for name, field in RAFT.items() if options[name] is not None}:
+        spec["Raft"] = raft
     if options["dispatcher_heartbeat"] is not None:
         spec["Dispatcher"] = {"HeartbeatPeriod": options["dispatcher_heartbeat"]}
     if options["cert_expiry"] is not None:
@@ -290,7 +296,7 @@ def _tell_patience(app: App) -> None:
 )
 @_autolock
 @refused_option("--external-ca", reason="the cluster has a CA of its own")
-@_no_raft_settings
+@_raft_settings
 @pass_app
 def update(app: App, **options: Any) -> None:
     """Change settings of the swarm.

@@ -62,6 +62,12 @@ async def test_a_step_on_the_network_of_the_host_is_told_unless_allowed(yard: Ya
         assert sum("line 2 reaches" in text for text in notes) == count
 
 
+async def test_an_empty_source_is_told(yard: Yard) -> None:
+    await yard.build("FROM busybox\nCOPY $UNSET /all\nCMD\n")
+    (note,) = [event.text for event in yard.events if isinstance(event, Noted)]
+    assert "in line 2 is empty" in note
+
+
 CHAIN = "FROM busybox\nCOPY a /a\nRUN cp /a /b\nCOPY c /c\nRUN echo $RANDOM > /d\n"
 
 

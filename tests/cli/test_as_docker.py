@@ -73,6 +73,29 @@ def test_a_history_without_a_limit_is_a_long_one(shell: Shell) -> None:
     assert out(shell, f"info -f '{template}'") == "1000\n"
 
 
+def test_generic_resources_are_devices(shell: Shell) -> None:
+    def reserved() -> str:
+        each = "{{.DiscreteResourceSpec.Kind}}={{.DiscreteResourceSpec.Value}} "
+        path = ".Spec.TaskTemplate.Resources.Reservations.GenericResources"
+        return out(shell, f"service inspect -f '{{{{range {path}}}}}{each}{{{{end}}}}' web")
+
+    usual = "--isolation default --limit-memory 9m --memory-swappiness 0"
+    out(shell, f"service create -d --name web {usual} --generic-resource gpu=2 busybox")
+    assert reserved() == "gpu=2 \n"
+    assert '"SwapBytes": 0' in out(shell, "service inspect web")
+    out(shell, "service update -d --generic-resource-add gpu=1 --generic-resource-add ssd=3 web")
+    assert reserved() == "gpu=1 ssd=3 \n"
+    out(shell, "service update -d --generic-resource-rm gpu web")
+    assert reserved() == "ssd=3 \n"
+
+
+def test_settings_of_snapshots_are_stored(shell: Shell) -> None:
+    out(shell, "swarm update --max-snapshots 2")
+    out(shell, "swarm update --snapshot-interval 50")
+    template = "{{with .Swarm.Cluster.Spec.Raft}}{{.KeepOldSnapshots}} {{.SnapshotInterval}}{{end}}"
+    assert out(shell, f"info -f '{template}'") == "2 50\n"
+
+
 def test_templates_may_ask_for_what_a_swarms_object_lacks(shell: Shell) -> None:
     out(shell, "service create -d --name web --mode global busybox")
     template = (

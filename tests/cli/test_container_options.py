@@ -26,6 +26,10 @@ def body_of(line: str) -> dict[str, Any]:
     ("line", "path", "wanted"),
     [
         ("-e HERE -e NOT_HERE -e A␣B=1", "Env", ["HERE=1", "NOT_HERE", "A B=1"]),
+        ("--volume-driver local --disable-content-trust", "HostConfig.VolumeDriver", "local"),
+        ("--isolation default", "HostConfig.Isolation", "default"),
+        ("--oom-kill-disable", "HostConfig.OomKillDisable", True),
+        ("--kernel-memory 1k", "HostConfig.KernelMemory", 1024),
         ("-i -a stdout", "StdinOnce", True),
         ("-i -a stdout", "AttachStderr", False),
         ("-i -d", "AttachStdin", False),

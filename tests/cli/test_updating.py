@@ -30,6 +30,7 @@ ENTRIES = {
     "--dns-option": ("ndots:2", "ndots:2"),
     "--dns-search": ("plant", "plant"),
     "--env": ("A=1", "A"),
+    "--generic-resource": ("ssd=2", "ssd"),
     "--group": ("5", "5"),
     "--host": ("db:10.0.0.9", "db"),
     "--label": ("a=1", "a"),

@@ -108,6 +108,7 @@ async def test_the_last_manager_goes_on_alone_and_the_others_come_back() -> None
         await voters(h2, 1)
         # A script that says it to be sure goes on, too.
         assert "swarm join --token" in (await h2.run(*anew, h2.address)).stdout
+        assert "join --token" in (await h2.run("swarmlet", *anew[1:], h2.address)).stdout
         await voters(h2, 1)
 
 

@@ -33,7 +33,7 @@ from swarmlet.api.containers.execs import terminal_size
 from swarmlet.api.containers.found import Found, all_containers, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.containers import write_host_config
-from swarmlet.api.convert.create import read_create, read_restart
+from swarmlet.api.convert.create import discarded_of_host, read_create, read_restart
 from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
 from swarmlet.api.convert.machines import discarded_in_machine
 from swarmlet.api.convert.networkmodes import discarded_addresses
@@ -97,9 +97,8 @@ async def create_container(call: Call) -> Answer:
     if config.ports and config.network in (HOST_NETWORK, NO_NETWORK):
         warnings.append(f"Published ports are discarded when using {config.network} network mode")
     warnings += discarded_addresses(body, config.network)
-    host = Fields(body).child("HostConfig")
-    if host is not None and host.flag("OomKillDisable"):
-        warnings.append("OomKillDisable discarded: give more --memory, or --oom-score-adj")
+    if (host := Fields(body).child("HostConfig")) is not None:
+        warnings += discarded_of_host(host)
     return json_response({"Id": container.id, "Warnings": warnings}, 201)
 
 

@@ -239,8 +239,6 @@ def read_console(fields: Fields, usual: tuple[int, int]) -> tuple[int, int]:
 def _read_rest(host: Fields) -> dict[str, str]:
     """Refuse by name what Docker has and we do not; return what has no effect and is shown."""
     for name, reason in (
-        ("KernelMemory", "kernels have no such limit any more; use --memory"),
-        ("KernelMemoryTCP", "kernels have no such limit any more; use --memory"),
         ("CpuCount", "exists on Windows only"),
         ("CpuPercent", "exists on Windows only"),
         ("IOMaximumIOps", "exists on Windows only"),
@@ -260,8 +258,20 @@ def _read_rest(host: Fields) -> dict[str, str]:
         value = shown[name] = host.text(name)
         if value not in allowed:
             raise SpecError(host.at(name), f"{value!r}: {reason}")
-    host.flag("OomKillDisable")  # create_container() tells of it
+    discarded_of_host(host)  # create_container() tells of it
     return shown
+
+
+def discarded_of_host(host: Fields) -> list[str]:
+    """Warn of what a container is made without. Raises SpecError."""
+    warnings = [
+        f"{name} discarded: kernels have no such limit any more; use --memory"
+        for name in ("KernelMemory", "KernelMemoryTCP")
+        if host.integer(name) > 0
+    ]
+    if host.flag("OomKillDisable"):
+        warnings.append("OomKillDisable discarded: give more --memory, or --oom-score-adj")
+    return warnings
 
 
 def read_restart(fields: Fields | None) -> RestartPolicy:
