@@ -7,7 +7,7 @@ from collections import Counter
 from contextlib import suppress
 
 from swarmlet.api.client import Refused
-from swarmlet.cli.app import App, Failure, emit
+from swarmlet.cli.app import App, Failure, emit, progress
 from swarmlet.cli.base import (
     filter_option,
     filters_query,
@@ -145,8 +145,8 @@ def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
     for stack in dict.fromkeys(stacks):
         filters = {"label": [f"{NAMESPACE}={stack}"]}
         own = {kind: app.client.get(f"/{kind}s", filters=filters) for kind in found}
-        if not any(own.values()):
-            failed.append(f"there is no stack {stack}; `swarmlet stack ls` lists them")
+        if not any(own.values()):  # as with Docker, scripts remove a stack to be sure
+            progress(f"there is no stack {stack}; `swarmlet stack ls` lists them")
         for kind, rows in own.items():
             found[kind] += rows
     # Kind by kind, for the services of one stack may use what belongs to another.

@@ -131,7 +131,7 @@ def test_rm_removes_stacks_that_use_each_other_in_any_order(shell: Shell) -> Non
     theirs = "configs: {shop_page: {external: true}}, networks: {shop_default: {external: true}}"
     assert deploy(shell, text % theirs, "-d other")[0] == 0
     code, _, said = shell.type("swarmlet stack rm shop none other")
-    assert (code, said.count("\n"), "there is no stack none" in said) == (1, 1, True)
+    assert (code, said.count("\n"), "there is no stack none" in said) == (0, 1, True)
     assert names(shell, "service") == names(shell, "config") == []
     assert "shop_default" not in names(shell, "network")
 
