@@ -102,8 +102,6 @@ class _Run:
                 case Assign():
                     self._assign(part, dot, scope)
                 case Call(name, given):
-                    if name not in self._defined:
-                        raise TemplateError(f"no template is defined as {name!r}")
                     value = self._evaluate(given, dot, scope) if given else None
                     self.render(self._defined[name], value, ChainMap({"": value}), depth + 1)
                 case Block("range"):

@@ -108,12 +108,15 @@ def read_template(text: str, functions: Functions) -> tuple[Parts, dict[str, Par
     parts, ending = reader.parse(0)
     if ending:
         raise TemplateError(f"{{{{{ending}}}}} ends nothing")
+    if missing := reader.called - reader.defined.keys():  # it is another program's, then
+        raise TemplateError(f"no template is defined as {min(missing)!r}")
     return parts, reader.defined
 
 
 class _Reader:
     def __init__(self, text: str, functions: Functions) -> None:
         self.defined: dict[str, Parts] = {}
+        self.called: set[str] = set()
         self._functions = functions
         self._tokens = _tokenize(text)
         self._position = self._variables = self._ranges = 0
@@ -169,6 +172,7 @@ class _Reader:
                 raise TemplateError(f"the template {name!r} is defined twice")
         if keyword == "define":
             return []
+        self.called.add(name)
         return [Call(name, _parse_pipe(rest, self._functions) if rest else None)]
 
     def _parse_block(self, keyword: str, rest: str, depth: int) -> Block:

@@ -98,9 +98,9 @@ def test_refused(template: str) -> None:
 
 
 def test_what_only_looks_like_a_template_stays_in_services_of_before() -> None:
-    for_another_program = 'X={{ key "a/b" }}'
-    filled = fill_in(task(for_another_program), PLACE, lenient=True)
-    assert filled.template.container.env == (for_another_program,)
+    for for_another_program in ('X={{ key "a/b" }}', 'X={{ template "title" . }}'):
+        filled = fill_in(task(for_another_program), PLACE, lenient=True)
+        assert filled.template.container.env == (for_another_program,)
 
 
 def test_content_of_secrets_and_configs() -> None:
