@@ -201,7 +201,7 @@ def _short_volume(text: str, place: Place, spot: Spot) -> Map:
         elif mode in BIND_PROPAGATIONS:
             volume["bind"] = Map({"propagation": mode}, place)
         elif mode not in ("rw", "z", "Z", "cached", "delegated", "consistent"):
-            spot.remark(f"{mode!r} in {text!r} is not known and is left out; only ro bars writing")
+            spot.refuse(f"{mode!r} in {text!r} is not known; write ro or rw")
     return volume
 
 

@@ -406,8 +406,6 @@ def test_what_a_side_car_has_otherwise_than_its_file_says_is_named(
     assert [line.split(": ")[1].removeprefix("services.") for line in said] == paths
 
 
-def test_a_mode_that_compose_does_not_know_is_left_out_with_a_warning() -> None:
-    text = "{services: {web: {image: a, volumes: ['/a:/b:ro%s']}}}"
-    stack, (said,) = read(text % ",U")
-    assert "'U' in '/a:/b:ro,U' is not known and is left out" in said
-    assert container(stack) == container(read(text % "")[0])
+def test_a_misspelt_mode_does_not_make_a_mount_writable() -> None:
+    _, (said,) = read("{services: {web: {image: a, volumes: ['/a:/b:readonly']}}}")
+    assert said.endswith("'readonly' in '/a:/b:readonly' is not known; write ro or rw")
