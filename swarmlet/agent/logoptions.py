@@ -14,6 +14,7 @@ from typing import Literal
 
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.templates import TAG_FUNCTIONS, expand
+from swarmlet.docker.expressions import BadExpression, matching
 from swarmlet.docker.sizes import parse_size
 from swarmlet.docker.switches import NO, YES
 from swarmlet.numerals import is_number
@@ -277,14 +278,13 @@ def _named_env(env: Iterable[str]) -> dict[str, str]:
 
 def _chosen(given: Mapping[str, str], option: str, there: Mapping[str, str]) -> dict[str, str]:
     """What `--log-opt labels=a,b` and `labels-regex` name of *there*. Raises UnusableTemplate."""
-    names = given.get(option, "").split(",")
-    pattern = given.get(f"{option}-regex", "")
-    try:
-        fits = re.compile(pattern).search if pattern else lambda name: None
-    except (re.error, RecursionError, OverflowError) as exc:
-        text = f"log option {option}-regex: {pattern[:60]!r} is not a regular expression: {exc}"
-        raise UnusableTemplate(text) from None
-    return {name: value for name, value in there.items() if name in names or fits(name)}
+    names = set(given.get(option, "").split(","))
+    if pattern := given.get(f"{option}-regex", ""):
+        try:
+            names |= matching(pattern, there)
+        except BadExpression as exc:
+            raise UnusableTemplate(f"log option {option}-regex: {pattern[:60]!r} {exc}") from None
+    return {name: value for name, value in there.items() if name in names}
 
 
 def _check_delivery(given: Mapping[str, str]) -> None:

@@ -73,6 +73,14 @@ def test_labels_and_variables_are_chosen_by_name_or_by_pattern() -> None:
         made("json-file", {"env-regex": "("})
 
 
+def test_a_pattern_that_python_would_try_for_years_is_refused() -> None:
+    env = ("POSTGRES_INITDB_WALDIR_OF_THE_SECOND_SERVER_IN_THE_HALL=/wal",)
+    with pytest.raises(UnusableTemplate, match=r"env-regex: .* takes too long"):
+        log_config("json-file", {"env-regex": "^([A-Z_]+)*_ID$"}, WORDS, labels={}, env=env)
+    log = log_config("json-file", {"env-regex": "^[[:upper:]_]+$"}, WORDS, labels={}, env=env)
+    assert list(log.attributes.values()) == ["/wal"]
+
+
 def test_the_driver_local_keeps_five_packed_files_of_twenty_megabytes() -> None:
     log = made("local", {})
     assert (log.file_bytes_max, log.files_max, log.compress) == (20 << 20, 5, True)

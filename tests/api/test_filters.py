@@ -117,6 +117,22 @@ async def test_a_wrong_filter_is_refused_though_there_is_no_volume(api: Api) -> 
     assert (await api.call("GET", with_filters("/volumes", {"dangling": ["odd"]}))).status == 400
 
 
+@pytest.mark.parametrize("kind", ["containers", "networks", "volumes"])
+async def test_an_expression_does_not_hold_the_daemon(api: Api, kind: str) -> None:
+    await add_image(api, "box")
+    path = "/containers/json?all=1" if kind == "containers" else f"/{kind}"
+    name = "line" * 15
+    body = {"Name": name, "Image": "box", "Cmd": ["true"]}
+    assert (await api.call("POST", f"/{kind}/create?name={name}", body)).status == 201
+    for expression, reason in (
+        (r"^(\w+-?)+\.1$", "takes too long"),
+        ("(" * 2000, "is not a regular expression"),
+        ("a{99999999999}", "is not a regular expression"),
+    ):
+        reply = await api.call("GET", with_filters(path, {"name": [expression]}))
+        assert (reply.status, reason in reply.message) == (400, True)
+
+
 async def test_a_prune_of_the_swarms_networks_has_the_same_filters(api: Api) -> None:
     for name in THINGS:
         await add(api, "networks", name, Driver="overlay")

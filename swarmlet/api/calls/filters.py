@@ -6,33 +6,18 @@ Pure. Values of one filter are alternatives, different filters must all hold.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
-from typing import TypeAlias
+from collections.abc import Callable, Iterable, Mapping
+from typing import TypeAlias, TypeVar
 
 from swarmlet.api.calls.exchange import ApiError, Query
+from swarmlet.docker.expressions import BadExpression, matching
 from swarmlet.fields.jsontext import parse_json
 
+T = TypeVar("T")
 Filters: TypeAlias = Mapping[str, tuple[str, ...]]
 
 VALUES_MAX = 1000
 YES_NO = frozenset({"1", "true", "0", "false"})
-#: Classes such as `[[:digit:]]`, which Go's expressions have and Python's take for some letters.
-CLASSES = {
-    "alnum": "0-9A-Za-z",
-    "alpha": "A-Za-z",
-    "ascii": r"\x00-\x7f",
-    "blank": r"\t ",
-    "cntrl": r"\x00-\x1f\x7f",
-    "digit": "0-9",
-    "graph": "!-~",
-    "lower": "a-z",
-    "print": " -~",
-    "punct": r"!-/:-@\[-`{-~",
-    "space": r"\t-\r ",
-    "upper": "A-Z",
-    "word": "0-9A-Za-z_",
-    "xdigit": "0-9A-Fa-f",
-}
 
 
 def parse_filters(query: Query, known: Iterable[str], *, strict: bool = True) -> Filters:
@@ -96,26 +81,22 @@ def matches_prefix(filters: Filters, name: str, *texts: str) -> bool:
     return any(text.startswith(filters[name]) for text in texts)
 
 
-def matches_pattern(filters: Filters, name: str, *texts: str) -> bool:
-    """Whether one of *texts* is, or holds, what the regular expression says, as Docker's names do.
-
-    Only for clients on this host: an expression can be made to take for ever. Raises ApiError.
-    """
+def with_pattern(
+    filters: Filters, name: str, rows: list[T], texts_of: Callable[[T], Iterable[str]]
+) -> list[T]:
+    """Return the *rows* with a text that is, or holds, what the regular expression says, as
+    Docker's names do. Raises ApiError."""
     if name not in filters:
-        return True
-    try:
-        return any(
-            value == text or re.search(_as_python(value), text)
-            for value in filters[name]
-            for text in texts
-        )
-    except re.error as exc:
-        text = f"filters.{name}: not a regular expression ({exc}); write for example {name}=^web"
-        raise ApiError(400, text) from None
-
-
-def _as_python(pattern: str) -> str:
-    return re.sub(r"\[:([a-z]+):\]", lambda match: CLASSES.get(match[1], match[0]), pattern)
+        return rows
+    texts = {text for row in rows for text in texts_of(row)}
+    found = set(filters[name])
+    for expression in filters[name]:
+        try:
+            found |= matching(expression, texts) if texts else set()
+        except BadExpression as exc:
+            text = f"filters.{name}: {expression[:60]!r} {exc}; write for example {name}=^web"
+            raise ApiError(400, text) from None
+    return [row for row in rows if not found.isdisjoint(texts_of(row))]
 
 
 def matches_exactly(filters: Filters, name: str, text: str) -> bool:

@@ -32,10 +32,10 @@ from swarmlet.api.calls.filters import (
     check_values,
     matches_exactly,
     matches_labels,
-    matches_pattern,
     matches_prefix,
     parse_filters,
     wants_true,
+    with_pattern,
 )
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, all_containers, find_container
@@ -112,6 +112,7 @@ async def list_containers(call: Call) -> Answer:
         and ancestors.include(found)
         and _matches(node, found, filters)
     ]
+    containers = with_pattern(filters, "name", containers, lambda one: (one.name, f"/{one.name}"))
     around = around_of(node)
     shown = containers[:limit] if limit > 0 else containers
     sizes = await sizes_of(node, shown) if query.flag("size") else {}
@@ -419,7 +420,6 @@ def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
             return False
     return (
         matches_prefix(filters, "id", found.id)
-        and matches_pattern(filters, "name", found.name, f"/{found.name}")
         and matches_exactly(filters, "status", found.status)
         and matches_exactly(filters, "health", health_of(found))
         and matches_labels(filters, "label", found.config.labels)

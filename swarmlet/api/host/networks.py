@@ -35,9 +35,9 @@ from swarmlet.api.calls.filters import (
     check_values,
     matches_exactly,
     matches_labels,
-    matches_pattern,
     parse_filters,
     wants_true,
+    with_pattern,
 )
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import answer_as
@@ -85,8 +85,8 @@ async def list_networks(call: Call) -> Answer:
     if call.node.status.state is LocalState.ACTIVE:
         rows += await _rows_of_cluster(call)
     # Matched here for both halves: no worker's pattern may keep the leader busy.
-    for name, key in (("name", "Name"), ("id", "Id")):
-        rows = [row for row in rows if matches_pattern(filters, name, row[key])]
+    rows = with_pattern(filters, "name", rows, lambda row: (row["Name"],))
+    rows = with_pattern(filters, "id", rows, lambda row: (row["Id"],))
     rows.sort(key=lambda row: str(row["Name"]))
     return json_response(rows)
 

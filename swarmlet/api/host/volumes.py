@@ -28,9 +28,9 @@ from swarmlet.api.calls.filters import (
     Filters,
     matches_exactly,
     matches_labels,
-    matches_pattern,
     parse_filters,
     wants_true,
+    with_pattern,
 )
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.host.prunefilters import may_prune, tell_prune
@@ -57,17 +57,15 @@ async def list_volumes(call: Call) -> Answer:
     used = call.node.standalone.volume_users.all()
     rows = [
         write_volume(call.node, record)
-        for record in found.values()
+        for record in with_pattern(filters, "name", list(found.values()), lambda one: (one.name,))
         if dangling is not (record.name in used) and _matches(record, filters)
     ]
     return json_response({"Volumes": rows, "Warnings": None})
 
 
 def _matches(record: VolumeRecord, filters: Filters) -> bool:
-    return (
-        matches_pattern(filters, "name", record.name)
-        and matches_exactly(filters, "driver", DRIVER)
-        and matches_labels(filters, "label", _labels(record))
+    return matches_exactly(filters, "driver", DRIVER) and matches_labels(
+        filters, "label", _labels(record)
     )
 
 
