@@ -13,8 +13,12 @@ from overlay.drafts import Drafts
 from overlay.topology import is_name
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.templates import expand, task_words
+from swarmlet.docker.template import Budget
 from swarmlet.model import NodeId
 from swarmlet.session import EndpointView, NodeView, ServiceView
+
+#: For one name: every node of a network works out those of all its tasks.
+WORK_MAX = 10_000
 
 
 def host_names(
@@ -55,7 +59,7 @@ def _fill_in(endpoint: EndpointView, service: str, node: str) -> str:
         "Task": task_words(endpoint.task, name, endpoint.slot, endpoint.node),
     }
     try:
-        filled = expand(endpoint.hostname, words, "hostname")
+        filled = expand(endpoint.hostname, words, "hostname", budget=Budget(WORK_MAX, WORK_MAX))
     except UnusableTemplate:
         return ""
     return filled if is_name(filled) else ""

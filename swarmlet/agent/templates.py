@@ -13,7 +13,7 @@ from itertools import chain
 from typing import Any
 
 from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.docker.template import Template, TemplateError
+from swarmlet.docker.template import Budget, Template, TemplateError
 from swarmlet.docker.templatefunctions import FUNCTIONS, join
 from swarmlet.docker.templatetree import Functions
 from swarmlet.model import TEMPLATED, ContainerTemplate, Mount
@@ -21,8 +21,9 @@ from swarmlet.model.validation import path_of
 from swarmlet.quickclass import dataclass
 from swarmlet.session import PayloadView, TaskAssignment
 
-#: What a template may make, and the work that it may take: some 200,000 steps.
-CHARACTERS_MAX, WORK_MAX = 1 << 20, 1 << 22
+#: What a secret, a config, or all templates in a task's spec together may make, and the work that
+#: they may take: some 200,000 steps.
+CHARACTERS_MAX, WORK_MAX = 1 << 21, 1 << 22
 #: What a function in a template is given at most.
 ARGUMENT_CHARACTERS_MAX = 100_000
 
@@ -51,10 +52,10 @@ def fill_in(
     """
     if not any(map(_has_templates, task.template.containers)):
         return task
-    words = _words(task, place, address)
+    words, budget = _words(task, place, address), Budget(CHARACTERS_MAX, WORK_MAX)
 
     def fill(text: str, field: str) -> str:
-        return expand(text, words, field, lenient=lenient)
+        return expand(text, words, field, lenient=lenient, budget=budget)
 
     def fill_values(values: Mapping[str, str], field: str) -> dict[str, str]:
         return {name: fill(value, field) for name, value in values.items()}
@@ -94,7 +95,7 @@ def contents(
     found = {id_: payload.data for id_, payload in payloads.items()}
     container = task.template.container
     for kind, references in (("secret", container.secrets), ("config", container.configs)):
-        for reference in references:
+        for reference in {one.id: one for one in references}.values():  # once for all its files
             payload = payloads.get(reference.id)
             if payload is None or not payload.is_template:
                 continue
@@ -115,6 +116,7 @@ def expand(
     *,
     functions: Functions | None = None,
     lenient: bool = False,
+    budget: Budget | None = None,
 ) -> str:
     """Return *text* filled in with *words*; *field* has the text. Raises UnusableTemplate."""
     if "{{" not in text:
@@ -126,7 +128,7 @@ def expand(
             return text
         raise UnusableTemplate(f"{field}: {text[:60]!r} cannot be read: {exc}") from None
     try:
-        return template.render(words, length=CHARACTERS_MAX, work=WORK_MAX)
+        return template.render(words, budget or Budget(CHARACTERS_MAX, WORK_MAX))
     except TemplateError as exc:
         raise UnusableTemplate(f"{field}: {text[:60]!r} cannot be filled in: {exc}") from None
 

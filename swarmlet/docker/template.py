@@ -49,8 +49,9 @@ from swarmlet.docker.templatetree import (
     Text,
     read_template,
 )
+from swarmlet.quickclass import dataclass
 
-__all__ = ["Template", "TemplateError"]
+__all__ = ["Budget", "Template", "TemplateError"]
 
 #: Variables by name; "" is the whole, which a template calls $.
 Scope: TypeAlias = ChainMap[str, Any]
@@ -62,15 +63,22 @@ VARIABLE_CHARACTERS_MAX = 1 << 20
 STEP = 20
 
 
+@dataclass(slots=True)
+class Budget:
+    """What is left to the renderings that share it: characters to make, and work (see STEP)."""
+
+    length: float = math.inf
+    work: float = math.inf
+
+
 class Template:
     def __init__(self, text: str, functions: Functions = FUNCTIONS) -> None:
         """*functions* may be used in it. Raises TemplateError."""
         self._parts, self._defined = read_template(text, functions)
 
-    def render(self, value: Any, *, length: float = math.inf, work: float = math.inf) -> str:
-        """Raises TemplateError for a field that *value* does not have, for a result of more than
-        *length* characters, and after more than *work* (see STEP)."""
-        run = _Run(self._defined, length, work)
+    def render(self, value: Any, budget: Budget | None = None) -> str:
+        """Raises TemplateError for a field that *value* does not have, and beyond the *budget*."""
+        run = _Run(self._defined, budget or Budget())
         run.render(self._parts, value, ChainMap({"": value}), 0)
         return "".join(run.made)
 
@@ -78,11 +86,10 @@ class Template:
 class _Run:
     """One rendering: what it has made, and what is left to it."""
 
-    def __init__(self, defined: Mapping[str, Parts], length: float, work: float) -> None:
+    def __init__(self, defined: Mapping[str, Parts], budget: Budget) -> None:
         self.made: list[str] = []
         self._defined = defined
-        self._length = length
-        self._work = work
+        self._left = budget
 
     def render(self, parts: Parts, dot: Any, scope: Scope, depth: int) -> str:
         """Returns the keyword of the Jump that has ended it early, if any."""
@@ -192,20 +199,20 @@ class _Run:
         return value
 
     def _write(self, text: str) -> None:
-        self._length -= len(text)
-        if self._length < 0:
+        self._left.length -= len(text)
+        if self._left.length < 0:
             raise TemplateError("the result is too long")
         self.made.append(text)
 
     def _spend(self, work: int) -> None:
-        self._work -= work
-        if self._work < 0:
+        self._left.work -= work
+        if self._left.work < 0:
             raise TemplateError("it takes too many steps")
 
     def _spend_on(self, value: Any) -> None:
         if isinstance(value, str):
             self._spend(len(value))
-        elif isinstance(value, Mapping | list | tuple) and self._work < math.inf:
+        elif isinstance(value, Mapping | list | tuple) and self._left.work < math.inf:
             self._spend(len(value) * STEP)
             for item in value.items() if isinstance(value, Mapping) else value:
                 self._spend_on(item)

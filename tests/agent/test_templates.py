@@ -147,6 +147,19 @@ def test_work_is_bounded(text: str) -> None:
         expand(text, {"A": [0] * 999, "S": "x" * 60}, "x")
 
 
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("{{range 9000}}{{1}}{{end}}", "too many steps"),
+        ("{{range 99}}%s{{end}}" % ("x" * 999), "too long"),
+    ],
+)
+def test_the_templates_of_a_task_share_their_limits(text: str, reason: str) -> None:
+    assert fill_in(task(f"A={text}"), PLACE).template.container.env[0].count("{") == 0
+    with pytest.raises(UnusableTemplate, match=reason):
+        fill_in(task(*(f"A{number}={text}" for number in range(30))), PLACE)
+
+
 def test_a_separator_does_not_fill_the_memory() -> None:
     with pytest.raises(UnusableTemplate, match="join: the result is too long"):
         expand("{{len (join .S" + ' ""' * 99 + ")}}", {"S": "x" * 99_000}, "x")
