@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_right, insort
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush, heapreplace
 from typing import TypeAlias
 
@@ -54,9 +54,8 @@ class Pool:
 class _Groups:
     """Nodes by their value of the first of some preferences, in the order of the values."""
 
-    def __init__(self, loads: Iterable[Load], preferences: Sequence[str]) -> None:
+    def __init__(self, parts: Mapping[str, list[Load]], preferences: Sequence[str]) -> None:
         self.preference = preferences[0]
-        parts = _by_value(loads, self.preference)
         self.parts = {value: _arrange(parts[value], preferences[1:]) for value in sorted(parts)}
 
 
@@ -194,8 +193,12 @@ class _NodeChoice:
         return has_failed, load.versions.get(id_, 0), load.services.get(id_[0], 0)
 
 
-def _arrange(loads: Iterable[Load], preferences: Sequence[str]) -> _Groups | _Order:
-    return _Groups(loads, preferences) if preferences else _Order(loads)
+def _arrange(loads: Collection[Load], preferences: Sequence[str]) -> _Groups | _Order:
+    """A preference in which all nodes agree decides nothing, and gets no level of the tree."""
+    for position, preference in enumerate(preferences):
+        if len(parts := _by_value(loads, preference)) > 1:
+            return _Groups(parts, preferences[position:])
+    return _Order(loads)
 
 
 def _choice_of(

@@ -86,13 +86,14 @@ def test_on_the_hosts_network_the_old_task_makes_room_first() -> None:
     assert world.running(web)[0].spec_version == 2
 
 
-def test_preferences_spread_over_the_values_of_a_label_and_over_their_nodes() -> None:
+@pytest.mark.parametrize("idle", [0, 1000])
+def test_preferences_spread_over_the_values_of_a_label_and_over_their_nodes(idle: int) -> None:
     world = World(5)
     for name, floor in (("n1", "1"), ("n2", "1"), ("n3", "1"), ("n4", "2"), ("n5", "2")):
         spec = dataclasses.replace(world.state.nodes[NodeId(name)].spec, labels={"floor": floor})
         world.edit_node(name, spec=spec)
     world.drain("n5")
-    placement = Placement(spread=("node.labels.floor",))
+    placement = Placement(spread=("node.labels.none",) * idle + ("node.labels.floor",))
     web = world.add_service(with_task(service_spec(replicas=6), placement=placement))
     world.tick(5)
     assert world.nodes_of(web) == ["n1", "n2", "n3", "n4", "n4", "n4"]
