@@ -16,7 +16,7 @@ import itertools
 import random
 import zlib
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
 from ipaddress import IPv4Address, IPv6Address
 from typing import TypeAlias
@@ -281,7 +281,8 @@ class Allocator:
         for task in self._state.tasks.values():
             owner_of = self._state.services.get(task.service)
             if task.host_ports and task.outcome is None and owner_of is not None:
-                own = self._state.asked_ports_of(task) if owner_of.spec.name == spec.name else ()
+                is_own = owner_of.spec.name == spec.name
+                own = set(self._state.asked_ports_of(task) if is_own else ())
                 for port in self._state.ports_of(task):
                     if port.mode is PublishMode.HOST and port not in own:
                         on_hosts.setdefault((port.published, port.protocol), owner_of.spec.name)
@@ -291,6 +292,7 @@ class Allocator:
         asked = spec.endpoint.ports
         numbers = _numbers(asked, _chosen_before(self._state, spec, old) if old else ())
         spoken_for = {(number, port.protocol) for number, port in zip(numbers, asked, strict=True)}
+        left = {protocol: iter(PORT_CHOICE) for protocol in Protocol}
         chosen: list[PortConfig] = []
         for position, (published, port) in enumerate(zip(numbers, asked, strict=True)):
             if port.mode is PublishMode.INGRESS:
@@ -299,7 +301,9 @@ class Allocator:
                 if owner is not None and port.published:
                     raise _taken(position, published, port, owner)
                 if not published or owner is not None:
-                    published = _free_port(port, {*taken, *on_hosts, *reserved, *spoken_for})
+                    published = _free_port(
+                        port, left[port.protocol], (taken, on_hosts, reserved, spoken_for)
+                    )
                 taken[(published, port.protocol)] = spec.name
             else:
                 # On the host's own network a program is where it listens.
@@ -566,9 +570,11 @@ def _refuse_reserved(
         )
 
 
-def _free_port(port: PortConfig, taken: Collection[tuple[int, Protocol]]) -> int:
-    for candidate in PORT_CHOICE:
-        if (candidate, port.protocol) not in taken:
+def _free_port(
+    port: PortConfig, left: Iterator[int], taken: Iterable[Container[tuple[int, Protocol]]]
+) -> int:
+    for candidate in left:
+        if not any((candidate, port.protocol) in some for some in taken):
             return candidate
     raise Exhausted(
         f"ports {PORT_CHOICE.start} to {PORT_CHOICE.stop - 1} are all published; name one"

@@ -238,10 +238,10 @@ class _Places:
         taken = load.host_ports | ports_in_use(self._view, load.node.id)
         everywhere = self._everywhere  # apart: it grows with the services, and is not to be copied
         chosen = []
+        left = {protocol: iter(HOST_PORT_CHOICE) for protocol in set(version.any_ports)}
         for protocol in version.any_ports:
-            ports = ((number, protocol) for number in HOST_PORT_CHOICE)
+            ports = ((number, protocol) for number in left[protocol])
             port = next((one[0] for one in ports if one not in taken and one not in everywhere), 0)
-            taken.add((port, protocol))
             load.host_ports.add((port, protocol))
             chosen.append(port)
         return tuple(chosen)

@@ -253,6 +253,21 @@ def test_a_change_of_one_service_packs_no_task_of_another(monkeypatch) -> None:
     assert [call.args[1].service for call in made.call_args_list] == [small, small]
 
 
+@pytest.mark.parametrize("mode", PublishMode)
+def test_ten_times_the_ports_to_choose_are_ten_times_the_work(mode) -> None:
+    def publish(count):
+        world = World(1)
+        ports = tuple(PortConfig(target=1 + number, mode=mode) for number in range(count))
+        spec = dataclasses.replace(service_spec(replicas=1), endpoint=EndpointSpec(ports=ports))
+        web = world.add_service(spec)
+        world.tick(3)
+        assert world.running(web)
+        world.update(web, dataclasses.replace(spec, labels={"changed": ""}))
+        yield
+
+    assert sum(calls_in(publish(1000))) < 12 * sum(calls_in(publish(100)))
+
+
 def test_a_service_that_needs_nothing_costs_a_look_few_calls() -> None:
     def calls(count: int) -> int:
         world = World(1, start_ticks=0)
