@@ -56,6 +56,8 @@ NANO_CPUS_MIN = 1_000_000
 PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 LOG_DRIVERS = ("json-file", "local", "journald", "syslog", "gelf", "fluentd", "none")
 CONSTRAINTS_MAX = 64
+#: Of one network. Each is compared with every other one.
+SUBNETS_MAX = 64
 #: Bits a second. At the least a full frame takes a second and a half; the most is a terabit.
 BANDWIDTH_MIN, BANDWIDTH_MAX = 8_000, 1_000_000_000_000
 
@@ -479,6 +481,8 @@ def check_network_spec(spec: NetworkSpec) -> None:
         raise SpecError("driver", f"{spec.driver!r} is not supported; use overlay")
     if MTU_OPTION in spec.options:
         read_mtu(spec.options[MTU_OPTION], f"options.{MTU_OPTION}")
+    if len(spec.subnets) > SUBNETS_MAX:
+        raise SpecError("ipam.config", f"more than {SUBNETS_MAX} subnets; give larger ones")
     for position, one in enumerate(spec.subnets):
         _check_subnet(spec, position, one)
     for name, address in spec.reserved.items() if spec.subnet else ():

@@ -357,6 +357,7 @@ async def test_networks_that_cannot_be_are_refused_by_path(api: Api) -> None:
             "one subnet of IPv4; give one, or make an ov",
         ),
         ({"Ingress": True, "IPAM": {"Config": TWO}}, "the ingress network has one subnet"),
+        ({"IPAM": {"Config": [{"Subnet": f"10.5.{n}.0/24"} for n in range(65)]}}, "more than 64"),
         ({"IPAM": {"Config": [TWO[0], TWO[0]]}}, "10.5.0.0/24 overlaps 10.5.0.0/24"),
         ({"IPAM": {"Config": [{"Subnet": "10.0.0.1/24"}]}}, "ipam.config[0].subnet"),
     ):
