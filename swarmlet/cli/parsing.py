@@ -9,6 +9,7 @@ from __future__ import annotations
 from swarmlet.docker.sizes import parse_size
 from swarmlet.docker.switches import NO, YES
 from swarmlet.numerals import is_number
+from swarmlet.numerals import parse_duration as parse_duration
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -16,33 +17,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 NANOSECONDS = 1_000_000_000
-#: Go's units of durations, in nanoseconds.
-DURATION_UNITS = {
-    "ns": 1,
-    "us": 1_000,
-    "µs": 1_000,
-    "ms": 1_000_000,
-    "s": NANOSECONDS,
-    "m": 60 * NANOSECONDS,
-    "h": 3600 * NANOSECONDS,
-}
-#: A number with more digits is a mistake, and Python refuses to print it.
-DURATION = r"([0-9]{1,19}(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|ms|s|m|h)"
 PORT_MAX = 65_535
-
-
-def parse_duration(text: str) -> int:
-    """`1h30m`, `1.5s`, `200ms` to nanoseconds."""
-    if text == "0":
-        return 0
-    # Few lines have a flag of this kind: what reads it is not loaded for the others.
-    import re
-    from decimal import Decimal
-
-    found = list(re.finditer(DURATION, text))
-    if not found or "".join(match.group() for match in found) != text:
-        raise ValueError(f"{text!r} is not a duration; write for example 30s, 1m30s or 500ms")
-    return sum(int(Decimal(match[1]) * DURATION_UNITS[match[2]]) for match in found)
 
 
 def parse_cpus(text: str) -> int:

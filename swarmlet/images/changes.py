@@ -20,6 +20,7 @@ from swarmlet.fields.reader import ENTRIES_MAX
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.images.errors import BadChange
 from swarmlet.images.words import Words
+from swarmlet.numerals import parse_duration
 
 SHELL = ("/bin/sh", "-c")
 #: Characters of an instruction that an error repeats.
@@ -42,16 +43,6 @@ _SIGNAL = re.compile(
 _NAME = re.compile(r"""(?:"(?:\\.|[^"\\])*"|'[^']*'|\\.|[^\s="'\\])+""")
 #: An exec form with a comment behind it, as far as its last bracket outside of quotes.
 _COMMENTED = re.compile(r"""(\[(?:"(?:\\.|[^"\\])*"|[\s,])*\])\s*#.*""")
-_DURATION = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|ms|s|m|h)")
-_UNIT_NS = {
-    "ns": 1,
-    "us": 10**3,
-    "µs": 10**3,
-    "ms": 10**6,
-    "s": 10**9,
-    "m": 60 * 10**9,
-    "h": 3600 * 10**9,
-}
 
 
 def apply_changes(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
@@ -278,10 +269,7 @@ def variables_of(config: ImageConfig) -> dict[str, str]:
 
 
 def _duration(text: str) -> int:
-    """Return Go's duration, such as 1m30s, in nanoseconds."""
-    if text == "0":
-        return 0
-    parts = _DURATION.findall(text)
-    if not parts or "".join(number + unit for number, unit in parts) != text or len(text) > 32:
-        raise BadChange(f"{text!r} is not a duration; write 30s or 1m30s")
-    return round(sum(float(number) * _UNIT_NS[unit] for number, unit in parts))
+    try:
+        return parse_duration(text)
+    except ValueError as exc:
+        raise BadChange(str(exc)) from None

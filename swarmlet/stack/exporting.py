@@ -15,10 +15,11 @@ from contextlib import suppress
 from typing import Any
 
 from swarmlet.api.convert.network import ASKED
-from swarmlet.cli.parsing import DURATION_UNITS, NANOSECONDS
+from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE
 from swarmlet.model.lans import LAN_MODES
+from swarmlet.numerals import DURATION_UNITS
 from swarmlet.stack.compose import read_text
 from swarmlet.stack.naming import DEFAULT, FIRST_NAME, IMAGE, asked_image, scoped
 from swarmlet.stack.remainder import SECTION, find_fields, write_remainder

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 
 from swarmlet.api.calls.call import Call
 from swarmlet.api.calls.exchange import ApiError, Query
 from swarmlet.api.calls.filters import Filters, matches_labels, parse_filters
 from swarmlet.docker.times import parse_timestamp
 from swarmlet.fields.errors import SpecError
+from swarmlet.numerals import parse_duration
 
 PRUNE_FILTERS = ("label", "label!", "until")
-_DURATION = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|ms|s|m|h)")
-_SECONDS = {"ns": 1e-9, "us": 1e-6, "ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
 def read_prune_filters(query: Query, *more: str) -> Filters:
@@ -41,10 +40,10 @@ def parse_until(text: str, now: float) -> float:
 
     As with Docker, a time without a zone is of the daemon's.
     """
-    parts = list(_DURATION.finditer(text))
-    if parts and "".join(part.group() for part in parts) == text.removeprefix("-"):
-        ago = sum(float(part[1]) * _SECONDS[part[2]] for part in parts)
-        return now + ago if text.startswith("-") else now - ago
+    if text[-1:].isalpha():  # 0 is a time
+        with suppress(ValueError):
+            ago = parse_duration(text.removeprefix("-")) / 1e9
+            return now + ago if text.startswith("-") else now - ago
     try:
         return parse_timestamp(text, "until", zone=None)
     except SpecError as exc:
