@@ -24,6 +24,7 @@ from swarmlet.model import (
     NetworkSpec,
     NodeFacts,
     NodeId,
+    Placement,
     PortConfig,
     PublishMode,
     ServiceSpec,
@@ -188,3 +189,11 @@ def test_settings_that_no_leader_could_work_with_are_refused(spec: ClusterSpec) 
     check_cluster(ClusterSpec())
     with pytest.raises(SpecError):
         check_cluster(spec)
+
+
+@pytest.mark.parametrize("value", ["", "a"])
+def test_a_constraint_with_many_blanks_is_refused_and_does_not_hang(value: str) -> None:
+    placement = Placement(constraints=(f"node.id=={value}{' ' * 300_000}!",))
+    spec = ServiceSpec(name="web", task=dataclasses.replace(TASK, placement=placement))
+    with pytest.raises(SpecError, match="constraints"):
+        check_service(spec)

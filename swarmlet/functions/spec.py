@@ -32,7 +32,7 @@ NAME = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 #: For calls that a task has when it is to stop, at least.
 DRAIN_SECONDS = 60
 #: `128Mi` and `128M`, as Kubernetes and Docker write it.
-_MEBI = re.compile(r"([0-9.]+)([KMGT])i?")
+_MEBI = re.compile(r"([0-9.])([KMGT])i?")
 
 
 def read_function(

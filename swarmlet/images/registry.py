@@ -92,7 +92,7 @@ TOKEN_LIFE = 60
 TAGS_MAX = 1000
 #: Repositories of a registry that are looked at for a name.
 REPOSITORIES_MAX = 100_000
-NEXT_PAGE = re.compile(r'<([^>]+)>; *rel="?next"?')
+NEXT_PAGE = re.compile(r'<([^<>]+)>; *rel="?next"?')
 
 
 @dataclass(frozen=True, slots=True)

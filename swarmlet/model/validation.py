@@ -83,9 +83,11 @@ IPV6_PREFIX_MAX_OF_SEVERAL = 96
 NAME = re.compile(r"[a-zA-Z0-9](?:(?!\.\.)[-a-zA-Z0-9_.])*(?<=[a-zA-Z0-9])\Z")
 #: An interface of a host (the kernel's dev_valid_name) that needs no quoting in a rule.
 INTERFACE = re.compile(r"(?!\.{1,2}\Z)[A-Za-z0-9_.-]{1,15}\Z")
+#: The value has no blanks around it, or is one blank. Each blank can be matched in one way only.
 CONSTRAINT = re.compile(
     r"\s*(node\.(?:id|hostname|role|platform\.os|platform\.arch|ip|labels\.[\w./-]+)"
-    r"|engine\.labels\.[\w./-]+)\s*(==|!=)\s*([\w:.\-+*/ ]+?)\s*\Z"
+    r"|engine\.labels\.[\w./-]+)\s*(==|!=)"
+    r"(?:\s*+|[^\S ]*+(?= \s*+\Z))([\w:.\-+*/ ]*[\w:.\-+*/]| )\s*+\Z"
 )
 #: Between conditions of which one is enough.
 EITHER = "||"
