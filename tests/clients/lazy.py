@@ -48,17 +48,12 @@ class Person:
 
     def find_tab(self, *, see: tuple[str, ...]) -> None:
         """Go round the tabs: after one key the graphs of Stats may still be on the screen."""
-        due = 0.0
 
-        def look() -> str:
-            nonlocal due
-            screen = self.look()
-            if not all(text in screen for text in see) and time.monotonic() >= due:
-                due = time.monotonic() + TAB_SECONDS
-                self.press(NEXT_TAB)
-            return screen
+        def shows(screen: str) -> bool:
+            return all(text in screen for text in see)
 
-        eventually(look, until=lambda screen: all(text in screen for text in see))
+        look = self._pressing(NEXT_TAB, TAB_SECONDS, lambda screen: not shows(screen))
+        eventually(look, until=shows)
 
     def remove(self, *, menu: str, left: Callable[[], Any]) -> None:
         """Take the first choice of the *menu* for removals, and wait until nothing is *left*.
@@ -66,16 +61,21 @@ class Person:
         The daemon is asked once at most: the menu closes before that. A failure shows the screen.
         """
         self.press("d", see=menu)
+        look = self._pressing("\r", AGAIN_AFTER, lambda screen: menu in screen)
+        eventually(lambda: (look(), left()), until=lambda found: not found[1])
+
+    def _pressing(self, key: str, every: float, when: Callable[[str], bool]) -> Callable[[], str]:
+        """Return a look() that presses *key* *when* the screen asks for it, not too often."""
         due = 0.0
 
-        def look() -> tuple[Any, str]:
+        def look() -> str:
             nonlocal due
-            if menu in (screen := self.look()) and time.monotonic() >= due:
-                due = time.monotonic() + AGAIN_AFTER
-                os.write(self._terminal, b"\r")
-            return left(), screen
+            if when(screen := self.look()) and time.monotonic() >= due:
+                due = time.monotonic() + every
+                self.press(key)
+            return screen
 
-        eventually(look, until=lambda found: not found[0])
+        return look
 
 
 @contextmanager
