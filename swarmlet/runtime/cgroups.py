@@ -41,7 +41,7 @@ from swarmlet.runtime.controls import (
     read_number,
     write_control,
 )
-from swarmlet.runtime.host import Host
+from swarmlet.runtime.host import SYSTEMD, Host
 from swarmlet.runtime.light import suppress
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.statistics import CgroupStats, Pressure
@@ -61,8 +61,9 @@ V1_UNLIMITED = 1 << 62
 #: Java reads no limit at all unless it finds these, and then sizes its heap by the host's memory.
 SIZING = ("cpu", "cpuacct", "cpuset")
 #: Controllers of cgroup v1 that engines read their figures from, and those that an engine needs
-#: which runs in a container.
-COUNTED = (*SIZING, "pids", "blkio")
+#: which runs in a container. A systemd in there takes the group that it finds itself in for its
+#: own, and would move the other processes of its caller's unit.
+COUNTED = (*SIZING, "pids", "blkio", SYSTEMD)
 ALL = (*COUNTED, "devices", "freezer", "hugetlb", "net_cls", "net_prio", "perf_event")
 
 

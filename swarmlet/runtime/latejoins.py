@@ -31,7 +31,7 @@ def join(host: Host, pid: int, source: str, targets: Sequence[str]) -> None:
     """
     move_processes(source, targets)
     names = {
-        ",".join(hierarchy.controllers): path
+        hierarchy.name: path
         for path in targets
         for hierarchy in host.hierarchies
         if path.startswith(f"{hierarchy.path}/")

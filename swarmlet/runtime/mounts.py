@@ -7,7 +7,7 @@ others/document.py writes one. The words for options are those of mount(8).
 from __future__ import annotations
 
 from swarmlet.runtime import syscalls as linux
-from swarmlet.runtime.host import Host
+from swarmlet.runtime.host import Hierarchy, Host
 from swarmlet.runtime.parts import IdMapping
 from swarmlet.runtime.steps import (
     AttachTree,
@@ -167,11 +167,11 @@ class Groups:
     private: bool
     own_users: bool
 
-    def _hierarchies(self) -> list[tuple[str, str]]:
+    def _hierarchies(self) -> list[tuple[Hierarchy, str]]:
         found = []
         for path in self.joined:
             hierarchy = next(h for h in self.host.hierarchies if path.startswith(f"{h.path}/"))
-            found.append((",".join(hierarchy.controllers), path))
+            found.append((hierarchy, path))
         return found
 
     def _bound(self) -> dict[str, tuple[str, str]]:
@@ -184,7 +184,7 @@ class Groups:
             return {}
         if self.host.hybrid:
             found = enumerate(self._hierarchies())
-            return {name: (f"group{index}", path) for index, (name, path) in found}
+            return {one.name: (f"group{index}", path) for index, (one, path) in found}
         return {"": ("cgroup", self.host.unified)} if self.own_users else {}
 
     def held(self, mount: MountPoint) -> list[BirthStep]:
@@ -204,12 +204,13 @@ class Groups:
                 return [AttachTree("cgroup", target)]
             return [Mount("cgroup", target, "cgroup2", mount.flags)]
         steps: list[BirthStep] = [Mount("tmpfs", target, "tmpfs", SAFE, "mode=755,size=4k")]
-        for name, _ in self._hierarchies():
-            steps.append(MakeFolder(f"{target}/{name}", 0o755))
+        for hierarchy, _ in self._hierarchies():
+            name, folder = hierarchy.name, f"{target}/{hierarchy.name}"
+            steps.append(MakeFolder(folder, 0o755))
             if bound:
-                steps.append(PlaceTree(bound[name][0], f"{target}/{name}"))
+                steps.append(PlaceTree(bound[name][0], folder))
             else:
-                steps.append(Mount("cgroup", f"{target}/{name}", "cgroup", mount.flags, name))
+                steps.append(Mount("cgroup", folder, "cgroup", mount.flags, hierarchy.options))
             steps += [MakeLink(f"{target}/{one}", name) for one in other_names(name)]
         if self.private:
             steps.append(MakeFolder(f"{target}/unified", 0o755))

@@ -177,7 +177,8 @@ def kill_zygote(pid: int) -> None:
 
 def cgroup_roots() -> list[str]:
     host = probe()
-    return [host.unified, *(item.path for item in host.hierarchies), *host.named_hierarchies]
+    paths = (item.path for item in host.hierarchies)
+    return list(dict.fromkeys([host.unified, *paths, *host.named_hierarchies]))
 
 
 def host_picture(lab: Lab) -> dict[str, list[str]]:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.runtime.host import probe
+from swarmlet.runtime.host import SYSTEMD, probe
 from tests.runtime.bundles import IDS, Bench, document
 
 pytestmark = pytest.mark.level4
@@ -247,3 +247,14 @@ def test_read_only_groups_are_so_as_a_whole(bench: Bench, covered: bool) -> None
         made["mounts"].append({"destination": "/sys/fs/cgroup/systemd", "type": "tmpfs"})
     done = bench.call("run", "-b", str(bench.bundle(made)), "c", code=0 if covered else 1)
     assert covered or "/new': Read-only file system" in done.stderr
+
+
+def test_a_container_is_not_in_its_callers_unit_of_systemd(bench: Bench) -> None:
+    if probe().hierarchy(SYSTEMD) is None:
+        pytest.skip("systemd has no hierarchy of cgroup v1 here")
+    made = document("cat", "/proc/self/cgroup", "/sys/fs/cgroup/systemd/cgroup.procs")
+    made["linux"]["namespaces"].remove({"type": "cgroup"})
+    made["mounts"].append({"destination": "/sys/fs/cgroup", "type": "cgroup", "options": ["ro"]})
+    said = bench.call("run", "-b", str(bench.bundle(made)), "c").stdout
+    assert f":name=systemd:/{bench.parent}/bundle\n" in said
+    assert bench.groups() == []

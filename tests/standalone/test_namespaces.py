@@ -1,4 +1,4 @@
-"""Namespaces that somebody else made, joined by the path of their file."""
+"""Namespaces that somebody else made, joined by the path of their file, and that of cgroups."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab import eventually
+from tests.lab.systemd import PROGRAM as SYSTEMD
 from tests.standalone.box import LIBRARIES, box
 
 pytestmark = pytest.mark.level5
@@ -176,3 +177,22 @@ async def test_a_container_is_found_by_its_host_name_and_by_a_new_name() -> None
         await b.docker("rename", "one", "first")
         await b.docker("exec", long, "ping", "-c", "1", "first")
         assert "bad address" in await b.refused("exec", long, "ping", "-c", "1", "one", code=1)
+
+
+@pytest.mark.skipif(not SYSTEMD.exists(), reason="no systemd here")
+async def test_systemd_boots_in_groups_of_its_own() -> None:
+    async with box() as b:
+        units = Path(b.lab.folder) / "units"
+        units.mkdir()
+        (units / "tell.service").write_text(
+            "[Unit]\nDefaultDependencies=no\nSuccessAction=exit-force\n"
+            "[Service]\nType=oneshot\nStandardOutput=tty\nExecStart=/bin/cat /proc/self/cgroup\n"
+        )
+        binds = [f"-v{folder}:{folder}:ro" for folder in (*LIBRARIES, "/usr/lib")]
+        said = await b.out(
+            *("run", "-t", "--security-opt", "writable-cgroups=true", *binds),
+            *("--tmpfs", "/run", "--tmpfs", "/run/lock"),
+            *("-v", f"{units}:/units:ro", "-e", "SYSTEMD_UNIT_PATH=/units", "busybox"),
+            *(str(SYSTEMD), "--unit=tell.service"),
+        )
+        assert ":/system.slice/tell.service" in said
