@@ -18,6 +18,7 @@ from swarmlet.runtime.logfile import JsonFileLog
 from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.pump import Poller, Pump
 from swarmlet.runtime.remotelog import RemoteLog
+from swarmlet.runtime.terminals import keep_open
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ class Container:
         self.call: Call | None = None  # while it is another runtime, at work for us
         self.channel: Channel | None = None
         self.master = -1
+        self.console = -1  # the terminal's other end, until the exit
         self.stdin = -1
         self.log: JsonFileLog | JournalLog | RemoteLog | None = None
         self.pumps: dict[str, Pump] = {}
@@ -137,7 +139,7 @@ class Container:
             self.status = CREATED
 
     def take_terminal(self, poller: Poller, master: int) -> None:
-        self.master = master
+        self.master, self.console = master, keep_open(master)
         self.pumps["stdout"] = Pump(poller, os.dup(master), "stdout", self.log)
 
     def start(self, at: float) -> None:
@@ -156,6 +158,9 @@ class Container:
     def finish(self, wait_status: int | None, at: float) -> None:
         """Note the exit, take the last output, leave the exit on disk for a later daemon."""
         self.status, self.wait_status, self.exited_at = EXITED, wait_status, at
+        if self.console >= 0:
+            os.close(self.console)
+            self.console = -1
         for pump in self.pumps.values():
             pump.finish()
         if self.folder:
@@ -182,11 +187,11 @@ class Container:
             poller.forget(self.channel.fileno())
             self.channel.close()
             self.channel = None
-        for fd in (self.pidfd, self.master, self.stdin):
+        for fd in (self.pidfd, self.master, self.console, self.stdin):
             if fd >= 0:
                 poller.forget(fd)
                 os.close(fd)
-        self.pidfd = self.master = self.stdin = -1
+        self.pidfd = self.master = self.console = self.stdin = -1
         if self.log is not None:
             self.log.close()
             self.log = None

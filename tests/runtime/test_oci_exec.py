@@ -89,3 +89,9 @@ def test_a_filter_for_older_programs_judges_them_and_not_the_runtime(
     assert bench.call("exec", "c", "id", "-u").stdout == "7\n"
     assert "not permitted" in bench.call("exec", "c", "mkdir", "/dev/shm/x", code=1).stderr
     bench.call("delete", "--force", "c")
+
+
+def test_run_reads_a_console_that_nobody_had_open(bench: Bench) -> None:
+    script = "exec <&- >&- 2>&-; sleep 0.2; echo again > /dev/console"
+    folder = bench.bundle(document("sh", "-c", script, terminal=True))
+    assert bench.call("run", "-b", str(folder), "c").stdout == "again\n"

@@ -226,6 +226,15 @@ async def test_container_with_a_terminal(lab: Lab) -> None:
         await supervisor.remove("c")
 
 
+async def test_a_console_that_nobody_had_open_is_still_read(lab: Lab) -> None:
+    """systemd opens it for each line, and getty anew for each login."""
+    script = "exec <&- >&- 2>&-; sleep 0.2; echo again > /dev/console; sleep 1000"
+    async with lab.supervisor() as supervisor:
+        await supervisor.create("c", lab.spec("sh", "-c", script, terminal=True), start=True)
+        await wait_for_output(supervisor, "c", "again")
+        await supervisor.remove("c", force=True)
+
+
 async def test_attach_without_a_terminal(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         spec = lab.spec("sh", "-c", "cat; echo done >&2", stdin=True)

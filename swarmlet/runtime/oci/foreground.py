@@ -10,6 +10,7 @@ import termios
 
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.light import contextmanager, signal, suppress
+from swarmlet.runtime.terminals import keep_open
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,6 +48,7 @@ def wait(pid: int, pidfd: int, master: int = -1) -> int:
 
 def relay(master: int, pidfd: int) -> None:
     """Copy between the caller's terminal and *master* until the process has ended."""
+    keep_open(master)  # for as long as this process lives
     poll = select.poll()
     for fd in (0, master, pidfd):
         poll.register(fd, select.POLLIN)
@@ -56,7 +58,8 @@ def relay(master: int, pidfd: int) -> None:
             return
         if 0 in ready and not _copy(0, master):
             poll.unregister(0)
-        if pidfd in ready and master not in ready:
+        # Asked again: its last words may have come between the looks at the two.
+        if pidfd in ready and master not in dict(poll.poll(0)):
             return
 
 
