@@ -11,10 +11,13 @@ import os
 import struct
 import termios
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import trio
 
 from swarmlet.runtime.state import ExitStatus
+from swarmlet.runtime.terminals import keep_open
+from swarmlet.waiting import wait_any
 
 
 def _stream_of(fd: int) -> trio.lowlevel.FdStream:
@@ -24,22 +27,39 @@ def _stream_of(fd: int) -> trio.lowlevel.FdStream:
 
 
 class TerminalStream(trio.abc.Stream):
-    """The master of a pseudo terminal; that its other side is gone is the end of file."""
+    """The master of a pseudo terminal; that its other side is gone is the end of file.
 
-    def __init__(self, fd: int) -> None:
+    Until its process has *ended*, that may open the other side again, as `login` does.
+    """
+
+    def __init__(self, fd: int, ended: trio.Event | None = None) -> None:
         self._stream = _stream_of(fd)
+        self._ended = ended
 
     def fileno(self) -> int:
         return self._stream.fileno()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        try:
-            return bytes(await self._stream.receive_some(max_bytes))
-        except trio.BrokenResourceError as failure:
-            cause = failure.__cause__
-            if isinstance(cause, OSError) and cause.errno == errno.EIO:
+        while True:
+            # Before the read: what it wrote last may come between that and its end.
+            ended = None if self._ended is None or self._ended.is_set() else self._ended
+            try:
+                return bytes(await self._stream.receive_some(max_bytes))
+            except trio.BrokenResourceError as failure:
+                cause = failure.__cause__
+                if not (isinstance(cause, OSError) and cause.errno == errno.EIO):
+                    raise
+            if ended is None or (other := keep_open(self.fileno())) < 0:
                 return b""
-            raise
+            try:
+                await wait_any([self._wait_readable, ended.wait])
+            finally:
+                os.close(other)
+
+    async def _wait_readable(self) -> None:
+        with suppress(trio.ClosedResourceError):  # the next read says so
+            if (fd := self.fileno()) >= 0:
+                await trio.lowlevel.wait_readable(fd)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         await self._stream.send_all(data)

@@ -517,7 +517,7 @@ class Supervisor:
             if not answer.descriptors:  # killed before it had made its terminal
                 raise RuntimeFailure(container_id, "the container ended before the command began")
             (master,) = answer.descriptors
-            terminal = TerminalStream(master)
+            terminal = TerminalStream(master, end.done)
             return Session(
                 stdin=terminal,
                 stdout=terminal,

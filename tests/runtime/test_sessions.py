@@ -206,6 +206,16 @@ async def test_exec_with_a_terminal(lab: Lab) -> None:
         await supervisor.remove("c", force=True)
 
 
+async def test_an_exec_may_open_its_terminal_again(lab: Lab) -> None:
+    script = "exec <&- >&- 2>&-; sleep 0.2; echo again > /dev/tty"
+    async with lab.supervisor() as supervisor:
+        await running(supervisor, lab)
+        process = Process(args=("sh", "-c", script), terminal=True)
+        async with await supervisor.exec("c", process) as session:
+            assert "again" in await read_all(session.stdout)
+        await supervisor.remove("c", force=True)
+
+
 async def test_container_with_a_terminal(lab: Lab) -> None:
     """Attach before the start, type, resize, and read the same in the log."""
     async with lab.supervisor() as supervisor:
