@@ -73,6 +73,8 @@ def read_options(options: Mapping[str, str]) -> FileSystem | None:
     type_, device, words = (options.get(name, "") for name in ("type", "device", "o"))
     if not (type_ or device or words):
         return None
+    if not type_ and "type" in options:
+        type_ = "none"  # Compose files have `type: ""` for a bind, where the kernel reads no type
     for name, value in (("type", type_), ("device", device)):
         if not value:
             raise BadVolume(f"volume option {name}: is missing, as type=none,o=bind,device=/path")

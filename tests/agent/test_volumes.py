@@ -37,6 +37,7 @@ TMPFS = {"type": "tmpfs", "device": "tmpfs"}
             {"type": "nfs", "o": "addr=nas,rw,nfsvers=4,noatime", "device": ":/export"},
             FileSystem("nfs", ":/export", linux.MS_NOATIME, ("addr=nas", "nfsvers=4")),
         ),
+        ({"type": "", "o": "bind", "device": "/srv"}, FileSystem("", "/srv", linux.MS_BIND, ())),
         ({**TMPFS, "o": "size=64m"}, FileSystem("tmpfs", "tmpfs", 0, ("size=64m",))),
     ],
 )
