@@ -8,7 +8,7 @@ read all the same, so that a wrong value is refused: a container never waits for
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Literal
 
@@ -106,7 +106,9 @@ MODES = ("blocking", "non-blocking")
 _HOST_PORT = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\])(?::(\d{1,5}))?", re.ASCII)
 
 
-def tag_words(*, id_: str, name: str, image: str, image_id: str, host: str) -> dict[str, str]:
+def tag_words(
+    *, id_: str, name: str, image: str, image_id: str, host: str, argv: Sequence[str] = ()
+) -> dict[str, str]:
     """What the placeholders of a tag mean for one container."""
     digest = image_id.removeprefix("sha256:")
     return {
@@ -117,6 +119,13 @@ def tag_words(*, id_: str, name: str, image: str, image_id: str, host: str) -> d
         "ImageID": digest[:12],
         "ImageFullID": image_id,
         "DaemonName": host,
+        # Docker's manual leaves these out, but a tag has all of its logger.Info.
+        "Hostname": host,
+        "Command": " ".join(argv),
+        "ContainerID": id_,
+        "ContainerName": f"/{name}",
+        "ContainerImageID": image_id,
+        "ContainerImageName": image,
     }
 
 
@@ -126,7 +135,7 @@ def log_config(
     words: Mapping[str, str],
     *,
     labels: Mapping[str, str],
-    env: Iterable[str],
+    env: Sequence[str],
 ) -> runtime.LogConfig:
     """Return the log of a container; *words* are what a tag may name, *labels* and *env* what the
     options of these names choose from. Raises UnusableTemplate."""
@@ -141,8 +150,13 @@ def log_config(
     if unknown := set(given) - set(known):
         text = f"log driver {driver} has {', '.join(known)}"
         raise UnusableTemplate(f"log option {min(unknown)!r} is not known; {text}")
-    tag = expand(given.get("tag", ""), words, "log option tag", functions=TAG_FUNCTIONS)
     attributes = {**_chosen(given, "labels", labels), **_chosen(given, "env", _named_env(env))}
+    more = {
+        "ContainerLabels": dict(labels),
+        "ContainerEnv": list(env),
+        "ExtraAttributes": lambda _: attributes,
+    }
+    tag = expand(given.get("tag", ""), {**words, **more}, "log option tag", functions=TAG_FUNCTIONS)
     _check_delivery(given)
     match driver:
         case "journald":

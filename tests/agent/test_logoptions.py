@@ -10,7 +10,9 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.logoptions import CACHE, log_config, tag_words
 from swarmlet.runtime.spec import LogConfig
 
-WORDS = tag_words(id_="1" * 64, name="web", image="box", image_id="sha256:2", host="h1")
+WORDS = tag_words(
+    id_="1" * 64, name="web", image="box", image_id="sha256:2", host="h1", argv=("httpd", "-f")
+)
 
 
 def made(driver: str, options: Mapping[str, str]) -> LogConfig:
@@ -107,3 +109,18 @@ def test_a_buffer_goes_with_the_mode_that_does_not_block() -> None:
 
 def test_no_log_takes_the_options_of_any_other() -> None:
     assert made("none", {"max-size": "1m", "tag": "{{.Nope}}"}) == made("none", {})
+
+
+@pytest.mark.parametrize(
+    ("tag", "meant"),
+    [
+        ("{{.Hostname}} {{.ContainerName}} {{.ContainerImageName}}", "h1 /web box"),
+        ('{{index .ContainerLabels "shop.tier"}}', "front"),
+        ('{{index .ContainerLabels "absent"}}{{.Command}}', "httpd -f"),
+        ("{{(.ExtraAttributes nil).SITE}}", "7"),
+        ("{{with .ExtraAttributes nil}}{{.SITE}}{{end}} {{index .ContainerEnv 0}}", "7 SITE=7"),
+    ],
+)
+def test_a_tag_knows_what_dockers_does(tag: str, meant: str) -> None:
+    options, labels = {"tag": tag, "env": "SITE"}, {"shop.tier": "front"}
+    assert log_config("journald", options, WORDS, labels=labels, env=["SITE=7"]).tag == meant
