@@ -42,3 +42,32 @@ async def test_a_task_is_debugged_and_its_volume_is_saved_from_another_container
         await h1.run("swarmlet", "exec", "tap", "cat", "/anonymous/f")
         again = await h1.run("swarmlet", "restart", "-t", "0", "tap", check=False)
         assert "which is gone" in again.stderr
+
+
+async def test_a_task_is_inspected_committed_and_removed_by_hand() -> None:
+    async with swarm(1, 0) as s:
+        h1 = s.first
+        # An overlay has no id-mapped mounts, like most of FUSE and NFS.
+        layers = "lowerdir=low,upperdir=up,workdir=work"
+        mount = f"cd /run; mkdir low up work both; mount -t overlay -o {layers} overlay both"
+        await h1.run("sh", "-ec", mount)
+        bind = "--mount", "type=bind,source=/run/both,target=/data"
+        await s.create("web", *bind, "--restart-delay", "100ms", "--no-resolve-image")
+        await h1.run("swarmlet", "exec", "web", "touch", "/data/shared", "/own")
+        await h1.run("test", "-e", "/run/up/shared")
+
+        (task,) = await s.running("web")
+        form = "{{.Slot}} {{.Status.ContainerStatus.ContainerID}}"
+        slot, container = (await h1.run("docker", "inspect", "-f", form, task["ID"])).stdout.split()
+        assert slot == "1"
+        await h1.run("docker", "commit", container, "kept")
+        said = await h1.run("docker", "run", "--rm", "kept", "stat", "-c", "%u", "/own")
+        assert said.stdout == "0\n"
+
+        await h1.run("docker", "rm", "-f", container)
+        await eventually(
+            lambda: s.running("web"),
+            until=lambda now: any(
+                one["Status"]["ContainerStatus"]["ContainerID"] != container for one in now
+            ),
+        )
