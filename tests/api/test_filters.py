@@ -199,7 +199,8 @@ async def test_filters_of_containers(api: Api) -> None:
     ids = {}
     for name in THINGS:
         host = {"Binds": [f"of-{name}:/at-{name}"]}
-        made = await add(api, "containers", name, HostConfig=host)
+        port = {"old": "80/tcp", "mid": "80/udp"}.get(name, "1/sctp")
+        made = await add(api, "containers", name, HostConfig=host, ExposedPorts={port: {}})
         ids[name] = made["Id"]
     await check(
         api,
@@ -213,6 +214,8 @@ async def test_filters_of_containers(api: Api) -> None:
         ({"volume": ["of"]}, ""),
         ({"id": [ids["mid"][:12]]}, "mid"),
         ({"id": [ids["mid"][1:]]}, ""),
+        ({"expose": ["1-65535"]}, "old"),
+        ({"expose": ["81-65535", "1-80/udp"]}, "mid"),
         ({"name": []}, "mid new old web"),
         ({"name": ["^[[:alpha:]][[:digit:]l]d$"]}, "old"),
         ({"name": ["^[^[:space:]]+[[:punct:]]1"]}, "web"),

@@ -171,20 +171,25 @@ def _choose(record: ContainerRecord, request: PortRequest, taken: Uses, lowest: 
 EXPOSED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp|))?", re.IGNORECASE)
 
 
-def expand_exposed(text: str) -> Iterator[tuple[int, str]]:
+def parse_exposed(text: str) -> tuple[range, str]:
     """Read `80`, `80/udp`, `8000-8010/tcp`. Raises ValueError."""
     match = EXPOSED.fullmatch(text)
     low, high = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
     if match is None or not 0 < low <= high <= 65_535:
         raise ValueError(f"{text!r} is not a port; write for example 80/tcp")
-    for port in range(low, high + 1):
-        yield port, (match[3] or "tcp").lower()
+    return range(low, high + 1), (match[3] or "tcp").lower()
+
+
+def expand_exposed(text: str) -> Iterator[tuple[int, str]]:
+    """What parse_exposed() reads, port by port. Raises ValueError."""
+    ports, protocol = parse_exposed(text)
+    return ((port, protocol) for port in ports)
 
 
 def is_exposed(text: str) -> bool:
     """Whether expand_exposed() takes it: an image may name what is not a port at all."""
     try:
-        next(expand_exposed(text))
+        parse_exposed(text)
     except ValueError:
         return False
     return True

@@ -14,7 +14,7 @@ from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.entry import attempt_of, companion_of
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.networks import SHORT_ID
-from swarmlet.agent.standalone.ports import expand_exposed
+from swarmlet.agent.standalone.ports import parse_exposed
 from swarmlet.agent.standalone.records import BUILT_IN_IDS
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
@@ -60,6 +60,7 @@ from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import NotFound
+from swarmlet.numerals import is_number
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.state import ContainerState
 
@@ -416,7 +417,7 @@ def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
     if "volume" in filters and not set(_places(found)) & set(filters["volume"]):
         return False
     for name, published in (("publish", True), ("expose", False)):
-        if name in filters and not set(_ports(found, published)) & _port_texts(filters[name]):
+        if name in filters and not _has_one_of(_ports(found, published), filters[name]):
             return False
     return (
         matches_prefix(filters, "id", found.id)
@@ -449,12 +450,17 @@ def _ports(found: Found, published: bool) -> list[str]:
     return [*found.config.exposed]
 
 
-def _port_texts(wanted: tuple[str, ...]) -> set[str]:
-    """The ports that a filter names, one by one. Raises ApiError."""
+def _has_one_of(ports: list[str], wanted: tuple[str, ...]) -> bool:
+    """*wanted* are ports or ranges. Raises ApiError."""
     try:
-        return {f"{port}/{kind}" for text in wanted for port, kind in expand_exposed(text)}
+        ranges = [parse_exposed(text) for text in wanted]
     except ValueError as exc:
         raise ApiError(400, f"invalid filter: {exc}") from None
+    return any(
+        protocol == kind and is_number(number) and int(number) in numbers
+        for number, _, protocol in (port.partition("/") for port in ports)
+        for numbers, kind in ranges
+    )
 
 
 ROUTES = (
