@@ -221,7 +221,7 @@ class Builder:
         folder: Path,
         begun: list[Path],
     ) -> ImageRecord:
-        dockerfile = read_dockerfile(data, request.file)
+        dockerfile = await trio.to_thread.run_sync(read_dockerfile, data, request.file)
         host = self._images.platform
         platforms = request.platforms or (host,)
 

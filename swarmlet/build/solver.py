@@ -207,7 +207,8 @@ class Solver:
             base = self._bases.image(stage.image, stage.platform).config
         if not any(entry.startswith("PATH=") for entry in base.env):
             base = replace(base, env=(DEFAULT_PATH, *base.env))
-        evaluated = evaluate(self._plan, stage, base, arguments)
+        # Each instruction reads all variables so far: thousands of them take seconds.
+        evaluated = await trio.to_thread.run_sync(evaluate, self._plan, stage, base, arguments)
         evaluated = await with_devices(evaluated, self._request.allowed, self._site.note)
         allows_host = HOST_NETWORK in self._request.allowed or self._request.network == "host"
         for step in evaluated.steps:

@@ -14,6 +14,8 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
+import trio
+
 from swarmlet.images.archive import Loaded, import_layer, load_archive
 from swarmlet.images.blobs import Blobs
 from swarmlet.images.catalog import ImageRecord
@@ -72,7 +74,7 @@ class Intake:
     ) -> ImageRecord:
         made_for = platform or self.platform
         plain = ImageConfig(made_for.architecture, os=made_for.os, variant=made_for.variant)
-        config = apply_changes(plain, changes)
+        config = await trio.to_thread.run_sync(apply_changes, plain, changes)
         layer, facts = await self.workers.run_with_tar(
             tar, lambda source, pulse: import_layer(source, self.blobs, hold, self.limits, pulse)
         )

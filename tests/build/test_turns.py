@@ -1,10 +1,11 @@
-"""More builds than may run at once."""
+"""Builds take turns: with each other, and with the rest of the daemon."""
 
 from __future__ import annotations
 
 import pytest
 import trio
 
+from swarmlet.build import builder, solver
 from swarmlet.build.builder import BUILDS_MAX
 from swarmlet.build.events import Noted
 from swarmlet.build.request import BuildRequest
@@ -37,3 +38,26 @@ async def test_a_build_that_waits_says_so_and_gets_its_turn(yard):
                 await sending.acquire()
             await build()
     assert (len(notes), len(built)) == (1, BUILDS_MAX + 1)
+
+
+async def test_others_have_their_turn_while_a_dockerfile_is_worked_out(yard, monkeypatch):
+    turns = []
+
+    def after_a_turn(function):
+        def call(*arguments):
+            trio.from_thread.run(trio.lowlevel.checkpoint)  # refused within the loop
+            turns.append(function.__name__)
+            return function(*arguments)
+
+        return call
+
+    async def context():
+        yield archive({"Dockerfile": "FROM busybox\nENV a=1"})
+
+    async def tell(event):
+        pass
+
+    monkeypatch.setattr(builder, "read_dockerfile", after_a_turn(builder.read_dockerfile))
+    monkeypatch.setattr(solver, "evaluate", after_a_turn(solver.evaluate))
+    await yard.builder.build(BuildRequest(), context(), tell)
+    assert turns == ["read_dockerfile", "evaluate"]

@@ -10,6 +10,8 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
+import trio
+
 from swarmlet.agent.standalone.changes import RUNTIME_PLACES
 from swarmlet.agent.standalone.layerfile import store_layer
 from swarmlet.agent.standalone.rootfs import Stored, has_runtimes_mtab
@@ -41,7 +43,7 @@ async def commit(
     """
     record = images.find(base)
     command = " ".join(config.argv)  # what ran, whatever the image is to run
-    config = apply_changes(config, changes)
+    config = await trio.to_thread.run_sync(apply_changes, config, changes)
     with images.holding() as hold:
         for blob in record.manifest.layers:
             hold(blob.digest)
