@@ -237,7 +237,7 @@ def log_of(record: ContainerRecord, host_name: str) -> runtime.LogConfig:
 
 
 def _udp_ports(config: ContainerConfig, around: Surroundings) -> tuple[int, ...]:
-    ports = {port for text in filter(is_exposed, config.exposed) for port in expand_exposed(text)}
+    ports = set(expand_exposed(*filter(is_exposed, config.exposed)))
     ports |= {(port.target, port.protocol) for port in config.ports}
     ports |= {(port.target, port.protocol.value) for port in around.published}
     return tuple(sorted(number for number, protocol in ports if protocol == "udp"))

@@ -9,7 +9,7 @@ import pytest
 
 from swarmlet.agent.standalone.records import BY_MOUNT, MountKind, MountPoint
 from swarmlet.api.convert.containers import command_text
-from swarmlet.api.convert.create import read_create
+from swarmlet.api.convert.create import read_create, read_exposed
 from swarmlet.api.convert.limits import LIFTED, read_limits
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs, write_mount, write_points
 from swarmlet.fields.errors import SpecError
@@ -83,3 +83,9 @@ def test_a_security_option_takes_all_of_dockers_words(word: str, is_set: bool) -
 def test_an_annotation_has_a_name() -> None:
     with pytest.raises(SpecError, match="has no name"):
         read_create({"Image": "box", "HostConfig": {"Annotations": {"": "x"}}})
+
+
+def test_exposed_ranges_that_overlap_name_each_port_once() -> None:
+    texts = ("90-92", "80/udp", *(f"{first}-95" for first in range(80, 95)))
+    exposed = read_exposed(Fields({"ExposedPorts": {text: {} for text in texts}}))
+    assert sorted(exposed) == sorted(["80/udp", *(f"{port}/tcp" for port in range(80, 96))])

@@ -92,7 +92,7 @@ def variables(record: ContainerRecord, other: Linked) -> Iterator[str]:
     if other.network != DEFAULT_NETWORK:
         return
     prefix = other.alias.upper().replace("-", "_")
-    ports = [port for text in other.exposed for port in expand_exposed(text)]
+    ports = list(expand_exposed(*other.exposed))
     ports.sort(key=lambda port: (port[0], port[1] != "tcp"))
     for number, (port, kind) in enumerate(ports):
         url, name = f"{kind}://{other.address}:{port}", f"{prefix}_PORT_{port}_{kind.upper()}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
@@ -121,10 +122,9 @@ def _requests(record: ContainerRecord) -> list[PortRequest]:
     requests = list(record.config.ports)
     if record.config.publish_all:
         asked = {(r.target, r.protocol) for r in requests}
-        for text in record.config.exposed:
-            for target, protocol in expand_exposed(text):
-                if (target, protocol) not in asked:
-                    requests.append(PortRequest(target=target, protocol=protocol))
+        for target, protocol in expand_exposed(*record.config.exposed):
+            if (target, protocol) not in asked:
+                requests.append(PortRequest(target=target, protocol=protocol))
     return requests
 
 
@@ -180,14 +180,18 @@ def parse_exposed(text: str) -> tuple[range, str]:
     return range(low, high + 1), (match[3] or "tcp").lower()
 
 
-def expand_exposed(text: str) -> Iterator[tuple[int, str]]:
-    """What parse_exposed() reads, port by port. Raises ValueError."""
-    ports, protocol = parse_exposed(text)
-    return ((port, protocol) for port in ports)
+def expand_exposed(*texts: str) -> Iterator[tuple[int, str]]:
+    """Yield each port of *texts* once: ranges that overlap cost nothing more. Raises ValueError."""
+    given: defaultdict[str, bytearray] = defaultdict(lambda: bytearray(1 << 16))
+    for ports, protocol in map(parse_exposed, texts):
+        marks, port = given[protocol], ports.start
+        while (port := marks.find(0, port, ports.stop)) >= 0:
+            marks[port] = 1
+            yield port, protocol
 
 
 def is_exposed(text: str) -> bool:
-    """Whether expand_exposed() takes it: an image may name what is not a port at all."""
+    """Whether parse_exposed() takes it: an image may name what is not a port at all."""
     try:
         parse_exposed(text)
     except ValueError:

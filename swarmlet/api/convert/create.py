@@ -126,13 +126,11 @@ def _stop_grace(fields: Fields) -> float | None:
 
 
 def read_exposed(fields: Fields) -> tuple[str, ...]:
-    found = []
-    for text in _object_keys(fields, "ExposedPorts"):
-        try:
-            found += [f"{port}/{protocol}" for port, protocol in expand_exposed(text)]
-        except ValueError as exc:
-            raise SpecError(fields.at("ExposedPorts"), str(exc)) from None
-    return tuple(found)
+    ports = expand_exposed(*_object_keys(fields, "ExposedPorts"))
+    try:
+        return tuple(f"{port}/{protocol}" for port, protocol in ports)
+    except ValueError as exc:
+        raise SpecError(fields.at("ExposedPorts"), str(exc)) from None
 
 
 def read_volumes(fields: Fields) -> tuple[str, ...]:
@@ -327,7 +325,7 @@ def _read_ports(host: Fields) -> Iterable[PortRequest]:
     for target_text, bindings in host.field("PortBindings").members().items():
         path = bindings.path
         try:
-            ((target, protocol),) = list(expand_exposed(target_text))
+            ((target, protocol),) = expand_exposed(target_text)
         except ValueError:
             raise SpecError(path, "is not a port such as 80/tcp") from None
         entries = [Fields(entry.value, entry.path) for entry in bindings.items()]
