@@ -2,7 +2,7 @@
 
 A Trio shell around tarout.py, tarin.py, changes.py and rootfs.py: the work is done in a few threads
 of its own, and a pipe lies between them and the client, so a slow client costs a thread that waits
-and a few pages. Of a container that does not run the caller holds the lock meanwhile.
+and less than a megabyte. Of a container that does not run the caller holds the lock meanwhile.
 
 Imported when the first of these calls comes: most daemons never need it.
 """
@@ -10,10 +10,12 @@ Imported when the first of these calls comes: most daemons never need it.
 from __future__ import annotations
 
 import errno
+import fcntl
 import json
 import os
 import stat
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -36,7 +38,7 @@ from swarmlet.agent.standalone.rootfs import (
     stat_in,
 )
 from swarmlet.agent.standalone.tarin import extract, restore
-from swarmlet.agent.standalone.tarout import TarOut, unread_in, volume_keeps_xattr, write_all
+from swarmlet.agent.standalone.tarout import TarOut, Write, unread_in, volume_keeps_xattr
 from swarmlet.agent.standalone.users import find_user
 from swarmlet.agent.standalone.volumefill import COPYING, make_copy, move_in, settle
 from swarmlet.files.durable import sync_folder
@@ -46,7 +48,7 @@ T = TypeVar("T")
 
 #: Archives in the making at once; each has a thread, also while its client does not read.
 ARCHIVES_MAX = 64
-PIPE_BYTES = 64 * 1024
+PIPE_BYTES = 256 * 1024
 #: Links that lead to one another; the kernel follows no more either (path_resolution(7)).
 LINKS_MAX = 40
 #: What the kernel says of a path that leads to no file.
@@ -194,7 +196,7 @@ async def send_path(subject: Subject, path: str, send: Send) -> None:
     """Send the archive of *path*, whose entries begin with its last name."""
     shown = _shown(path)
 
-    def work(view: View, root: int, write: Callable[[bytes], None]) -> None:
+    def work(view: View, root: int, write: Write) -> None:
         out = TarOut(write, owners=view.owners, unread=_unread(view))
         if _follows(path):
             folder = open_in(root, path, READ_DIRECTORY)
@@ -216,7 +218,7 @@ async def send_root(view: View, send: Send, *, below: str = "", is_last: bool = 
     In the archive it is the folder *below* if that is given. Not *is_last*: more roots follow.
     """
 
-    def work(root: int, write: Callable[[bytes], None]) -> None:
+    def work(root: int, write: Write) -> None:
         out = TarOut(write)
         folder = open_in(root, "/", READ_DIRECTORY)
         try:
@@ -235,7 +237,7 @@ async def send_root(view: View, send: Send, *, below: str = "", is_last: bool = 
 async def send_volume(data: Path, send: Send) -> None:
     """Send the volume's folder *data* with all that is in it, or raise OSError."""
 
-    def work(root: int, write: Callable[[bytes], None]) -> None:
+    def work(root: int, write: Write) -> None:
         settle(data)
         out = TarOut(write, complete=True, keeps=volume_keeps_xattr)
         out.add_top(root)
@@ -245,16 +247,16 @@ async def send_volume(data: Path, send: Send) -> None:
     await _send(Folder(str(data)), work, send)
 
 
-async def _send(
-    view: View, work: Callable[[int, Callable[[bytes], None]], None], send: Send
-) -> None:
+async def _send(view: View, work: Callable[[int, Write], None], send: Send) -> None:
     """Have *work* write into a pipe in a thread, and send on what comes out of it."""
-    reader, writer = os.pipe2(os.O_CLOEXEC)
+    reader, writer = _pipe()
     failures: list[Exception] = []
 
     def write() -> None:
         try:
-            look(view, lambda root: work(root, write_all(writer)))
+            # Buffered: a turn of the loop for each small file would cost three times its reading.
+            with open(writer, "wb", PIPE_BYTES, closefd=False) as pipe:
+                look(view, lambda root: work(root, pipe.write))
         except BrokenPipeError:
             pass  # the reader is gone
         except Exception as exc:
@@ -268,6 +270,13 @@ async def _send(
                 await send(bytes(data))
     if failures:
         raise failures[0]
+
+
+def _pipe() -> tuple[int, int]:
+    reader, writer = os.pipe2(os.O_CLOEXEC)
+    with suppress(OSError):  # the usual size is only slower
+        fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+    return reader, writer
 
 
 async def _use_end(end: int, work: Callable[[], None]) -> None:
@@ -338,7 +347,7 @@ async def _receive(
     work: Callable[[Callable[[int], bytes]], None], receive: Callable[[], Awaitable[bytes]]
 ) -> None:
     """Have *work* read from a pipe in a thread, and put into it what *receive* gives."""
-    reader, writer = os.pipe2(os.O_CLOEXEC)
+    reader, writer = _pipe()
     failures: list[Exception] = []
 
     def read() -> None:

@@ -43,7 +43,7 @@ MADE_UP = {"proc", "sysfs", "cgroup", "cgroup2", "devtmpfs", "debugfs", "tracefs
 #: linux/capability.h: struct vfs_cap_data, and vfs_ns_cap_data with the id of a root.
 CAPABILITY_2, CAPABILITY_3 = struct.Struct("<5I"), struct.Struct("<6I")
 
-Write = Callable[[bytes], None]
+Write = Callable[[bytes], object]
 
 
 @dataclass(slots=True)
@@ -249,14 +249,3 @@ def unread_in(process: str) -> frozenset[int]:
         for one in mounts_in(read_mountinfo(process))
         if one.fstype in MADE_UP or (one.target, one.fstype) == ("/dev", "tmpfs")
     )
-
-
-def write_all(fd: int) -> Write:
-    """Return what writes whole chunks to the descriptor *fd*, which is blocking."""
-
-    def write(data: bytes) -> None:
-        view = memoryview(data)
-        while view:
-            view = view[os.write(fd, view) :]
-
-    return write
