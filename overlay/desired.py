@@ -30,6 +30,7 @@ from ipaddress import IPv4Address, ip_network
 from typing import TypeAlias
 
 from overlay import naming, shutin, wiring
+from overlay.clashes import Care
 from overlay.drafts import Drafts
 from overlay.naming import Naming
 from overlay.resources import (
@@ -146,8 +147,8 @@ class Designer:
     def __init__(self, names: Naming) -> None:
         self._names = names
         self._drafts = Drafts()
-        #: Whether the kernel takes rulesets.KEEPING_APART; to be set before the first design.
-        self.keeps_apart = True
+        #: What the kernel can do about connections that clash; to be set before the first design.
+        self.care = Care.SAME_PORTS
         #: Whether its NAT undoes a wrong choice of tcp_early_demux (modules.UNDOES_EARLY_DEMUX).
         self.undoes_early_demux = False
         #: Whether it can take frames past the bridges (shortcuts.py).
@@ -164,7 +165,7 @@ class Designer:
             self._names,
             underlay_mtu_bytes,
             drafts,
-            self.keeps_apart,
+            self.care,
             self.undoes_early_demux,
             self.tracks_vxlan,
         )
@@ -206,12 +207,12 @@ class _Builder:
         names: Naming,
         underlay_mtu_bytes: int,
         drafts: Drafts,
-        keeps_apart: bool,
+        care: Care,
         undoes_early_demux: bool,
         tracks_vxlan: bool,
     ) -> None:
         self._topology = topology
-        self._keeps_apart = keeps_apart
+        self._care = care
         self._undoes_early_demux = undoes_early_demux
         self._tracks_vxlan = tracks_vxlan
         self._names = names
@@ -427,7 +428,7 @@ class _Builder:
                 yield InterfaceAddress(namespace, interface, attachment.address_ipv6, length)
             if topology.ingress and network.id == topology.ingress.network:
                 yield from self._return_paths(namespace, interface, network)
-                if self._keeps_apart and not self._undoes_early_demux:
+                if self._care and not self._undoes_early_demux:
                     # It finds a socket before a connection gets its other port. Linux 6.1 then
                     # leaves the packet with the socket of the first connection. Without it each
                     # packet costs a look at the routes.
@@ -525,9 +526,7 @@ class _Builder:
     def _rules(
         self, sandbox: Sandbox, common: tuple[Chain, ...], common_6: tuple[Chain, ...] | None
     ) -> Iterator[Resource]:
-        own = entry_chains(
-            self._topology, sandbox, self._ingress_mtu_bytes, keeps_apart=self._keeps_apart
-        )
+        own = entry_chains(self._topology, sandbox, self._ingress_mtu_bytes, care=self._care)
         if way_in := self._only_way_in(sandbox):
             own.append(shutin.answers_only(*way_in))
         own += gateway_resolver_chains(self._topology, sandbox)

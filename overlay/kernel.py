@@ -18,6 +18,7 @@ from types import TracebackType
 from typing import assert_never
 
 from overlay import conntrack, netlink, netlinkwrites, netns, nftables, passage, shaping
+from overlay.clashes import Care, example
 from overlay.faults import Faults
 from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming, holds_bridge
 from overlay.plan import Create, Delete, Operation
@@ -49,7 +50,6 @@ from overlay.resources import (
 )
 from overlay.retirement import Survivors, reached
 from overlay.rtnetlink import Message, NetlinkError, NetlinkSocket
-from overlay.rulesets import KEEPING_APART
 from overlay.savedsettings import PROC_SYS_NET, SavedSettings
 from overlay.shortcuts import Shortcuts, port_request
 from overlay.sublinks import alias_of, create_sublink, read_sublink
@@ -215,12 +215,13 @@ class Pass:
         """Return the MTU of the host's interface that has *address*, None if none has."""
         return netlink.mtu_bytes_of(self._socket(HOST), address)
 
-    def keeps_apart(self) -> bool:
-        """Whether this machine takes the rules of rulesets.KEEPING_APART."""
+    def care(self) -> Care:
+        """Return the most that this machine can do about connections that clash."""
         try:
-            return nftables.takes(nftables.open_nft(), KEEPING_APART)
+            nft = nftables.open_nft()
+            return next((c for c in reversed(Care) if nftables.takes(nft, example(c))), Care.NONE)
         except OSError:
-            return False  # whatever is missing, the tables themselves will say so
+            return Care.NONE  # whatever is missing, the tables themselves will say so
 
     def _read_sysctls(
         self, namespace: str, wanted: Sequence[Sysctl], table: netlink.Table

@@ -413,7 +413,7 @@ class Reconciler:
 
     async def _converge(self, topology: Topology, wish: _Wish) -> list[Operation]:
         if self._desired is None:
-            self._designer.keeps_apart = await self._in_kernel(Pass.keeps_apart)
+            self._designer.care = await self._in_kernel(Pass.care)
             self._designer.undoes_early_demux = is_since(UNDOES_EARLY_DEMUX, os.uname().release)
             self._designer.has_shortcuts = self._may_cut and await self._in_thread(can_cut_short)
         if self._unsure is None or topology.underlay != self._measured_for:

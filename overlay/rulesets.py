@@ -25,7 +25,7 @@ In a sandbox (connections of the task, and those that come in through the mesh):
 
     output               a virtual IP becomes a backend; the resolver's port 53 becomes ours
     prerouting           the entry host of a connection is remembered in its mark; two connections
-                         with one port of a client, by two hosts, are kept apart
+                         with one port of a client, by two hosts, are kept apart (clashes.py)
     output (route)       answers are marked likewise, and routed back to the entry host
     output, prerouting   in a privileged one, port 53 of its gateways is the resolver's, too
 """
@@ -35,6 +35,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import product
 
+from overlay import clashes
+from overlay.clashes import Care
 from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import (
     PortRange,
@@ -379,12 +381,12 @@ def gateway_resolver_chains(topology: Topology, sandbox: Sandbox) -> tuple[Chain
 
 
 def entry_chains(
-    topology: Topology, sandbox: Sandbox, overlay_mtu_bytes: int, *, keeps_apart: bool = True
+    topology: Topology, sandbox: Sandbox, overlay_mtu_bytes: int, *, care: Care = Care.SAME_PORTS
 ) -> list[Chain]:
     """Remember by which host a connection came in, and send the answers back there.
 
-    Nothing for a sandbox that no connection from outside comes to. *keeps_apart*: the kernel takes
-    what KEEPING_APART needs.
+    Nothing for a sandbox that no connection from outside comes to. *care*: what the kernel can do
+    about connections that clash.
     """
     interface = next(
         (
@@ -408,17 +410,14 @@ def entry_chains(
     if marks:
         elements = ", ".join(f"{mac} : {mark:#x}" for mac, mark in marks.items())
         entries = [f"ct direction original ct mark set ether saddr map {{ {elements} }}"]
-    chains = []
-    if marks and keeps_apart:
-        zones, notice = _keeping_apart(arrived)
-        chains.append(zones)
-        entries.insert(0, notice)
-    chains += [
+    apart = clashes.rules(arrived, care if marks else Care.NONE)
+    chains = [
+        *apart.chains,
         # TCP takes the segment size from the route to the client, which is the gateway's: that only
         # the mark leads back here it does not know.
-        Chain("arrived", (*entries, clamp)),
+        Chain("arrived", (*apart.arrived, *entries, clamp)),
         Chain("entry", (f"{arrived} jump arrived",), "type filter hook prerouting priority mangle"),
-        Chain("answered", (clamp, "meta mark set ct mark")),
+        Chain("answered", (clamp, "meta mark set ct mark", *apart.answered)),
         Chain(
             "return_path",
             (f"ct direction reply {marked} == {MARK_BASE:#x} jump answered",),
@@ -447,35 +446,6 @@ def entry_chains(
             )
         )
     return chains
-
-
-def _keeping_apart(arrived: str) -> tuple[Chain, str]:
-    """Return what keeps apart two connections of a client that have the same port of it.
-
-    They may, if they go to two hosts. Where both end at one task they would be one to the kernel:
-    the second would take the answers of the first, or wait for seconds if that has just ended
-    (TIME_WAIT, and timestamps that do not follow each other). So the chain puts each into a zone of
-    its host, the end of its MAC, and the kernel gives one that clashes another port of the client.
-
-    A connection that began without the chain, as before an upgrade, is not found in that zone. The
-    rule notices that and drops the packet; from the next on the chain leaves it alone. Datagrams
-    just go on from another port. No release had SCTP without the chain.
-    """
-    name, client = "zoneless", "ip saddr . tcp sport . ether saddr"
-    zone = "ct original zone set @ll,80,16"
-    rules = (
-        f"{arrived} {client} @{name} update @{name} {{ {client} }} return",
-        f"{arrived} meta l4proto {{ tcp, udp, sctp }} {zone}",
-        # An error is looked up in its own zone. This is the protocol of the packet that it quotes.
-        f"{arrived} icmp type {{ destination-unreachable, time-exceeded }} "
-        f"@th,136,8 {{ 6, 17, 132 }} {zone}",
-    )
-    hook = "type filter hook prerouting priority raw"
-    chain = Chain(name, rules, hook, remembers="ipv4_addr . inet_service . ether_addr")
-    notice = (
-        f"ct state new tcp flags & syn == 0 {client} != @{name} update @{name} {{ {client} }} drop"
-    )
-    return chain, notice
 
 
 def _clamp(mtu_bytes: int) -> str:
@@ -527,12 +497,3 @@ _TO_RESOLVER = (
     f"meta l4proto {{ tcp, udp }} th dport 53 dnat ip to {RESOLVER_ADDRESS}:{RESOLVER_PORT}"
 )
 _RESOLVER = f"ip daddr {RESOLVER_ADDRESS} {_TO_RESOLVER}"
-
-
-def _example() -> tuple[Chain, ...]:
-    chain, notice = _keeping_apart('iifname "eth0"')
-    return chain, Chain("entry", (notice,))
-
-
-#: Kernels without zones (CONFIG_NF_CONNTRACK_ZONES) do not take it, and would refuse the table.
-KEEPING_APART = _example()

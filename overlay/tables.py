@@ -13,9 +13,28 @@ from typing import TypeAlias
 Verdicts: TypeAlias = tuple[tuple[str, str], ...]
 
 _MAPS = {"ip": "type ipv4_addr : verdict", "ip6": "type ipv6_addr : verdict"}
-#: What a chain remembers: so many, and each for as long as conntrack does a silent connection.
-REMEMBERED_MAX = 16_384
-_FORGETS = "flags dynamic, timeout; timeout 5d;"
+
+
+@dataclass(frozen=True, slots=True)
+class Memory:
+    """A set of the type *key* that rules fill, or a map if it has a *value*.
+
+    It names no size, for the kernel would reserve 32 bytes for each place at once. Without one it
+    grows as needed, up to 65,535 elements.
+    """
+
+    key: str
+    seconds: int
+    value: str = ""
+
+    @property
+    def kind(self) -> str:
+        return "map" if self.value else "set"
+
+    @property
+    def declaration(self) -> str:
+        type_ = f"{self.key} : {self.value}" if self.value else self.key
+        return f"{{ type {type_}; flags dynamic, timeout; timeout {self.seconds}s; }}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,15 +43,15 @@ class Chain:
 
     *verdicts* say what becomes of an address: a map that the rules know by the chain's name, "vmap
     @name". Where a rule brings its own map, one address more takes the whole of it again.
-    *remembers* is the type of what rules add to the set of the chain's name, "update @name". It is
-    the kernel's from then on, and stays when rules change.
+    *remembers* is known by the chain's name, too: "update @name". What rules add to it is the
+    kernel's from then on, and stays when rules change.
     """
 
     name: str
     rules: tuple[str, ...]
     hook: str = ""
     verdicts: Verdicts | None = None
-    remembers: str = ""
+    remembers: Memory | None = None
 
 
 def whole(table: str, chains: Iterable[Chain]) -> str:
@@ -46,7 +65,7 @@ def whole(table: str, chains: Iterable[Chain]) -> str:
                 lines.append(f"elements = {_elements(chain.verdicts)}")
             lines.append("}")
         if chain.remembers:
-            lines.append(f"set {chain.name} {{ {_memory(chain)} }}")
+            lines.append(f"{chain.remembers.kind} {chain.name} {chain.remembers.declaration}")
         lines.append(f"chain {chain.name} {{")
         if chain.hook:
             lines.append(_declaration(chain))
@@ -91,7 +110,9 @@ def difference(table: str, old: Sequence[Chain], new: Sequence[Chain]) -> str | 
         if chain.verdicts is not None
     ]
     lines += [
-        f"add set {table} {chain.name} {{ {_memory(chain)} }}" for chain in added if chain.remembers
+        f"add {chain.remembers.kind} {table} {chain.name} {chain.remembers.declaration}"
+        for chain in added
+        if chain.remembers
     ]
     lines += [f"flush chain {table} {chain.name}" for chain in [*refilled, *removed]]
     lines += [
@@ -105,7 +126,7 @@ def difference(table: str, old: Sequence[Chain], new: Sequence[Chain]) -> str | 
             for what, elements in _exchange(was.verdicts or (), chain.verdicts or ())
         ]
     lines += [f"delete map {table} {c.name}" for c in removed if c.verdicts is not None]
-    lines += [f"delete set {table} {c.name}" for c in removed if c.remembers]
+    lines += [f"delete {c.remembers.kind} {table} {c.name}" for c in removed if c.remembers]
     lines += [f"delete chain {table} {chain.name}" for chain in removed]
     return "\n".join([*lines, ""])
 
@@ -124,10 +145,6 @@ def _exchange(old: Verdicts, new: Verdicts) -> list[tuple[str, str]]:
 
 def _elements(verdicts: Iterable[tuple[str, str]]) -> str:
     return f"{{ {', '.join(f'{address} : {verdict}' for address, verdict in verdicts)} }}"
-
-
-def _memory(chain: Chain) -> str:
-    return f"type {chain.remembers}; size {REMEMBERED_MAX}; {_FORGETS}"
 
 
 def _declaration(chain: Chain) -> str:

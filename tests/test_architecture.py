@@ -167,6 +167,7 @@ PURE = {
     "overlay/names.py",
     "overlay/publishing.py",
     "overlay/shutin.py",
+    "overlay/clashes.py",
     "overlay/dns.py",
     "overlay/rulesets.py",
     "overlay/virtual.py",

@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from overlay.balancing import Backend, spread, translation
+from overlay.clashes import Care
 from overlay.naming import Naming
 from overlay.rulesets import entry_chains, host_ruleset, sandbox_ruleset, virtual_chains
 from overlay.tables import Chain, difference, whole
@@ -139,9 +140,10 @@ def test_a_host_port_leads_to_its_task_by_the_gateway() -> None:
 
 def test_a_kernel_without_zones_is_asked_for_none() -> None:
     (sandbox,) = cluster().sandboxes
-    for keeps_apart in (True, False):
-        chains = entry_chains(cluster(), sandbox, 1450, keeps_apart=keeps_apart)
-        assert ("zone set" in str(chains)) is keeps_apart
+    for care in Care:
+        chains = entry_chains(cluster(), sandbox, 1450, care=care)
+        assert ("zone set" in str(chains)) is (care >= Care.ZONES)
+        assert ("@moved" in str(chains)) is (care >= Care.SAME_PORTS)
         assert "ct mark set ether saddr" in str(chains)
 
 

@@ -10,12 +10,17 @@ import struct
 from collections.abc import AsyncIterator
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
 from trio.socket import SocketType
 
+from overlay.clashes import Care
+from overlay.conntrack import CT_DELETE
+from overlay.netns import run_in_netns
+from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket
 from overlay.topology import Protocol, PublishedPort
 from tests.lab import eventually
 from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, Lab, run_in, socket_in
@@ -55,13 +60,26 @@ class Ends:
         for host in self.cluster.hosts:
             await host.reconciler.converge(wanted(self.cluster, host, published_ports=(port,)))
 
-    async def connect(self, host: int) -> tuple[SocketType, SocketType]:
-        client = self._bound(self.cluster.client, CLIENT_PORT)
+    async def connect(self, host: int, port: int = CLIENT_PORT) -> tuple[SocketType, SocketType]:
+        client = self._bound(self.cluster.client, port)
         with trio.fail_after(PATIENCE):
             await client.connect((str(OUTSIDE[host]), PUBLISHED_PORT))
             served, _ = await self._server.accept()
         self.stack.callback(served.close)
         return client, served
+
+    async def visit(self, host: int) -> tuple[str, int]:
+        """Make a connection that the task ends, and return the client as it saw it."""
+        client, served = await self.connect(host)
+        seen: tuple[str, int] = served.getpeername()
+        served.close()
+        assert await client.recv(10) == b""
+        client.close()
+        await eventually(
+            lambda: run_in(self.task, "ss", "-Htn", "state", "time-wait", f"sport {TARGET_PORT}"),
+            until=lambda said: f":{seen[1]}" in said,
+        )
+        return seen
 
     def _bound(self, namespace: Path, port: int) -> SocketType:
         made = socket_in(namespace, socket.SOCK_STREAM, NUMBERS[self.protocol])
@@ -94,20 +112,24 @@ async def test_no_connection_takes_the_answers_of_another(ends: Ends) -> None:
 
 async def test_no_connection_meets_what_is_left_of_the_one_before(ends: Ends) -> None:
     """The task's socket in TIME_WAIT would refuse half of them, for their timestamps."""
-    seen = []
-    for host in HOSTS:
-        client, served = await ends.connect(host)
-        seen.append(served.getpeername())
-        served.close()
-        assert await client.recv(10) == b""
-        client.close()
-        await eventually(
-            lambda: run_in(ends.task, "ss", "-Htn", "state", "time-wait", f"sport {TARGET_PORT}"),
-            until=lambda said: f":{seen[-1][1]}" in said,
-        )
+    seen = [await ends.visit(host) for host in HOSTS]
     assert seen[0] == (str(OUTSIDE[100]), CLIENT_PORT)
     assert {address for address, _ in seen} == {str(OUTSIDE[100])}
     assert len(set(seen)) == len(HOSTS)
+    # On another port it would leave that socket behind, where any later connection may meet it.
+    assert [await ends.visit(host) for host in HOSTS] == seen
+
+
+async def test_a_port_that_another_connection_has_taken_is_given_up(ends: Ends) -> None:
+    await ends.visit(1)
+    _, port = await ends.visit(2)
+    # Conntrack forgets ended connections when it runs short of ports.
+    with run_in_netns(ends.task, partial(NetlinkSocket, NETFILTER)) as sock:
+        assert not any(sock.execute([Message(CT_DELETE, 0, bytes(4))]))
+    other = await ends.connect(3, port)
+    assert other[1].getpeername()[1] == port
+    await talk(*await ends.connect(2), b"a")
+    await talk(*other, b"b")
 
 
 async def test_a_connection_from_before_the_zones_goes_on(ends: Ends) -> None:
@@ -115,7 +137,10 @@ async def test_a_connection_from_before_the_zones_goes_on(ends: Ends) -> None:
     designer = ends.cluster.hosts[0].reconciler._designer
 
     async def design(*, zones: bool) -> None:
-        designer.keeps_apart, designer._drafts = zones, type(designer._drafts)()
+        designer.care, designer._drafts = (
+            max(Care) if zones else Care.NONE,
+            type(designer._drafts)(),
+        )
         await ends.publish()
         assert ("zone set" in run_in(ends.task, "nft", "list", "ruleset")) is zones
 

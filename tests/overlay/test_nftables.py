@@ -13,9 +13,9 @@ from typing import TypeVar
 import pytest
 
 from overlay import netns, nftables
+from overlay.clashes import Care, example
 from overlay.nftables import Known, Nft, NftError
-from overlay.rulesets import KEEPING_APART
-from overlay.tables import Chain
+from overlay.tables import Chain, Memory
 from tests.overlay.lab import run_in
 
 pytestmark = pytest.mark.level4
@@ -24,7 +24,9 @@ T = TypeVar("T")
 FORWARD = Chain("forward", ("tcp dport 22 drop",), "type filter hook forward priority filter")
 OPEN = (FORWARD, Chain("more", ("accept",)))
 CLOSED = (Chain("more", ("drop",)), Chain("forward", ("jump more",), FORWARD.hook))
-MEMORY = Chain("memory", ("update @memory { ip saddr }",), FORWARD.hook, remembers="ipv4_addr")
+MEMORY = Chain(
+    "memory", ("update @memory { ip saddr }",), FORWARD.hook, remembers=Memory("ipv4_addr", 600)
+)
 STRANGE = "add table ip swl; add chain ip swl odd; add rule ip swl odd accept"
 
 
@@ -131,7 +133,7 @@ def test_a_change_by_somebody_shows_and_is_put_right(space: Path, nft: Nft, chan
 
 
 def test_what_a_machine_does_not_know_is_found_out_beforehand(nft: Nft) -> None:
-    assert nftables.takes(nft, KEEPING_APART)
+    assert nftables.takes(nft, example(Care.SAME_PORTS))
     assert not nftables.takes(nft, (Chain("more", ("ct strange set 1",)),))
 
 
