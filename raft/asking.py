@@ -64,14 +64,14 @@ class Asking:
     def begin(self) -> None:
         read, self._next = self._next, None
         assert read is not None
-        self._ask(read)
-
-    def _ask(self, read: Read) -> None:
         self._number += 1
+        self._under_way[self._number] = read
+        self._ask(self._number, read)
+
+    def _ask(self, number: int, read: Read) -> None:
         read.asked_at = trio.current_time()
         read.hurry_at = read.asked_at + HURRY
-        self._under_way[self._number] = read
-        self._core.read_index(_NUMBER.pack(self._number))
+        self._core.read_index(_NUMBER.pack(number))
 
     def answer(self, context: bytes, index: int) -> None:
         """Wake the callers whose read has *context*, if it is one of this server's."""
@@ -84,10 +84,15 @@ class Asking:
                 event.set()
 
     def ask_again(self, *, asked_before: float) -> None:
+        """Under the same numbers: on a long line each answer comes after the next request.
+
+        Any of them will do, since no caller joins a read that has been asked.
+        """
         for number in [n for n, read in self._under_way.items() if read.asked_at < asked_before]:
-            read = self._under_way.pop(number)
-            if read.waiting:
-                self._ask(read)
+            if (read := self._under_way[number]).waiting:
+                self._ask(number, read)
+            else:
+                del self._under_way[number]
 
     @property
     def hurry_at(self) -> float:

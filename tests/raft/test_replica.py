@@ -332,6 +332,18 @@ async def test_a_read_asks_the_quickest_follower_and_others_if_it_is_silent(
             c.wires.heal()
 
 
+async def test_a_read_takes_an_answer_that_comes_after_it_was_asked_again(
+    autojump_clock: MockClock,
+) -> None:
+    async with cluster(3) as c:
+        committed = await c.propose(b"x")
+        for delay in (0.1, 0.2, 0.3):  # at once it would be a silence
+            c.wires.farther = {member.server: delay for member in c.members}
+            await trio.sleep(2)
+        for member in c.members:
+            assert await member.replica.read_index(timeout=2) >= committed.index
+
+
 async def test_a_cut_off_leader_answers_no_reads(autojump_clock: MockClock) -> None:
     async with cluster(3) as c:
         leader = await c.leader()
