@@ -11,6 +11,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+#: Nodes that are asked at a time. Each takes seconds over a long line, or where a hop is broken.
+NODES_AT_ONCE = 8
 FAULTS = (
     ("FROM", "From"),
     ("NETWORK", "Network"),
@@ -84,19 +86,37 @@ def _ports_of(row: dict[str, Any]) -> str:
 
 
 def _ask_nodes(app: App, what: str, **query: Any) -> Any:
-    """Yield each node's name with its answer, as they come."""
+    """Yield each node's name with its answer, in the order of the list."""
     info = app.client.get("/info")
     if not info["Swarm"].get("ControlAvailable"):
         yield info["Name"], app.client.get(f"/swarmlet/net/{what}", **query)
         return
+    from concurrent.futures import Future
+    from contextlib import closing
+    from threading import Semaphore, Thread
+
     from swarmlet.api.client import Refused
 
-    for node in app.client.get("/nodes"):
+    def ask(node: str, answer: Future[Any]) -> None:
+        with turns, closing(App(app.host)) as own:
+            try:
+                answer.set_result(own.client.get(f"/swarmlet/net/{what}", node=node, **query))
+            except Exception as exc:
+                answer.set_exception(exc)
+
+    turns = Semaphore(NODES_AT_ONCE)
+    nodes = app.client.get("/nodes")
+    answers: dict[str, Future[Any]] = {
+        node["ID"]: Future() for node in nodes if node["Status"]["State"] == "ready"
+    }
+    for asked in answers.items():
+        Thread(target=ask, args=asked, daemon=True).start()  # Ctrl-C would wait for a pool
+    for node in nodes:
         name = node["Description"]["Hostname"]
-        if node["Status"]["State"] != "ready":
+        if node["ID"] not in answers:
             progress(f"{name}: left out, it is {node['Status']['State']}")
             continue
         try:
-            yield name, app.client.get(f"/swarmlet/net/{what}", node=node["ID"], **query)
+            yield name, answers[node["ID"]].result()
         except Refused as exc:
             progress(f"{name}: not asked: {exc}")

@@ -1,0 +1,40 @@
+"""`swarmlet net` asks many nodes."""
+
+from __future__ import annotations
+
+from threading import Barrier
+from typing import Any
+
+import pytest
+
+from swarmlet.api.client import Client, Refused
+from swarmlet.cli.app import App
+from swarmlet.cli.net import _ask_nodes
+
+STATES = {"h1": "ready", "h2": "down", "h3": "ready", "h4": "ready"}
+
+
+def test_no_node_waits_for_the_answer_of_another(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    all_asked = Barrier(3, timeout=60)
+
+    def get(_: Client, path: str, node: str = "") -> Any:
+        if path == "/info":
+            return {"Swarm": {"ControlAvailable": True}}
+        if path == "/nodes":
+            return [
+                {"ID": name, "Description": {"Hostname": name}, "Status": {"State": state}}
+                for name, state in STATES.items()
+            ]
+        all_asked.wait()
+        if node == "h3":
+            raise Refused(503, "it cannot be reached")
+        return f"of {node}"
+
+    monkeypatch.setattr(Client, "get", get)
+    assert list(_ask_nodes(App(), "check")) == [("h1", "of h1"), ("h4", "of h4")]
+    assert capsys.readouterr().err.splitlines() == [
+        "h2: left out, it is down",
+        "h3: not asked: it cannot be reached",
+    ]
