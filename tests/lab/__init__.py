@@ -29,7 +29,7 @@ Holds:
 
 machine.py puts a virtual machine with a kernel and a disk of its own on a lab's network.
 
-Not here: delay and bandwidth (no netem in the test kernel), and a clock for each host.
+Not here: bandwidth, and a clock for each host.
 """
 
 from tests.lab.door import Door

@@ -182,6 +182,11 @@ class Lab:
         """The line to *host* loses all that is larger, whatever its interface says."""
         await self.network.narrow(host.number, mtu_bytes)
 
+    async def delay(self, host: Host, round_trip: float) -> None:
+        """From now on the line to *host* takes *round_trip* seconds there and back."""
+        assert not self.kept, "a line ends with the process that made it"
+        await host.network.delay(host.number, round_trip / 2)
+
     async def mend(self) -> None:
         """End partitions, one-way cuts and losses. Pulled cables stay pulled: `host.heal`."""
         self.network.cuts.clear()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
@@ -19,6 +20,8 @@ CLIENT = 254
 
 #: Every process of a lab carries this in its environment, whatever namespaces it moves to.
 MARK = "SWARMLET_LAB"
+
+LINE = Path(__file__).with_name("line.py")
 
 Pair = tuple[int, int]  # numbers of hosts: frames from the first to the second
 
@@ -48,16 +51,18 @@ def mac(lab: int, number: int) -> str:
     return f"02:77:00:00:{lab:02x}:{number:02x}"
 
 
-def rules(cuts: Collection[Pair], losses: Mapping[int, int]) -> str:
+def rules(cuts: Collection[Pair], losses: Mapping[int, int], far: Collection[int] = ()) -> str:
     """The ruleset of the bridge: what it drops. Pure.
 
     ARP passes where only one direction is cut: without it the other direction would die too,
-    as soon as a neighbour entry went stale, and a one-way fault is about packets.
+    as soon as a neighbour entry went stale, and a one-way fault is about packets. Hosts that are
+    *far* meet the bridge at the end of their line.
     """
     lines = []
     for source, target in sorted(cuts):
         scope = "" if (target, source) in cuts else "ether type != arp "
-        lines.append(f"iifname p{source} oifname p{target} {scope}drop")
+        one, other = (f"{'q' if number in far else 'p'}{number}" for number in (source, target))
+        lines.append(f"iifname {one} oifname {other} {scope}drop")
     for number, percent in sorted(losses.items()):
         lines.append(f"oifname p{number} ether type != arp numgen random mod 100 < {percent} drop")
     body = "\n    ".join(lines)
@@ -82,6 +87,7 @@ class Network:
         self.cuts: set[Pair] = set()
         self.losses: dict[int, int] = {}
         self._holder: subprocess.Popen[bytes] | None = None
+        self._lines: dict[int, subprocess.Popen[bytes]] = {}
 
     @property
     def pid(self) -> int:
@@ -96,16 +102,7 @@ class Network:
     async def up(self, *, kept: bool) -> None:
         waiter = "exec sleep infinity" if kept else "exec cat"
         program = f"echo ready; {waiter} >/dev/null"
-        self._holder = hold(
-            "unshare",
-            "--net",
-            "sh",
-            "-c",
-            program,
-            kept=kept,
-            errors=self.folder / "network.log",
-            env={"PATH": os.defpath, MARK: str(self.lab)},
-        )
+        self._holder = self._hold("unshare", "--net", "sh", "-c", program, kept=kept)
         await read_line(self._holder, "ready")
         await self._ip(
             "link set lo up",
@@ -120,7 +117,7 @@ class Network:
         await self._ip(
             f"link add p{number} type veth peer name eth0"
             f" address {mac(self.lab, number)} netns {pid}",
-            f"link set p{number} master br0 up",
+            f"link set p{number} master {f'line{number}' if number in self._lines else 'br0'} up",
         )
 
     async def unplug(self, number: int) -> None:
@@ -141,22 +138,45 @@ class Network:
         """Have a host's port drop larger packets in silence, but for the bytes of a VLAN's tag."""
         await self._ip(f"link set p{number} mtu {mtu_bytes}")
 
+    async def delay(self, number: int, seconds: float) -> None:
+        """Put a line between a host's port and the bridge that takes *seconds* each way.
+
+        The port moves to a bridge `line<n>` with the tap `t<n>`; the line ends at `q<n>` on `br0`.
+        """
+        assert number not in self._lines, "a line keeps its length"
+        near, far, bridge = f"t{number}", f"q{number}", f"line{number}"
+        argv = *self.enter(), sys.executable, "-I", "-S", str(LINE), near, far, str(seconds)
+        line = self._lines[number] = self._hold(*argv, kept=False)
+        await read_line(line, "ready")
+        await self._ip(
+            f"link add {bridge} up type bridge stp_state 0 forward_delay 0",
+            f"link set {near} master {bridge} up",
+            f"link set {far} master br0 up",
+            f"link set p{number} master {bridge}",
+        )
+        await self.spoil()
+
     async def spoil(self) -> None:
         """Put the faults that are written down in `cuts` and `losses` into the kernel, at once."""
-        await execute(*self.enter(), "nft", "-f", "-", stdin=rules(self.cuts, self.losses))
+        ruleset = rules(self.cuts, self.losses, self._lines)
+        await execute(*self.enter(), "nft", "-f", "-", stdin=ruleset)
 
     def down(self) -> None:
-        if self._holder is not None:
-            self._holder.kill()
-            self._holder.wait()
-            let_go(self._holder)
-            self._holder = None
+        for process in filter(None, (*self._lines.values(), self._holder)):
+            process.kill()
+            process.wait()
+            let_go(process)
+        self._holder, self._lines = None, {}
 
     def release(self) -> None:
         """Let go of the holder in a kept lab."""
         if self._holder is not None:
             self._holder.returncode = 0  # else its finalizer warns that it still runs
             let_go(self._holder)
+
+    def _hold(self, *argv: str, kept: bool) -> subprocess.Popen[bytes]:
+        env = {"PATH": os.defpath, MARK: str(self.lab)}
+        return hold(*argv, kept=kept, errors=self.folder / "network.log", env=env)
 
     async def _ip(self, *lines: str) -> None:
         await execute(*self.enter(), "ip", "-batch", "-", stdin="\n".join(lines) + "\n")
