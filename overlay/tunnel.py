@@ -96,7 +96,10 @@ class Device:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tunnel:
     """What shall be in the *namespace*. Packets leave by the first of *devices*; *gone* has links
-    that are not needed any more. *route* says which packets those are."""
+    that are not needed any more. *route* says which packets those are.
+
+    Peers with the keys in *again* are begun anew if they have never answered: see greet().
+    """
 
     namespace: str
     devices: tuple[Device, ...]
@@ -104,6 +107,7 @@ class Tunnel:
     mtu_bytes: int
     peers: tuple[Peer, ...]
     route: str = "default"
+    again: tuple[str, ...] = ()
 
     def to_json(self) -> str:
         return json.dumps(asdict(self))
@@ -114,6 +118,10 @@ class Engine(Protocol):
 
     def peers(self) -> set[Peer]:
         """Return the peers that it has."""
+        ...
+
+    def met(self) -> set[str]:
+        """Return the keys of those with which a handshake has succeeded."""
         ...
 
     def set_up(self, device: Device, new: Iterable[Peer], gone: Iterable[str]) -> None:
@@ -143,13 +151,23 @@ class Kernel:
                 beyond=tuple(addresses[1:]),
                 keepalive=int(peer.get_attr("WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL") or 0),
             )
-            for message in self._socket.info(self._link)
-            for peer in message.get_attr("WGDEVICE_A_PEERS") or ()
+            for peer in self._listed()
             for endpoint in [peer.get_attr("WGPEER_A_ENDPOINT") or {}]
             for addresses in [
                 _addresses(a["addr"] for a in peer.get_attr("WGPEER_A_ALLOWEDIPS") or ())
             ]
         }
+
+    def met(self) -> set[str]:
+        return {
+            _text(peer.get_attr("WGPEER_A_PUBLIC_KEY"))
+            for peer in self._listed()
+            if (peer.get_attr("WGPEER_A_LAST_HANDSHAKE_TIME") or {}).get("tv_sec")
+        }
+
+    def _listed(self) -> list[Any]:
+        messages = self._socket.info(self._link)
+        return [peer for one in messages for peer in one.get_attr("WGDEVICE_A_PEERS") or ()]
 
     def set_up(self, device: Device, new: Iterable[Peer], gone: Iterable[str]) -> None:
         link = self._link
@@ -187,23 +205,31 @@ class Program:
     def __init__(self, link: str) -> None:
         self._path = SOCKETS / f"{link}.sock"
 
-    def peers(self) -> set[Peer]:
+    def _listed(self) -> dict[str, dict[str, list[str]]]:
+        """Return what it says of each peer, by its key."""
         found: list[dict[str, list[str]]] = []
         for name, value in self._ask("get=1"):
             if name == "public_key":
                 found.append({})
             if found:
                 found[-1].setdefault(name, []).append(value)
+        return {b64encode(bytes.fromhex(peer["public_key"][0])).decode(): peer for peer in found}
+
+    def met(self) -> set[str]:
+        listed = self._listed().items()
+        return {key for key, peer in listed if peer.get("last_handshake_time_sec", ["0"]) != ["0"]}
+
+    def peers(self) -> set[Peer]:
         return {
             Peer(
-                key=b64encode(bytes.fromhex(peer["public_key"][0])).decode(),
+                key=key,
                 endpoint=host.strip("[]"),
                 port=int(port or 0),
                 address=addresses[0],
                 beyond=tuple(addresses[1:]),
                 keepalive=int(peer.get("persistent_keepalive_interval", ["0"])[0]),
             )
-            for peer in found
+            for key, peer in self._listed().items()
             for addresses in [_addresses(peer.get("allowed_ip", ()))]
             for host, _, port in [peer.get("endpoint", [""])[0].rpartition(":")]
         }
@@ -274,7 +300,10 @@ def make(tunnel: Tunnel) -> None:
         engine: Engine = Program(device.link) if is_program else Kernel(device.link)
         known = {peer.key: peer for peer in engine.peers()}
         gone = known.keys() - {peer.key for peer in tunnel.peers}
-        new = [peer for peer in tunnel.peers if not peer.is_like(known.get(peer.key))]
+        if tunnel.again and device is tunnel.devices[0]:
+            gone |= (known.keys() & tunnel.again) - engine.met()
+        kept = {key: peer for key, peer in known.items() if key not in gone}
+        new = [peer for peer in tunnel.peers if not peer.is_like(kept.get(peer.key))]
         # An address is one peer's at a time: it goes from the old one to the new one.
         engine.set_up(device, new, gone)
         greeted.update(new)
@@ -364,6 +393,10 @@ def greet(addresses: Iterable[str]) -> None:
     """Send a datagram to each address in the tunnel, so that both ends agree on a session now.
 
     One that has a session with a device that is lost would use it for 15 s more.
+
+    Where two greet each other at once, each drops its own handshake for the other's, and neither
+    succeeds. Both try again after five seconds, and on a long line these cross as well. A peer that
+    is removed and added again (Tunnel.again) is greeted at once, and out of step with the other.
     """
     for address in addresses:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
@@ -380,6 +413,7 @@ def read(document: Mapping[str, Any]) -> Tunnel:
         mtu_bytes=document["mtu_bytes"],
         peers=tuple(Peer(**{**p, "beyond": tuple(p["beyond"])}) for p in document["peers"]),
         route=document["route"],
+        again=tuple(document.get("again", ())),  # an older daemon may still run after an upgrade
     )
 
 

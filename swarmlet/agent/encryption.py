@@ -12,6 +12,7 @@ import socket
 import time
 from base64 import b64encode
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import trio
@@ -33,6 +34,8 @@ logger = logging.getLogger(__name__)
 KEYS_FILE = "wireguard"
 #: Seconds from one look whether the device is there to the next.
 LOOK = 5.0
+#: Seconds after which a host that is new in the tunnel is greeted again, if it has not answered.
+AGAIN = 1.0
 BEGINS = "this host's encryption is being set up"
 
 
@@ -58,6 +61,8 @@ class Encryption:
         self._listed = Listed()
         self._wanted: Wanted | None = None
         self._made: Tunnel | None = None
+        self._strangers: set[str] = set()  # the keys of such hosts
+        self._again_at = 0.0
         self._bell = Bell()
         #: Why encrypted networks do not work here; "" if they do.
         self.fault = BEGINS
@@ -99,7 +104,8 @@ class Encryption:
                 if before != (self.public_keys, self.fault):
                     self._changed()
             rests = self._wanted is None and self._keys is not None and len(self._keys.keys) == 1
-            with trio.move_on_after(float("inf") if rests else LOOK):
+            pause = AGAIN if self._made and self._strangers else LOOK
+            with trio.move_on_after(float("inf") if rests else pause):
                 await self._bell.wait_beyond(rung)
 
     async def _see_to_keys(self) -> str:
@@ -137,14 +143,29 @@ class Encryption:
             peers=wanted.peers,
         )
         if tunnel == self._made and await trio.to_thread.run_sync(is_made, tunnel):
+            if self._strangers and trio.current_time() >= self._again_at:
+                again, self._strangers = tuple(sorted(self._strangers)), set()
+                await make_tunnel(replace(tunnel, again=again))  # else WireGuard goes on trying
             return
-        self._made = None
+        before, self._made = self._made, None
         if fault := await make_tunnel(tunnel):
             logger.warning("tunnel not made reason=%s", fault)
         else:
             self._made = tunnel
+            self._strangers |= _strangers(tunnel, before)
+            self._again_at = trio.current_time() + AGAIN
             logger.info("tunnel made peers=%d", len(tunnel.peers))
         self.fault = fault
+
+
+def _strangers(tunnel: Tunnel, before: Tunnel | None) -> set[str]:
+    """Return the keys of the new hosts that this one greets again; of two, only one does.
+
+    Not a new key of a known host: packets may be waiting for that handshake, and would be lost.
+    """
+    known = {peer.endpoint for peer in before.peers} if before else set()
+    own = tunnel.devices[0].address
+    return {peer.key for peer in tunnel.peers if peer.endpoint not in known and peer.address > own}
 
 
 def can_encrypt() -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from ipaddress import ip_address
 from types import SimpleNamespace
 
@@ -11,6 +12,7 @@ import pytest
 import trio
 
 from overlay.naming import Naming
+from overlay.tunnel import Peer
 from swarmlet.agent import encryption
 from swarmlet.agent.encryption import KEYS_FILE, LOOK, Encryption, Wanted
 from swarmlet.agent.standalone.store import write_record
@@ -93,12 +95,14 @@ class Host:
         self.folder = folder
         self.links = {}  # their private keys
         self.sends_by = ""
+        self.again = []  # the keys of peers that were greeted again
         self.told = []  # the numbers of the keys, each time that other nodes are told of them
 
     async def make_tunnel(self, tunnel):
         self.links |= {device.link: device.private_key for device in tunnel.devices}
         self.links = {link: key for link, key in self.links.items() if link not in tunnel.gone}
         self.sends_by = tunnel.devices[0].link
+        self.again += tunnel.again
         return ""
 
     def is_made(self, tunnel):
@@ -161,6 +165,18 @@ async def test_the_key_that_others_send_to_stays_while_no_manager_tells_them(hos
         assert host.told == ["0", "01"], "the others may not have heard yet"
         await trio.sleep(10 * SETTLED)
         assert host.told == ["0", "01", "10"]
+
+
+async def test_one_of_two_hosts_that_are_new_to_each_other_greets_again(host, autojump_clock):
+    def peer(key, address):
+        return Peer(key=key, endpoint=address, port=7948, address=address)
+
+    found = peer("below", "10.0.0.4"), peer("above", "10.0.0.6")
+    async with host.daemon(epoch=1) as daemon:
+        for peers_now in (found, (*found, peer("its next key", "10.0.0.6"))):
+            daemon.want(replace(WANTED, peers=peers_now), 1, daemon.public_keys)
+            await trio.sleep(3 * LOOK)
+            assert host.again == ["above"]
 
 
 async def test_a_lost_device_is_made_again_and_keys_outlive_the_daemon(host, autojump_clock):

@@ -12,7 +12,7 @@ import sys
 from base64 import b64encode
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, ip_address
 from pathlib import Path
 
@@ -26,6 +26,7 @@ from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
 from overlay.topology import Network, NetworkId, Topology
 from overlay.tunnel import DISCARD_PORT, MISSING, Device, Peer, Tunnel, _create
 from swarmlet.runtime.syscalls import pidfd_open, pidfd_send_signal
+from tests.lab import eventually
 from tests.overlay.lab import (
     PATIENCE,
     Host,
@@ -47,6 +48,8 @@ VAULT = Network(
 )
 ONE, TWO = Task("one", 0, (VAULT,), 11), Task("two", 1, (VAULT,), 12)
 PORT = 7948
+#: A frame that begins a handshake: Ethernet, IP and UDP, and WireGuard's message.
+INITIATION_BYTES = 42 + 148
 #: It is in each datagram of the test, and in the answers.
 SECRET = "the-word-that-nobody-may-see"
 
@@ -99,9 +102,10 @@ class Member:
                 # Its device and its port go with its last thread.
                 assert select.select([program], [], [], PATIENCE)[0]
 
-    async def make(self, *peers: Peer, refused: str = "") -> None:
+    async def make(self, *peers: Peer, refused: str = "", again: bool = False) -> None:
         command = [f"--net={self.host.namespace}", sys.executable, "-m", "overlay.tunnel"]
-        text = self.tunnel(*peers).to_json()
+        keys = tuple(peer.key for peer in peers if again)
+        text = replace(self.tunnel(*peers), again=keys).to_json()
         done = await trio.run_process(
             ["nsenter", *command], stdin=text.encode(), capture_stderr=True, check=False
         )
@@ -196,6 +200,37 @@ async def test_a_host_that_has_moved_leaves_its_address_in_the_tunnel_to_others(
             await member.make()
     assert f"{tunnel_address(other.address, 0)}/32" in shown
     assert f"{tunnel_address(before, 0)}/32" not in shown
+
+
+@needs_wireguard
+async def test_only_a_peer_that_has_never_answered_is_begun_anew(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=2) as lab:
+        first, second = (Member(host) for host in lab.hosts)
+        async with reconciling(*lab.hosts):
+            for member, peer in ((first, second), (second, first)):
+                await member.host.reconciler.converge(member.topology(lab, peer.host, 0))
+            one, other = first.host.sandbox("one"), TWO.address(VAULT)
+            with watching(first.host) as wire:
+
+                def handshakes() -> int:
+                    return sum(len(frame) == INITIATION_BYTES for frame in frames(wire))
+
+                try:
+                    await first.make(second.peer(0))
+                    await eventually(handshakes)
+                    await first.make(second.peer(0), again=True)
+                    await eventually(handshakes, within=4)  # WireGuard's own next try takes 5 s
+                    await second.make(first.peer(0))
+                    async with answering(second.host.sandbox("two"), SECRET, 80):
+                        await eventually(lambda: ask_udp(one, other, 80))
+                        handshakes()
+                        await first.make(second.peer(0), again=True)
+                        await ask_udp(one, other, 80)
+                    assert not handshakes()
+                finally:
+                    for member in (first, second):
+                        member.used = ()
+                        await member.make()
 
 
 @needs_wireguard
