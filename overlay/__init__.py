@@ -72,6 +72,7 @@ Invariants
 - A sandbox's port accepts its own MAC only; the mesh accepts entry hosts' MACs only; VXLAN frames
   of our networks are accepted from the cluster's VTEPs only, and no sandbox can send any, but one
   on a LAN by a packet socket (underlay.py); nothing on the wire reaches 127/8.
+- No sandbox begins a connection by its host under an address of another network (senders.py).
 - A port or virtual IP without backends refuses at once; it never hangs.
 - A port that a program of the host listens on (sockets.py) is left to it, whatever is published.
 - What an encrypted network sends to other hosts leaves through WireGuard or not at all (tunnel.py).

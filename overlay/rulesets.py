@@ -13,7 +13,8 @@ In the host's namespace (connections from outside):
                          the host has it itself
     forward              only such connections, and answers, reach our interfaces; and those
                          between containers on the default bridge, and to what is opened for
-                         clients with a route. No VXLAN leaves a sandbox
+                         clients with a route. No VXLAN leaves a sandbox, and none begins a
+                         connection under another's address (senders.py)
     input                a port without backends is refused; foreign VXLAN frames are dropped
     postrouting          sandboxes leave under the host's address; loopback clients too
 
@@ -35,7 +36,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import product
 
-from overlay import clashes
+from overlay import clashes, senders
 from overlay.clashes import Care
 from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import (
@@ -130,6 +131,7 @@ def host_ruleset(
                 # Tasks on the ingress network have no business with the host's own services, and
                 # other hosts on the detour only with the swarm's.
                 f"iifname {ingress} ct state new drop",
+                f"iifname {gateway} ct state new jump {senders.CHAIN}",
                 *detour["input"],
                 *vxlan["input"],
                 *kept,
@@ -143,6 +145,7 @@ def host_ruleset(
             "type filter hook input priority filter",
         ),
         *_bridge_chains(topology),
+        *senders.chains(topology, 4, _inside(topology, 4)),
         Chain(
             # Containers on the default bridge reach each other through the host only: the kernel
             # must not tell them of a shorter way.
@@ -155,11 +158,12 @@ def host_ruleset(
             (
                 *vxlan["forward"],
                 "ct state established,related accept",
+                f"iifname {ingress} drop",
+                f"iifname {gateway} jump {senders.CHAIN}",
                 f"oifname {ours} ct status dnat accept",
                 f"iifname {gateway} oifname {gateway} jump from_bridge",
                 *opening_rules(topology.openings, 4, gateway),
                 f"oifname {ours} drop",
-                f"iifname {ingress} drop",
                 *detour["forward"],
             ),
             "type filter hook forward priority filter",
@@ -201,6 +205,9 @@ def host_ruleset_6(
     rules = (*(f"{match} return" for match in kept_by_programs(topology, 6)), *rules)
     nat = "type nat hook {} priority {}"
     vxlan = vxlan_rules(topology, naming, 6, tracks=tracks_vxlan)
+    if topology.gateway_ipv6:
+        checked = f'iifname "{naming.gateway_link}" ct state new jump {senders.CHAIN}'
+        answering = (checked, *answering)
     return (
         Chain("prerouting", rules, hook=nat.format("prerouting", "dstnat")),
         Chain("output", rules, hook=nat.format("output", "-100")),
@@ -227,11 +234,13 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
         (f"iifname {gateway} ip6 saddr != {{ fe80::/10, :: }} ip6 saddr != {inside} drop",),
         "type filter hook prerouting priority raw",
     )
+    yield from senders.chains(topology, 6, inside)
     yield Chain(
         "forward",
         (
             *guard,
             "ct state established,related accept",
+            f"iifname {gateway} jump {senders.CHAIN}",
             *opening_rules(topology.openings, 6, gateway),
             f"oifname {gateway} drop",
         ),

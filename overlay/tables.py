@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 Verdicts: TypeAlias = tuple[tuple[str, str], ...]
 
-_MAPS = {"ip": "type ipv4_addr : verdict", "ip6": "type ipv6_addr : verdict"}
+_ADDRESSES = {"ip": "ipv4_addr", "ip6": "ipv6_addr"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,8 @@ class Chain:
     """*rules* in nft's words; *hook* is "type ... hook ... priority ..." of a base chain.
 
     *verdicts* say what becomes of an address: a map that the rules know by the chain's name, "vmap
-    @name". Where a rule brings its own map, one address more takes the whole of it again.
+    @name". Where a rule brings its own map, one address more takes the whole of it again. With
+    *by_mac* its keys are "MAC . address".
     *remembers* is known by the chain's name, too: "update @name". What rules add to it is the
     kernel's from then on, and stays when rules change.
     """
@@ -52,15 +53,15 @@ class Chain:
     hook: str = ""
     verdicts: Verdicts | None = None
     remembers: Memory | None = None
+    by_mac: bool = False
 
 
 def whole(table: str, chains: Iterable[Chain]) -> str:
     """Return the commands that make *table* of *chains*, in place of what it was."""
     lines = [f"add table {table}", f"delete table {table}", f"table {table} {{"]
-    map_type = _MAPS[table.partition(" ")[0]]
     for chain in chains:
         if chain.verdicts is not None:
-            lines += [f"map {chain.name} {{", map_type]
+            lines += [f"map {chain.name} {{", _map_type(table, chain)]
             if chain.verdicts:
                 lines.append(f"elements = {_elements(chain.verdicts)}")
             lines.append("}")
@@ -93,7 +94,7 @@ def difference(table: str, old: Sequence[Chain], new: Sequence[Chain]) -> str | 
     ]
     if any(
         was.hook != chain.hook
-        or was.remembers != chain.remembers
+        or (was.remembers, was.by_mac) != (chain.remembers, chain.by_mac)
         or (was.verdicts is None) != (chain.verdicts is None)
         for was, chain in changed
     ):
@@ -103,9 +104,8 @@ def difference(table: str, old: Sequence[Chain], new: Sequence[Chain]) -> str | 
         f"add chain {table} {chain.name}" + (f" {{ {_declaration(chain)} }}" if chain.hook else "")
         for chain in added
     ]
-    map_type = _MAPS[table.partition(" ")[0]]
     lines += [
-        f"add map {table} {chain.name} {{ {map_type}; }}"
+        f"add map {table} {chain.name} {{ {_map_type(table, chain)}; }}"
         for chain in added
         if chain.verdicts is not None
     ]
@@ -145,6 +145,11 @@ def _exchange(old: Verdicts, new: Verdicts) -> list[tuple[str, str]]:
 
 def _elements(verdicts: Iterable[tuple[str, str]]) -> str:
     return f"{{ {', '.join(f'{address} : {verdict}' for address, verdict in verdicts)} }}"
+
+
+def _map_type(table: str, chain: Chain) -> str:
+    mac = "ether_addr . " if chain.by_mac else ""
+    return f"type {mac}{_ADDRESSES[table.partition(' ')[0]]} : verdict"
 
 
 def _declaration(chain: Chain) -> str:

@@ -168,6 +168,7 @@ PURE = {
     "overlay/publishing.py",
     "overlay/shutin.py",
     "overlay/clashes.py",
+    "overlay/senders.py",
     "overlay/dns.py",
     "overlay/rulesets.py",
     "overlay/virtual.py",

@@ -302,8 +302,10 @@ def topology_of(lab: Lab, host: Host, tasks: list[Task], **more: object) -> Topo
 # Sockets in namespaces.
 
 
-def socket_in(namespace: Path, kind: socket.SocketKind, protocol: int = 0) -> socket.socket:
-    return netns.run_in_netns(namespace, lambda: socket.socket(socket.AF_INET, kind, protocol))
+def socket_in(
+    namespace: Path, kind: socket.SocketKind, protocol: int = 0, *, family: int = socket.AF_INET
+) -> socket.socket:
+    return netns.run_in_netns(namespace, lambda: socket.socket(family, kind, protocol))
 
 
 @asynccontextmanager
