@@ -98,7 +98,7 @@ class Tunnel:
     """What shall be in the *namespace*. Packets leave by the first of *devices*; *gone* has links
     that are not needed any more. *route* says which packets those are.
 
-    Peers with the keys in *again* are begun anew if they have never answered: see greet().
+    Peers with the keys in *again* are removed and added if they have never answered: see greet().
     """
 
     namespace: str

@@ -203,7 +203,7 @@ async def test_a_host_that_has_moved_leaves_its_address_in_the_tunnel_to_others(
 
 
 @needs_wireguard
-async def test_only_a_peer_that_has_never_answered_is_begun_anew(tmp_path: Path) -> None:
+async def test_only_a_peer_that_has_never_answered_is_greeted_again(tmp_path: Path) -> None:
     with laboratory(tmp_path, hosts=2) as lab:
         first, second = (Member(host) for host in lab.hosts)
         async with reconciling(*lab.hosts):
