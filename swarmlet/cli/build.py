@@ -28,6 +28,7 @@ from swarmlet.cli.declare import (
     Parsed,
     argument,
     command,
+    no_content_trust,
     option,
     pass_app,
     refused_flag,
@@ -208,7 +209,7 @@ def _read_attests(text: str) -> bool:
 @refused_option("--annotation", reason="use --label, or `docker buildx build` at this socket")
 @option("--isolation", type=Choice("default", or_empty=True), hidden=True)
 @refused_option("--security-opt", reason="steps are confined as the containers of `run`")
-@option("--disable-content-trust", is_flag=True, hidden=True)
+@no_content_trust
 @option("--builder", type=Choice("default", or_empty=True), hidden=True)  # a node has one
 @refused_flag("--squash", reason="layers are not squashed; use a last stage with FROM scratch")
 @argument("context", metavar="FOLDER|URL|-")

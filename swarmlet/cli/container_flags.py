@@ -403,7 +403,6 @@ CREATE = (
         Flag("--volume-driver", "", str, f"{HOST}VolumeDriver"),
         Flag("--kernel-memory", "", parse_size, f"{HOST}KernelMemory"),
         Flag("--oom-kill-disable", "", str, f"{HOST}OomKillDisable", is_switch=True),
-        Flag("--disable-content-trust", "", is_switch=True),
     ),
 )
 RUN = (

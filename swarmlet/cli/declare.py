@@ -211,3 +211,11 @@ def refused_option(*words: str, reason: str) -> Callable[[F], F]:
 def refused_flag(*words: str, reason: str) -> Callable[[F], F]:
     """As refused_option, for one that takes no value."""
     return option(*words, is_flag=True, refusal=reason)
+
+
+#: Docker's scripts may name its default. With `=false` they ask for signatures, and are refused.
+no_content_trust = option(
+    "--disable-content-trust/--content-trust",
+    default=True,
+    refusal="content trust is not supported: images are verified by digest",
+)

@@ -98,7 +98,7 @@ def read_plain(words: Sequence[str], command: Command) -> dict[str, Any] | None:
     None if anything is not plain.
     """
     known = {text: option for option in command.options for text in option.flags}
-    off = {text: option for option in command.options for text in option.off}
+    off = {text: one for one in command.options if not one.refusal for text in one.off}
     given: dict[str, list[str]] = {}
     switched: dict[str, bool] = {}
     arguments: list[str] = []

@@ -15,7 +15,7 @@ from swarmlet.cli.base import (
     no_trunc_option,
     quiet_option,
 )
-from swarmlet.cli.declare import argument, command, option, pass_app
+from swarmlet.cli.declare import argument, command, no_content_trust, option, pass_app
 from swarmlet.cli.output import ago, date_of, human_size, inspect_each, short_id, shortened, show
 
 TYPE_CHECKING = False
@@ -98,11 +98,11 @@ def import_(
 @command()
 @option("-q", "--quiet", is_flag=True, help="Show no progress, only the name.")
 @option("-a", "--all-tags", is_flag=True, help="Download all tags of the image.")
-@option("--disable-content-trust", is_flag=True, hidden=True)
+@no_content_trust
 @option("--platform", default="", help="Download for nodes of this platform, such as linux/arm64.")
 @argument("name", metavar="NAME[:TAG|@DIGEST]")
 @pass_app
-def pull(app: App, name: str, all_tags: bool, quiet: bool, platform: str, **_: bool) -> None:
+def pull(app: App, name: str, all_tags: bool, quiet: bool, platform: str) -> None:
     """Download an image from a registry.
 
     swarmlet pull nginx:1.27
@@ -120,11 +120,11 @@ def pull(app: App, name: str, all_tags: bool, quiet: bool, platform: str, **_: b
 @command()
 @option("-a", "--all-tags", is_flag=True, help="Push all tags of the image.")
 @option("-q", "--quiet", is_flag=True, help="Show no progress, only the name.")
-@option("--disable-content-trust", is_flag=True, hidden=True)
+@no_content_trust
 @option("--platform", default="", help="Upload the image for this platform only.")
 @argument("name", metavar="NAME[:TAG]")
 @pass_app
-def push(app: App, name: str, all_tags: bool, quiet: bool, platform: str, **_: bool) -> None:
+def push(app: App, name: str, all_tags: bool, quiet: bool, platform: str) -> None:
     """Upload an image to the registry that its name begins with.
 
     swarmlet push registry.local:5000/shop:1

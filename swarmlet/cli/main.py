@@ -85,7 +85,7 @@ def _option(option: declare.Option) -> click.Option:
 
 def _refusing(option: declare.Option) -> Any:
     def refuse(ctx: click.Context, parameter: click.Parameter, value: Any) -> None:
-        if value:
+        if bool(value) != bool(option.default):
             raise click.UsageError(f"{option.flags[0]}: {option.refusal}", ctx)
 
     return refuse

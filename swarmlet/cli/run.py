@@ -6,7 +6,15 @@ from swarmlet.cli import running
 from swarmlet.cli.app import App, Failure, emit
 from swarmlet.cli.base import for_each, refused
 from swarmlet.cli.container_flags import CREATE, EXEC, REFUSED, REFUSED_SWITCHES, RUN
-from swarmlet.cli.declare import add_options, argument, command, option, pass_app, refused_option
+from swarmlet.cli.declare import (
+    add_options,
+    argument,
+    command,
+    no_content_trust,
+    option,
+    pass_app,
+    refused_option,
+)
 from swarmlet.cli.duplex import check_terminal
 
 TYPE_CHECKING = False
@@ -34,6 +42,7 @@ def _sig_proxy_option(function: F) -> F:
 @command(options_first=True, help_flags=("--help",))
 @add_options(*CREATE)
 @refused(REFUSED, REFUSED_SWITCHES)
+@no_content_trust
 @argument("image")
 @argument("command", metavar="[COMMAND] [ARG...]", nargs=-1)
 @pass_app
@@ -51,6 +60,7 @@ def create(app: App, image: str, command: tuple[str, ...], **options: Any) -> No
 @command(options_first=True, help_flags=("--help",))
 @add_options(*RUN)
 @refused(REFUSED, REFUSED_SWITCHES)
+@no_content_trust
 @_keys_option
 @_sig_proxy_option
 @argument("image")

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from swarmlet.cli import entry
 from swarmlet.cli.app import Misuse
 from swarmlet.cli.container_options import create_body
 from swarmlet.cli.entry import read_plain
@@ -26,7 +27,7 @@ def body_of(line: str) -> dict[str, Any]:
     ("line", "path", "wanted"),
     [
         ("-e HERE -e NOT_HERE -e A␣B=1", "Env", ["HERE=1", "NOT_HERE", "A B=1"]),
-        ("--volume-driver local --disable-content-trust", "HostConfig.VolumeDriver", "local"),
+        ("--volume-driver local", "HostConfig.VolumeDriver", "local"),
         ("--isolation default", "HostConfig.Isolation", "default"),
         ("--oom-kill-disable", "HostConfig.OomKillDisable", True),
         ("--kernel-memory 1k", "HostConfig.KernelMemory", 1024),
@@ -86,3 +87,13 @@ def test_no_gpus_are_not_all(text: str, count: int) -> None:
 def test_of_two_flags_that_contradict_none_is_dropped(line: str) -> None:
     with pytest.raises(Misuse, match="conflicting options"):
         body_of(line)
+
+
+@pytest.mark.parametrize("name", ["run", "create", "pull", "push", "build"])
+@pytest.mark.parametrize("value", ["", "=true", "=false"])
+def test_signatures_are_not_left_unchecked_in_silence(name, value, tmp_path, capsys) -> None:
+    (tmp_path / "Dockerfile").write_text("FROM box")
+    last = str(tmp_path) if name == "build" else "box"
+    entry.run(["-H", f"unix://{tmp_path}/none", name, f"--disable-content-trust{value}", last])
+    wanted = "content trust is not supported" if value == "=false" else f"{tmp_path}/none"
+    assert wanted in capsys.readouterr().err
