@@ -209,3 +209,16 @@ async def test_a_backup_does_not_wait_for_ever(
     monkeypatch.setattr(tarout, "LEASES_SECONDS_MAX", 0.02)
     with pytest.raises(BlockingIOError, match="'a'"):
         await backup(source)
+
+
+async def test_small_files_are_not_sent_one_by_one(tmp_path: Path) -> None:
+    for number in range(2000):
+        (tmp_path / str(number)).write_text("x")
+    sizes: list[int] = []
+
+    async def send(part: bytes) -> None:
+        sizes.append(len(part))
+
+    await archives.send_volume(tmp_path, send)
+    assert sum(sizes) > 2000 * 1024
+    assert len(sizes) < 100
