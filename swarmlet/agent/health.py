@@ -244,7 +244,7 @@ async def _wait_gone(pid: int, seconds: float, *, kills_children: bool = False) 
 
 
 def _children_of(pid: int) -> list[int]:
-    """None on a kernel without CONFIG_PROC_CHILDREN."""
+    """Empty on a kernel without CONFIG_PROC_CHILDREN."""
     try:
         return [int(one) for one in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
     except OSError:

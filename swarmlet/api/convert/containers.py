@@ -6,14 +6,13 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
-from itertools import islice
 from typing import Any
 
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.health import Health
 from swarmlet.agent.standalone.container import Phase
 from swarmlet.agent.standalone.networks import has_own_network, names_of
-from swarmlet.agent.standalone.ports import expand_exposed, shown_ports
+from swarmlet.agent.standalone.ports import parse_exposed, shown_ports
 from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,
@@ -506,7 +505,10 @@ def write_ports_row(container: Found, around: Around) -> list[dict[str, Any]]:
         )
     for text in record.config.exposed:
         with suppress(ValueError):  # an older daemon kept whatever the image said
-            for target, protocol in islice(expand_exposed(text), ROWS_OF_A_RANGE):
-                if (target, protocol) not in published:
-                    rows.append({"PrivatePort": target, "Type": protocol})
+            targets, protocol = parse_exposed(text)
+            rows += (
+                {"PrivatePort": target, "Type": protocol}
+                for target in targets[:ROWS_OF_A_RANGE]
+                if (target, protocol) not in published
+            )
     return rows

@@ -18,7 +18,7 @@ from swarmlet.agent.checking import check_command
 from swarmlet.agent.standalone.networks import (
     has_own_network,
 )
-from swarmlet.agent.standalone.ports import expand_exposed
+from swarmlet.agent.standalone.ports import expand_exposed, parse_exposed
 from swarmlet.agent.standalone.records import (
     CONSOLE,
     DEFAULT_NETWORK,
@@ -325,7 +325,7 @@ def _read_ports(host: Fields) -> Iterable[PortRequest]:
     for target_text, bindings in host.field("PortBindings").members().items():
         path = bindings.path
         try:
-            ((target, protocol),) = expand_exposed(target_text)
+            (target,), protocol = parse_exposed(target_text)
         except ValueError:
             raise SpecError(path, "is not a port such as 80/tcp") from None
         entries = [Fields(entry.value, entry.path) for entry in bindings.items()]
