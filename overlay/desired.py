@@ -219,7 +219,7 @@ class _Builder:
         self._underlay_mtu_bytes = underlay_mtu_bytes
         self._same = drafts.same
         self._networks = {n.id: drafts.same(("definition", n.id), n) for n in topology.networks}
-        self._virtual = VirtualChains(topology)
+        self._virtual = VirtualChains(topology, drafts)
         self._common_chains: dict[tuple[object, ...], tuple[Chain, ...]] = {}
         ingress = self._networks[topology.ingress.network] if topology.ingress else None
         self._ingress_mtu_bytes = overlay_mtu_bytes(underlay_mtu_bytes, ingress)

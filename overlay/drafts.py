@@ -7,10 +7,11 @@ the two costs nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
-from typing import TypeVar
+from collections.abc import Callable, Hashable, Iterable
+from typing import TypeVar, TypeVarTuple
 
 T = TypeVar("T")
+Basis = TypeVarTuple("Basis")
 
 
 class Drafts:
@@ -30,11 +31,17 @@ class Drafts:
         Without a basis (None) it depends on much, and is made each time.
         """
         known = self._before.get(key)
-        if known is None or basis is None or known[0] != basis:
+        if known is None or basis is None or (known[0] is not basis and known[0] != basis):
             made: object = work()
             known = basis, known[1] if known is not None and known[1] == made else made
         self._now[key] = known
         return known[1]  # type: ignore[return-value]
+
+    def each(
+        self, key: Hashable, work: Callable[[*Basis], Iterable[T]], *basis: *Basis
+    ) -> tuple[T, ...]:
+        """Return all that *work* yields, which depends on its arguments *basis* alone."""
+        return self.make(key, basis, lambda: tuple(work(*basis)))
 
     def same(self, key: Hashable, value: T) -> T:
         """Return *value*, or the object of the last time if that is equal to it."""

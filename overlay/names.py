@@ -148,8 +148,10 @@ def _networks(topology: Topology) -> dict[NetworkId, NetworkNames]:
             continue
         table = forward[entry.network]
         # Several entries of one name (an alias that two services share) are one name.
-        addresses = dict.fromkeys(table.get(entry.name.lower(), ()) + entry.addresses)
-        table[entry.name.lower()] = _to_name(topology, entry.network, tuple(addresses))
+        addresses = table.get(entry.name.lower(), ()) + entry.addresses
+        if len(addresses) > 1:
+            addresses = tuple(dict.fromkeys(addresses))
+        table[entry.name.lower()] = _to_name(topology, entry.network, addresses)
         if entry.canonical:
             reverse[entry.network].update(dict.fromkeys(entry.addresses, entry.name))
     return {
@@ -168,5 +170,7 @@ def _to_name(
     topology: Topology, network: NetworkId, addresses: tuple[IPAddress, ...]
 ) -> tuple[IPAddress, ...]:
     """Return *addresses* without the tasks on masked hosts; a virtual IP is on no host."""
+    if not topology.masked:
+        return addresses
     live = set(topology.live(network, addresses))
     return tuple(a for a in addresses if a in live or (network, a) not in topology.vtep_of)

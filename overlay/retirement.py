@@ -113,10 +113,11 @@ def survivors(
     """
     moved: dict[NetworkId, set[IPAddress]] = {}
     # A new address may have been another endpoint's while no daemon ran.
-    for (network, address), _ in (_macs(old).items() if old else set()) ^ _macs(new).items():
+    old_macs, macs = _macs(old) if old else {}, _macs(new)
+    for (network, address), _ in old_macs.items() ^ macs.items():
         moved.setdefault(network, set()).add(address)
     subnets = _subnets(new) | (_subnets(old) if old else frozenset())
-    known, live, concerned = _known(new), _live(new), subnets
+    known, live, concerned = _known(new, macs), _live(new), subnets
     left: frozenset[IPAddress] = frozenset()
     served = _open_virtual_ips(new)
     if old:
@@ -127,7 +128,7 @@ def survivors(
         served -= _open_virtual_ips(old) - {
             v.address for v in new.virtual_ips if v.network in joined
         }
-        changed = (_known(old) - known) | left | served
+        changed = (_known(old, old_macs) - known) | left | served
         concerned = frozenset(s for s in subnets if any(address in s for address in changed))
         if _open_ports(new) - _open_ports(old):
             concerned |= {new.gateway}  # the host's own clients were refused until now
@@ -203,9 +204,9 @@ def _macs(topology: Topology) -> dict[tuple[NetworkId, IPAddress], str]:
     return macs
 
 
-def _known(topology: Topology) -> frozenset[IPAddress]:
+def _known(topology: Topology, macs: Iterable[tuple[NetworkId, IPAddress]]) -> frozenset[IPAddress]:
     gateways = {sandbox.gateway.address for sandbox in topology.sandboxes if sandbox.gateway}
-    return frozenset({address for _, address in _macs(topology)} | gateways)
+    return frozenset({address for _, address in macs} | gateways)
 
 
 def _live(topology: Topology) -> frozenset[IPAddress]:
@@ -230,7 +231,8 @@ def _on_ingress(topology: Topology, sandbox: Sandbox) -> bool:
 
 
 def _silent(topology: Topology) -> frozenset[IPAddress]:
-    masked = topology.masked - {topology.underlay.address}
+    if not (masked := topology.masked - {topology.underlay.address}):
+        return frozenset()
     return frozenset(address for (_, address), vtep in topology.vtep_of.items() if vtep in masked)
 
 

@@ -553,6 +553,8 @@ class Topology:
         no other would.
         """
         known = [address for address in addresses if (network, address) in self.vtep_of]
+        if not self.masked:
+            return tuple(known)
         masked = self.masked - {self.underlay.address}
         live = tuple(a for a in known if self.vtep_of[network, a] not in masked)
         return live or tuple(known)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import TypeAlias
 
 from overlay.balancing import Backend, blocks, dispatch, groups, translations
+from overlay.drafts import Drafts
 from overlay.publishing import live_backends
 from overlay.tables import Chain
 from overlay.topology import IPAddress, NetworkId, Sandbox, Topology, VirtualIp
@@ -38,14 +39,17 @@ class Circle:
 class VirtualChains:
     """The chains of all virtual IPs of a topology, made once for all its sandboxes."""
 
-    def __init__(self, topology: Topology) -> None:
+    def __init__(self, topology: Topology, drafts: Drafts | None = None) -> None:
+        """*drafts* are of the topology before."""
+        drafts = drafts or Drafts()
         self._whole: Virtual = {network.id: {} for network in topology.networks}
         self._large: dict[tuple[str, NetworkId], list[_Circles]] = {}
         # An address can stand for one thing only, whatever the store says.
         vips = {(vip.network, int(vip.address)): vip for vip in topology.virtual_ips}
         for vip in sorted(vips.values(), key=lambda vip: int(vip.address)):
             backends = live_backends(topology, vip.network, vip.backends)
-            self._whole[vip.network][vip.address] = _balancing(vip, backends) if backends else ()
+            chains = drafts.each(("virtual", vip.network, vip.address), _balancing, vip, backends)
+            self._whole[vip.network][vip.address] = chains
             if vip.service and len(backends) > WHOLE_MAX:
                 key = vip.service, vip.network
                 self._large.setdefault(key, []).append(_Circles(vip, backends))
@@ -88,7 +92,9 @@ class _Circles:
 
 
 def _balancing(vip: VirtualIp, backends: list[Backend]) -> tuple[Chain, ...]:
-    """Return the chain of *vip*, and before it those that it sends to."""
+    """Return the chain of *vip*, and before it those that it sends to; none without *backends*."""
+    if not backends:
+        return ()
 
     def rules(some: list[Backend]) -> tuple[str, ...]:
         translated = (

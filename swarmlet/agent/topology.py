@@ -10,7 +10,7 @@ daemon has restarted, also those that were ready before.
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
 from ipaddress import IPv6Address, IPv6Network
@@ -71,6 +71,7 @@ from swarmlet.session import (
     Kind,
     NetworkView,
     NodeView,
+    ServiceNetwork,
     ServiceView,
     TaskAssignment,
 )
@@ -165,17 +166,20 @@ def build(
         )
         + local.networks,
         endpoints=tuple(
-            Endpoint(
-                network=NetworkId(endpoint.network),
-                address=address,
-                mac=endpoint.mac,
-                vtep=vteps[endpoint.node],
+            one
+            for e in endpoints
+            for one in drafts.each(
+                (e.task, e.network), _endpoints, e, networks[e.network], vteps[e.node]
             )
-            for endpoint in endpoints
-            for address in _addresses_of(endpoint, networks)
         ),
         sandboxes=made,
-        virtual_ips=tuple(_virtual_ips(services, networks, ready)),
+        virtual_ips=tuple(
+            one
+            for service, entry, network, tasks in _entries(services, networks, ready)
+            for one in drafts.each(
+                (service.id, network.id, "virtual"), _virtual_ips, service, entry, network, tasks
+            )
+        ),
         published_ports=tuple(
             port
             for port in _published_ports(services, networks, endpoints, drafts)
@@ -189,9 +193,9 @@ def build(
         listeners=_swarm_ports(assignment, nodes.get(own), nodes.values()),
         ingress=_ingress(nodes.values(), networks, vteps),
         names=(
-            *_names(services, networks, endpoints, ready),
+            *_names(services, networks, endpoints, ready, drafts),
             *(
-                _name_of(endpoint, name, networks)
+                _name_of(endpoint, name, networks[endpoint.network])
                 for endpoint, name in host_names(endpoints, services, nodes, drafts)
             ),
             *local.names,
@@ -221,12 +225,12 @@ def _both(network: NetworkView, address: str) -> tuple[IPAddress, ...]:
     return (own,) if other is None else (own, other)
 
 
-def _addresses_of(endpoint: EndpointView, networks: _Networks) -> tuple[IPAddress, ...]:
+def _addresses_of(endpoint: EndpointView, network: NetworkView) -> tuple[IPAddress, ...]:
     if not endpoint.takes_ipv6:
         return (ip(endpoint.address),)
     if endpoint.address_ipv6:
         return ip(endpoint.address), ip(endpoint.address_ipv6)
-    return _both(networks[endpoint.network], endpoint.address)
+    return _both(network, endpoint.address)
 
 
 def _data_path_port(assignment: Assignment) -> int:
@@ -275,7 +279,7 @@ def _ready(endpoints: Iterable[EndpointView], networks: _Networks) -> _Ready:
     # The same order on every host and at every look.
     for endpoint in sorted((e for e in endpoints if e.ready), key=lambda e: int(ip(e.address))):
         key = (endpoint.service, str(endpoint.network))
-        ready.setdefault(key, []).extend(_addresses_of(endpoint, networks))
+        ready.setdefault(key, []).extend(_addresses_of(endpoint, networks[endpoint.network]))
     return ready
 
 
@@ -390,28 +394,34 @@ def _sandbox(
     )
 
 
-def _virtual_ips(
-    services: Iterable[ServiceView],
-    networks: _Networks,
-    ready: _Ready,
-) -> Iterable[VirtualIp]:
+def _entries(
+    services: Iterable[ServiceView], networks: _Networks, ready: _Ready
+) -> Iterator[tuple[ServiceView, ServiceNetwork, NetworkView, list[IPAddress]]]:
+    """Each service on each of its networks, with the addresses of its ready tasks there."""
     for service in services:
         for entry in service.networks:
-            if not entry.address or entry.network not in networks:
-                continue
-            network = networks[entry.network]
-            tasks = ready.get((service.id, network.id), ())
-            for address in _both(network, entry.address):
-                yield VirtualIp(
-                    network=NetworkId(network.id),
-                    address=address,
-                    backends=tuple(task for task in tasks if task.version == address.version),
-                    translated=tuple(
-                        (Protocol(one.protocol.value), one.port, one.target)
-                        for one in service.inner
-                    ),
-                    service=service.id,
-                )
+            if (network := networks.get(entry.network)) is not None:
+                yield service, entry, network, ready.get((service.id, network.id), [])
+
+
+def _virtual_ips(
+    service: ServiceView, entry: ServiceNetwork, network: NetworkView, tasks: Sequence[IPAddress]
+) -> Iterator[VirtualIp]:
+    for address in _both(network, entry.address) if entry.address else ():
+        yield VirtualIp(
+            network=NetworkId(network.id),
+            address=address,
+            backends=tuple(task for task in tasks if task.version == address.version),
+            translated=tuple(
+                (Protocol(one.protocol.value), one.port, one.target) for one in service.inner
+            ),
+            service=service.id,
+        )
+
+
+def _endpoints(endpoint: EndpointView, network: NetworkView, vtep: IPAddress) -> Iterator[Endpoint]:
+    for address in _addresses_of(endpoint, network):
+        yield Endpoint(network=NetworkId(network.id), address=address, mac=endpoint.mac, vtep=vtep)
 
 
 def _published_ports(
@@ -520,49 +530,64 @@ def _names(
     networks: _Networks,
     endpoints: Iterable[EndpointView],
     ready: _Ready,
+    drafts: Drafts,
 ) -> Iterable[Name]:
     names = {service.id: service.name for service in services}
-    of_tasks: dict[tuple[ServiceId, NetworkId], list[str]] = {}
-    for service in services:
-        for entry in service.networks:
-            if entry.network not in networks:
-                continue
-            network = NetworkId(entry.network)
-            meaning = tasks = tuple(ready.get((service.id, str(entry.network)), ()))
-            if entry.address:
-                meaning = tuple(_served(networks[entry.network], entry.address, tasks))
-            for name in (service.name, *entry.aliases):
-                if ORDINAL in name:
-                    of_tasks.setdefault((service.id, network), []).append(name)
-                    continue
-                if OUTSIDE in name:
-                    known_as, _, outside = name.partition(OUTSIDE)
-                    if outside == f"tasks.{service.name}":
-                        yield Name(network=network, name=known_as, addresses=tasks)
-                    else:
-                        yield Name(network=network, name=known_as, addresses=(), outside=outside)
-                    continue
-                yield Name(
-                    network=network,
-                    name=name,
-                    addresses=meaning,
-                    canonical=bool(entry.address) and name == service.name,
-                )
-                yield Name(network=network, name=f"tasks.{name}", addresses=tasks)
+    of_tasks: dict[tuple[ServiceId, str], list[str]] = {}
+    for service, entry, network, tasks in _entries(services, networks, ready):
+        key, basis = (service.id, network.id), (service.name, entry, network, tasks)
+        yield from drafts.each((key, "names"), _names_of_service, *basis)
+        of_tasks.setdefault(key, []).extend(
+            name for name in (service.name, *entry.aliases) if ORDINAL in name
+        )
     for endpoint in endpoints:
-        for position, name in enumerate(endpoint.names):  # of a container run by hand
-            yield _name_of(endpoint, name, networks, canonical=position == 0)
-        for alias in of_tasks.get((endpoint.service, NetworkId(endpoint.network)), ()):
-            yield _name_of(endpoint, alias.replace(ORDINAL, str(endpoint.slot - 1)), networks)
-        if endpoint.service in names and not networks[endpoint.network].ingress:
-            name = f"{names[endpoint.service]}.{endpoint.slot or endpoint.node}.{endpoint.task}"
-            yield _name_of(endpoint, name, networks, canonical=True)
+        yield from drafts.each(
+            (endpoint.task, endpoint.network, "names"),
+            _names_of_endpoint,
+            endpoint,
+            networks[endpoint.network],
+            names.get(endpoint.service, ""),
+            of_tasks.get((endpoint.service, endpoint.network), []),
+        )
+
+
+def _names_of_service(
+    service: str, entry: ServiceNetwork, view: NetworkView, ready: Sequence[IPAddress]
+) -> Iterator[Name]:
+    network = NetworkId(view.id)
+    meaning = tasks = tuple(ready)
+    if entry.address:
+        meaning = tuple(_served(view, entry.address, tasks))
+    for name in (service, *entry.aliases):
+        if ORDINAL in name:
+            continue  # one for each task
+        if OUTSIDE in name:
+            known_as, _, outside = name.partition(OUTSIDE)
+            if outside == f"tasks.{service}":
+                yield Name(network=network, name=known_as, addresses=tasks)
+            else:
+                yield Name(network=network, name=known_as, addresses=(), outside=outside)
+            continue
+        canonical = bool(entry.address) and name == service
+        yield Name(network=network, name=name, addresses=meaning, canonical=canonical)
+        yield Name(network=network, name=f"tasks.{name}", addresses=tasks)
+
+
+def _names_of_endpoint(
+    endpoint: EndpointView, network: NetworkView, service: str, aliases: Sequence[str]
+) -> Iterator[Name]:
+    for position, name in enumerate(endpoint.names):  # of a container run by hand
+        yield _name_of(endpoint, name, network, canonical=position == 0)
+    for alias in aliases:
+        yield _name_of(endpoint, alias.replace(ORDINAL, str(endpoint.slot - 1)), network)
+    if service and not network.ingress:
+        name = f"{service}.{endpoint.slot or endpoint.node}.{endpoint.task}"
+        yield _name_of(endpoint, name, network, canonical=True)
 
 
 def _name_of(
-    endpoint: EndpointView, name: str, networks: _Networks, *, canonical: bool = False
+    endpoint: EndpointView, name: str, network: NetworkView, *, canonical: bool = False
 ) -> Name:
-    addresses = _addresses_of(endpoint, networks)
-    network = NetworkId(endpoint.network)
+    addresses = _addresses_of(endpoint, network)
     canonical = canonical and len(name) <= NAME_LENGTH_MAX
-    return Name(network=network, name=name, addresses=addresses, canonical=canonical)
+    return Name(network=NetworkId(network.id), name=name, addresses=addresses, canonical=canonical)

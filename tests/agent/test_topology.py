@@ -349,6 +349,25 @@ def test_a_change_makes_anew_only_what_it_concerns() -> None:
     assert (open1.bytes_in, open2.bytes_in) == (0, 1)
 
 
+@pytest.mark.parametrize(
+    "change",
+    [
+        (Kind.SERVICE, "s1", replace(SERVICE, name="front")),
+        (Kind.SERVICE, "s1", replace(SERVICE, networks=(ServiceNetwork(network=SHOP),))),
+        (Kind.ENDPOINT, "t7.shop1", endpoint("t7", "b", 7, ready=True)),
+        (Kind.ENDPOINT, "t6.shop1", endpoint("t6", "a", 6, ready=True)),
+        (Kind.NODE, "b", node("b", 3, mtu=1400)),
+        (Kind.NETWORK, SHOP, replace(network(SHOP), subnet_ipv6="fd00:7::/64")),
+    ],
+)
+def test_names_and_addresses_that_are_kept_follow_each_change(change) -> None:
+    drafts = Drafts()
+    first, second = (built(usual(), drafts=drafts) for _ in range(2))
+    for part in ("names", "virtual_ips", "endpoints"):
+        assert list(map(id, getattr(first, part))) == list(map(id, getattr(second, part)))
+    assert built(usual(change), drafts=drafts) == built(usual(change)) != first
+
+
 def test_places_on_the_bridge_are_kept_and_given_again_when_free() -> None:
     first, _ = give_gateways(GATEWAY, {}, {"a": "", "b": ""})
     assert first == {"a": 2, "b": 3}
