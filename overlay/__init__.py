@@ -93,7 +93,7 @@ Where we differ
 What is left out
 ================
 
-Published ports by IPv6: a program answers them (Topology.redirects). One bandwidth for all
+The mesh by IPv6: a program answers its published ports (Topology.redirects). One bandwidth for all
 interfaces of a sandbox together (each has its own token bucket, shaping.py: the sum would take an
 ifb). Forwarding is switched on, as by Docker, that of IPv6 where a sandbox has IPv6, and given back
 by remove_all() unless another program needs it; what else a host then forwards between its own

@@ -276,5 +276,34 @@ def redirect_rules(redirects: Sequence[Redirect]) -> tuple[tuple[str, ...], tupl
     return tuple(rules), tuple(guards)
 
 
+def onward_rules(redirects: Sequence[Redirect], link: str) -> Iterator[str]:
+    """Return the rules that take clients of IPv6 straight to sandboxes, which are behind *link*."""
+    # Answers to a link-local address, or to another sandbox, would not find the way back.
+    from_afar = f"iifname != {link} ip6 saddr != fe80::/10 fib daddr type local"
+    placed = [one for one in redirects if one.within]
+    for one in redirects:
+        if one.onward is None:
+            continue
+        # The same port may be another's at some address.
+        others = (o for o in placed if (o.protocol, o.port) == (one.protocol, one.port))
+        where = [f"ip6 daddr != {o.within}" for o in others if not one.within]
+        where += [f"ip6 daddr {one.within}"] if one.within else []
+        address, port = one.onward
+        match = " ".join([f"{one.protocol.value} dport {one.port}", *where, from_afar])
+        yield f"{match} dnat ip6 to [{address}]:{port}"
+
+
+def onward_passes(redirects: Iterable[Redirect]) -> Iterator[str]:
+    """Return the rule that lets through what onward_rules() have translated, if there are any."""
+    targets = {
+        f"{one.onward[0]} . {one.protocol.value} . {one.onward[1]}"
+        for one in redirects
+        if one.onward
+    }
+    if targets:
+        known = ", ".join(sorted(targets))
+        yield f"ip6 daddr . meta l4proto . th dport {{ {known} }} ct status dnat accept"
+
+
 def _set_of(ports: Iterable[int]) -> str:
     return f"{{ {', '.join(span(*run) for run in runs(ports))} }}"

@@ -172,7 +172,9 @@ def _opened(old: Topology | None, new: Topology) -> frozenset[int]:
     if parts(old) == parts(new):  # as at most changes, and there may be ten thousand
         return frozenset()
     given_back = (one for one in old.listeners - new.listeners if one.protocol is Protocol.UDP)
-    ways = _ways_in(new) - _ways_in(old)
+    # A flow that the program answers can go on when the kernel takes new ones onward. One that was
+    # taken onward has to end when that does.
+    ways = (_ways_in(new) - _ways_in(old)) | (_ways_onward(old) - _ways_onward(new))
     return frozenset({port for port, _ in ways} | {one.port for one in given_back})
 
 
@@ -182,8 +184,12 @@ def _ways_in(topology: Topology) -> set[tuple[int, object]]:
     return {
         *((p.port, (p.within, p.interface)) for p in topology.published_ports if p.protocol is udp),
         *((p.port, p) for p in topology.host_ports if p.protocol is udp),
-        *((p.port, p) for p in topology.redirects if p.protocol is udp),
+        *((p.port, (p.to, p.within, p.is_closed)) for p in topology.redirects if p.protocol is udp),
     }
+
+
+def _ways_onward(topology: Topology) -> set[tuple[int, object]]:
+    return {(p.port, p) for p in topology.redirects if p.onward and p.protocol is Protocol.UDP}
 
 
 def _subnets(topology: Topology) -> frozenset[IPNetwork]:

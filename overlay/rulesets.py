@@ -19,8 +19,8 @@ In the host's namespace (connections from outside):
     postrouting          sandboxes leave under the host's address; loopback clients too
 
 For IPv6 the host's namespace has a second table: it takes published ports to a program that
-answers them there, and sandboxes with IPv6 leave under the host's address. Those sandboxes have a
-second one, too, for virtual IPs.
+answers them there, or straight to a sandbox that serves IPv6, and sandboxes with IPv6 leave under
+the host's address. Those sandboxes have a second one, too, for virtual IPs.
 
 In a sandbox (connections of the task, and those that come in through the mesh):
 
@@ -42,6 +42,8 @@ from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import (
     PortRange,
     kept_by_programs,
+    onward_passes,
+    onward_rules,
     opening_rules,
     port_ranges,
     redirect_rules,
@@ -202,15 +204,16 @@ def host_ruleset_6(
     Where the hosts reach each other by IPv6, it drops foreign VXLAN frames, too.
     """
     rules, answering = redirect_rules(topology.redirects)
-    rules = (*(f"{match} return" for match in kept_by_programs(topology, 6)), *rules)
+    kept = [f"{match} return" for match in kept_by_programs(topology, 6)]
+    onward = onward_rules(topology.redirects, f'"{naming.gateway_link}"')
     nat = "type nat hook {} priority {}"
     vxlan = vxlan_rules(topology, naming, 6, tracks=tracks_vxlan)
     if topology.gateway_ipv6:
         checked = f'iifname "{naming.gateway_link}" ct state new jump {senders.CHAIN}'
         answering = (checked, *answering)
     return (
-        Chain("prerouting", rules, hook=nat.format("prerouting", "dstnat")),
-        Chain("output", rules, hook=nat.format("output", "-100")),
+        Chain("prerouting", (*kept, *onward, *rules), hook=nat.format("prerouting", "dstnat")),
+        Chain("output", (*kept, *rules), hook=nat.format("output", "-100")),
         Chain(
             "input",
             (*answering, *vxlan["input"]),
@@ -235,14 +238,17 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
         "type filter hook prerouting priority raw",
     )
     yield from senders.chains(topology, 6, inside)
+    opened = opening_rules(topology.openings, 6, gateway)
+    yield Chain("inward", (*opened, *onward_passes(topology.redirects), "drop"))
     yield Chain(
         "forward",
         (
             *guard,
+            # A flow of UDP outlives its port, and another sandbox may have the address by then.
+            f"meta l4proto udp oifname {gateway} ct direction original ct status dnat goto inward",
             "ct state established,related accept",
             f"iifname {gateway} jump {senders.CHAIN}",
-            *opening_rules(topology.openings, 6, gateway),
-            f"oifname {gateway} drop",
+            f"oifname {gateway} goto inward",
         ),
         "type filter hook forward priority filter",
     )

@@ -31,13 +31,14 @@ WAITING = {Protocol.TCP: 10, Protocol.UDP: 7}
 #: TCP_ESTABLISHED, TCP_FIN_WAIT1 and TCP_CLOSE_WAIT: one side has something to say yet.
 OPEN = (1, 4, 8)
 NUMBERS = {Protocol.TCP: socket.IPPROTO_TCP, Protocol.UDP: socket.IPPROTO_UDP}
-PROC_NET = Path("/proc/self/net")
+PROC_NET = Path("/proc/thread-self/net")
 
 
 @dataclass(frozen=True, slots=True)
 class Socket:
     listener: Listener
     inode: int
+    takes_ipv6: bool = False  # at all addresses, it may take both versions
 
 
 def read_listeners(*, ipv6: bool = False) -> list[Socket]:
@@ -89,7 +90,7 @@ def _ask(sock: NetlinkSocket, protocol: Protocol, family: int, ipv6: bool) -> It
             is_of_6 = refuses_4 or not (address.is_unspecified or address.ipv4_mapped)
             if is_of_6 and ipv6:
                 listener = Listener(protocol=protocol, port=int.from_bytes(port), address=address)
-                yield Socket(listener, inode)
+                yield Socket(listener, inode, takes_ipv6=True)
             if is_of_6:
                 continue
         else:
@@ -135,4 +136,5 @@ def _socket(protocol: Protocol, packed: bytes, port: int, inode: int) -> Iterato
             address = address.ipv4_mapped
     if address is not None and port:
         where = None if address.is_unspecified else address
-        yield Socket(Listener(protocol=protocol, port=port, address=where), inode)
+        listener = Listener(protocol=protocol, port=port, address=where)
+        yield Socket(listener, inode, takes_ipv6=address.version == 6)

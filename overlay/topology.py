@@ -337,7 +337,8 @@ class Redirect:
     """A published port for clients of IPv6: what listens at *to* on this host answers them.
 
     The port itself is not listened on: a program of the host may come and want it. While it
-    *is_closed* new clients are refused, and those that have a connection keep it.
+    *is_closed* new clients are refused, and those that have a connection keep it. With *onward*,
+    a sandbox's address and port, the kernel takes the clients of other machines there itself.
     """
 
     protocol: Protocol
@@ -345,6 +346,7 @@ class Redirect:
     to: int
     within: IPNetwork | None = None
     is_closed: bool = False
+    onward: tuple[IPv6Address, int] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -35,6 +35,7 @@ from swarmlet.agent.localtopology import LocalTopology
 from swarmlet.agent.needs import NO_NODE, Needs
 from swarmlet.agent.pathmtu import PathMtus
 from swarmlet.agent.sixports import SixPorts
+from swarmlet.agent.sixservers import SixServers
 from swarmlet.agent.surroundings import Surroundings
 from swarmlet.agent.topology import ip
 from swarmlet.agent.tunnelkeys import peers
@@ -88,6 +89,7 @@ class HostNetwork:
         self._reconciler = Reconciler(run_dir=run_dir, on_other_mtu=self.poke)
         self._resolver = Resolver(run_dir=run_dir, keeper=keeper)
         self._six_ports = SixPorts(boundary)
+        self._six_servers = SixServers(self.path_of, self.poke)
         self._encryption = Encryption(run_dir, state_dir, self.poke)
         self.detour = Detour(state_dir, self.poke)
         self._paths = PathMtus(lambda: self._tell_leader())
@@ -338,7 +340,8 @@ class HostNetwork:
                 await nursery.start(self._reconciler.run)
                 await nursery.start(self._resolver.run)
                 nursery.start_soon(self._six_ports.run)
-                for side in (self.surroundings, self._encryption, self.detour, self._paths):
+                sides = self.surroundings, self._encryption, self.detour, self._paths
+                for side in (*sides, self._six_servers):
                     nursery.start_soon(self._boundary.keep_up, side.run)
                 nursery.start_soon(self._follow_programs)
                 await self._keep()
@@ -397,7 +400,8 @@ class HostNetwork:
             self.detour.want(tuple(self.assignment.all(Kind.NODE, NodeView)), self._needs.masked)
         try:
             topology = await self._topology()
-            topology = replace(topology, redirects=self._six_ports.update(topology))
+            servers = await self._six_servers.update(topology)
+            topology = replace(topology, redirects=self._six_ports.update(topology, servers))
             crowded, now = self.turns.is_crowded, trio.current_time()
             topology = self._gathering.step(self.topology, topology, now, crowded=crowded)
             self.topology = topology

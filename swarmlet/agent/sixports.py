@@ -1,9 +1,10 @@
 """Published ports for clients of IPv6: the daemon answers them, and asks the container by IPv4.
 
-Containers have no address of IPv6 outside of their own networks, and many servers in them listen at
-0.0.0.0 only, so nothing could be translated for them. The container sees the host as the client, as
-it does with Docker. Connections by IPv4 go through the kernel (overlay/publishing.py), and SCTP
-only so; what is here ends with the daemon and comes back with the next one.
+Most containers have no address of IPv6, and many servers in them listen at 0.0.0.0 only, so nothing
+could be translated for them. The container sees the host as the client, as it does with Docker.
+Connections by IPv4 go through the kernel (overlay/publishing.py), SCTP only so, and those by IPv6
+where a server takes them (sixservers.py). What is here ends with the daemon and comes back with the
+next one.
 
 The published ports themselves are not listened on, or a program of the host that starts later could
 not have them: the host's rules take their connections to other ports (Topology.redirects). Where
@@ -23,7 +24,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import field
 from functools import cache, partial
-from ipaddress import ip_network
+from ipaddress import IPv6Address, ip_network
 from operator import itemgetter
 from typing import Any, TypeAlias
 
@@ -35,6 +36,7 @@ from overlay.publishing import RELAY, RELAY_OF_ALL, mesh_backends
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.topology import HostPort, Protocol, PublishedPort, Redirect, Topology
 from swarmlet.agent.memory import memory_bytes
+from swarmlet.agent.sixservers import Servers
 from swarmlet.boundary import Boundary
 from swarmlet.quickclass import dataclass
 from swarmlet.streams.keepalive import keep_alive
@@ -171,7 +173,9 @@ class SixPorts:
         """Return by which our sockets are known in the kernel's tables."""
         return frozenset(one.inode for one in self._open.values())
 
-    def update(self, topology: Topology | None) -> tuple[Redirect, ...]:
+    def update(
+        self, topology: Topology | None, servers: Servers | None = None
+    ) -> tuple[Redirect, ...]:
         """Open what the ports of *topology* need, and return where each is answered."""
         self._drafts.turn()
         wanted: dict[Door, dict[int, Door]] = {}
@@ -191,10 +195,10 @@ class SixPorts:
             one.doors = wanted[door]
         self._bell.ring()
         sockets = {door: one.port for door, one in self._open.items()}
-        make = partial(self._redirects, served)
-        return self._drafts.make("redirects", (wanted, sockets, served), make)
+        make = partial(self._redirects, served, servers or {})
+        return self._drafts.make("redirects", (wanted, sockets, served, servers), make)
 
-    def _redirects(self, served: Collection[_Place]) -> tuple[Redirect, ...]:
+    def _redirects(self, served: Collection[_Place], servers: Servers) -> tuple[Redirect, ...]:
         """A port of the mesh that is not *served* keeps its socket: a task may be draining."""
         return tuple(
             Redirect(
@@ -204,6 +208,7 @@ class SixPorts:
                 within=None if door.address == EVERYWHERE else ip_network(door.address),
                 is_closed=behind.target in (RELAY, RELAY_OF_ALL)
                 and (door.protocol, port, door.address) not in served,
+                onward=_onward(door, servers),
             )
             for door, one in sorted(self._open.items(), key=itemgetter(0))
             for port, behind in one.doors.items()
@@ -235,6 +240,12 @@ class SixPorts:
                     await self._bell.wait_beyond(rung)
         finally:
             self.update(None)
+
+
+def _onward(door: Door, servers: Servers) -> tuple[IPv6Address, int] | None:
+    """Each takes a rule, so the ports behind the door SHARED, which has no target, have none."""
+    address = servers.get((door.target, (Protocol(door.protocol), door.target_port)))
+    return (address, door.target_port) if address else None
 
 
 def _listen(door: Door) -> trio.socket.SocketType:

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 from contextlib import ExitStack
 from ipaddress import IPv4Address
 
+import pytest
+
+from overlay import netns, sockets
+from overlay.rtnetlink import NetlinkError
 from overlay.sockets import Socket, parse_table, read_listeners
 from overlay.topology import Listener, Protocol
 
@@ -72,6 +77,20 @@ def test_a_kernel_without_socket_diagnosis_has_tables() -> None:
         (f"{'0' * 32}:0016", "0A"), (f"{loopback}:0050", "0A"), (f"{mapped}:0051", "0A")
     )
     assert list(parse_table(of_ipv6, Protocol.TCP)) == [
-        Socket(at(Protocol.TCP, 22), 1),
+        Socket(at(Protocol.TCP, 22), 1, takes_ipv6=True),
         Socket(at(Protocol.TCP, 81, LOCAL), 3),
     ]
+
+
+@pytest.mark.level4
+def test_the_tables_are_those_of_the_namespace_that_is_looked_at(monkeypatch) -> None:
+    def unknown(*_):
+        raise NetlinkError(errno.ENOENT, "no socket diagnosis")
+
+    def look():
+        netns.enter_new()
+        with socket.create_server(("", 8080)):
+            return [one.listener for one in read_listeners()]
+
+    monkeypatch.setattr(sockets, "_ask", unknown)
+    assert netns.run_in_thread(look) == [at(Protocol.TCP, 8080)]

@@ -21,7 +21,7 @@ HOST_6, CLIENT_6 = "fd00:99::1", "fd00:99::2"
 TWO_PORTS = ("sh", "-c", "httpd -p 81 -h /etc; exec httpd -f -h /etc")
 
 
-async def _on_a_lan_with_ipv6(b: Box) -> str:
+async def on_a_lan_with_ipv6(b: Box) -> str:
     """Give the host and the client addresses of IPv6; return the host's interface."""
     cards = []
     for run, other, own in (
@@ -43,7 +43,7 @@ async def _answers(b: Box, *places: str) -> list[str]:
     return [place for place in places if place in said]
 
 
-async def _create(b: Box, *options: str) -> None:
+async def create(b: Box, *options: str) -> None:
     words = [word for option in options for word in ("-o", OPTION + option)]
     subnets = "--ipv6", "--subnet", SUBNET, "--subnet", SUBNET_6
     await b.docker("network", "create", *subnets, *words, "plant")
@@ -51,7 +51,7 @@ async def _create(b: Box, *options: str) -> None:
 
 async def test_gateway_modes_say_what_a_route_leads_to() -> None:
     async with box() as b:
-        card = await _on_a_lan_with_ipv6(b)
+        card = await on_a_lan_with_ipv6(b)
         await b.lab.client("ip", "route", "add", SUBNET, "via", b.host.address)
         await b.lab.client("ip", "route", "add", SUBNET_6, "via", HOST_6)
         nat, nat_6 = f"{b.host.address}:8080", f"[{HOST_6}]:8080"
@@ -65,7 +65,7 @@ async def test_gateway_modes_say_what_a_route_leads_to() -> None:
             ((f"trusted_host_interfaces=wg9:{card}",), [nat, nat_6, own, own_6], "0.0.0.0:8080"),
             (("trusted_host_interfaces=wg9",), [nat, nat_6], "0.0.0.0:8080"),
         ):
-            await _create(b, *options)
+            await create(b, *options)
             place = "--network", "plant", "--ip", OWN, "--ip6", OWN_6, "-p", "8080:80"
             await b.docker("run", "-d", "--name", "web", *place, "busybox", *TWO_PORTS)
             await eventually(partial(_answers, b, *reached), until=reached.__eq__)
@@ -79,8 +79,8 @@ async def test_gateway_modes_say_what_a_route_leads_to() -> None:
 
 async def test_routed_containers_go_out_as_themselves_and_need_no_port_of_the_host() -> None:
     async with box() as b:
-        await _on_a_lan_with_ipv6(b)
-        await _create(b, "gateway_mode_ipv4=routed", "gateway_mode_ipv6=routed")
+        await on_a_lan_with_ipv6(b)
+        await create(b, "gateway_mode_ipv4=routed", "gateway_mode_ipv6=routed")
         for name in ("one", "two"):
             place = "--network", "plant", "-p", "8080:80"
             await b.docker("run", "-d", "--name", name, *place, "busybox", *SERVE)
@@ -121,8 +121,8 @@ async def test_internal_networks_have_no_way_in_or_out_until_another_one_is_join
 async def test_a_container_may_route_by_either_gateway() -> None:
     """The scripts of VPN clients take the one of the default route, or that of the network."""
     async with box() as b:
-        await _on_a_lan_with_ipv6(b)
-        await _create(b)
+        await on_a_lan_with_ipv6(b)
+        await create(b)
         await b.docker(
             "run", "-d", "--name", "plain", "--network", "plant", "-p", "8080:80", "busybox", *SERVE
         )
