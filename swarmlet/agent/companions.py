@@ -234,7 +234,7 @@ class Companions:
         partner = 0 if companion.init or not own.status.running else own.pid
         is_made = states and states[-1].status is Status.CREATED
         if not is_made or part.partner != partner:
-            filled = self._making.fill_in(task)
+            filled = await self._making.fill_in(task)
             asked = next(c for c in filled.template.companions if c.name == companion.name)
             view = containers.part_of(filled, asked, _users_of(own))
             image = await self._making.image_of(view, lambda _: None)

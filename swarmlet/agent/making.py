@@ -55,11 +55,16 @@ class Making:
         self._choosing = trio.Lock()
         self._chosen: dict[str, tuple[str, ...]] = {}  # devices, by containers in the making
 
-    def fill_in(self, task: TaskAssignment) -> TaskAssignment:
+    async def fill_in(self, task: TaskAssignment) -> TaskAssignment:
         """With the task's words in its templates. Raises UnusableTemplate."""
+        if not templates.has_templates(task.template):
+            return task
+        return await trio.to_thread.run_sync(self._filling(task))
+
+    def _filling(self, task: TaskAssignment) -> Callable[[], TaskAssignment]:
         on_host = task.template.network_mode == HOST_NETWORK
         address = self._place.address() if on_host else self._address_of(task)
-        return templates.fill_in(task, self._place, address=address, lenient=True)
+        return partial(templates.fill_in, task, self._place, address=address, lenient=True)
 
     def claim_volumes(self, entry: Entry) -> None:
         """Keep the task's volumes from being removed for as long as it is meant to run."""
@@ -71,8 +76,11 @@ class Making:
         configs = [entry.config, *(part.config for part in entry.parts.values())]
         points = [point for config in configs if config for point in config.mounts]
         if any(container.mounts for container in task.template.containers):
+            mounting = task.template.changed_containers(
+                lambda container: replace(container, env=(), command=(), args=(), hostname="")
+            )
             with suppress(UnusableTemplate):  # its start will say so
-                points += containers.points_of(self.fill_in(task))
+                points += containers.points_of(self._filling(replace(task, template=mounting))())
         if names := {point.source for point in points if point.kind is MountKind.VOLUME}:
             self._volumes.claims[entry.id] = names
 
@@ -103,7 +111,7 @@ class Making:
             files=await trio.to_thread.run_sync(read_host_files),
             address=self._address_of(task) or self._other_address_of(task),
             host_gateway=str(self._network.gateway[1]),
-            payloads=self._payloads_of(task),
+            payloads=await self._payloads_of(task),
             users_refused=self._supervisor.users_refused(asked.runtime),
             runtime=self._supervisor.programs.find(asked.runtime),
             published=self.published_of(task),
@@ -167,12 +175,14 @@ class Making:
             for name in filter(None, state.spec.annotations.get(containers.DEVICES, "").split(","))
         }
 
-    def _payloads_of(self, task: TaskAssignment) -> dict[str, bytes]:
+    async def _payloads_of(self, task: TaskAssignment) -> dict[str, bytes]:
         container, assignment = task.template.container, self._assignment()
         wanted = [(Kind.SECRET, reference.id) for reference in container.secrets]
         wanted += [(Kind.CONFIG, reference.id) for reference in container.configs]
         found = [assignment.find(kind, id_, PayloadView) for kind, id_ in wanted]
         payloads = {payload.id: payload for payload in found if payload is not None}
+        if any(payload.is_template for payload in payloads.values()):
+            return await trio.to_thread.run_sync(templates.contents, task, self._place, payloads)
         return templates.contents(task, self._place, payloads)
 
     def _address_of(self, task: TaskAssignment) -> str:

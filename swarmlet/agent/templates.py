@@ -2,7 +2,8 @@
 
 Pure. They may stand in the environment, the host name, the mounts and the tag of a log, and in the
 content of secrets and configs that were made with `--template-driver golang`. They come from users
-and are filled in by the daemon, so each has an end: of its length, and of its steps.
+and are filled in by the daemon, so each has an end: of its length, and of its steps. The largest
+take most of a second, so callers keep them out of the daemon's loop.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.docker.template import Budget, Template, TemplateError
 from swarmlet.docker.templatefunctions import FUNCTIONS, join
 from swarmlet.docker.templatetree import Functions
-from swarmlet.model import TEMPLATED, ContainerTemplate, Mount
+from swarmlet.model import TEMPLATED, ContainerTemplate, Mount, TaskTemplate
 from swarmlet.model.validation import path_of
 from swarmlet.quickclass import dataclass
 from swarmlet.session import PayloadView, TaskAssignment
@@ -50,7 +51,7 @@ def fill_in(
 
     Raises UnusableTemplate.
     """
-    if not any(map(_has_templates, task.template.containers)):
+    if not has_templates(task.template):
         return task
     words, budget = _words(task, place, address), Budget(CHARACTERS_MAX, WORK_MAX)
 
@@ -141,8 +142,12 @@ def check_content(data: bytes) -> None:
         raise UnusableTemplate(f"the content cannot be read as a template: {exc}") from None
 
 
-def _has_templates(container: ContainerTemplate) -> bool:
+def has_templates(template: TaskTemplate) -> bool:
     """Most tasks have none, and are neither copied nor need the code that reads templates."""
+    return any(map(_has_templates, template.containers))
+
+
+def _has_templates(container: ContainerTemplate) -> bool:
     texts = (container.hostname, *container.env, *chain(*map(_texts, container.mounts)))
     return TEMPLATED in container.labels or any("{{" in text for text in texts)
 

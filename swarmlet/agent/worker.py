@@ -355,8 +355,6 @@ class Worker:
             await self._note_exit(entry, self._companions.failed(entry, task) or entry.container)
 
     async def _perform(self, entry: Entry, task: TaskAssignment, operation: Operation) -> None:
-        if isinstance(operation, Prepare | Create):
-            task = self._making.fill_in(task)
         match operation:
             case Prepare():
                 await self._interruptible(entry, lambda: self._prepare(entry, task))
@@ -379,6 +377,7 @@ class Worker:
         return not cut_off
 
     async def _prepare(self, entry: Entry, task: TaskAssignment) -> None:
+        task = await self._making.fill_in(task)
         self._reach(entry, TaskState.PREPARING, "preparing")
         entry.image = await self._image_of(entry, task)
         await filling.wait_for_binds(task.template.container.mounts)
@@ -405,6 +404,7 @@ class Worker:
             if entry.image is None or not entry.netns:
                 return  # interrupted: it is to stop
         image, container = entry.image, f"{task.id}.{entry.progress.attempt}"
+        task = await self._making.fill_in(task)
         host = await self._making.host_of(task, entry.netns)
 
         async def make() -> None:

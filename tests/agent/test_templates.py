@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import threading
+from unittest.mock import MagicMock
+
 import pytest
 
+from swarmlet.agent import templates
 from swarmlet.agent.errors import UnusableTemplate
+from swarmlet.agent.making import Making
 from swarmlet.agent.templates import Place, check_content, contents, expand, fill_in
 from swarmlet.model import (
     TEMPLATED,
@@ -171,3 +176,24 @@ def test_arguments_are_no_templates_unless_a_label_says_so() -> None:
         asked = task("X=1", args=(text,), command=(text,), labels=labels)
         container = fill_in(asked, PLACE).template.container
         assert (container.args, container.command) == ((wanted,), (wanted,))
+
+
+async def test_a_node_fills_in_templates_outside_of_its_loop(monkeypatch) -> None:
+    threads = set()
+
+    def noting(text, *arguments, **named):
+        if "{{" in text:
+            threads.add(threading.current_thread())
+        return expand(text, *arguments, **named)
+
+    monkeypatch.setattr(templates, "expand", noting)
+    assignment = MagicMock()
+    payload = PayloadView(id="c1", data=b'{{env "SLOT"}}', is_template=True)
+    assignment.find = lambda _kind, id_, _class: payload if id_ == payload.id else None
+    others = {name: MagicMock() for name in ("supervisor", "images", "volumes", "network")}
+    making = Making(place=PLACE, assignment=lambda: assignment, **others)
+    config = FileReference(id="c1", name="conf", target="/conf")
+    filled = await making.fill_in(task("SLOT={{.Task.Slot}}", configs=(config,)))
+    assert (await making.host_of(filled, "private")).payloads == {"c1": b"2"}
+    assert threads
+    assert threading.current_thread() not in threads

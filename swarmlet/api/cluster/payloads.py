@@ -8,6 +8,8 @@ from __future__ import annotations
 import base64
 from typing import Any, Generic
 
+import trio
+
 from swarmlet.agent.templates import check_content
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
@@ -56,7 +58,7 @@ class Payloads(Generic[P]):
         fields.refuse("Driver", "drivers are not supported; the cluster keeps them itself")
         templating = _read_templating(fields)
         if templating in TEMPLATINGS:
-            check_content(data)
+            await trio.to_thread.run_sync(check_content, data)
         await call.control.create_payload(self._cls, name, data, labels, templating)
 
     async def inspect(self, call: Call) -> Answer:

@@ -8,8 +8,11 @@ import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+import trio
+
 from swarmlet.agent.checking import check_asked
 from swarmlet.agent.standalone.names import generate
+from swarmlet.agent.templates import has_templates
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.calls.filters import (
@@ -73,13 +76,20 @@ async def list_services(call: Call) -> Answer:
     return await json_list_response(map(write, services))
 
 
+async def _check(spec: ServiceSpec) -> None:
+    if has_templates(spec.task):
+        await trio.to_thread.run_sync(check_asked, spec)
+    else:
+        check_asked(spec)
+
+
 async def create_service(call: Call) -> Sequence[str]:
     body = await call.request.body.json()
     spec = with_wording(read_service_spec(body), body)
     if not spec.name:
         taken = {service.spec.name for service in call.view.state.services.values()}
         spec = dataclasses.replace(spec, name=generate(taken, secrets.SystemRandom()))
-    check_asked(spec)
+    await _check(spec)
     control = call.control
     control.see_own_host(await call.node.standalone.networks.look_around())
     await control.create_service(
@@ -126,7 +136,7 @@ async def update_service(call: Call) -> Sequence[str]:
         spec = with_wording(spec, body, service.spec)
         if spec.name != service.spec.name:
             raise SpecError("Name", "a service cannot be renamed; create one with the new name")
-        check_asked(spec)
+        await _check(spec)
     control = call.control
     await control.update_service(
         service.id,
