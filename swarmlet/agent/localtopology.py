@@ -62,8 +62,8 @@ class LocalSandbox:
 class LocalTopology:
     """What this host's own containers need beside the assignment.
 
-    *faults* say why containers are left out of it, by their ids. *of_tasks* are the networks of
-    this host that tasks were connected to.
+    *faults* say why containers are left out of it, by their ids. *of_tasks* are the networks
+    that tasks were connected to by hand.
     """
 
     networks: tuple[Network, ...] = ()

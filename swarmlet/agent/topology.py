@@ -326,22 +326,29 @@ def _sandboxes(
     gateways: Mapping[str, int],
     drafts: Drafts,
 ) -> Iterator[Sandbox]:
-    for task in tasks:
-        basis = task, gateway, gateways[task.id], [networks.get(e.network) for e in task.endpoints]
-        make = partial(_sandbox, task, networks, gateway, gateways[task.id])
-        made, more = drafts.make(task.id, basis, make), local.of_tasks.get(task.id)
-        yield connected(made, more, gateway, gateways[task.id]) if more else made
     known = networks.keys() | {network.id for network in local.networks}
-    for sandbox in local.sandboxes:
-        place = gateways[sandbox.id]
+
+    def attachments_of(sandbox: LocalSandbox) -> tuple[Attachment, ...]:
         # A network of the swarm may be gone, with a container on it: the others stay.
-        attachments = tuple(
+        return tuple(
             replace(a, address_ipv6=a.address_ipv6 or _ipv6_of(networks.get(a.network), a.address))
             if sandbox.takes_ipv6
             else replace(a, address_ipv6=None)
             for a in sandbox.attachments
             if a.network in known
         )
+
+    for task in tasks:
+        basis = task, gateway, gateways[task.id], [networks.get(e.network) for e in task.endpoints]
+        make = partial(_sandbox, task, networks, gateway, gateways[task.id])
+        made = drafts.make(task.id, basis, make)
+        if more := local.of_tasks.get(task.id):
+            more = replace(more, attachments=attachments_of(more))
+            made = connected(made, more, gateway, gateways[task.id])
+        yield made
+    for sandbox in local.sandboxes:
+        place = gateways[sandbox.id]
+        attachments = attachments_of(sandbox)
         make = partial(local_sandbox, sandbox, attachments, gateway, place)
         yield drafts.make(sandbox.id, (sandbox, attachments, gateway, place), make)
 

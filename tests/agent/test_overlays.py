@@ -123,6 +123,21 @@ async def test_a_container_that_the_managers_forgot_gets_its_address_back(
     assert host.asked == [f"join 10.128.0.9 db {DB[:12]}"] * 2
 
 
+async def test_a_task_keeps_its_address_and_gets_it_back_for_as_long_as_it_is_a_guest(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    host: Any = Host()
+    guests = [on_shop(host, up=True)[1][DB].record]
+    overlays = Overlays(host, Table(), host, lambda: guests)
+    with trio.move_on_after(60):
+        await overlays.run()
+    assert host.asked == [f"join 10.128.0.9 db {DB[:12]}"]
+    guests.clear()
+    with trio.move_on_after(60):
+        await overlays.run()
+    assert host.asked[1:] == [f"leave {ENDPOINT}"]
+
+
 async def test_a_network_that_is_gone_is_asked_for_once(
     autojump_clock: trio.testing.MockClock,
 ) -> None:

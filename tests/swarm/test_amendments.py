@@ -131,3 +131,45 @@ async def test_a_reboot_leaves_no_change_that_holds_a_network() -> None:
         await eventually(lambda: s.ask(host), until=bool, within=60)
         await host.run("docker", "service", "rm", "web")
         await eventually(lambda: host.run("docker", "network", "rm", "yard"), until=bool)
+
+
+async def test_one_task_joins_a_network_of_the_swarm() -> None:
+    async with swarm(1, 1) as s:
+        manager, worker = s.hosts
+        create = "docker", "network", "create", "-d", "overlay"
+        await manager.run(*create, "--attachable", "--ipv6", "shop")
+        await manager.run(*create, "--attachable", "own")
+        await manager.run(*create, "closed")
+        await s.create("web", "--network", "own", "--constraint", "node.role==worker")
+        await s.create("db", "--network", "shop", "--constraint", "node.role==manager")
+        name = (await worker.run("docker", "ps", "--format", "{{.Names}}")).stdout.strip()
+        connect = partial(worker.run, "docker", "network", "connect", check=False)
+        assert "not manually attachable" in (await connect("closed", name)).stderr
+        own = (await manager.run("docker", "network", "ls", "-qf", "name=own")).stdout.strip()
+        assert "already exists" in (await connect(own, name)).stderr
+
+        async def both_ways() -> None:
+            fetch = "timeout", "5", "wget", "-qO-"
+            await eventually(partial(worker.run, "docker", "exec", name, *fetch, "db"))
+            await eventually(partial(manager.run, "docker", "exec", "db.1", *fetch, "front"))
+
+        assert (await connect("--alias", "front", "shop", name)).code == 0
+        await both_ways()
+        await manager.run("docker", "exec", "db.1", "ping", "-6", "-c1", name)
+        assert "already exists" in (await connect("shop", name)).stderr
+        shown = "docker", "inspect", "-f", "{{.NetworkSettings.Networks.shop.IPAddress}}", name
+        address = (await worker.run(*shown)).stdout
+        await worker.stop_daemon()
+        await worker.start_daemon()
+        await worker.wait_ready()
+        await both_ways()
+        assert (await worker.run(*shown)).stdout == address
+
+        await worker.run("docker", "network", "disconnect", "shop", name)
+        assert "eth2" not in (await worker.run("docker", "exec", name, "ip", "link")).stdout
+        assert (await connect("shop", name)).code == 0
+        await manager.run("docker", "service", "rm", "db")
+        remove = partial(manager.run, "docker", "network", "rm", "shop", check=False)
+        await eventually(remove, until=lambda done: f"active endpoints ({name}" in done.stderr)
+        await manager.run("docker", "service", "rm", "web")
+        await eventually(remove, until=lambda done: done.code == 0)

@@ -1,14 +1,15 @@
-"""What users change of a task by hand: its limits (`update`), networks of this host, its name.
+"""What users change of a task by hand: its limits (`update`), further networks, its name.
 
-No manager knows of it. It lasts as long as the task, also when the container or the host starts
-again; the task that replaces this one is as its service says. Limits last until those of the
+The service knows nothing of it. It lasts as long as the task, also when the container or the host
+starts again; the task that replaces this one is as its service says. Limits last until those of the
 service change. A name (`rename`) is one container's, until that is removed.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import field, replace
 from pathlib import Path
 
@@ -21,8 +22,9 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.cpus import check_cpus
 from swarmlet.agent.standalone.devices import io_limits
-from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError
+from swarmlet.agent.standalone.errors import Conflict, Forbidden, Invalid, LocalError
 from swarmlet.agent.standalone.nettable import NetworkTable
+from swarmlet.agent.standalone.overlays import Overlays
 from swarmlet.agent.standalone.records import (
     DEFAULT_NETWORK,
     Attachment,
@@ -72,12 +74,14 @@ class Amendments:
         path: Path,
         host: HostNetwork,
         networks: NetworkTable,
+        overlays: Overlays,
         supervisor: Supervisor,
         show: Callable[[], None],
     ) -> None:
         self._path = path
         self._host = host
         self._networks = networks
+        self._overlays = overlays
         self._supervisor = supervisor
         self._show = show
         self._changing = trio.Lock()
@@ -170,9 +174,13 @@ class Amendments:
     async def connect(
         self, task: str, container: ContainerRecord, network: str, asked: Attachment
     ) -> None:
-        """Put *task* on a network of this host. Raises LocalError, NetworkFailed."""
-        async with self._changing:
+        """Put *task* on one more network. Raises LocalError, NetworkFailed."""
+        swarm = await self._overlays.find(self._networks.strangers([network]))
+        async with self._overlays.admitting if swarm else nullcontext(), self._changing:
             assigned, before = self._task(task, container), self._amendment(task, container)
+            if {e.network for e in assigned.endpoints} & {a.network for a in swarm.values()}:
+                text = f"endpoint with name {container.name} already exists in network {network}"
+                raise Forbidden(text)
             mode = assigned.template.network_mode or DEFAULT_NETWORK
             # The names of the interfaces that its service gives it are taken.
             own = [
@@ -181,14 +189,24 @@ class Amendments:
             ]
             whole = _with_networks(before.record, (*own, *self.networks_of(task)))
             whole = whole.changed(config=replace(whole.config, network=mode))
-            whole = self._networks.connected(whole, network, asked, {})
+            whole = self._networks.connected(whole, network, asked, swarm)
             self._networks.check_parents(whole)
-            whole = nets.attach(whole, self._networks.table, self._networks.others(task))
-            if (name := whole.config.attachments[-1].interface) in {a.interface for a in own}:
-                raise Invalid(f"an interface cannot be called {name!r}: choose another name")
-            record = _with_networks(before.record, whole.config.attachments[len(own) :])
-            await self._reconnect(replace(before, record=record))
+            try:
+                record = _with_networks(before.record, await self._addressed(whole, own))
+                await self._reconnect(replace(before, record=record))
+            finally:  # if it failed, its address is free again
+                await self._overlays.keep(task, self.networks_of(task))
         self._networks.tell("connect", network, record.changed(id=container.id))
+
+    async def _addressed(
+        self, whole: ContainerRecord, own: Sequence[Attachment]
+    ) -> tuple[Attachment, ...]:
+        """Return the networks of *whole* beyond the service's *own*, each with an address."""
+        whole = await self._overlays.join(whole, only_new=True)
+        whole = nets.attach(whole, self._networks.table, self._networks.others(whole.id))
+        if (name := whole.config.attachments[-1].interface) in {a.interface for a in own}:
+            raise Invalid(f"an interface cannot be called {name!r}: choose another name")
+        return whole.config.attachments[len(own) :]
 
     async def disconnect(self, task: str, container: ContainerRecord, network: str) -> None:
         """Raises LocalError, NetworkFailed."""
@@ -196,6 +214,7 @@ class Amendments:
             before = self._amendment(task, container)
             record = self._networks.disconnected(before.record, network)
             await self._reconnect(replace(before, record=record))
+            await self._overlays.keep(task, self.networks_of(task))
         self._networks.tell("disconnect", network, before.record.changed(id=container.id))
 
     async def run(self) -> None:

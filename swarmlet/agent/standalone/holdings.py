@@ -76,11 +76,12 @@ class Holdings:
         self.networks = NetworkTable(
             state_dir / "local" / "networks", network, self._records, publish, rng, pools
         )
-        self.overlays = Overlays(network, self.table, swarm)
-        self.amendments = Amendments(
+        self.overlays = Overlays(network, self.table, swarm, lambda: self.amendments.records())
+        self.amendments: Amendments = Amendments(
             state_dir / "local" / "amendments",
             network,
             self.networks,
+            self.overlays,
             supervisor,
             lambda: self.sandboxes.show(),
         )

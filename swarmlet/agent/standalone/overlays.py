@@ -6,13 +6,16 @@ what this node was told is on its disk, so no manager need be in reach then.
 
 An address that nothing here needs any more is given back at once if a manager can be asked, and
 otherwise by run(), which compares what this node was told with the containers that are up.
+
+One task of a service that a user has connected to a network is a guest there: to the managers it is
+one more container.
 """
 
 from __future__ import annotations
 
+import hashlib
 import logging
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import nullcontext
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Protocol
 
@@ -23,7 +26,7 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import LocalError, NoSuch, Refused
 from swarmlet.agent.standalone.lifecycle import Stage
-from swarmlet.agent.standalone.networks import names_of
+from swarmlet.agent.standalone.networks import FULL_ID, names_of
 from swarmlet.agent.standalone.records import Attachment, ContainerRecord
 from swarmlet.agent.standalone.table import Table
 from swarmlet.model import endpoint_id
@@ -57,7 +60,17 @@ class Swarm(Protocol):
 
 
 class Overlays:
-    def __init__(self, host: HostNetwork, table: Table, swarm: Swarm) -> None:
+    def __init__(
+        self,
+        host: HostNetwork,
+        table: Table,
+        swarm: Swarm,
+        guests: Callable[[], Iterable[ContainerRecord]] = tuple,
+    ) -> None:
+        """*guests* gives the tasks that are on networks beside their services'."""
+        self._guests = guests
+        #: To be held while a guest joins: until it is one of them, its address looks unneeded.
+        self.admitting = trio.Lock()
         self._host = host
         self._table = table
         self._swarm = swarm
@@ -85,20 +98,21 @@ class Overlays:
         return record.changed(config=replace(record.config, attachments=tuple(filter(None, found))))
 
     async def _joined(self, record: ContainerRecord, asked: Attachment) -> Attachment | None:
-        id_, names = endpoint_id(record.id, asked.network), _dns_names(record, asked)
+        owner = _owner(record.id)
+        id_, names = endpoint_id(owner, asked.network), _dns_names(record, asked)
         known = self._told.get(id_)
         if known is not None and known.names == names:
             return _with_address(asked, known)
         try:
-            _, mac = await self._swarm.join_network(record.id, asked, names)
+            _, mac = await self._swarm.join_network(owner, asked, names)
         except NoSuch:
             # It was removed while the container was stopped; another one may have its name.
             new = await self._swarm.find_network(asked.name)
             if any(a.network == new.network != asked.network for a in record.config.attachments):
                 return None  # it was connected to that one meanwhile
             asked = replace(asked, network=new.network, swarm=new.swarm)
-            id_ = endpoint_id(record.id, asked.network)
-            _, mac = await self._swarm.join_network(record.id, asked, names)
+            id_ = endpoint_id(owner, asked.network)
+            _, mac = await self._swarm.join_network(owner, asked, names)
         self._left.discard(id_)
         with trio.move_on_after(TOLD_PATIENCE):
             return _with_address(asked, await self._host.wait_endpoint(id_, mac))
@@ -117,8 +131,13 @@ class Overlays:
 
     async def leave(self, container: Container) -> None:
         """The container has ended, or left a network: give back what it does not need."""
-        needed = {a.network for a in container.record.config.attachments if container.is_up}
-        mine = [(id_, e.network) for id_, e in self._told.items() if e.task == container.id]
+        needed = container.record.config.attachments if container.is_up else ()
+        await self.keep(container.id, needed)
+
+    async def keep(self, container: str, attachments: Iterable[Attachment]) -> None:
+        """Give back all addresses of a *container* or a guest but those on these networks."""
+        needed, owner = {a.network for a in attachments}, _owner(container)
+        mine = [(id_, e.network) for id_, e in self._told.items() if e.task == owner]
         if ids := [id_ for id_, network in mine if network not in needed]:
             with trio.move_on_after(LEAVE_PATIENCE):
                 await self._give_back(ids)
@@ -131,46 +150,49 @@ class Overlays:
             for id_ in list(self._unneeded()):
                 # Not while it is being started again.
                 container = self._table.get(id_.partition(".")[0])
-                async with container.lock if container is not None else nullcontext():
+                async with container.lock if container is not None else self.admitting:
                     if id_ in self._unneeded():
                         is_done &= await self._give_back([id_])
             for container in list(self._table.values()):
-                if self._lost_by(container):
+                if container.is_up and self._lost_by(container.record):
                     async with container.lock:
-                        is_done &= await self._get_back(container)
+                        is_done &= not container.is_up or await self._get_back(container.record)
+            for guest in list(self._guests()):
+                is_done &= await self._get_back(guest)
             self._left &= {key.id for key in self._host.assignment.items}
             with trio.move_on_after(float("inf") if is_done else RETRY):
                 await self._host.wait_wished(wish)
 
-    def _lost_by(self, container: Container) -> list[Attachment]:
-        """Networks that a container which is up has an address on, though no manager knows of it.
+    def _lost_by(self, record: ContainerRecord) -> list[Attachment]:
+        """Networks that *record* has an address on, though no manager knows of it.
 
         That is so after this host has joined its swarm again, or the swarm was restored.
         """
-        joined = [a for a in container.record.config.attachments if a.swarm and a.address]
+        joined = [a for a in record.config.attachments if a.swarm and a.address]
         is_told = self._host.node and not self._host.assignment.remembered
-        if not (joined and container.is_up and is_told):
+        if not (joined and is_told):
             return []
-        known = {*self._told, *self._left}
+        known, owner = {*self._told, *self._left}, _owner(record.id)
         return [
             a
             for a in joined
-            if a.network not in self._gone and endpoint_id(container.id, a.network) not in known
+            if a.network not in self._gone and endpoint_id(owner, a.network) not in known
         ]
 
-    async def _get_back(self, container: Container) -> bool:
+    async def _get_back(self, record: ContainerRecord) -> bool:
         """Have the managers know of its addresses again; False if that is to be tried again."""
-        for lost in self._lost_by(container):
-            names = _dns_names(container.record, lost)
+        owner = _owner(record.id)
+        for lost in self._lost_by(record):
+            names = _dns_names(record, lost)
             asked = replace(lost, asked_address=lost.address, asked_mac=lost.mac)
             try:
-                _, mac = await self._swarm.join_network(container.id, asked, names)
+                _, mac = await self._swarm.join_network(owner, asked, names)
                 with trio.move_on_after(TOLD_PATIENCE):
-                    await self._host.wait_endpoint(endpoint_id(container.id, lost.network), mac)
+                    await self._host.wait_endpoint(endpoint_id(owner, lost.network), mac)
             except NoSuch:
                 self._gone.add(lost.network)  # the container finds another one when it is restarted
             except LocalError as exc:
-                logger.warning("container is off its network id=%s reason=%s", container.id, exc)
+                logger.warning("container is off its network id=%s reason=%s", record.id, exc)
                 return False
         return True
 
@@ -185,7 +207,14 @@ class Overlays:
 
     def _unneeded(self) -> Iterator[str]:
         """The endpoints of containers that are not up, or not on that network."""
+        of_guests = {
+            endpoint_id(_owner(record.id), a.network)
+            for record in self._guests()
+            for a in record.config.attachments
+        }
         for id_, endpoint in self._told.items():
+            if id_ in of_guests:
+                continue
             container = self._table.get(endpoint.task)
             if container is not None:
                 rests = container.stage in (Stage.RESTING, Stage.REMOVING, Stage.GONE)
@@ -204,6 +233,11 @@ class Overlays:
             if key.kind is Kind.ENDPOINT
             if record.node == own and not record.service and key.id not in self._left
         }
+
+
+def _owner(id_: str) -> str:
+    """The id of a container for the managers, who take none of a task: those name their own."""
+    return id_ if FULL_ID.fullmatch(id_) else hashlib.sha256(id_.encode()).hexdigest()
 
 
 def _with_address(asked: Attachment, told: EndpointView) -> Attachment:

@@ -45,7 +45,7 @@ class Sandboxes:
         supervisor: Supervisor,
         tasks: Callable[[], Iterable[ContainerRecord]],
     ) -> None:
-        """*tasks* gives those that were connected to networks of this host."""
+        """*tasks* gives those that were connected to networks by hand."""
         self._tasks = tasks
         self._table = table
         self._networks = networks

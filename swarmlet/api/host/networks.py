@@ -309,7 +309,7 @@ async def connect_network(call: Call) -> Answer:
     if found.standalone is not None:
         await call.node.standalone.connect(found.standalone, network, asked)
     else:
-        await _check_own(call.node, found, network, "--network-add` connects")
+        _check_own(call.node, found, network, "--network-add` connects")
         await call.node.standalone.amendments.connect(
             task_of(found.id), found.record, network, asked
         )
@@ -328,26 +328,25 @@ async def disconnect_network(call: Call) -> Answer:
     elif _is_of_service(call.node, found, network) and amendments.is_ending(task_of(found.id)):
         pass  # it is leaving anyway; Ansible disconnects all before it removes a network
     else:
-        await _check_own(call.node, found, network, "--network-rm` disconnects")
+        _check_own(call.node, found, network, "--network-rm` disconnects")
         await amendments.disconnect(task_of(found.id), found.record, network)
     return Response(200)
 
 
 def _is_of_service(node: LocalNode, task: Found, network: str) -> bool:
     """Whether it is the service that has put *task* on *network*."""
-    is_on_it = any(network in (a.name, a.network) for a in task.config.attachments)
+    more = node.standalone.amendments.networks_of(task_of(task.id))
+    is_on_it = any(network in (a.name, a.network) for a in task.config.attachments if a not in more)
     return is_on_it and bool(node.standalone.networks.strangers([network]))
 
 
-async def _check_own(node: LocalNode, task: Found, network: str, instead: str) -> None:
-    """One task alone can be put on what was made on this host, and on nothing else."""
-    strangers = node.standalone.networks.strangers([network])
-    is_its_own = _is_of_service(node, task, network)
-    if network in BUILT_IN or is_its_own or await node.standalone.overlays.find(strangers):
+def _check_own(node: LocalNode, task: Found, network: str, instead: str) -> None:
+    """What the service has given a task, or has kept from it, is not changed for one task."""
+    if network in BUILT_IN or _is_of_service(node, task, network):
         raise ApiError(
             409,
-            f"container {task.name} is a task of a service, and {network} is not a network that "
-            f"was made on this host: `docker service update {instead} a service's tasks",
+            f"container {task.name} is a task of a service, which decides whether it is on "
+            f"{network}: `docker service update {instead} a service's tasks",
         )
 
 
