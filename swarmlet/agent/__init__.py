@@ -10,7 +10,7 @@ The life of an assignment
     3. storing.py has it in the journal (journal.py: sqlite, sealed) before the leader is told so.
     4. worker.py has one loop a task: lifecycle.py says what is next, and the worker does it.
        imaging.py brings the image from a node that has it, network.py the task's place on its
-       networks (needs.py, topology.py, lans.py), container.py says what the runtime shall run.
+       networks (needs.py, topology.py, discovery.py, lans.py), container.py says what is to run.
        remains.py keeps how its last containers ended, and what they wrote.
        endings.py lets tasks that end do so a few at a time.
     5. health.py asks the container how it is. Only a task that is ready gets traffic.

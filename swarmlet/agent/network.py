@@ -28,6 +28,7 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.cards import card_toward
 from swarmlet.agent.detour import Detour
 from swarmlet.agent.detours import place_of
+from swarmlet.agent.discovery import ip
 from swarmlet.agent.encryption import Encryption, Wanted
 from swarmlet.agent.following import Following
 from swarmlet.agent.gathering import Gathering
@@ -37,7 +38,6 @@ from swarmlet.agent.pathmtu import PathMtus
 from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.sixservers import SixServers
 from swarmlet.agent.surroundings import Surroundings
-from swarmlet.agent.topology import ip
 from swarmlet.agent.tunnelkeys import peers
 from swarmlet.boundary import Boundary
 from swarmlet.model import NodeId

@@ -10,19 +10,16 @@ daemon has restarted, also those that were ready before.
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
-from functools import lru_cache, partial
-from ipaddress import IPv6Address, IPv6Network
-from typing import Any, TypeAlias
+from functools import partial
+from ipaddress import IPv6Network
 
 from overlay.drafts import Drafts
 from overlay.topology import (
     DETOUR_MTU_BYTES,
-    NAME_LENGTH_MAX,
     Attachment,
     Detour,
-    Endpoint,
     GatewayPort,
     HostPort,
     Ingress,
@@ -30,7 +27,6 @@ from overlay.topology import (
     IPAddress,
     IPNetwork,
     Listener,
-    Name,
     Network,
     NetworkId,
     Protocol,
@@ -39,10 +35,11 @@ from overlay.topology import (
     SandboxId,
     Topology,
     Underlay,
-    VirtualIp,
 )
+from swarmlet.agent import discovery
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
+from swarmlet.agent.discovery import Networks, ip, ipv6_of
 from swarmlet.agent.gateways import ipv6_beyond, mac_of, way_out_6
 from swarmlet.agent.hostnames import host_names
 from swarmlet.agent.localtopology import (
@@ -55,8 +52,6 @@ from swarmlet.agent.localtopology import (
 from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.tunnelkeys import tunnels
 from swarmlet.model import (
-    ORDINAL,
-    OUTSIDE,
     NodeId,
     PortConfig,
     ServiceId,
@@ -64,20 +59,15 @@ from swarmlet.model import (
     tunnel_port,
 )
 from swarmlet.model.attachments import endpoint_settings
-from swarmlet.model.subnets import ipv6_beside
 from swarmlet.session import (
     ClusterView,
     EndpointView,
     Kind,
     NetworkView,
     NodeView,
-    ServiceNetwork,
     ServiceView,
     TaskAssignment,
 )
-
-#: Addresses that are parsed once: at each change that took half of the time, with 400 services.
-ADDRESSES_KEPT = 1 << 14
 
 
 def build(
@@ -131,7 +121,7 @@ def build(
         endpoints = [
             replace(e, ready=e.task in (serving if e.node == own else up)) for e in endpoints
         ]
-    ready = _ready(endpoints, networks)
+    ready = discovery.ready_addresses(endpoints, networks)
     if not assignment.remembered:
         local = _without_taken(local, endpoints, networks)
     made = tuple(_sandboxes(tasks, networks, local, gateway, gateways, drafts))
@@ -165,21 +155,9 @@ def build(
             for network in networks.values()
         )
         + local.networks,
-        endpoints=tuple(
-            one
-            for e in endpoints
-            for one in drafts.each(
-                (e.task, e.network), _endpoints, e, networks[e.network], vteps[e.node]
-            )
-        ),
+        endpoints=tuple(discovery.endpoints_of(endpoints, networks, vteps, drafts)),
         sandboxes=made,
-        virtual_ips=tuple(
-            one
-            for service, entry, network, tasks in _entries(services, networks, ready)
-            for one in drafts.each(
-                (service.id, network.id, "virtual"), _virtual_ips, service, entry, network, tasks
-            )
-        ),
+        virtual_ips=tuple(discovery.virtual_ips(services, networks, ready, drafts)),
         published_ports=tuple(
             port
             for port in _published_ports(services, networks, endpoints, drafts)
@@ -193,9 +171,9 @@ def build(
         listeners=_swarm_ports(assignment, nodes.get(own), nodes.values()),
         ingress=_ingress(nodes.values(), networks, vteps),
         names=(
-            *_names(services, networks, endpoints, ready, drafts),
+            *discovery.names(services, networks, endpoints, ready, drafts),
             *(
-                _name_of(endpoint, name, networks[endpoint.network])
+                discovery.name_of(endpoint, name, networks[endpoint.network])
                 for endpoint, name in host_names(endpoints, services, nodes, drafts)
             ),
             *local.names,
@@ -204,33 +182,6 @@ def build(
         detour=_detour(assignment, nodes, own),
         masked=frozenset(vteps[node] for node in masked if node in vteps and node != own),
     )
-
-
-@lru_cache(ADDRESSES_KEPT)
-def ip(text: str) -> IPAddress:
-    return ipaddress.ip_address(text)
-
-
-def _ipv6_of(network: NetworkView | None, address: IPAddress) -> IPv6Address | None:
-    """The address of IPv6 beside *address*, if the *network* has any."""
-    if network is None or not network.subnet_ipv6:
-        return None
-    return ipv6_beside(str(address), network.subnet, network.subnet_ipv6)
-
-
-def _both(network: NetworkView, address: str) -> tuple[IPAddress, ...]:
-    """An endpoint's *address*, and that of IPv6."""
-    own = ip(address)
-    other = _ipv6_of(network, own)
-    return (own,) if other is None else (own, other)
-
-
-def _addresses_of(endpoint: EndpointView, network: NetworkView) -> tuple[IPAddress, ...]:
-    if not endpoint.takes_ipv6:
-        return (ip(endpoint.address),)
-    if endpoint.address_ipv6:
-        return ip(endpoint.address), ip(endpoint.address_ipv6)
-    return _both(network, endpoint.address)
 
 
 def _data_path_port(assignment: Assignment) -> int:
@@ -269,31 +220,8 @@ def _swarm_ports(
     )
 
 
-_Networks: TypeAlias = Mapping[Any, NetworkView]
-#: Addresses of the ready tasks by service and network, of IPv4 and IPv6.
-_Ready: TypeAlias = Mapping[tuple[ServiceId, str], list[IPAddress]]
-
-
-def _ready(endpoints: Iterable[EndpointView], networks: _Networks) -> _Ready:
-    ready: dict[tuple[ServiceId, str], list[IPAddress]] = {}
-    # The same order on every host and at every look.
-    for endpoint in sorted((e for e in endpoints if e.ready), key=lambda e: int(ip(e.address))):
-        key = (endpoint.service, str(endpoint.network))
-        ready.setdefault(key, []).extend(_addresses_of(endpoint, networks[endpoint.network]))
-    return ready
-
-
-def _served(
-    network: NetworkView, address: str, tasks: Collection[IPAddress]
-) -> Iterator[IPAddress]:
-    """A service's virtual *address*, and that of IPv6 unless its ready *tasks* have none."""
-    for one in _both(network, address):
-        if not tasks or any(task.version == one.version for task in tasks):
-            yield one
-
-
 def _without_taken(
-    local: LocalTopology, endpoints: Iterable[EndpointView], networks: _Networks
+    local: LocalTopology, endpoints: Iterable[EndpointView], networks: Networks
 ) -> LocalTopology:
     """Take containers off the swarm's networks where their addresses are others' by now.
 
@@ -320,7 +248,7 @@ def _without_taken(
 
 def _sandboxes(
     tasks: Iterable[TaskAssignment],
-    networks: _Networks,
+    networks: Networks,
     local: LocalTopology,
     gateway: IPNetwork,
     gateways: Mapping[str, int],
@@ -331,7 +259,7 @@ def _sandboxes(
     def attachments_of(sandbox: LocalSandbox) -> tuple[Attachment, ...]:
         # A network of the swarm may be gone, with a container on it: the others stay.
         return tuple(
-            replace(a, address_ipv6=a.address_ipv6 or _ipv6_of(networks.get(a.network), a.address))
+            replace(a, address_ipv6=a.address_ipv6 or ipv6_of(networks.get(a.network), a.address))
             if sandbox.takes_ipv6
             else replace(a, address_ipv6=None)
             for a in sandbox.attachments
@@ -355,7 +283,7 @@ def _sandboxes(
 
 def _sandbox(
     task: TaskAssignment,
-    networks: _Networks,
+    networks: Networks,
     gateway: IPNetwork,
     offset: int,
 ) -> Sandbox:
@@ -371,7 +299,7 @@ def _sandbox(
             address=ip(endpoint.address),
             mac=endpoint.mac,
             interface=f"eth{position}",
-            address_ipv6=_ipv6_of(networks[endpoint.network], ip(endpoint.address))
+            address_ipv6=ipv6_of(networks[endpoint.network], ip(endpoint.address))
             if task.template.takes_ipv6(endpoint.network)
             else None,
             settings=endpoint_settings(options.get(endpoint.network, {})),
@@ -401,39 +329,9 @@ def _sandbox(
     )
 
 
-def _entries(
-    services: Iterable[ServiceView], networks: _Networks, ready: _Ready
-) -> Iterator[tuple[ServiceView, ServiceNetwork, NetworkView, list[IPAddress]]]:
-    """Each service on each of its networks, with the addresses of its ready tasks there."""
-    for service in services:
-        for entry in service.networks:
-            if (network := networks.get(entry.network)) is not None:
-                yield service, entry, network, ready.get((service.id, network.id), [])
-
-
-def _virtual_ips(
-    service: ServiceView, entry: ServiceNetwork, network: NetworkView, tasks: Sequence[IPAddress]
-) -> Iterator[VirtualIp]:
-    for address in _both(network, entry.address) if entry.address else ():
-        yield VirtualIp(
-            network=NetworkId(network.id),
-            address=address,
-            backends=tuple(task for task in tasks if task.version == address.version),
-            translated=tuple(
-                (Protocol(one.protocol.value), one.port, one.target) for one in service.inner
-            ),
-            service=service.id,
-        )
-
-
-def _endpoints(endpoint: EndpointView, network: NetworkView, vtep: IPAddress) -> Iterator[Endpoint]:
-    for address in _addresses_of(endpoint, network):
-        yield Endpoint(network=NetworkId(network.id), address=address, mac=endpoint.mac, vtep=vtep)
-
-
 def _published_ports(
     services: Iterable[ServiceView],
-    networks: _Networks,
+    networks: Networks,
     endpoints: Iterable[EndpointView],
     drafts: Drafts,
 ) -> Iterable[PublishedPort]:
@@ -518,7 +416,7 @@ def _within(port: PortConfig) -> IPNetwork | None:
 
 def _ingress(
     nodes: Iterable[NodeView],
-    networks: _Networks,
+    networks: Networks,
     vteps: Mapping[NodeId, IPAddress],
 ) -> Ingress | None:
     network = next((n for n in networks.values() if n.ingress), None)
@@ -530,71 +428,3 @@ def _ingress(
         if node.ingress is not None and node.ingress.network == network.id and node.id in vteps
     )
     return Ingress(network=NetworkId(network.id), gateways=gateways)
-
-
-def _names(
-    services: Iterable[ServiceView],
-    networks: _Networks,
-    endpoints: Iterable[EndpointView],
-    ready: _Ready,
-    drafts: Drafts,
-) -> Iterable[Name]:
-    names = {service.id: service.name for service in services}
-    of_tasks: dict[tuple[ServiceId, str], list[str]] = {}
-    for service, entry, network, tasks in _entries(services, networks, ready):
-        key, basis = (service.id, network.id), (service.name, entry, network, tasks)
-        yield from drafts.each((key, "names"), _names_of_service, *basis)
-        of_tasks.setdefault(key, []).extend(
-            name for name in (service.name, *entry.aliases) if ORDINAL in name
-        )
-    for endpoint in endpoints:
-        yield from drafts.each(
-            (endpoint.task, endpoint.network, "names"),
-            _names_of_endpoint,
-            endpoint,
-            networks[endpoint.network],
-            names.get(endpoint.service, ""),
-            of_tasks.get((endpoint.service, endpoint.network), []),
-        )
-
-
-def _names_of_service(
-    service: str, entry: ServiceNetwork, view: NetworkView, ready: Sequence[IPAddress]
-) -> Iterator[Name]:
-    network = NetworkId(view.id)
-    meaning = tasks = tuple(ready)
-    if entry.address:
-        meaning = tuple(_served(view, entry.address, tasks))
-    for name in (service, *entry.aliases):
-        if ORDINAL in name:
-            continue  # one for each task
-        if OUTSIDE in name:
-            known_as, _, outside = name.partition(OUTSIDE)
-            if outside == f"tasks.{service}":
-                yield Name(network=network, name=known_as, addresses=tasks)
-            else:
-                yield Name(network=network, name=known_as, addresses=(), outside=outside)
-            continue
-        canonical = bool(entry.address) and name == service
-        yield Name(network=network, name=name, addresses=meaning, canonical=canonical)
-        yield Name(network=network, name=f"tasks.{name}", addresses=tasks)
-
-
-def _names_of_endpoint(
-    endpoint: EndpointView, network: NetworkView, service: str, aliases: Sequence[str]
-) -> Iterator[Name]:
-    for position, name in enumerate(endpoint.names):  # of a container run by hand
-        yield _name_of(endpoint, name, network, canonical=position == 0)
-    for alias in aliases:
-        yield _name_of(endpoint, alias.replace(ORDINAL, str(endpoint.slot - 1)), network)
-    if service and not network.ingress:
-        name = f"{service}.{endpoint.slot or endpoint.node}.{endpoint.task}"
-        yield _name_of(endpoint, name, network, canonical=True)
-
-
-def _name_of(
-    endpoint: EndpointView, name: str, network: NetworkView, *, canonical: bool = False
-) -> Name:
-    addresses = _addresses_of(endpoint, network)
-    canonical = canonical and len(name) <= NAME_LENGTH_MAX
-    return Name(network=NetworkId(network.id), name=name, addresses=addresses, canonical=canonical)

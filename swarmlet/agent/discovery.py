@@ -1,0 +1,195 @@
+"""How the members of a network find each other: addresses, virtual IPs and names.
+
+Pure. Each is kept in the *drafts* for as long as what it is made of stays the same.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
+from ipaddress import IPv6Address
+from typing import Any, TypeAlias
+
+from overlay.drafts import Drafts
+from overlay.topology import (
+    NAME_LENGTH_MAX,
+    Endpoint,
+    IPAddress,
+    Name,
+    NetworkId,
+    Protocol,
+    VirtualIp,
+)
+from swarmlet.model import ORDINAL, OUTSIDE, NodeId, ServiceId
+from swarmlet.model.subnets import ipv6_beside
+from swarmlet.session import EndpointView, NetworkView, ServiceNetwork, ServiceView
+
+#: Addresses that are parsed once: at each change that took half of the time, with 400 services.
+ADDRESSES_KEPT = 1 << 14
+
+Networks: TypeAlias = Mapping[Any, NetworkView]
+#: Addresses of the ready tasks by service and network, of IPv4 and IPv6.
+_Ready: TypeAlias = Mapping[tuple[ServiceId, str], list[IPAddress]]
+
+
+@lru_cache(ADDRESSES_KEPT)
+def ip(text: str) -> IPAddress:
+    return ipaddress.ip_address(text)
+
+
+def ipv6_of(network: NetworkView | None, address: IPAddress) -> IPv6Address | None:
+    """The address of IPv6 beside *address*, if the *network* has any."""
+    if network is None or not network.subnet_ipv6:
+        return None
+    return ipv6_beside(str(address), network.subnet, network.subnet_ipv6)
+
+
+def _both(network: NetworkView, address: str) -> tuple[IPAddress, ...]:
+    """An endpoint's *address*, and that of IPv6."""
+    own = ip(address)
+    other = ipv6_of(network, own)
+    return (own,) if other is None else (own, other)
+
+
+def _addresses_of(endpoint: EndpointView, network: NetworkView) -> tuple[IPAddress, ...]:
+    if not endpoint.takes_ipv6:
+        return (ip(endpoint.address),)
+    if endpoint.address_ipv6:
+        return ip(endpoint.address), ip(endpoint.address_ipv6)
+    return _both(network, endpoint.address)
+
+
+def ready_addresses(endpoints: Iterable[EndpointView], networks: Networks) -> _Ready:
+    ready: dict[tuple[ServiceId, str], list[IPAddress]] = {}
+    # The same order on every host and at every look.
+    for endpoint in sorted((e for e in endpoints if e.ready), key=lambda e: int(ip(e.address))):
+        key = (endpoint.service, str(endpoint.network))
+        ready.setdefault(key, []).extend(_addresses_of(endpoint, networks[endpoint.network]))
+    return ready
+
+
+def _served(
+    network: NetworkView, address: str, tasks: Collection[IPAddress]
+) -> Iterator[IPAddress]:
+    """A service's virtual *address*, and that of IPv6 unless its ready *tasks* have none."""
+    for one in _both(network, address):
+        if not tasks or any(task.version == one.version for task in tasks):
+            yield one
+
+
+def _entries(
+    services: Iterable[ServiceView], networks: Networks, ready: _Ready
+) -> Iterator[tuple[ServiceView, ServiceNetwork, NetworkView, list[IPAddress]]]:
+    """Each service on each of its networks, with the addresses of its ready tasks there."""
+    for service in services:
+        for entry in service.networks:
+            if (network := networks.get(entry.network)) is not None:
+                yield service, entry, network, ready.get((service.id, network.id), [])
+
+
+def virtual_ips(
+    services: Iterable[ServiceView], networks: Networks, ready: _Ready, drafts: Drafts
+) -> Iterator[VirtualIp]:
+    for service, entry, network, tasks in _entries(services, networks, ready):
+        key = service.id, network.id, "virtual"
+        yield from drafts.each(key, _virtual_ips, service, entry, network, tasks)
+
+
+def _virtual_ips(
+    service: ServiceView, entry: ServiceNetwork, network: NetworkView, tasks: Sequence[IPAddress]
+) -> Iterator[VirtualIp]:
+    for address in _both(network, entry.address) if entry.address else ():
+        yield VirtualIp(
+            network=NetworkId(network.id),
+            address=address,
+            backends=tuple(task for task in tasks if task.version == address.version),
+            translated=tuple(
+                (Protocol(one.protocol.value), one.port, one.target) for one in service.inner
+            ),
+            service=service.id,
+        )
+
+
+def endpoints_of(
+    told: Iterable[EndpointView],
+    networks: Networks,
+    vteps: Mapping[NodeId, IPAddress],
+    drafts: Drafts,
+) -> Iterator[Endpoint]:
+    for one in told:
+        key = one.task, one.network
+        yield from drafts.each(key, _endpoints, one, networks[one.network], vteps[one.node])
+
+
+def _endpoints(endpoint: EndpointView, network: NetworkView, vtep: IPAddress) -> Iterator[Endpoint]:
+    for address in _addresses_of(endpoint, network):
+        yield Endpoint(network=NetworkId(network.id), address=address, mac=endpoint.mac, vtep=vtep)
+
+
+def names(
+    services: Iterable[ServiceView],
+    networks: Networks,
+    endpoints: Iterable[EndpointView],
+    ready: _Ready,
+    drafts: Drafts,
+) -> Iterable[Name]:
+    service_names = {service.id: service.name for service in services}
+    of_tasks: dict[tuple[ServiceId, str], list[str]] = {}
+    for service, entry, network, tasks in _entries(services, networks, ready):
+        key, basis = (service.id, network.id), (service.name, entry, network, tasks)
+        yield from drafts.each((key, "names"), _names_of_service, *basis)
+        of_tasks.setdefault(key, []).extend(
+            name for name in (service.name, *entry.aliases) if ORDINAL in name
+        )
+    for endpoint in endpoints:
+        yield from drafts.each(
+            (endpoint.task, endpoint.network, "names"),
+            _names_of_endpoint,
+            endpoint,
+            networks[endpoint.network],
+            service_names.get(endpoint.service, ""),
+            of_tasks.get((endpoint.service, endpoint.network), []),
+        )
+
+
+def _names_of_service(
+    service: str, entry: ServiceNetwork, view: NetworkView, ready: Sequence[IPAddress]
+) -> Iterator[Name]:
+    network = NetworkId(view.id)
+    meaning = tasks = tuple(ready)
+    if entry.address:
+        meaning = tuple(_served(view, entry.address, tasks))
+    for name in (service, *entry.aliases):
+        if ORDINAL in name:
+            continue  # one for each task
+        if OUTSIDE in name:
+            known_as, _, outside = name.partition(OUTSIDE)
+            if outside == f"tasks.{service}":
+                yield Name(network=network, name=known_as, addresses=tasks)
+            else:
+                yield Name(network=network, name=known_as, addresses=(), outside=outside)
+            continue
+        canonical = bool(entry.address) and name == service
+        yield Name(network=network, name=name, addresses=meaning, canonical=canonical)
+        yield Name(network=network, name=f"tasks.{name}", addresses=tasks)
+
+
+def _names_of_endpoint(
+    endpoint: EndpointView, network: NetworkView, service: str, aliases: Sequence[str]
+) -> Iterator[Name]:
+    for position, name in enumerate(endpoint.names):  # of a container run by hand
+        yield name_of(endpoint, name, network, canonical=position == 0)
+    for alias in aliases:
+        yield name_of(endpoint, alias.replace(ORDINAL, str(endpoint.slot - 1)), network)
+    if service and not network.ingress:
+        name = f"{service}.{endpoint.slot or endpoint.node}.{endpoint.task}"
+        yield name_of(endpoint, name, network, canonical=True)
+
+
+def name_of(
+    endpoint: EndpointView, name: str, network: NetworkView, *, canonical: bool = False
+) -> Name:
+    addresses = _addresses_of(endpoint, network)
+    canonical = canonical and len(name) <= NAME_LENGTH_MAX
+    return Name(network=NetworkId(network.id), name=name, addresses=addresses, canonical=canonical)
