@@ -210,6 +210,17 @@ async def test_what_the_kernel_lacks_is_refused_in_one_sentence() -> None:
             assert "port 5000/sctp: the kernel of this host has no SCTP" in said
 
 
+async def _a_lan_without_a_parent_is_isolated(b: Box) -> None:
+    made = await b.swarmlet("network", "create", "-d", "ipvlan", "--ipv6", "cell")
+    assert "reach only each other" in made.stderr
+    assert await b.out("network", "inspect", "-f", "{{.Driver}}", "cell") == "ipvlan"
+    await b.docker("run", "-d", "--name", "inmate", "--network", "cell", "busybox", *SERVE)
+    script = f"ping -c 1 inmate && ! ping -c 1 -W 1 {b.host.address}"
+    await b.docker("run", "--rm", "--network", "cell", "busybox", "sh", "-c", script)
+    await b.docker("rm", "-f", "inmate")
+    await b.docker("network", "rm", "cell")
+
+
 async def _links_are_names_of_one_container(b: Box) -> None:
     """*three* and *four* are on the network yard."""
     await b.docker("run", "-d", "--name", "guest", "busybox", "sleep", "1000")
@@ -322,6 +333,7 @@ async def test_who_reaches_whom_on_a_host() -> None:
         routes = await b.out("run", "--rm", "--network", "lan", "busybox", "ip", "route")
         assert "default via 192.0.2.1 dev eth0" in routes
         assert "src 192.0.2.64" in routes
+        await _a_lan_without_a_parent_is_isolated(b)
         said = await b.refused("network", "create", "-d", "macvlan", "-o", "parent=nosuch", "x")
         assert "this host has no interface 'nosuch'" in said
         await b.host.run("ip", "link", "add", "lan0", "type", "bridge")

@@ -190,7 +190,9 @@ class NetworkTable:
         """Raises Conflict, Invalid."""
         is_lan = driver in LAN_MODES
         vlan = 0
-        if is_lan:
+        if is_lan and not (options.get(PARENT_OPTION) or more):
+            internal = True  # as with Docker: its containers reach each other, and nothing else
+        elif is_lan:
             vlan = await trio.to_thread.run_sync(_vlan_of, options.get(PARENT_OPTION, ""))
             if not await trio.to_thread.run_sync(knows, driver):
                 raise Invalid(f"Driver: the kernel of this host has no {driver}")
@@ -327,7 +329,7 @@ class NetworkTable:
         if reference == DEFAULT_NETWORK:
             subnet, name = self._host.gateway, reference
             way_out = "give the daemon another --gateway-subnet"
-        elif reference in self.table and not self.table[reference].parent:
+        elif reference in self.table and self.table[reference].driver not in LAN_MODES:
             network = self.table[reference]
             subnet, name = ipaddress.ip_network(network.subnet), network.name
             way_out = "make the network again with other addresses"

@@ -39,7 +39,7 @@ from swarmlet.docker.switches import NO, YES
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.model.lans import FLAG_OPTION, FLAGS, LAN_MODES
+from swarmlet.model.lans import FLAG_OPTION, FLAGS, LAN_MODES, PARENT_OPTION
 from swarmlet.model.validation import MTU_OPTION, read_mtu
 from swarmlet.quickclass import dataclass
 
@@ -199,6 +199,11 @@ def warning_for(asked: Asked, is_own: Callable[[str], bool]) -> str:
             f"{asked.ipam.ipv6.subnet} has no effect: it is of IPv6, which needs --ipv6"
         )
     sources, goes_by_host = sources_of(asked.options), asked.driver not in LAN_MODES
+    if not (goes_by_host or asked.internal or asked.options.get(PARENT_OPTION)):
+        warnings.append(
+            f"without a parent, the containers of this {asked.driver} reach only each other: to "
+            "put them on a LAN, name the host's interface there, as in -o parent=eth0"
+        )
     for version, option in SOURCE_OPTIONS.items():
         if not (text := asked.options.get(option)):
             continue
