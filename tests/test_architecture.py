@@ -273,6 +273,7 @@ PURE = {
     "swarmlet/runtime/oci/steps.py",
     "swarmlet/runtime/others/calls.py",
     "swarmlet/runtime/others/document.py",
+    "swarmlet/files/tarheads.py",
     "swarmlet/images/reference.py",
     "swarmlet/images/manifest.py",
     "swarmlet/images/document.py",

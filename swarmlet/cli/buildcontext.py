@@ -16,6 +16,7 @@ from typing import IO
 
 from swarmlet.build.patterns import BadPattern, Ignored, ignore_files, read_ignore_file
 from swarmlet.cli.app import Failure
+from swarmlet.files.tarheads import encode_head
 
 PIECE_BYTES = 256 * 1024
 #: Of a tar, compressed or not, as the daemon tells it from a Dockerfile.
@@ -122,18 +123,14 @@ def _entry(
                 links[key] = path
                 entry.size = found.st_size
                 with open(place, "rb", buffering=0) as file:
-                    yield _head(entry)
+                    yield encode_head(entry)
                     yield from _content(file, found.st_size)
                 return
         else:
             return  # sockets, pipes and devices are no source
     except OSError as exc:
         raise Failure(f"{place}: {exc.strerror}; name it in .dockerignore") from None
-    yield _head(entry)
-
-
-def _head(entry: tarfile.TarInfo) -> bytes:
-    return entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
+    yield encode_head(entry)
 
 
 def _content(file: IO[bytes], size: int) -> Iterator[bytes]:

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY
+from swarmlet.files.tarheads import encode_head
 from swarmlet.images.placing import OPAQUE_XATTRS, keeps_xattr
 from swarmlet.images.tarstream import DEPTH_MAX
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
@@ -178,7 +179,7 @@ class TarOut:
             entry.pax_headers = _xattrs(file, self.owners, self.keeps)
         if self.latest is not None:
             entry.mtime = min(entry.mtime, self.latest)
-        self.write(entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape"))
+        self.write(encode_head(entry))
 
 
 def open_entry(folder: int, name: str, flags: int) -> int | None:

@@ -23,6 +23,7 @@ from typing import Any
 from swarmlet.build.copying import LINKS_MAX
 from swarmlet.build.errors import BuildError
 from swarmlet.build.kit.protocol import session
+from swarmlet.files.tarheads import encode_head
 from swarmlet.grpc.connection import Call, Connection
 
 DIFF_COPY = "/moby.filesync.v1.FileSync/DiffCopy"
@@ -203,4 +204,4 @@ def _head(file: Any) -> bytes:
         entry.type, entry.linkname = tarfile.LNKTYPE, file.linkname
     else:
         entry.size = file.size
-    return entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
+    return encode_head(entry)
