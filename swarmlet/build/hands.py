@@ -17,11 +17,15 @@ import trio
 from swarmlet import VERSION
 from swarmlet.build import work
 from swarmlet.build.process import HEAD, SERIAL
+from swarmlet.files.heap import moving_files
+from swarmlet.images.files import open_pipe
 
 T = TypeVar("T")
 
 #: Seconds that a process waits for the next build. It takes about 20 MB meanwhile.
 SPARE_SECONDS = 120.0
+#: Of a context, on its way to the process.
+PIPE_BYTES = 512 * 1024
 
 #: Of what is loaded nothing is garbage, and to look for some takes a tenth of the time.
 _BOOTSTRAP = """
@@ -80,7 +84,7 @@ class Hands:
 
     async def receive(self, context: AsyncIterable[bytes], folder: str) -> None:
         """Unpack the tar *context* into *folder* as it comes: no more than a pipe of it is here."""
-        reader, writer = os.pipe2(os.O_CLOEXEC)
+        reader, writer = open_pipe(PIPE_BYTES)
         async with trio.lowlevel.FdStream(writer) as pipe, trio.open_nursery() as nursery:
             with suppress(OSError):  # the process has ended, which the call says
                 socket.send_fds(self._door, [b"."], [reader])
@@ -88,7 +92,7 @@ class Hands:
 
             async def feed() -> None:
                 async with pipe:
-                    with suppress(trio.BrokenResourceError):  # the process says why
+                    with moving_files(), suppress(trio.BrokenResourceError):  # the process says why
                         async for piece in context:
                             await pipe.send_all(piece)
 

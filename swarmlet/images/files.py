@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import os
+from contextlib import suppress
 from pathlib import Path
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -11,6 +13,14 @@ _libc = ctypes.CDLL(None, use_errno=True)
 SYNC_FILE_RANGE_WRITE = 2
 #: Bytes of a large file after which start_writing() is worth a call.
 WRITE_BYTES = 8 * 1024 * 1024
+
+
+def open_pipe(size: int) -> tuple[int, int]:
+    """Return the ends of a pipe for *size* bytes, as os.pipe() does. It waits for no disk."""
+    reader, writer = os.pipe()
+    with suppress(OSError):  # the usual 64 KiB only cost more switches between the two sides
+        fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, size)
+    return reader, writer
 
 
 def sync_file_system(path: Path) -> None:

@@ -5,15 +5,13 @@ Sync: call it in a worker thread.
 
 from __future__ import annotations
 
-import fcntl
-import os
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from typing import BinaryIO
 
 from swarmlet.images.blobs import BLOCK_BYTES, Blobs
 from swarmlet.images.errors import DigestMismatch
+from swarmlet.images.files import open_pipe
 from swarmlet.images.reference import Digest
 
 #: Seconds between two looks at whether more has come.
@@ -65,11 +63,9 @@ class Pipe:
     """
 
     def __init__(self, size: int) -> None:
-        out, into = os.pipe()
+        out, into = open_pipe(BLOCK_BYTES)
         self.out = open(out, "rb", buffering=0)  # noqa: SIM115
         self.into = open(into, "wb", buffering=0)  # noqa: SIM115
-        with suppress(OSError):  # the usual 64 KiB only cost more switches between the threads
-            fcntl.fcntl(into, fcntl.F_SETPIPE_SZ, BLOCK_BYTES)
         self._size = size
         self.offset = 0
 

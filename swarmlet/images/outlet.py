@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Generator, Sequence
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 
+from swarmlet.files.heap import moving_files
 from swarmlet.images.archive import Saved, rechunk, save_archive
 from swarmlet.images.blobs import Blobs, holding
 from swarmlet.images.errors import BlobNotFound
@@ -40,7 +41,8 @@ class Outlet:
     async def _stream(self, blocks: Generator[bytes, None, None]) -> AsyncGenerator[bytes, None]:
         """Take *blocks*, which read the disk, one by one in a thread."""
         try:
-            while block := await self.workers.run(partial(next, blocks, b"")):
-                yield block
+            with moving_files():
+                while block := await self.workers.run(partial(next, blocks, b"")):
+                    yield block
         finally:
             blocks.close()

@@ -33,6 +33,7 @@ from typing import Protocol, TypeAlias, TypeVar
 
 import trio
 
+from swarmlet.files.heap import moving_files
 from swarmlet.images.blobs import BLOCK_BYTES, Blobs, BlobWriter
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import BlobNotFound, DigestMismatch, ImageError, NoSpace
@@ -165,7 +166,11 @@ class Workers:
         A stream that can be closed is closed, also when not all of it was read.
         """
         pulse = trio.from_thread.check_cancelled
-        run = partial(trio.to_thread.run_sync, limiter=self._reading)
+
+        async def run(work: Callable[[], T]) -> T:
+            with moving_files():
+                return await trio.to_thread.run_sync(work, limiter=self._reading)
+
         if not isinstance(tar, Path):
             try:
                 return await run(partial(function, Feed(tar), pulse))
@@ -382,7 +387,8 @@ class Fetcher:
                 await self._workers.run(partial(writer.write, block))
                 self.arrivals.note(digest, writer.offset)
 
-        await for_each((receive, write), lambda work: work(), at_once=2)
+        with moving_files():
+            await for_each((receive, write), lambda work: work(), at_once=2)
         if failures:
             raise failures[0]
 

@@ -32,3 +32,33 @@ def test_a_worker_threads_large_blocks_go_back_to_the_kernel() -> None:
         [sys.executable, "-c", WORKER], capture_output=True, text=True, timeout=60, check=True
     )
     assert int(run.stdout) < 1 << 20  # 8 MiB stay without it, and a few pages with it
+
+
+#: Pieces of a stream are freed while two streams are under way, then one, then none.
+STREAMS = """
+from swarmlet.daemon import malloc
+from swarmlet.files.heap import moving_files
+
+def kept():
+    pieces = [b"x" * (1 << 20) for _ in range(3)]
+    del pieces
+    return resident() - before
+
+def resident():
+    return int(open("/proc/self/statm").read().split()[1]) * 4096
+
+malloc.keep_little()
+before = resident()
+with moving_files():
+    with moving_files():
+        print(kept())
+    print(kept())
+print(resident() - before, kept())
+"""
+
+
+def test_pieces_are_kept_while_files_are_moved_and_no_longer() -> None:
+    run = subprocess.run(
+        [sys.executable, "-c", STREAMS], capture_output=True, text=True, timeout=60, check=True
+    )
+    assert [int(size) > 1 << 20 for size in run.stdout.split()] == [True, True, False, False]

@@ -10,12 +10,10 @@ Imported when the first of these calls comes: most daemons never need it.
 from __future__ import annotations
 
 import errno
-import fcntl
 import json
 import os
 import stat
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -42,6 +40,8 @@ from swarmlet.agent.standalone.tarout import TarOut, Write, unread_in, volume_ke
 from swarmlet.agent.standalone.users import find_user
 from swarmlet.agent.standalone.volumefill import COPYING, make_copy, move_in, settle
 from swarmlet.files.durable import sync_folder
+from swarmlet.files.heap import moving_files
+from swarmlet.images.files import open_pipe
 from swarmlet.quickclass import dataclass
 
 T = TypeVar("T")
@@ -249,7 +249,7 @@ async def send_volume(data: Path, send: Send) -> None:
 
 async def _send(view: View, work: Callable[[int, Write], None], send: Send) -> None:
     """Have *work* write into a pipe in a thread, and send on what comes out of it."""
-    reader, writer = _pipe()
+    reader, writer = open_pipe(PIPE_BYTES)
     failures: list[Exception] = []
 
     def write() -> None:
@@ -272,17 +272,11 @@ async def _send(view: View, work: Callable[[int, Write], None], send: Send) -> N
         raise failures[0]
 
 
-def _pipe() -> tuple[int, int]:
-    reader, writer = os.pipe2(os.O_CLOEXEC)
-    with suppress(OSError):  # the usual size is only slower
-        fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
-    return reader, writer
-
-
 async def _use_end(end: int, work: Callable[[], None]) -> None:
     """Do *work* at this *end* of a pipe in a thread, and close it, also if no thread was free."""
     try:
-        await trio.to_thread.run_sync(work, limiter=_limiter)
+        with moving_files():
+            await trio.to_thread.run_sync(work, limiter=_limiter)
     finally:
         os.close(end)
 
@@ -347,7 +341,7 @@ async def _receive(
     work: Callable[[Callable[[int], bytes]], None], receive: Callable[[], Awaitable[bytes]]
 ) -> None:
     """Have *work* read from a pipe in a thread, and put into it what *receive* gives."""
-    reader, writer = _pipe()
+    reader, writer = open_pipe(PIPE_BYTES)
     failures: list[Exception] = []
 
     def read() -> None:

@@ -15,6 +15,7 @@ import trio
 from swarmlet.agent.standalone.changes import RUNTIME_PLACES
 from swarmlet.agent.standalone.layerfile import store_layer
 from swarmlet.agent.standalone.rootfs import Stored, has_runtimes_mtab
+from swarmlet.files.heap import moving_files
 from swarmlet.images.changes import apply_changes
 from swarmlet.images.config import History, ImageConfig
 from swarmlet.images.reference import Digest, Reference
@@ -49,7 +50,9 @@ async def commit(
             hold(blob.digest)
         file = images.new_layer()
         left_out = (*RUNTIME_PLACES, MTAB) if has_runtimes_mtab(disk.upper) else RUNTIME_PLACES
-        layer, diff_id = await run_stoppable(partial(store_layer, disk, file, left_out=left_out))
+        store = partial(store_layer, disk, file, left_out=left_out)
+        with moving_files():
+            layer, diff_id = await run_stoppable(store)
         hold(layer.digest)
         await images.take_layer(file, layer.digest)
         moment = datetime.now(UTC).isoformat().replace("+00:00", "Z")
