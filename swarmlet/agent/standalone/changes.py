@@ -57,12 +57,11 @@ def changes_of(disk: Stored) -> list[Changed]:
     lower = [Path(layer) for layer in reversed(disk.layers)]
     folder = os.open(disk.upper, READ_DIRECTORY)
     try:
-        found = list(islice(_changes(folder, "", lower, 0, _mark_of(disk)), CHANGES_MAX))
+        found = islice(_changes(folder, "", lower, 0, _mark_of(disk)), CHANGES_MAX)
+        # While they are found: a pass of its own would keep Python's lock from the daemon's loop.
+        return list(_without_runtimes(found, has_runtimes_mtab(disk.upper)))
     finally:
         os.close(folder)
-    if has_runtimes_mtab(disk.upper):
-        found = [change for change in found if change.path != MTAB]
-    return _without_idle_folders(found)
 
 
 def _changes(
@@ -75,7 +74,7 @@ def _changes(
             entry = os.stat(name, dir_fd=folder, follow_symlinks=False)
         except FileNotFoundError:
             continue
-        before = find_below(lower, tuple(map(os.fsencode, below[1:].split("/"))))
+        before = find_below(lower, tuple(os.fsencode(below[1:]).split(b"/")))
         if is_whiteout(entry):
             if before is not None:
                 yield Changed(below, Change.DELETED)
@@ -90,20 +89,28 @@ def _changes(
             try:
                 if before is not None and _is_opaque(inner, mark):
                     yield from _hidden(lower, inner, below)
-                yield from _changes(inner, below, lower, depth + 1, mark)
+                # Below a folder that the image lacks there is nothing to look for in its layers.
+                layers = lower if before is not None else ()
+                yield from _changes(inner, below, layers, depth + 1, mark)
             finally:
                 os.close(inner)
 
 
-def _without_idle_folders(found: list[Changed]) -> list[Changed]:
-    """Leave out runtime places that only exist, and folders that changed for their sake alone."""
-    kept = [c for c in found if not (c.change is Change.MODIFIED and c.path in RUNTIME_PLACES)]
-    paths = {change.path for change in kept}
-    return [
-        change
-        for change in kept
-        if change.path != "/etc" or any(path.startswith("/etc/") for path in paths)
-    ]
+def _without_runtimes(found: Iterator[Changed], has_mtab: bool) -> Iterator[Changed]:
+    """Leave out runtime places that only exist, and /etc if it changed for their sake alone."""
+    etc = None
+    for change in found:
+        if change.change is Change.MODIFIED and change.path in RUNTIME_PLACES:
+            continue
+        if has_mtab and change.path == MTAB:
+            continue
+        if change.path == "/etc":
+            etc = change
+            continue
+        if etc is not None and change.path.startswith("/etc/"):
+            yield etc
+            etc = None
+        yield change
 
 
 def _hidden(lower: Sequence[Path], folder: int, path: str) -> list[Changed]:

@@ -35,7 +35,7 @@ REQUEST_HEADER = "swarmlet-request"
 #: A body that is read into memory: the largest spec is far below.
 JSON_BYTES_MAX = 4 << 20
 #: Of a list, written before other work has its turn: some milliseconds.
-LIST_BYTES_AT_ONCE = 64 * 1024
+LIST_BYTES_AT_ONCE, LIST_DOCUMENTS_AT_ONCE = 64 * 1024, 200
 #: `docker save` has one for each image.
 QUERY_FIELDS_MAX = 1100
 #: The longest text of a refusal.
@@ -356,7 +356,7 @@ async def json_list_response(documents: Iterable[Any]) -> Response:
     for number, document in enumerate(documents):
         parts.append((b"," if number else b"") + encode(document).encode())
         written += len(parts[-1])
-        if written >= LIST_BYTES_AT_ONCE:
+        if written >= LIST_BYTES_AT_ONCE or (number + 1) % LIST_DOCUMENTS_AT_ONCE == 0:
             written = 0
             await trio.lowlevel.checkpoint()
     return Response(200, b"".join([*parts, b"]\n"]), (("Content-Type", "application/json"),))

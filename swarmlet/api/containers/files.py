@@ -24,6 +24,7 @@ from swarmlet.api.calls.exchange import (
     Response,
     Send,
     Streamed,
+    json_list_response,
     json_response,
 )
 from swarmlet.api.calls.rights import Right
@@ -132,7 +133,9 @@ async def list_changes(call: Call) -> Answer:
 
     async with _files(call, find_container(call.node, call.params["id"])) as subject:
         changes = await archives.read_changes(subject)
-    return json_response([{"Path": c.path, "Kind": int(c.change)} for c in changes] or None)
+    if not changes:
+        return json_response(None)
+    return await json_list_response({"Path": c.path, "Kind": int(c.change)} for c in changes)
 
 
 async def commit_container(call: Call) -> Answer:

@@ -1,0 +1,43 @@
+"""`diff` of writable layers that are made by hand; test_one_truth.py has those of the kernel."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from swarmlet.agent.standalone import changes
+from swarmlet.agent.standalone.rootfs import Stored
+from swarmlet.images.placing import find_below
+from swarmlet.runtime.rootfs import MOUNTS, MTAB
+
+
+def disk_with(folder: Path, *files: str) -> Stored:
+    """A container that has run, and written *files*."""
+    for path in ("image/etc/hosts", "upper/etc/hosts", *(f"upper/{file}" for file in files)):
+        (folder / path).parent.mkdir(parents=True, exist_ok=True)
+        (folder / path).touch()
+    os.symlink(MOUNTS, f"{folder}/upper{MTAB}")
+    return Stored(layers=(f"{folder}/image",), upper=f"{folder}/upper", place="")
+
+
+@pytest.mark.parametrize(
+    ("files", "listed"),
+    [(["etc.d"], ["/etc.d"]), (["etc/x", "etc/y"], ["/etc", "/etc/x", "/etc/y"])],
+)
+def test_etc_is_listed_only_for_what_the_container_wrote_there(
+    tmp_path: Path, files: list[str], listed: list[str]
+) -> None:
+    assert [one.path for one in changes.changes_of(disk_with(tmp_path, *files))] == listed
+
+
+def test_no_layer_is_searched_for_what_is_in_a_new_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(changes, "find_below", find := Mock(side_effect=find_below))
+    found = changes.changes_of(disk_with(tmp_path, "new/a/b"))
+    assert [one.change for one in found] == [changes.Change.ADDED] * 3
+    searched = [call.args[1] for call in find.call_args_list if call.args[0]]
+    assert [path for path in searched if path[0] == b"new"] == [(b"new",)]
