@@ -19,6 +19,7 @@ import trio.testing
 
 from swarmlet.api.calls import clients, http
 from swarmlet.api.calls.exchange import (
+    LIST_DOCUMENTS_AT_ONCE,
     QUERY_FIELDS_MAX,
     Answer,
     ApiError,
@@ -30,6 +31,7 @@ from swarmlet.api.calls.exchange import (
     Send,
     Streamed,
     Upgraded,
+    json_list_response,
 )
 from swarmlet.api.calls.http import serve_stream, split_version
 from swarmlet.api.calls.listening import serve_tcp, serve_unix
@@ -103,6 +105,28 @@ async def test_head_sends_the_length_and_no_body(nursery: trio.Nursery) -> None:
     text = await wire.read_until(b"GET /a 0")
     assert text.count(b"/a") == 1
     assert b"Content-Length: 9" in text
+
+
+async def test_chunks_that_came_together_are_one_piece_but_not_without_a_bound(
+    nursery: trio.Nursery,
+) -> None:
+    async def pieces(request: Request) -> Answer:
+        return Response(200, b"|".join([piece async for piece in request.body.pieces()]) + b".")
+
+    wire, most = Wire(nursery, pieces), http.CHUNKS_AT_ONCE
+    head = b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+    await wire.send(head + b"1\r\na\r\n" * (most + 2) + b"0\r\n\r\n")
+    assert (await wire.read_until(b"a.")).endswith(b"\r\n" + b"a" * most + b"|aa.")
+    await wire.send(head + b"1\r\nb\r\n")  # what is there does not wait for more
+    await trio.testing.wait_all_tasks_blocked()
+    await wire.send(b"1\r\nc\r\n0\r\n\r\n")
+    assert (await wire.read_until(b"c.")).endswith(b"\r\nb|c.")
+
+
+async def test_a_long_list_of_small_documents_lets_others_have_turns() -> None:
+    with trio.testing.assert_checkpoints():
+        answer = await json_list_response([1] * LIST_DOCUMENTS_AT_ONCE)
+    assert answer.body.count(b"1") == LIST_DOCUMENTS_AT_ONCE
 
 
 async def test_chunked_body_and_100_continue(nursery: trio.Nursery) -> None:

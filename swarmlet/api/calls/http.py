@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import fcntl
 import logging
+import socket
 import sys
 import termios
 from collections.abc import Awaitable, Callable, Iterator
@@ -62,6 +63,10 @@ DRAIN_BYTES_MAX = 64 * 1024
 #: Requests that may wait in the buffer while an answer is streamed.
 PIPELINED_BYTES_MAX = 64 * 1024
 RECEIVE_BYTES = 64 * 1024
+#: The same for a body at a Unix socket, whose clients are few and send archives: all that it holds.
+LOCAL_BODY_BYTES = 256 * 1024
+#: Chunks of a body that are given on as one piece. Docker's client sends 32 KiB in each.
+CHUNKS_AT_ONCE = 64
 #: For the client to read the head of an answer that becomes a bare stream.
 HEAD_READ_SECONDS = 1.0
 #: For a client to see the end of a raw stream, and to stop sending.
@@ -130,6 +135,8 @@ class _Connection:
         self._body_is_late = False
         self._wants_body = True  # an answer to HEAD has none
         self._body_ended = trio.Event()
+        is_local = isinstance(stream, trio.SocketStream) and stream.socket.family == socket.AF_UNIX
+        self._body_bytes = LOCAL_BODY_BYTES if is_local else RECEIVE_BYTES
 
     async def serve(self) -> None:
         while True:
@@ -213,19 +220,15 @@ class _Connection:
             return b""
         try:
             with trio.fail_after(BODY_SECONDS):
-                while True:
-                    event = self._wire.next_event()
-                    if event is h11.NEED_DATA:
-                        await self._invite_body()
-                        data = await self._stream.receive_some(RECEIVE_BYTES)
-                        self._wire.receive_data(bytes(data))
-                    elif isinstance(event, h11.Data):
-                        if event.data:
-                            return bytes(event.data)
-                    else:
+                while not (piece := await self._body_at_hand()):
+                    if self._wire.their_state is not h11.SEND_BODY:
                         self._body_ended.set()
                         await trio.lowlevel.checkpoint()
-                        return b""
+                        break
+                    await self._invite_body()
+                    data = await self._stream.receive_some(self._body_bytes)
+                    self._wire.receive_data(bytes(data))
+                return piece
         except h11.RemoteProtocolError as exc:
             raise ApiError(exc.error_status_hint, f"broken request: {exc}") from None
         except trio.TooSlowError:
@@ -233,6 +236,18 @@ class _Connection:
             raise ApiError(408, "the body of the request took too long to arrive") from None
         except trio.BrokenResourceError:
             raise ApiError(400, "broken request: the client left before its end") from None
+
+    async def _body_at_hand(self) -> bytes:
+        """What has come of the body, in one piece: each costs its reader a turn of the loop."""
+        chunks: list[bytes] = []
+        while len(chunks) < CHUNKS_AT_ONCE:
+            event = self._wire.next_event()
+            if not isinstance(event, h11.Data):
+                break
+            chunks.append(event.data)
+        else:  # one receive may have brought thousands of tiny ones
+            await trio.lowlevel.cancel_shielded_checkpoint()
+        return b"".join(chunks)
 
     async def _invite_body(self) -> None:
         if self._wire.they_are_waiting_for_100_continue:
@@ -447,8 +462,8 @@ async def linger(stream: trio.abc.Stream) -> None:
             pass
 
 
-def _unread_bytes(socket: int) -> int:
-    return int.from_bytes(fcntl.ioctl(socket, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+def _unread_bytes(file: int) -> int:
+    return int.from_bytes(fcntl.ioctl(file, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
 
 
 def split_version(path: str) -> tuple[tuple[int, int], str]:
