@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import subprocess
+import threading
+import time
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -89,6 +93,39 @@ def test_a_removal_that_was_cut_off_is_done_again(
         except OSError as refusal:
             assert "the disk refuses" in str(refusal)  # noqa: PT017 (some calls end well)
     assert calls > 2
+
+
+@pytest.mark.parametrize("refuses", [False, True])
+def test_a_disk_that_is_slow_is_asked_for_several_files_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refuses: bool
+) -> None:
+    (tmp_path / "kept").mkdir()
+    (tmp_path / "kept/file").touch()
+    for folder in (tmp_path / "top" / name for name in "abcd"):
+        folder.mkdir(parents=True)
+        (folder / "link").symlink_to(tmp_path / "kept")
+        make_chain(folder, 2 * trees.DEPTH_MAX)
+        for number in range(20):
+            (folder / str(number)).touch()
+    unlink, caller, helped = os.unlink, threading.get_ident(), threading.Event()
+    names = itertools.count(1)
+
+    def unlink_slowly(name: str, *, dir_fd: int) -> None:
+        if threading.get_ident() != caller:
+            helped.set()
+        elif next(names) >= trees.LOOK_EVERY:
+            assert helped.wait(10)
+            if refuses:
+                raise OSError("the disk refuses")
+        unlink(name, dir_fd=dir_fd)
+
+    monkeypatch.setattr(trees, "LOOK_EVERY", 5)
+    monkeypatch.setattr(time, "thread_time", lambda: 0.0)  # all of its time is waiting
+    monkeypatch.setattr(os, "unlink", unlink_slowly)
+    with pytest.raises(OSError, match="refuses") if refuses else nullcontext():
+        remove_tree(tmp_path / "top")
+    assert (tmp_path / "top").exists() == refuses
+    assert os.listdir(tmp_path / "kept") == ["file"]
 
 
 def test_removed_folders_are_closed_beside_the_caller(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ import _thread
 import errno
 import itertools
 import os
+import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -23,6 +24,9 @@ KEPT_MAX = 16
 #: Removed folders that are still open, and how many may be: then callers wait for the disk.
 late: list[int] = []
 LATE_MAX = 100
+#: Threads that unlink beside a removal which waits for the disk, and the names after which it looks
+#: whether it does.
+HELPERS, LOOK_EVERY = 3, 256
 #: Held while a thread closes them.
 closing = _thread.allocate_lock()
 
@@ -40,7 +44,8 @@ def remove_tree(path: str | os.PathLike[str]) -> None:
     Some file systems (ext4 with "discard" and no journal) wait for the disk, a millisecond or ten
     for each folder, when they give back its blocks: for one that no process has open rmdir(2) does
     so, and locks the parent meanwhile. So all are open until they are removed, and a thread closes
-    them.
+    them. They wait as long for each file: then more threads unlink files, since a disk serves
+    several at once.
 
     Raises OSError: a second call goes on with what this one left.
     """
@@ -51,11 +56,12 @@ def remove_tree(path: str | os.PathLike[str]) -> None:
     # A name that neither an earlier call that was cut off nor a container can have taken.
     token = os.urandom(8).hex()
     names = (f".removing-{token}-{serial}" for serial in itertools.count())
-    removed = [top]
+    removed, helpers = [top], _Helpers(top)
     try:
         while not _is_removed(path):
-            _empty(top, top, names, removed, depth=1)
+            _empty(top, top, names, removed, helpers, depth=1)
     finally:
+        helpers.end()
         _let_go(removed)
 
 
@@ -82,9 +88,18 @@ def _is_removed(path: str | os.PathLike[str], folder: int | None = None) -> bool
     return True
 
 
-def _empty(folder: int, top: int, names: Iterator[str], removed: list[int], *, depth: int) -> None:
+def _empty(
+    folder: int,
+    top: int,
+    names: Iterator[str],
+    removed: list[int],
+    helpers: _Helpers,
+    *,
+    depth: int,
+) -> None:
     """Remove all that is in *folder*; of what lies too deep make folders of *top*."""
     for name in os.listdir(folder):
+        helpers.call_if_slow()
         try:
             os.unlink(name, dir_fd=folder)
             continue
@@ -97,13 +112,76 @@ def _empty(folder: int, top: int, names: Iterator[str], removed: list[int], *, d
             continue
         inner = os.open(name, FOLDER, dir_fd=folder)
         try:
-            _empty(inner, top, names, removed, depth=depth + 1)
+            _empty(inner, top, names, removed, helpers, depth=depth + 1)
             _is_removed(name, folder)  # if not, neither is top, and it is its turn again
         finally:
             if len(removed) < KEPT_MAX:
                 removed.append(inner)
             else:
                 os.close(inner)
+
+
+class _Helpers:
+    """Threads that unlink files below *top*. Folders and failures are left to the removal itself.
+
+    They begin only if that mostly waits: else they would just take turns at Python's lock.
+    """
+
+    def __init__(self, top: int) -> None:
+        self._top = top
+        self._names = 0
+        self._began, self._worked = time.monotonic(), time.thread_time()
+        self._running: list[_thread.LockType] = []
+        self._is_over = False
+
+    def call_if_slow(self) -> None:
+        self._names += 1
+        if self._names % LOOK_EVERY or self._running:
+            return
+        if time.monotonic() - self._began < 2 * (time.thread_time() - self._worked):
+            return
+        for number in range(1, HELPERS + 1):
+            running = _thread.allocate_lock()
+            running.acquire()
+            try:
+                _thread.start_new_thread(self._help, (number, running))
+            except RuntimeError:  # there can be no more threads
+                return
+            self._running.append(running)
+
+    def end(self) -> None:
+        self._is_over = True
+        for running in self._running:
+            running.acquire()
+
+    def _help(self, number: int, running: _thread.LockType) -> None:
+        try:
+            self._unlink_in(self._top, ".", number, depth=1)
+        finally:
+            running.release()
+
+    def _unlink_in(self, parent: int, name: str, number: int, *, depth: int) -> None:
+        try:
+            folder = os.open(name, FOLDER, dir_fd=parent)
+        except OSError:
+            return
+        try:
+            found = os.listdir(folder)
+            first = len(found) * number // (HELPERS + 1)  # each begins at another place
+            for inner in found[first:] + found[:first]:
+                if self._is_over:
+                    return
+                try:
+                    os.unlink(inner, dir_fd=folder)
+                except IsADirectoryError:
+                    if depth < DEPTH_MAX:
+                        self._unlink_in(folder, inner, number, depth=depth + 1)
+                except FileNotFoundError:
+                    pass
+        except OSError:
+            pass
+        finally:
+            os.close(folder)
 
 
 def _let_go(folders: list[int]) -> None:
