@@ -236,8 +236,10 @@ class HttpClient:
 
     async def _secure(self, stream: trio.abc.Stream, origin: Origin) -> trio.abc.Stream:
         try:
+            # To read the host's CAs takes a tenth of a second.
+            context = await trio.to_thread.run_sync(self._tls, origin)
             secured = trio.SSLStream(
-                stream, self._tls(origin), server_hostname=origin.host, https_compatible=True
+                stream, context, server_hostname=origin.host, https_compatible=True
             )
             await secured.do_handshake()
         except BaseException:

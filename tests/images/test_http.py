@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+import threading
 from contextlib import aclosing, nullcontext
 from functools import partial
 from unittest.mock import AsyncMock, Mock
@@ -48,6 +49,25 @@ async def test_a_failure_has_its_reason(
             async with client.request("GET", url, {}):
                 pass
         nursery.cancel_scope.cancel()
+
+
+async def test_the_loop_does_not_wait_while_certificates_are_read(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
+) -> None:
+    def read_certificates(_: object) -> ssl.SSLContext:
+        raise RegistryError(f"in the loop: {threading.get_ident() == loop}")
+
+    async def serve(_: trio.SocketStream) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setenv("NO_PROXY", "*")
+    loop = threading.get_ident()
+    (listener,) = await nursery.start(partial(trio.serve_tcp, host="127.0.0.1"), serve, 0)
+    url = f"https://127.0.0.1:{listener.socket.getsockname()[1]}/"
+    async with aclosing(HttpClient(read_certificates, advice="")) as client:
+        with pytest.raises(RegistryError, match="in the loop: False"):
+            async with client.request("GET", url, {}):
+                pass
 
 
 def test_hits_that_are_nested_without_end() -> None:
