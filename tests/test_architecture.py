@@ -36,6 +36,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "swarmlet.fields",
         "swarmlet.files",
         "swarmlet.h11stream",
+        "swarmlet.streams",
         "swarmlet.waiting",
     },
     "swarmlet.model": {"swarmlet.fields"},

@@ -26,6 +26,7 @@ from swarmlet.images.proxies import Proxy, find_proxy
 from swarmlet.images.transfer import Take, wait_for_file
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
+from swarmlet.streams.tls import TlsStream
 from swarmlet.waiting import leaf_of
 
 #: Seconds for a connection with its TLS handshake, and for each next piece of an answer.
@@ -122,6 +123,20 @@ class Upload:
     opened: Callable[[], AbstractAsyncContextManager[AsyncIterator[bytes]]]
 
 
+class _Https(TlsStream):
+    """Not trio.SSLStream, which gives one record for each turn of the loop."""
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        try:
+            return await super().receive_some(max_bytes)
+        except trio.BrokenResourceError as error:
+            # Servers close without TLS's farewell, and HTTP knows itself where a body ends.
+            cause = error.__cause__
+            if isinstance(cause, ssl.SSLEOFError) or "UNEXPECTED_EOF" in str(cause):
+                return b""
+            raise
+
+
 class _Connection(ClientStream):
     """*proxy* passes on each request; one that only passes on bytes is not named here."""
 
@@ -213,11 +228,12 @@ class HttpClient:
         try:
             with trio.fail_after(self._connect_timeout):
                 at = proxy or origin
-                stream: trio.abc.Stream = await trio.open_tcp_stream(at.host, at.port)
+                plain = await trio.open_tcp_stream(at.host, at.port)
+                stream: trio.abc.Stream = plain
                 if origin.scheme == "https":
                     if proxy:
                         await _tunnel(stream, proxy, origin)
-                    stream = await self._secure(stream, origin)
+                    stream = await self._secure(plain, origin)
         except (*FAULTS, trio.TooSlowError, UnicodeError) as error:
             if isinstance(error.__cause__, ssl.SSLCertVerificationError):
                 raise RegistryError(
@@ -234,13 +250,11 @@ class HttpClient:
             ) from error
         return _Connection(origin, stream, proxy if origin.scheme == "http" else None)
 
-    async def _secure(self, stream: trio.abc.Stream, origin: Origin) -> trio.abc.Stream:
+    async def _secure(self, stream: trio.SocketStream, origin: Origin) -> trio.abc.Stream:
         try:
             # To read the host's CAs takes a tenth of a second.
             context = await trio.to_thread.run_sync(self._tls, origin)
-            secured = trio.SSLStream(
-                stream, context, server_hostname=origin.host, https_compatible=True
-            )
+            secured = _Https(stream, context, server_hostname=origin.host)
             await secured.do_handshake()
         except BaseException:
             await trio.aclose_forcefully(stream)

@@ -40,13 +40,14 @@ class TlsStream(trio.abc.HalfCloseableStream):
         context: ssl.SSLContext,
         *,
         server_side: bool = False,
+        server_hostname: str | None = None,
     ) -> None:
         self.transport_stream = transport_stream
         self._socket = transport_stream.socket
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         # Up to 3.11.4 Python sets this, and a connection that is cut looks like one that has ended.
         context.options &= ~getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", ssl.Options(0))
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side, server_hostname)
         self._ended = False  # the peer's farewell was read: nothing more comes
         self._unsent = bytearray()  # encrypted, and not yet with the kernel
         self._unread = b""  # decrypted, and not yet received
@@ -171,9 +172,11 @@ class TlsStream(trio.abc.HalfCloseableStream):
             elif not waited:
                 await trio.lowlevel.checkpoint_if_cancelled()
             try:
-                data = self._decrypt(size)
-                if self._outgoing.pending:
-                    self._push()  # an answer to a new key of the peer's
+                try:
+                    data = self._decrypt(size)
+                finally:
+                    if self._outgoing.pending:
+                        self._push()  # an answer to a new key, for which the peer may wait
             except ssl.SSLWantReadError:
                 await self._fill()
                 waited = True

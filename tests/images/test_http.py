@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import ssl
 import threading
-from contextlib import aclosing, nullcontext
+from contextlib import aclosing, nullcontext, suppress
 from functools import partial
+from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
+from swarmlet.files.keys import default_context
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.http import HttpClient
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.registry import Registry
 from swarmlet.images.searching import read_hits_untrusted
+from swarmlet.streams.tls import RECORD_BYTES
+from tests.images.registries import make_certificate
 
 REDIRECT = b"HTTP/1.1 302 Go\r\nLocation: %s\r\nContent-Length: 0\r\n\r\n"
 #: RFC 8446, section 6: the fatal alert unrecognized_name.
@@ -68,6 +72,45 @@ async def test_the_loop_does_not_wait_while_certificates_are_read(
         with pytest.raises(RegistryError, match="in the loop: False"):
             async with client.request("GET", url, {}):
                 pass
+
+
+@pytest.mark.parametrize(
+    ("name", "header", "refusal"),
+    [
+        ("127.0.0.1", b"Content-Length: 40000", ""),
+        ("127.0.0.1", b"Connection: close", ""),
+        ("127.0.0.1", b"Content-Length: 40001", "broke off"),
+        (
+            "127.0.0.9",
+            b"Content-Length: 40000",
+            "does not hold: IP address mismatch",
+        ),
+    ],
+    ids=["with a length", "without", "cut off", "another name"],
+)
+async def test_records_of_tls_come_together_from_a_server_that_closes_without_a_farewell(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, header: bytes, refusal: str
+) -> None:
+    made, theirs = make_certificate(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    theirs.load_cert_chain(made.certificate, made.key)
+
+    async def serve(plain: trio.SocketStream) -> None:
+        stream = trio.SSLStream(plain, theirs, server_side=True)
+        with suppress(trio.BrokenResourceError):
+            await stream.receive_some()
+            await stream.send_all(b"HTTP/1.1 200 OK\r\n%b\r\n\r\n%b" % (header, bytes(40_000)))
+
+    monkeypatch.setenv("NO_PROXY", "*")
+    client = HttpClient(lambda _: default_context(str(made.certificate)), advice="")
+    async with aclosing(client), trio.open_nursery() as nursery:
+        (listener,) = await nursery.start(partial(trio.serve_tcp, host=name), serve, 0)
+        url = f"https://{name}:{listener.socket.getsockname()[1]}/"
+        with pytest.raises(RegistryError, match=refusal) if refusal else nullcontext():
+            async with client.request("GET", url, {}) as response:
+                sizes = [len(chunk) async for chunk in response.chunks]
+            assert sum(sizes) == 40_000
+            assert max(sizes) > RECORD_BYTES
+        nursery.cancel_scope.cancel()
 
 
 def test_hits_that_are_nested_without_end() -> None:

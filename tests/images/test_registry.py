@@ -9,6 +9,7 @@ import random
 import shutil
 import subprocess
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
@@ -373,7 +374,8 @@ async def ask_what_says(answer: bytes, store: ImageStore) -> str:
         async def serve(client: trio.SocketStream) -> None:
             async with client:
                 await client.receive_some()
-                await client.send_all(answer)
+                with suppress(trio.BrokenResourceError):  # the client has heard enough
+                    await client.send_all(answer)
 
         (listener,) = await nursery.start(partial(trio.serve_tcp, host="127.0.0.1"), serve, 0)
         port = listener.socket.getsockname()[1]
