@@ -142,6 +142,14 @@ class Container:
         self.master, self.console = master, keep_open(master)
         self.pumps["stdout"] = Pump(poller, os.dup(master), "stdout", self.log)
 
+    def discard(self, poller: Poller, stream: str, fd: int) -> None:
+        """Read an exec's output *fd* for nobody."""
+        if stream in self.pumps:
+            return
+        if self.console < 0 and self.status != EXITED and os.isatty(fd):
+            self.console = keep_open(fd)
+        self.pumps[stream] = Pump(poller, os.dup(fd), stream, None)
+
     def start(self, at: float) -> None:
         """Note that the command runs."""
         self.status, self.started_at = RUNNING, at

@@ -71,7 +71,7 @@ from swarmlet.runtime.cloning import PLAIN_CLONE, bear, make_namespace
 from swarmlet.runtime.compressing import Compressions
 from swarmlet.runtime.exits import Exits
 from swarmlet.runtime.pids import start_ticks
-from swarmlet.runtime.pump import Poller, Pump
+from swarmlet.runtime.pump import Poller
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -258,8 +258,7 @@ class Zygote:
     def _do_drain(self, request: dict[str, Any], fds: list[int], reply: Reply) -> None:
         container = self._find(request)
         for stream, fd in zip(("stdout", "stderr"), fds, strict=False):
-            if stream not in container.pumps:
-                container.pumps[stream] = Pump(self.poller, os.dup(fd), stream, None)
+            container.discard(self.poller, stream, fd)
         self._clients.answer(reply, {})
 
     def _do_adopt(self, request: dict[str, Any], fds: list[int], reply: Reply) -> None:

@@ -171,7 +171,10 @@ async def test_a_detached_exec_outlives_the_daemon(tmp_path: Path, terminal: boo
     (tmp_path / "api").mkdir()
     lab = Lab(tmp_path, make_layer(tmp_path / "layer"))
     # More than a pipe or a terminal holds.
-    script = "until [ -e /tmp/go ]; do sleep 0.05; done; seq 30000 && seq 30000 >&2 && >/tmp/done"
+    flood = "seq 30000 && seq 30000 >&2"
+    if terminal:  # which nobody has open for a while
+        flood = "exec <&- >&- 2>&-; sleep 0.2; seq 60000 >/dev/tty"
+    script = f"until [ -e /tmp/go ]; do sleep 0.05; done; {flood} && >/tmp/done"
     try:
         async with lab.supervisor() as supervisor, open_api(tmp_path / "api") as api:
             await supervisor.create("box", lab.spec("sleep", "1000"), start=True)
