@@ -197,7 +197,9 @@ async def test_buildx_builds_in_a_container_of_its_own() -> None:
             done = await b.host.run(str(BUILDX), *words, env={"HOME": str(folder)}, within=180)
             return done.stdout
 
-        driver = ("--driver", "docker-container", "--driver-opt", f"image={image},memory=1g")
+        # Its own choice is /docker/buildx, which would stay on the machine.
+        options = f"image={image},memory=1g,cgroup-parent=/{b.host.cgroup_parent}/buildx"
+        driver = ("--driver", "docker-container", "--driver-opt", options)
         await buildx("create", "--name", "own", "--use", *driver)
         await buildx("build", "--output", str(folder / "out"), str(context))
         assert (folder / "out/built").read_text() == "buildkitsandbox\n"

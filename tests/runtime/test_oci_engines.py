@@ -18,13 +18,18 @@ import pytest
 import trio
 
 from swarmlet.runtime.host import probe
-from tests.lab import eventually
+from tests.lab import eventually, kernel
 from tests.runtime.lab import make_layer
 
 pytestmark = pytest.mark.level5
 
+#: Of the containers: the engines would leave groups of their own on the machine.
+CGROUP = f"swl-engines-{os.getpid()}"
 #: podman raises limits to what only CAP_SYS_RESOURCE may have.
-LIMITS = ("--ulimit", "nofile=1024:20000", "--ulimit", "nproc=4096:4096", "--network", "none")
+LIMITS = (
+    *("--ulimit", "nofile=1024:20000", "--ulimit", "nproc=4096:4096"),
+    *("--network", "none", "--cgroup-parent", f"/{CGROUP}"),
+)
 CONTAINERD = """version = 2
 root = "{base}/root"
 state = "{base}/state"
@@ -125,6 +130,7 @@ def podman(base: Path, runtime: Path, image: Path) -> Iterator[Podman]:
     trio.run(eventually, lambda: not is_in_a_command_line(f"{base}/p/"))
     # Its storage is a mount on itself.
     subprocess.run(["umount", f"{base}/p/root/overlay"], check=False, capture_output=True)
+    trio.run(eventually, lambda: not kernel.remove_cgroups(CGROUP))
 
 
 def test_podman_runs_containers(podman: Podman) -> None:
@@ -227,7 +233,7 @@ def test_containerd_runs_containers(ctr: list[str], runtime: Path) -> None:
         return done.stdout
 
     image = "localhost/busy:1"
-    run = ("run", "--runc-binary", str(runtime))
+    run = ("run", "--runc-binary", str(runtime), "--cgroup", f"/{CGROUP}/ctr")
     once = (*ctr, *run, "--rm", image, f"once-{CONTAINER}")
     assert first_line(*once, "sh", "-c", "echo hello; read x; exit 5", code=5) == "hello\n"
     # Its own end must be a terminal, too.
@@ -237,6 +243,7 @@ def test_containerd_runs_containers(ctr: list[str], runtime: Path) -> None:
     inside = (*ctr, "task", "exec", "--exec-id", "e", CONTAINER)
     assert first_line(*inside, "sh", "-c", "echo in; read x") == "in\n"
     call("task", "pause", CONTAINER)
+    assert list(kernel.cgroups(f"{CGROUP}/ctr"))
     assert "PAUSED" in call("task", "ls")
     call("task", "resume", CONTAINER)
     assert "memory.usage_in_bytes" in call("task", "metrics", CONTAINER)
