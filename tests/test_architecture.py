@@ -318,7 +318,6 @@ PURE = {
     "swarmlet/build/reading.py",
     "swarmlet/build/request.py",
     "swarmlet/api/convert",
-    "swarmlet/api/calls/filters.py",
     "swarmlet/api/containers/logoptions.py",
     "swarmlet/api/cluster/lookup.py",
     "swarmlet/api/cluster/masking.py",

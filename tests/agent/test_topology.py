@@ -537,6 +537,8 @@ def test_the_ports_of_encrypted_networks_stay_the_swarms_while_there_is_one() ->
         ("{{.Node.Platform.OS}}", None),
         ("two words", None),
         ("{{", None),
+        ("{{range 10}}{{end}}a", "a"),
+        ("{{range 20000}}{{end}}a", None),  # every node would work on it, for each task
     ],
 )
 def test_a_task_is_found_by_its_host_name(hostname: str, name: str | None) -> None:

@@ -1,6 +1,7 @@
 """Docker's `filters=` of list calls: {"name": {"value": true}} or {"name": ["value"]}.
 
-Pure. Values of one filter are alternatives, different filters must all hold.
+Values of one filter are alternatives, different filters must all hold. A regular expression is
+matched against the clock (docker/expressions.py).
 """
 
 from __future__ import annotations
