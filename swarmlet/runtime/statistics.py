@@ -32,6 +32,7 @@ class CgroupStats:
     throttled_periods: int
     throttled_us: int
     memory_usage_bytes: int  # with page cache
+    memory_peak_bytes: int | None  # the most of that; cgroup v2 knows it since Linux 5.19
     memory_inactive_file_bytes: int  # page cache that goes first
     memory_anonymous_bytes: int  # of no file: heaps and stacks
     page_faults: int

@@ -122,6 +122,7 @@ async def test_swap_changes_alone_where_memory_has_a_limit() -> None:
         stats = await b.host.api("GET", "/containers/web/stats?stream=0&one-shot=1")
         memory = json.loads(stats.body)["memory_stats"]
         assert memory["limit"] <= 96 << 20
+        assert 0 < memory["max_usage"] <= 96 << 20
         assert {"active_anon", "active_file", "unevictable"} <= set(memory["stats"])
         assert (await b.host.api("GET", "/containers/web/stats?one-shot=1")).status == 400
         said = await b.refused("run", "--memory-swap", "96m", "busybox", "true", code=125)

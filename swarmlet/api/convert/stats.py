@@ -52,6 +52,7 @@ def write_stats(
     }
     document["memory_stats"] = {
         "usage": group.memory_usage_bytes,
+        **({"max_usage": group.memory_peak_bytes} if group.memory_peak_bytes else {}),
         "stats": {
             **dict(() if brief else group.memory_counters),
             # The names of both kinds of cgroups: clients choose by the one that is there.
