@@ -67,6 +67,17 @@ async def rows(api: Api, filters: str = "{}") -> list[dict[str, Any]]:
     return sorted(found, key=lambda row: str(row["CreatedAt"]), reverse=True)
 
 
+@pytest.mark.parametrize(
+    ("error", "code"), [('command "httpd" not found in the image', 127), ("no such user", 128)]
+)
+async def test_a_task_that_never_began_has_no_code_of_success(
+    api: Api, error: str, code: int
+) -> None:
+    id_ = await task_of(api, state=TaskState.FAILED, error=error, container="c", pid=0)
+    shown = (await api.call("GET", f"/tasks/{id_}")).json
+    assert shown["Status"]["ContainerStatus"]["ExitCode"] == code
+
+
 async def test_each_end_is_a_row_of_its_own(api: Api) -> None:
     id_ = await task_of(api)
     see(api, id_, ends=ends(id_, 2), attempt=2)
