@@ -190,6 +190,7 @@ class FakeCluster:
         vips = tuple(
             VirtualAddress(network=NetworkId(a.target), address="10.128.1.2")
             for a in spec.task.networks
+            if spec.endpoint.mode != "dnsrr"
         )
         service = Service(
             id=ServiceId(self.new_id()),

@@ -258,6 +258,16 @@ async def test_a_bridge_of_the_swarm_takes_services(api: Api) -> None:
     assert task["NetworksAttachments"][0]["Network"]["Spec"]["Name"] == "yard"
 
 
+async def test_a_network_shows_services_without_a_virtual_address(api: Api) -> None:
+    await api.call("POST", "/networks/create", {"Name": "shop", "Driver": "overlay"})
+    template = {**SPEC["TaskTemplate"], "Networks": [{"Target": "shop"}]}
+    await create(api, TaskTemplate=template, EndpointSpec={"Mode": "dnsrr"})
+    for service in (await api.call("GET", "/services")).json:
+        assert not service["Endpoint"].get("VirtualIPs")
+    shown = (await api.call("GET", "/networks/shop?verbose=true")).json["Services"]["web"]
+    assert (shown["VIP"], bool(shown["Tasks"])) == ("", True)
+
+
 async def test_network_is_created_used_shown_and_refused_removal(api: Api) -> None:
     body = {"Name": "shop", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.7.0.0/24"}]}}
     reply = await api.call("POST", "/networks/create", body)

@@ -119,16 +119,11 @@ async def _prune(call: Call) -> None:
 
 
 def _services_on(network: Network, view: View) -> dict[str, Any]:
-    services = view.state.services.values()
-    if network.spec.is_lan:
-        found = [(service, "") for service in services if service.is_on(network)]
-    else:
-        found = [
-            (service, vip.address)
-            for service in services
-            for vip in service.virtual_addresses
-            if vip.network == network.id
-        ]
+    found = []
+    for service in view.state.services.values():
+        vips = (vip.address for vip in service.virtual_addresses if vip.network == network.id)
+        if (vip := next(vips, "")) or service.is_on(network):
+            found.append((service, vip))
     running: dict[str, list[tuple[Task, str, str]]] = {service.id: [] for service, _ in found}
     for task in view.state.tasks.values():
         if task.service in running and view.status_of(task).state is TaskState.RUNNING:
