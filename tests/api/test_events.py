@@ -38,6 +38,14 @@ async def test_events_are_remembered_streamed_and_filtered(api: Api) -> None:
     await upstream.aclose()
 
 
+async def test_events_are_written_as_go_writes_them(api: Api) -> None:
+    attributes = {"name": "web", "image": "box"}
+    event = Event(type="container", action="die", id="c", at=NOW, attributes=attributes)
+    api.fake.nodes[H1].events.publish(event)
+    reply = await api.call("GET", f"/events?since=0&until={NOW + 1}")
+    assert b'"Action":"die","Actor":{"ID":"c","Attributes":{"image":"box","name"' in reply.text
+
+
 async def test_events_since_0_are_all_that_are_remembered(api: Api) -> None:
     events, upstream = api.fake.nodes[H1].events, Upstream(api.connect())
     events.publish(Event(type="node", action="update", id="past", at=NOW))

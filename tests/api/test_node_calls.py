@@ -297,10 +297,11 @@ async def test_image_is_imported_listed_tagged_saved_and_removed(api: Api) -> No
     reply = await api.call(
         "POST", "/images/create?fromSrc=-&repo=box&tag=1&changes=LABEL+a=b", body=tar
     )
-    (line,) = [json.loads(line) for line in reply.text.splitlines()]
     (row,) = (await api.call("GET", "/images/json")).json
-    assert row["Id"] == line["status"]
+    assert reply.text == b'{"status":"%s"}\r\n' % row["Id"].encode()
     assert row["RepoTags"] == ["box:1"]
+    for name in ("sha256:abcd", "sha256&tag=abcd", "docker.io/library/sha256"):
+        assert "ambiguous tag" in (await api.call("POST", f"/images/box:1/tag?repo={name}")).message
     assert (await api.call("POST", "/images/box:1/tag?repo=team/other&tag=2")).status == 201
     shown = (await api.call("GET", "/images/team/other:2/json")).json
     assert shown["RepoTags"] == ["box:1", "team/other:2"]

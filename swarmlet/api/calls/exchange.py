@@ -344,8 +344,13 @@ def with_warning(answer: Response, warning: str) -> Response:
     return Response(answer.status, answer.body, headers)
 
 
+def as_json(document: Any) -> bytes:
+    """Without blanks, as Go writes it: scripts look for `"Action":"die"` in what curl prints."""
+    return json.dumps(document, separators=(",", ":")).encode()
+
+
 def json_response(document: Any, status: int = 200) -> Response:
-    body = json.dumps(document, separators=(",", ":")).encode() + b"\n"
+    body = as_json(document) + b"\n"
     return Response(status, body, (("Content-Type", "application/json"),))
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import time
 from collections.abc import Sequence
@@ -13,7 +12,7 @@ import trio
 from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.standalone.errors import NoSuch, not_running
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed, json_response
+from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed, as_json, json_response
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, all_containers, find_container, tell
 from swarmlet.api.containers.processes import FULL, read_processes
@@ -53,7 +52,7 @@ async def container_stats(call: Call) -> Answer:
         now, before, reading, due = found, None, first, began
         while True:
             document = write_stats(now.id, now.name, before, reading)
-            await send(json.dumps(document, separators=(",", ":")).encode() + b"\n")
+            await send(as_json(document) + b"\n")
             due = max(due + INTERVAL, trio.current_time())
             await trio.sleep_until(due)
             # What it was is looked up each time: it may have been removed, or started again.

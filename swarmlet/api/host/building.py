@@ -6,7 +6,6 @@ what happens event by event. The builder is loaded when the first build comes.
 
 from __future__ import annotations
 
-import json
 import time
 from contextlib import aclosing, suppress
 from dataclasses import replace
@@ -24,6 +23,7 @@ from swarmlet.api.calls.exchange import (
     Send,
     Streamed,
     Upgraded,
+    as_json,
     json_response,
 )
 from swarmlet.api.calls.rights import Right
@@ -99,7 +99,7 @@ async def build(call: Call) -> Answer:
 
     async def produce(send: Send) -> None:
         async def say(line: dict[str, Any]) -> None:
-            await send(json.dumps(line).encode() + b"\n")
+            await send(as_json(line) + b"\n")
 
         async def tell(event: Event) -> None:
             await say(write_event(event))

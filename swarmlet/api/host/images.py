@@ -225,8 +225,13 @@ def _open_source(call: Call, url: str) -> AbstractAsyncContextManager[AsyncGener
 
 
 def read_asked_name(call: Call) -> str:
-    """Return the name that an image is to get, or ""."""
-    return with_tag(call.request.query.text("repo"), call.request.query.text("tag"))
+    """Return the name that an image is to get, or "". Raises ApiError."""
+    name = with_tag(call.request.query.text("repo"), call.request.query.text("tag"))
+    # As `tag NAME ID` asks, by mistake. Such a name would hide the image whose id begins so.
+    if name.removeprefix("docker.io/").removeprefix("library/").partition(":")[0] == "sha256":
+        reason = "refusing to create an ambiguous tag using digest algorithm as name"
+        raise ApiError(400, f"{reason}: the image comes first, and then its new name")
+    return name
 
 
 def read_asked_platform(call: Call) -> Platform | None:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import json
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 import trio
 
 from swarmlet.api.calls.call import Call
-from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed
+from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed, as_json
 from swarmlet.api.calls.router import as_api_error
 
 JSON_STREAM = (("Content-Type", "application/json"),)
@@ -22,7 +21,7 @@ DRAIN_SECONDS = 30.0
 
 def json_line(line: dict[str, Any]) -> bytes:
     """One message of Docker's streams."""
-    return json.dumps(line).encode() + b"\r\n"
+    return as_json(line) + b"\r\n"
 
 
 def progress(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import platform
 import re
@@ -26,6 +25,7 @@ from swarmlet.api.calls.exchange import (
     Response,
     Send,
     Streamed,
+    as_json,
     json_response,
 )
 from swarmlet.api.calls.filters import (
@@ -342,7 +342,7 @@ async def events(call: Call) -> Answer:
                 document = write_event(event)
                 if is_old and event.action == "die":
                     document["Actor"]["Attributes"].pop("restarting", None)
-                await send(EVENT_FORMS[form] + json.dumps(document).encode() + b"\n")
+                await send(EVENT_FORMS[form] + as_json(document) + b"\n")
 
         async with happened.subscribe() as stream:
             # No event is lost between the two: what is not past yet is in the stream.
@@ -362,7 +362,7 @@ def write_event(event: Event) -> dict[str, Any]:
     document: dict[str, Any] = {
         "Type": event.type,
         "Action": event.action,
-        "Actor": {"ID": event.id, "Attributes": dict(event.attributes)},
+        "Actor": {"ID": event.id, "Attributes": dict(sorted(event.attributes.items()))},
         "scope": event.scope,
         "time": int(event.at),
         "timeNano": round(event.at * 1e9),
