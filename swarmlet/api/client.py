@@ -19,6 +19,8 @@ if TYPE_CHECKING:  # typing takes 3 ms to load
 DEFAULT_HOST = "unix:///run/swarmlet/swarmlet.sock"
 #: Not the newest: the daemon that runs may be older than this command, until it is restarted.
 API_PREFIX = "/v1.50"
+#: By which the daemon tells us from Docker's clients.
+USER_AGENT = "swarmlet"
 CONNECT_SECONDS = 5.0
 #: The longest wait for an answer: a change needs the managers to agree, a join its certificate.
 ANSWER_SECONDS = 120.0
@@ -165,7 +167,7 @@ class Client:
         connection.sock.settimeout(seconds)
         target = target_of(path, query or {})
         try:
-            answer = connection.ask(method, target, headers, body)
+            answer = connection.ask(method, target, {"User-Agent": USER_AGENT, **headers}, body)
             if answer.status >= 400:
                 said = b"".join(connection.body(answer)) if method != "HEAD" else b""
                 raise Refused(answer.status, message_of(said, answer.status))

@@ -60,6 +60,8 @@ async def test_a_task_is_inspected_committed_and_removed_by_hand() -> None:
         form = "{{.Slot}} {{.Status.ContainerStatus.ContainerID}}"
         slot, container = (await h1.run("docker", "inspect", "-f", form, task["ID"])).stdout.split()
         assert slot == "1"
+        ours = await h1.run("swarmlet", "container", "inspect", "-f", "{{.Id}}", task["ID"])
+        assert ours.stdout.strip() == container
         await h1.run("docker", "commit", container, "kept")
         said = await h1.run("docker", "run", "--rm", "kept", "stat", "-c", "%u", "/own")
         assert said.stdout == "0\n"

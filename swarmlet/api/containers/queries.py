@@ -153,14 +153,15 @@ async def inspect_as_docker(call: Call) -> Answer:
     """*inspect_container*, but a task's whole id is the task's alone for Docker's clients.
 
     For `docker inspect ID` they look for a container first, and for a task after that. Our own
-    client names no version, and may mean the task's container.
+    client, and a call without a version, may mean the task's container.
     """
     reference = call.params["id"]
     if "/" in (name := reference.removeprefix("/")):  # web/db, as `ps` shows a link
         for target, names in _link_names(call.node).items():
             if f"/{name}" in names:
                 return await inspect_container(replace(call, params={"id": target}))
-    if call.request.version != (0, 0) and TASK.fullmatch(reference):
+    is_ours = call.request.headers.get("user-agent") == "swarmlet"
+    if call.request.version != (0, 0) and not is_ours and TASK.fullmatch(reference):
         with suppress(NoSuch):
             if find_container(call.node, reference).standalone is not None:
                 return await INSPECT(call)
